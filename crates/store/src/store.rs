@@ -527,6 +527,11 @@ impl Store {
         })
     }
 
+    /// Removes a small record; durable on return.
+    pub fn remove_meta(&self, name: &str) -> Result<(), StoreError> {
+        self.call(Request::RemoveRecord(name.to_owned()))
+    }
+
     /// A small record.
     pub fn meta(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
         self.inner.shared.check()?;

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use keyrum_types::LogIndex;
 use keyrum_types::planted::{self, Bug};
@@ -16,8 +16,8 @@ use crate::record::Named;
 use crate::shared::{Shared, lock};
 use crate::store::{AppendDone, LogRow};
 
-/// How long no request comes until the mark covers the last rows.
-const QUIET: Duration = Duration::from_secs(1);
+/// How long after an append the mark covers it, whether or not more appends follow.
+const MARK_LAG_MAX: Duration = Duration::from_secs(1);
 /// Requests that share a sync at most.
 const GROUP_REQUESTS_MAX: usize = 4096;
 /// Rows that share a record, beyond the last one's size.
@@ -49,6 +49,7 @@ pub(crate) enum Request {
         name: String,
         bytes: Vec<u8>,
     },
+    RemoveRecord(String),
     CutHistory {
         begins: LogIndex,
     },
@@ -75,6 +76,8 @@ pub(crate) struct Writer {
     changed: bool,
     /// Whether there are rows that the mark does not cover.
     unconfirmed: bool,
+    /// When the mark must cover them.
+    mark_due: Option<Instant>,
     /// Appended rows that are not written yet.
     run: Vec<LogRow>,
     run_bytes: usize,
@@ -101,6 +104,7 @@ impl Writer {
             log,
             changed: false,
             unconfirmed: false,
+            mark_due: None,
             run: Vec::new(),
             run_bytes: 0,
             run_id: Vec::new(),
@@ -140,27 +144,38 @@ impl Writer {
 
     /// Waits for a request; `None` when the store is gone.
     fn next_request(&mut self, requests: &mpsc::Receiver<Queued>) -> Option<Queued> {
-        while !self.garbage.is_empty() {
-            match requests.try_recv() {
-                Ok(request) => return Some(request),
-                Err(mpsc::TryRecvError::Disconnected) => return None,
-                Err(mpsc::TryRecvError::Empty) => self.tidy(),
-            }
-        }
-        if self.unconfirmed {
-            match requests.recv_timeout(QUIET) {
+        loop {
+            let wait = match (self.advance_mark(), self.garbage.is_empty()) {
+                (_, false) => Duration::ZERO,
+                (Some(wait), true) => wait,
+                (None, true) => return requests.recv().ok(),
+            };
+            match requests.recv_timeout(wait) {
                 Ok(request) => return Some(request),
                 Err(mpsc::RecvTimeoutError::Disconnected) => return None,
-                Err(mpsc::RecvTimeoutError::Timeout) => {
-                    let confirmed = self.shared.check().and_then(|()| self.log.confirm());
-                    if let Err(error) = confirmed {
-                        self.fail(error);
-                    }
-                    self.unconfirmed = false;
-                }
+                Err(mpsc::RecvTimeoutError::Timeout) => self.tidy(),
             }
         }
-        requests.recv().ok()
+    }
+
+    /// Writes the mark if it is due. Returns the time until it is due, or `None` if it covers the whole log.
+    fn advance_mark(&mut self) -> Option<Duration> {
+        if self.unconfirmed {
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "only a real disk has a writer thread"
+            )]
+            let now = Instant::now();
+            let due = *self.mark_due.get_or_insert(now + MARK_LAG_MAX);
+            if now < due {
+                return Some(due - now);
+            }
+            if let Err(error) = self.shared.check().and_then(|()| self.log.confirm()) {
+                self.fail(error);
+            }
+        }
+        (self.unconfirmed, self.mark_due) = (false, None);
+        None
     }
 
     /// Handles requests that share a sync. The answers are for the caller to give.
@@ -222,6 +237,9 @@ impl Writer {
             }
             Request::Record { name, bytes } => {
                 self.log.state.named.insert(name, bytes);
+            }
+            Request::RemoveRecord(name) => {
+                self.log.state.named.remove(&name);
             }
             Request::Truncate { last } => {
                 self.write(false)?;

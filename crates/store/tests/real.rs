@@ -313,3 +313,31 @@ fn a_large_purge_is_swept_behind_the_appends() {
         rows(19_990, 15, 300)
     );
 }
+
+/// Catches a mark that advances only while the store is idle, so that a busy log can lose its end unnoticed.
+#[test]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the writer thread runs in real time"
+)]
+fn a_log_truncated_under_steady_appends_is_rejected() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("node");
+    let store = open(&data).unwrap();
+    append(&store, rows(0, 1, 100)).unwrap();
+    let (log, mark) = (data.join("log").join("0".repeat(20)), data.join("mark"));
+    let (short_log, old_mark) = (fs::read(&log).unwrap(), fs::read(&mark).unwrap());
+    let (begun, mut next) = (Instant::now(), 1);
+    while fs::read(&mark).unwrap() == old_mark {
+        assert!(begun.elapsed() < DEADLINE, "the mark never advances");
+        append(&store, rows(next, 1, 100)).unwrap();
+        next += 1;
+        // Slow enough to stay in one log file: starting another one writes the mark too.
+        thread::sleep(Duration::from_millis(50));
+    }
+    let mark_at_crash = fs::read(&mark).unwrap();
+    store.close();
+    fs::write(mark, mark_at_crash).unwrap();
+    fs::write(log, short_log).unwrap();
+    assert!(matches!(open(&data), Err(StoreError::Corrupt { .. })));
+}
