@@ -11,7 +11,8 @@ use keyrum_types::planted::{self, Bug};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::ReadHalf;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{OwnedMutexGuard, mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::codec;
@@ -20,8 +21,9 @@ use crate::kind::Kind;
 use crate::links::{Links, Purpose};
 use crate::name::NodeName;
 
-/// How long connecting and greeting may take.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a peer may leave all calls without a response before the connection counts as broken. A shorter call that
+/// times out does not close it: reconnecting takes three round trips.
+const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// How long a connection whose TLS credentials are no longer those of the node is used on while no new one
 /// can be made, and how often that is tried.
@@ -69,8 +71,11 @@ struct ClientInner {
     purpose: Purpose,
     links: Links,
     world: World,
-    connection: tokio::sync::Mutex<Option<Arc<Connection>>>,
+    /// Locked while a connection is being made.
+    connection: Arc<tokio::sync::Mutex<Slot>>,
 }
+
+type Slot = Option<Arc<Connection>>;
 
 /// A caller that waits for its answer's record, or for why there is none.
 type Waiting = oneshot::Sender<Result<Vec<u8>, String>>;
@@ -79,11 +84,45 @@ struct Connection {
     frames: mpsc::Sender<Vec<u8>>,
     /// Goes when nobody has the connection any more.
     _held: oneshot::Sender<()>,
-    pending: Mutex<BTreeMap<u64, Waiting>>,
+    pending: Mutex<Pending>,
     next: AtomicU64,
     dead: AtomicBool,
-    /// Counts frames received: a call that timed out while none came shows a silent link.
-    received: AtomicU64,
+}
+
+#[derive(Default)]
+struct Pending {
+    callers: BTreeMap<u64, Waiting>,
+    /// When the first call since the last received frame was sent.
+    silent_since: Option<Instant>,
+}
+
+impl Pending {
+    fn is_silent(&self) -> bool {
+        self.silent_since
+            .is_some_and(|since| since.elapsed() >= SILENCE_MAX)
+            && !planted::is(Bug::SilenceTrusted)
+    }
+}
+
+impl Connection {
+    fn is_usable(&self) -> bool {
+        let pending = lock(&self.pending);
+        let abandoned = pending.callers.is_empty() && pending.is_silent();
+        !abandoned && !self.dead.load(Ordering::Acquire)
+    }
+}
+
+/// Cleans up after a call that times out or is cancelled.
+struct CallGuard<'c>(&'c Connection, u64);
+
+impl Drop for CallGuard<'_> {
+    fn drop(&mut self) {
+        let Self(connection, number) = *self;
+        let mut pending = lock(&connection.pending);
+        if pending.callers.remove(&number).is_some() && pending.is_silent() {
+            connection.dead.store(true, Ordering::Release);
+        }
+    }
 }
 
 impl PeerClient {
@@ -95,7 +134,7 @@ impl PeerClient {
         links: Links,
         world: World,
     ) -> Self {
-        let connection = tokio::sync::Mutex::new(None);
+        let connection = Arc::default();
         let addr = Box::new(addr);
         Self {
             inner: Arc::new(ClientInner {
@@ -131,13 +170,16 @@ impl PeerClient {
             reason: reason.to_owned(),
         };
         let number = connection.next.fetch_add(1, Ordering::Relaxed);
-        let received = connection.received.load(Ordering::Relaxed);
         let frame = frame(number, kind as u8, question);
         let (answer, answered) = oneshot::channel();
-        lock(&connection.pending).insert(number, answer);
+        {
+            let mut pending = lock(&connection.pending);
+            pending.callers.insert(number, answer);
+            pending.silent_since.get_or_insert_with(Instant::now);
+        }
+        let _guard = CallGuard(&connection, number);
         let sending = tokio::time::timeout_at(deadline, connection.frames.send(frame));
         if connection.dead.load(Ordering::Acquire) || !matches!(sending.await, Ok(Ok(()))) {
-            lock(&connection.pending).remove(&number);
             // A full queue that does not move is as good as closed: start afresh next time.
             connection.dead.store(true, Ordering::Release);
             let reason = "the connection is closed or takes no more".to_owned();
@@ -147,30 +189,49 @@ impl PeerClient {
             Ok(Ok(Ok(bytes))) => bytes,
             Ok(Ok(Err(reason))) => return Err(CallError::Failed { node, reason }),
             Ok(Err(_)) => return Err(no_answer("the connection broke")),
-            Err(_) => {
-                lock(&connection.pending).remove(&number);
-                let silent = connection.received.load(Ordering::Relaxed) == received;
-                if silent && !planted::is(Bug::SilenceTrusted) {
-                    // Nothing at all came while this call waited: start afresh next time.
-                    connection.dead.store(true, Ordering::Release);
-                }
-                return Err(no_answer("it took too long"));
-            }
+            Err(_) => return Err(no_answer("it took too long")),
         };
         codec::decode(&answer).map_err(|error| no_answer(&error.to_string()))
     }
 
-    async fn connection(&self) -> Result<Arc<Connection>, CallError> {
-        let mut slot = self.inner.connection.lock().await;
-        if let Some(connection) = &*slot
-            && !connection.dead.load(Ordering::Acquire)
+    /// Waits until there is a connection, or an attempt to make one has failed.
+    pub async fn ensure_connected(&self) -> Result<(), CallError> {
+        self.connection().await.map(drop)
+    }
+
+    /// Starts connecting for later calls, unless a connection exists or is being made.
+    pub fn connect_in_background(&self) {
+        if let Ok(slot) = self.inner.connection.clone().try_lock_owned()
+            && !slot
+                .as_ref()
+                .is_some_and(|connection| connection.is_usable())
         {
+            self.fill(slot);
+        }
+    }
+
+    async fn connection(&self) -> Result<Arc<Connection>, CallError> {
+        let slot = self.inner.connection.clone().lock_owned().await;
+        if let Some(connection) = slot.as_ref().filter(|connection| connection.is_usable()) {
             return Ok(connection.clone());
         }
+        self.fill(slot).await.map_err(|_| CallError::Unreachable {
+            node: self.inner.target.id,
+            reason: "this node is shutting down".to_owned(),
+        })?
+    }
+
+    /// Connects in a task of its own, so that the attempt outlives a caller with a short timeout.
+    fn fill(
+        &self,
+        mut slot: OwnedMutexGuard<Slot>,
+    ) -> JoinHandle<Result<Arc<Connection>, CallError>> {
+        let client = self.clone();
         *slot = None;
-        let connection = self.connect().await?;
-        *slot = Some(connection.clone());
-        Ok(connection)
+        spawn(async move {
+            let connection = client.connect().await?;
+            Ok(slot.insert(connection).clone())
+        })
     }
 
     /// Makes a connection, whatever there is already, where it is to be served: readers wait for answers
@@ -200,20 +261,17 @@ impl PeerClient {
         let connect = inner
             .links
             .dial(network, &addr, &inner.target, inner.purpose);
-        let stream = match tokio::time::timeout(CONNECT_TIMEOUT, connect).await {
-            Ok(Ok(stream)) => stream,
-            Ok(Err(error)) => return Err(unreachable(format!("{addr}: {error}"))),
-            Err(_) => return Err(unreachable(format!("{addr}: connecting took too long"))),
-        };
+        let stream = connect
+            .await
+            .map_err(|error| unreachable(format!("{addr}: {error}")))?;
         let (frames, outgoing) = mpsc::channel(QUEUE_FRAMES);
         let (held, dropped) = oneshot::channel();
         let connection = Arc::new(Connection {
             frames,
             _held: held,
-            pending: Mutex::new(BTreeMap::new()),
+            pending: Mutex::default(),
             next: AtomicU64::new(0),
             dead: AtomicBool::new(false),
-            received: AtomicU64::new(0),
         });
         let (reader, writer) = tokio::io::split(stream);
         spawn(write_frames(writer, outgoing));
@@ -311,17 +369,21 @@ async fn read_answers(
         let Ok((number, kind, body)) = frame else {
             connection.dead.store(true, Ordering::Release);
             // Dropping the senders tells every waiting caller.
-            lock(&connection.pending).clear();
+            lock(&connection.pending).callers.clear();
             return;
         };
-        connection.received.fetch_add(1, Ordering::Relaxed);
+        let waiting = {
+            let mut pending = lock(&connection.pending);
+            pending.silent_since = None;
+            pending.callers.remove(&number)
+        };
         if (number, kind) == (NO_CALL, LEAVE) {
             if let Some(leave) = leave.take() {
                 let _ = leave.send(());
             }
             continue;
         }
-        if let Some(waiting) = lock(&connection.pending).remove(&number) {
+        if let Some(waiting) = waiting {
             let answer = match kind {
                 ANSWER => Ok(body),
                 _ => Err(String::from_utf8_lossy(&body).into_owned()),

@@ -20,6 +20,9 @@ use crate::faults::Faults;
 use crate::name::NodeName;
 use crate::tls_credentials::{LinksError, MadeWith, TlsCredentials};
 
+/// How long the name lookup and the TCP handshake may take.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// How long TLS and the greeting may take, on either side.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -44,7 +47,7 @@ pub struct Links {
 
 /// What a connection is for: each purpose has its own connection, so that a long transfer
 /// never holds up a heartbeat.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Purpose {
     /// Entries of the log.
     Replication,
@@ -145,10 +148,14 @@ impl Links {
         target: &NodeName,
         purpose: Purpose,
     ) -> io::Result<BoxStream> {
-        let stream = match &self.faults {
-            None => network.connect(addr).await?,
-            Some(faults) => faults.connect(network, addr, target).await?,
+        let connect = async {
+            match &self.faults {
+                None => network.connect(addr).await,
+                Some(faults) => faults.connect(network, addr, target).await,
+            }
         };
+        let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect).await;
+        let stream = stream.map_err(|_| too_slow("connecting"))??;
         self.connect(stream, target, purpose).await
     }
 
@@ -187,7 +194,7 @@ impl Links {
         };
         tokio::time::timeout(GREETING_TIMEOUT, greet)
             .await
-            .map_err(io::Error::other)?
+            .map_err(|_| too_slow("the handshake"))?
     }
 
     /// Turns a connection that came in into a link, with the node and purpose it is for. A peer
@@ -236,7 +243,7 @@ impl Links {
         };
         tokio::time::timeout(GREETING_TIMEOUT, greet)
             .await
-            .map_err(io::Error::other)?
+            .map_err(|_| too_slow("the handshake"))?
     }
 
     /// Who greets, if it may for its purpose.
@@ -295,6 +302,10 @@ async fn receive_greeting(stream: &mut BoxStream) -> io::Result<Greeting> {
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await?;
     Ok(codec::decode(&body)?)
+}
+
+fn too_slow(step: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, format!("{step} took too long"))
 }
 
 fn refused(reason: String) -> io::Error {
