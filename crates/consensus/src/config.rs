@@ -6,6 +6,8 @@ use keyrum_peers::OtherDomainKey;
 use keyrum_store::StoreError;
 use keyrum_types::{NodeId, Region};
 
+use crate::timing::Timing;
+
 /// What a node needs to know of its group.
 #[derive(Debug, Clone)]
 pub struct GroupConfig {
@@ -30,6 +32,8 @@ pub struct GroupConfig {
     pub snapshot_every: u64,
     /// How many log entries' events are kept behind a snapshot; `None` keeps all for good.
     pub history_rows_max: Option<u64>,
+    /// The heartbeat interval and election timeout.
+    pub timing: Timing,
 }
 
 /// Why a node cannot start.

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 
 use crate::delivery::{Delivery, Receipt, Receiver, Undelivered};
 use crate::group::{Group, Inner};
+use crate::pacer::transmit_allowance;
 
 impl Group {
     /// Sets who takes what other Regions' couriers bring; until then they are told to come again.
@@ -67,6 +68,7 @@ impl Group {
             nodes.and_then(|nodes| Some(nodes.get(&node)?.1.clone()))
         };
         let peer = peer.ok_or_else(|| undelivered(format!("it has no node {node}")))?;
+        let timeout = timeout + transmit_allowance(codec::encode(delivery).len());
         let receipt = peer.call(Kind::Deliver, delivery, timeout).await;
         receipt.map_err(|error| undelivered(error.to_string()))
     }
@@ -148,6 +150,7 @@ mod tests {
             bootstrap: true,
             snapshot_every: 1000,
             history_rows_max: None,
+            timing: Default::default(),
         };
         let store = folder.join(region);
         let store = Store::open(RealDisk::shared(), &store, StoreConfig::default()).unwrap();

@@ -8,8 +8,10 @@ use keyrum_peers::{Links, NodeName, PeerClient, Purpose};
 use keyrum_runtime::{World, lock};
 use keyrum_types::{LogIndex, NodeId, Region};
 
+use crate::compaction::CatchUp;
 use crate::config::GroupConfig;
 use crate::types::LogId;
+use crate::vote_hold::VoteHold;
 
 /// How far the other nodes have said to have this node's log on their disks, while it led in a term.
 #[derive(Default)]
@@ -39,9 +41,11 @@ pub(crate) struct Directory {
     pub(crate) told: AtomicU64,
     /// How far the others have said to have this node's log.
     pub(crate) acknowledged: Acknowledged,
+    pub(crate) vote_hold: VoteHold,
+    pub(crate) catch_up: CatchUp,
     configured: BTreeMap<NodeId, String>,
     learned: Mutex<BTreeMap<NodeId, String>>,
-    clients: Mutex<BTreeMap<NodeId, PeerClient>>,
+    clients: Mutex<BTreeMap<(NodeId, Purpose), PeerClient>>,
     pub(crate) links: Links,
     world: World,
     me: std::sync::Weak<Directory>,
@@ -53,6 +57,8 @@ impl Directory {
             region: config.region.clone(),
             told: AtomicU64::new(0),
             acknowledged: Acknowledged::default(),
+            vote_hold: VoteHold::default(),
+            catch_up: CatchUp::default(),
             configured: config.peers.clone(),
             learned: Mutex::default(),
             clients: Mutex::default(),
@@ -98,10 +104,15 @@ impl Directory {
 
     /// The shared client for requests.
     pub(crate) fn requests(&self, node: NodeId) -> PeerClient {
-        let known = lock(&self.clients).get(&node).cloned();
-        known.unwrap_or_else(|| {
-            let client = self.client(node, Purpose::Requests);
-            lock(&self.clients).entry(node).or_insert(client).clone()
-        })
+        self.shared(node, Purpose::Requests)
+    }
+
+    /// Returns the shared client for one purpose. Its connection outlives calls and terms.
+    pub(crate) fn shared(&self, node: NodeId, purpose: Purpose) -> PeerClient {
+        let mut clients = lock(&self.clients);
+        clients
+            .entry((node, purpose))
+            .or_insert_with(|| self.client(node, purpose))
+            .clone()
     }
 }

@@ -24,7 +24,7 @@ use crate::log_storage::Promise;
 use crate::machine::Machine;
 use crate::rounds::Rounds;
 use crate::shared::Shared;
-use crate::timing::SILENCE_AFTER_RESTART;
+use crate::timing::VOTE_HOLD_MAX;
 use crate::types::{Metrics, TypeConfig};
 
 /// One Region's Raft handle.
@@ -78,6 +78,9 @@ pub(crate) struct Inner {
     pub(crate) proposing: AtomicU64,
     /// How often another leader has become known here.
     pub(crate) leader_changes: AtomicU64,
+    /// How many snapshot transfers this node has begun to receive.
+    pub(crate) snapshots_begun: AtomicU64,
+    pub(crate) readiness: crate::readiness::Monitor,
     /// The nodes of other Regions.
     pub(crate) neighbours: Mutex<Neighbours>,
     /// Who takes what their couriers bring.
@@ -128,6 +131,11 @@ impl Group {
     /// The newest term this node knows of.
     pub fn term(&self) -> u64 {
         self.inner.metrics.borrow_watched().current_term
+    }
+
+    /// Returns how many snapshot transfers this node has begun to receive since it started.
+    pub fn snapshots_begun(&self) -> u64 {
+        self.inner.snapshots_begun.load(Ordering::Relaxed)
     }
 
     /// The leader this node knows of; the receiver changes when that does.
@@ -193,13 +201,13 @@ impl Inner {
         self.requests.next(newest)
     }
 
-    /// Says no while an answer that this node gave before it was restarted may count for a lease.
+    /// Says no while an answer that this node gave, also before it was restarted, may count for a lease.
     pub(crate) fn check_lease_forgotten(&self) -> Result<(), String> {
         match self.restarted {
-            Some(restarted) if restarted.elapsed() < SILENCE_AFTER_RESTART => {
+            Some(restarted) if restarted.elapsed() < VOTE_HOLD_MAX => {
                 Err("this node has just restarted and gives no vote yet".to_owned())
             }
-            _ => Ok(()),
+            _ => self.directory.vote_hold.check(),
         }
     }
 

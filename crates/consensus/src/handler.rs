@@ -5,23 +5,22 @@ use std::time::Duration;
 
 use keyrum_peers::{Handler, Kind, codec};
 use keyrum_runtime::{BoxFuture, Span, lock};
-use keyrum_state::codec::StateDecoder;
-use keyrum_state::{Digest, FEATURE_LEVEL_SUPPORTED};
+use keyrum_state::FEATURE_LEVEL_SUPPORTED;
 use keyrum_types::planted::{self, Bug};
-use keyrum_types::{Entropy, LogIndex, NodeId, Region, UnixMillis};
+use keyrum_types::{LogIndex, NodeId, Region, UnixMillis};
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 
 use crate::digests::DigestAnswer;
+use crate::format::{self, Format};
 use crate::group::{Group, Inner};
 use crate::members::MemberChange;
 use crate::propose::ProposeAnswer;
 use crate::reads::ReadAnswer;
-use crate::snapshot::{Snapshot, SnapshotSource};
-use crate::types::{EncodedProposal, SnapshotMeta, TypeConfig, Vote};
+use crate::snapshot_transfer::Incoming;
+use crate::types::{EncodedProposal, TypeConfig};
 use crate::{courier, taken};
 
 /// How long a node waits for an entry that a peer has applied already, to compare digests.
@@ -36,7 +35,7 @@ pub(crate) struct NodeHandler {
 
 /// What a connection keeps between calls: the snapshot that is being received on it.
 #[derive(Default)]
-pub(crate) struct Receiving(Option<(Vote, SnapshotMeta, Digest, StateDecoder)>);
+pub(crate) struct Receiving(Option<Incoming>);
 
 impl NodeHandler {
     /// For nodes of this Region.
@@ -91,60 +90,52 @@ async fn carry_out(
     let raft = &inner.raft;
     match kind {
         Kind::Append => {
+            inner.readiness.heard_leader();
             inner.check_newcomer()?;
-            let request: AppendEntriesRequest<TypeConfig> = question(body)?;
+            let request: AppendEntriesRequest<TypeConfig> = raft_request(body)?;
             let entries = request.entries.iter().map(RaftEntry::log_id);
             let ids = request.prev_log_id.into_iter().chain(entries);
             inner.check_carried_out(&request.vote, ids).await?;
+            inner.hold_vote_for(request.vote.leader_id);
             answer(raft.append_entries(request).await)
         }
         Kind::Vote => {
             inner.check_newcomer()?;
-            let request: VoteRequest<TypeConfig> = question(body)?;
-            if !request.leadership_transfer {
-                inner.check_lease_forgotten()?;
+            let request: VoteRequest<TypeConfig> = raft_request(body)?;
+            if request.leadership_transfer {
+                return answer(raft.vote(request).await);
             }
-            answer(raft.vote(request).await)
+            inner.check_lease_forgotten()?;
+            let response = raft.vote(request).await;
+            // An append may have overtaken this request and renewed the lease.
+            inner.check_lease_forgotten()?;
+            answer(response)
         }
         Kind::PreVote => {
             inner.check_newcomer()?;
             inner.check_lease_forgotten()?;
-            answer(raft.pre_vote(question(body)?).await)
+            answer(raft.pre_vote(raft_request(body)?).await)
         }
-        Kind::TransferLeader => answer(raft.handle_transfer_leader(question(body)?).await),
+        Kind::TransferLeader => answer(raft.handle_transfer_leader(raft_request(body)?).await),
         Kind::SnapshotBegin => {
             inner.check_newcomer()?;
-            let (vote, meta, digest): (Vote, SnapshotMeta, Digest) = question(body)?;
-            let last = meta.last_log_id.into_iter();
-            inner.check_carried_out(&vote, last).await?;
-            session.lock().await.0 = Some((vote, meta, digest, StateDecoder::new()));
+            let incoming = Incoming::begin(&inner, body).await;
+            session.lock().await.0 = Some(incoming.map_err(|error| error.to_string())?);
             Ok(codec::encode(&()))
         }
         Kind::SnapshotChunk => {
-            let mut chunk: Vec<u8> = question(body)?;
-            if planted::is(Bug::DamagedSnapshots) {
-                damage(&mut chunk, &*inner.world.entropy);
-            }
+            inner.readiness.heard_leader();
             let mut session = session.lock().await;
-            let (_, _, _, decoder) = session.0.as_mut().ok_or("a chunk before its snapshot")?;
-            decoder.push(&chunk).map_err(|error| error.to_string())?;
+            let incoming = session.0.as_mut().ok_or("a chunk before its snapshot")?;
+            incoming
+                .push(body, &*inner.world.entropy)
+                .map_err(|error| error.to_string())?;
             Ok(codec::encode(&()))
         }
         Kind::SnapshotEnd => {
-            let received = session.lock().await.0.take();
-            let (vote, meta, digest, decoder) = received.ok_or("an end before its snapshot")?;
-            let state = decoder.finish().map_err(|error| error.to_string())?;
-            if state.digest() != digest && !planted::is(Bug::DigestSkipped) {
-                return Err(format!(
-                    "the snapshot has digest {}, announced was {digest}",
-                    state.digest()
-                ));
-            }
-            let snapshot = SnapshotSource::Received(Box::new(state));
-            answer(
-                raft.install_full_snapshot(vote, Snapshot { meta, snapshot })
-                    .await,
-            )
+            let incoming = session.lock().await.0.take();
+            let incoming = incoming.ok_or("an end before its snapshot")?;
+            answer(incoming.install(&inner).await)
         }
         Kind::Propose => {
             // With the span of the node that asks, if it makes any.
@@ -198,17 +189,6 @@ async fn carry_out(
     }
 }
 
-/// Flips a bit in every second chunk, as a network without checksums might.
-fn damage(chunk: &mut [u8], entropy: &dyn Entropy) {
-    let mut draw = [0; 8];
-    entropy.fill(&mut draw);
-    let draw = usize::from_le_bytes(draw);
-    if draw.is_multiple_of(2) {
-        let at = (draw >> 8) % chunk.len();
-        chunk[at] ^= 1;
-    }
-}
-
 async fn digest_at(inner: &Inner, index: LogIndex) -> DigestAnswer {
     let mut applied = inner.shared.applied.subscribe();
     let there = applied.wait_for(|applied| *applied >= index);
@@ -225,8 +205,12 @@ fn question<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
     codec::decode(body).map_err(|error| error.to_string())
 }
 
-fn answer<T: Serialize, E: std::fmt::Display>(result: Result<T, E>) -> Result<Vec<u8>, String> {
+fn raft_request<T: Format>(body: &[u8]) -> Result<T, String> {
+    format::decode(body).map_err(|error| error.to_string())
+}
+
+fn answer<T: Format, E: std::fmt::Display>(result: Result<T, E>) -> Result<Vec<u8>, String> {
     result
-        .map(|value| codec::encode(&value))
+        .map(|value| format::encode(&value))
         .map_err(|error| error.to_string())
 }

@@ -6,7 +6,6 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use keyrum_peers::codec;
 use keyrum_runtime::{Blocking, lock, spawn};
 use keyrum_store::{LogRow, Store, StoreError};
 use keyrum_types::NodeId;
@@ -15,11 +14,9 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use tokio::time::Instant;
 
+use crate::format;
+use crate::pacer::BATCH_BYTES_MAX;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
-
-/// Most bytes of entries read at once, so that a lagging follower costs a bounded amount of
-/// memory. At least one entry is read whatever its size.
-const READ_BYTES_MAX: usize = 4 << 20;
 
 /// Whom a node votes for, or follows, in which term: what it is about to keep, so that whoever asks hears of
 /// it before any other node does.
@@ -89,7 +86,7 @@ impl LogStorage {
 }
 
 fn decode_id(bytes: Option<Vec<u8>>) -> Result<Option<LogId>, io::Error> {
-    Ok(bytes.map(|bytes| codec::decode(&bytes)).transpose()?)
+    Ok(bytes.map(|bytes| format::decode(&bytes)).transpose()?)
 }
 
 impl RaftLogReader<TypeConfig> for LogStorage {
@@ -113,13 +110,13 @@ impl RaftLogReader<TypeConfig> for LogStorage {
             .read_log(from, to, usize::MAX)
             .map_err(io::Error::other)?;
         rows.iter()
-            .map(|row| codec::decode(&row.bytes).map_err(io::Error::from))
+            .map(|row| format::decode(&row.bytes).map_err(io::Error::from))
             .collect()
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         let bytes = self.store.vote().map_err(io::Error::other)?;
-        let vote = bytes.map(|bytes| codec::decode(&bytes)).transpose()?;
+        let vote = bytes.map(|bytes| format::decode(&bytes)).transpose()?;
         // Never back to what is kept, should one be under way.
         if let Some(vote) = &vote
             && self.promise.get().is_none()
@@ -136,10 +133,10 @@ impl RaftLogReader<TypeConfig> for LogStorage {
     ) -> Result<Vec<Entry>, io::Error> {
         let rows = self
             .store
-            .read_log(start, end, READ_BYTES_MAX)
+            .read_log(start, end, BATCH_BYTES_MAX)
             .map_err(io::Error::other)?;
         rows.iter()
-            .map(|row| codec::decode(&row.bytes).map_err(io::Error::from))
+            .map(|row| format::decode(&row.bytes).map_err(io::Error::from))
             .collect()
     }
 }
@@ -163,12 +160,12 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         // Before it is kept, and so before anybody is told.
         self.promise.set(vote);
-        let bytes = codec::encode(vote);
+        let bytes = format::encode(vote);
         self.blocking(move |store| store.save_vote(bytes)).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        let bytes = committed.map(|id| codec::encode(&id));
+        let bytes = committed.map(|id| format::encode(&id));
         self.store.save_committed(bytes).map_err(io::Error::other)
     }
 
@@ -189,7 +186,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
                 last = Some(id);
                 LogRow {
                     index: id.index,
-                    bytes: codec::encode(&entry).into(),
+                    bytes: format::encode(&entry).into(),
                 }
             })
             .collect();
@@ -208,19 +205,19 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
                 })),
             }
         });
-        self.store.append(rows, codec::encode(&last), done);
+        self.store.append(rows, format::encode(&last), done);
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let index = last.map(|id| id.index);
-        let id = last.map(|id| codec::encode(&id));
+        let id = last.map(|id| format::encode(&id));
         self.blocking(move |store| store.truncate_after(index, id))
             .await
     }
 
     async fn purge(&mut self, through: LogId) -> Result<(), io::Error> {
-        let id = codec::encode(&through);
+        let id = format::encode(&through);
         self.blocking(move |store| {
             let last = store.log_range().last;
             if last.is_some_and(|last| through.index <= last) {

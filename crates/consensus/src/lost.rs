@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use keyrum_peers::{CallError, Kind};
 use keyrum_store::Store;
+use keyrum_types::planted::{self, Bug};
 use keyrum_types::{LogIndex, NodeId};
 use tokio::sync::watch;
 
@@ -34,14 +35,37 @@ const BEGAN: &str = "began";
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 const ASK_PAUSE: Duration = Duration::from_millis(100);
 
+/// Identifies a divergence marker written by a version that compared only terms, so that a network partition could
+/// cause it. Current markers must not contain these words.
+const UNRELIABLE_MARKER: &str = "has carried out the log through";
+
+fn marker(store: &Store) -> Result<Option<String>, StartError> {
+    Ok(store
+        .meta(LOST)?
+        .map(|reason| String::from_utf8_lossy(&reason).into_owned()))
+}
+
 /// Refuses a store on which its node must not go on.
 pub(crate) fn check(store: &Store) -> Result<(), StartError> {
-    match store.meta(LOST)? {
+    match marker(store)? {
         None => Ok(()),
-        Some(reason) => Err(StartError::Lost(
-            String::from_utf8_lossy(&reason).into_owned(),
+        Some(reason) if reason.contains(UNRELIABLE_MARKER) => Err(StartError::Lost(
+            "an earlier version of Keyrum marked this node's log as diverged, which a network partition could cause \
+             by mistake. Run `keyrum cluster recover` on this data directory, then start the node again"
+                .to_owned(),
         )),
+        Some(reason) => Err(StartError::Lost(reason)),
     }
+}
+
+/// Removes a divergence marker that an earlier version may have written by mistake, and returns whether there was
+/// one. If the logs really have diverged, the nodes detect that again. Any other marker stays and is the error.
+pub fn clear_unreliable_marker(store: &Store) -> Result<bool, StartError> {
+    let unreliable = marker(store)?.is_some_and(|reason| reason.contains(UNRELIABLE_MARKER));
+    if unreliable {
+        store.remove_meta(LOST)?;
+    }
+    check(store).map(|()| unreliable)
 }
 
 /// Whether this store is the first that its node has, as far as the store tells.
@@ -102,19 +126,28 @@ impl Inner {
         let Some(carried_out) = self.shared.last_applied() else {
             return Ok(());
         };
-        let leader = &vote.leader_id;
-        // Looked at last: what an earlier leader sent is late, and says nothing about the log.
-        let late = |(term, _)| term > leader.term;
-        let other = ids.into_iter().find(|id| contradict(carried_out, *id));
-        let Some(other) = other.filter(|_| !self.promise.get().is_some_and(late)) else {
+        let Some(other) = ids.into_iter().find(|id| contradict(carried_out, *id)) else {
             return Ok(());
         };
-        let (me, leader) = (self.config.node, leader.node_id);
+        // Only a leader at least as recent as this node's vote must have all that this node applied. The vote is read
+        // after the applied entry, and from openraft itself: the stored vote can lag behind it.
+        let own = self
+            .raft
+            .with_raft_state(|state| state.vote_ref().leader_id);
+        let own = own.await.map_err(|error| error.to_string())?;
+        let deposed = match planted::is(Bug::TermsCompared) {
+            true => vote.leader_id.term < own.term,
+            false => vote.leader_id < own,
+        };
+        if deposed {
+            return Ok(());
+        }
+        let (me, leader) = (self.config.node, vote.leader_id.node_id);
         let reason = format!(
-            "node {me} has carried out the log through {} (term {}), and the log of node {leader}, the leader, \
-             is another one: it has entry {} of term {}. Some node of the group was started on older data, and \
-             changes that callers were told of may be in the data of node {me} alone: keep a copy of its folder. \
-             To go on without them, remove node {me} from its group and add one with another id",
+            "node {me} has applied the log through entry {} (term {}), but the log of the leader, node {leader}, has \
+             diverged: it has entry {} of term {}. Some node of the Region was started on older data, and \
+             acknowledged writes may exist only on node {me}: keep a copy of its directory. To continue without \
+             them, remove node {me} from its Region and add a node with another id",
             carried_out.index, carried_out.leader_id.term, other.index, other.leader_id.term
         );
         self.stop_for_good(reason.clone()).await;

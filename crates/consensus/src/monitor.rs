@@ -8,6 +8,9 @@ use tokio::sync::watch;
 
 use crate::group::Inner;
 
+/// For how many log entries a snapshot is postponed while a follower receives the previous one.
+const POSTPONED_ENTRIES_MAX: u64 = 1_000_000;
+
 /// Follows openraft: the leader, the members' addresses, a fatal error, and when a snapshot is
 /// worth it.
 pub(crate) async fn monitor(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {
@@ -52,7 +55,12 @@ pub(crate) async fn monitor(inner: Arc<Inner>, mut closing: watch::Receiver<bool
         let keys = inner.shared.keys.load(Ordering::Relaxed);
         let snapshot = inner.shared.snapshot_index.load(Ordering::Acquire);
         // A restart carries out again what came since then.
-        let due = index.saturating_sub(snapshot) >= inner.config.snapshot_every.max(keys / 4);
+        let (behind, every) = (
+            index.saturating_sub(snapshot),
+            inner.config.snapshot_every.max(keys / 4),
+        );
+        let due = behind >= every
+            && (behind - every >= POSTPONED_ENTRIES_MAX || !inner.directory.catch_up.needs_log());
         // Once for each snapshot there is: one that is being built shows when it is done.
         if due && asked_beyond != Some(snapshot) {
             asked_beyond = Some(snapshot);

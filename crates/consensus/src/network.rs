@@ -14,19 +14,20 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{OptionalSend, RPCTypes};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use openraft::{EntryPayload, LogIdOptionExt, OptionalSend};
 
 use crate::directory::Directory;
+use crate::format::Format;
+use crate::pacer::Pacer;
 use crate::snapshot::{Snapshot, SnapshotSource};
-use crate::types::{LogId, Peer, TypeConfig, Vote};
+use crate::snapshot_transfer;
+use crate::types::{Entry, LogId, Peer, TypeConfig, Vote};
 
 /// Entries may wait for a slow disk at the other end longer than a heartbeat may.
 const APPEND_TIMEOUT_MIN: Duration = Duration::from_millis(1500);
 
-/// How long one chunk of a snapshot, or its installation, may take.
-const SNAPSHOT_STEP_TIMEOUT: Duration = Duration::from_secs(20);
+/// The approximate encoded size of an entry without its proposal.
+const ENTRY_OVERHEAD_BYTES: usize = 16;
 
 /// Makes openraft's clients.
 pub(crate) struct Factory {
@@ -55,7 +56,12 @@ impl Factory {
         Client {
             target,
             directory: self.directory.clone(),
-            calls: self.directory.client(target, purpose),
+            calls: match purpose {
+                // Closing its connection frees a partly received snapshot.
+                Purpose::Snapshot => self.directory.client(target, purpose),
+                _ => self.directory.shared(target, purpose),
+            },
+            pacer: Pacer::new(),
         }
     }
 }
@@ -65,34 +71,76 @@ pub(crate) struct Client {
     target: NodeId,
     directory: Arc<Directory>,
     calls: PeerClient,
+    pacer: Pacer,
+}
+
+/// Returns an error after which openraft backs off.
+fn unreachable(reason: impl ToString) -> Unreachable<TypeConfig> {
+    Unreachable::new(&std::io::Error::other(reason.to_string()))
+}
+
+/// Converts the result of a call for openraft.
+fn decode<A: Format>(response: Result<A::Layout, CallError>) -> Result<A, RPCError<TypeConfig>> {
+    let layout = response.map_err(|error| {
+        tracing::debug!(%error, "a call to a peer failed");
+        match error {
+            CallError::Unreachable { .. } => RPCError::Unreachable(Unreachable::new(&error)),
+            CallError::NoAnswer { .. } | CallError::Failed { .. } => {
+                RPCError::Network(NetworkError::new(&error))
+            }
+        }
+    })?;
+    A::from_layout(layout).map_err(|error| RPCError::Network(NetworkError::new(&error)))
+}
+
+/// Keeps the entries that fit `bytes_max`, at least one, and returns their size.
+fn truncate(entries: &mut Vec<Entry>, bytes_max: usize) -> usize {
+    let (mut count, mut bytes) = (0, 0);
+    for entry in &*entries {
+        let size = match &entry.payload {
+            EntryPayload::Normal(proposal) => ENTRY_OVERHEAD_BYTES + proposal.0.len(),
+            EntryPayload::Blank | EntryPayload::Membership(_) => ENTRY_OVERHEAD_BYTES,
+        };
+        if count > 0 && bytes + size > bytes_max {
+            break;
+        }
+        (count, bytes) = (count + 1, bytes + size);
+    }
+    entries.truncate(count);
+    bytes
 }
 
 impl Client {
-    async fn call<Q: Serialize, A: DeserializeOwned>(
+    /// Makes a call of an election on the request connection, which followers also keep open to each other.
+    async fn election_call<Q: Format, A: Format>(
         &self,
         kind: Kind,
-        rpc: RPCTypes,
-        question: &Q,
-        timeout: Duration,
+        request: Q,
+        option: RPCOption,
     ) -> Result<A, RPCError<TypeConfig>> {
-        self.calls
-            .call(kind, question, timeout)
-            .await
-            .map_err(|error| {
-                tracing::debug!(target = self.target, ?rpc, %error, "a call to a peer failed");
-                match error {
-                    CallError::Unreachable { .. } => {
-                        RPCError::Unreachable(Unreachable::new(&error))
-                    }
-                    CallError::NoAnswer { .. } | CallError::Failed { .. } => {
-                        RPCError::Network(NetworkError::new(&error))
-                    }
-                }
-            })
+        let peer = self.directory.requests(self.target);
+        decode(
+            peer.call(kind, &request.to_layout(), option.hard_ttl())
+                .await,
+        )
     }
-}
 
-impl Client {
+    async fn request_vote(
+        &self,
+        kind: Kind,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        if !request.leadership_transfer {
+            self.directory.vote_hold.check().map_err(unreachable)?;
+        }
+        // The winner's first heartbeat must arrive before its voters start an election of their own.
+        self.directory
+            .shared(self.target, Purpose::Heartbeat)
+            .connect_in_background();
+        self.election_call(kind, request, option).await
+    }
+
     /// Tells a node that it does not have an entry any more that it had said to have. openraft takes such a node
     /// for impossible, so it hears of one that cannot be reached.
     async fn forgot(&self, me: NodeId, had: LogId, timeout: Duration) -> RPCError<TypeConfig> {
@@ -103,8 +151,7 @@ impl Client {
         if let Err(error) = told.await {
             tracing::warn!(node, %error, "it could not be told");
         }
-        let lost = std::io::Error::other("it has lost a part of the log that it had");
-        RPCError::Unreachable(Unreachable::new(&lost))
+        unreachable("it has lost a part of the log that it had").into()
     }
 }
 
@@ -113,28 +160,40 @@ impl RaftNetworkV2<TypeConfig> for Client {
 
     async fn append_entries(
         &mut self,
-        rpc: AppendEntriesRequest<TypeConfig>,
+        mut rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         if let Some(committed) = rpc.leader_commit {
             let told = &self.directory.told;
             told.fetch_max(committed.index, Ordering::SeqCst);
         }
-        let timeout = match rpc.entries.is_empty() {
-            true => option.soft_ttl(),
-            false => option.soft_ttl().max(APPEND_TIMEOUT_MIN),
-        };
+        if rpc
+            .entries
+            .first()
+            .is_some_and(|first| first.index() != rpc.prev_log_id.next_index())
+        {
+            return Err(unreachable("the entries were purged while they were read").into());
+        }
+        let offered = rpc.entries.len();
+        let bytes = truncate(&mut rpc.entries, self.pacer.batch_bytes());
+        // openraft itself cancels a heartbeat earlier.
+        let timeout = option.hard_ttl().max(APPEND_TIMEOUT_MIN);
         let (node, term, prev) = (self.target, rpc.vote.leader_id.term, rpc.prev_log_id);
         let acknowledged = &self.directory.acknowledged;
         // Looked at before it is asked: what it says later may be known before this answer.
         let had_prev = prev.filter(|prev| acknowledged.has(node, term, *prev));
-        let answer = self
-            .call(Kind::Append, RPCTypes::AppendEntries, &rpc, timeout)
-            .await?;
+        let request = rpc.to_layout();
+        let call = self
+            .pacer
+            .call(&self.calls, Kind::Append, &request, bytes, timeout);
+        let answer = decode(call.await)?;
         match &answer {
             AppendEntriesResponse::Success => {
                 let last = rpc.entries.last().map(RaftEntry::log_id);
                 acknowledged.note(node, term, last.or(prev));
+                if rpc.entries.len() < offered {
+                    return Ok(AppendEntriesResponse::PartialSuccess(last));
+                }
             }
             AppendEntriesResponse::PartialSuccess(last) => acknowledged.note(node, term, *last),
             AppendEntriesResponse::Conflict => {
@@ -152,8 +211,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call(Kind::Vote, RPCTypes::Vote, &rpc, option.soft_ttl())
-            .await
+        self.request_vote(Kind::Vote, rpc, option).await
     }
 
     async fn pre_vote(
@@ -161,8 +219,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call(Kind::PreVote, RPCTypes::Vote, &rpc, option.soft_ttl())
-            .await
+        self.request_vote(Kind::PreVote, rpc, option).await
     }
 
     async fn transfer_leader(
@@ -170,13 +227,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call(
-            Kind::TransferLeader,
-            RPCTypes::TransferLeader,
-            &request,
-            option.soft_ttl(),
-        )
-        .await
+        self.election_call(Kind::TransferLeader, request, option)
+            .await
     }
 
     async fn full_snapshot(
@@ -187,37 +239,12 @@ impl RaftNetworkV2<TypeConfig> for Client {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let last = snapshot.meta.last_log_id;
-        let send = async {
-            let fail = |error: &CallError| StreamingError::Unreachable(Unreachable::new(error));
-            let (meta, digest, mut chunks) = snapshot
-                .snapshot
-                .open()
-                .map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
-            let begin = (vote, meta, digest);
-            let calls = &self.calls;
-            calls
-                .call::<_, ()>(Kind::SnapshotBegin, &begin, SNAPSHOT_STEP_TIMEOUT)
-                .await
-                .map_err(|error| fail(&error))?;
-            while let Some(chunk) = chunks
-                .next_chunk()
-                .map_err(|error| StreamingError::Network(NetworkError::new(&error)))?
-            {
-                calls
-                    .call::<_, ()>(Kind::SnapshotChunk, &chunk, SNAPSHOT_STEP_TIMEOUT)
-                    .await
-                    .map_err(|error| fail(&error))?;
-            }
-            calls
-                .call(Kind::SnapshotEnd, &(), SNAPSHOT_STEP_TIMEOUT)
-                .await
-                .map_err(|error| fail(&error))
-        };
+        let send = snapshot_transfer::send(&self.directory, &self.calls, vote, snapshot.snapshot);
         let sent = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             sent = send => sent,
         };
-        let answer: SnapshotResponse<TypeConfig> = sent?;
+        let answer = sent.map_err(unreachable)?;
         if answer.vote == vote {
             let (term, acknowledged) = (vote.leader_id.term, &self.directory.acknowledged);
             acknowledged.note(self.target, term, last);

@@ -1,4 +1,4 @@
-//! A leader that no majority follows any more makes way for one that has a majority.
+//! A leader's heartbeats. A leader that has lost its quorum pauses them, so that another can be elected.
 //!
 //! A follower that still hears from such a leader gives no other its vote, and a majority that is connected
 //! may need that vote. So the leader falls silent for a while, and takes no commands meanwhile: their entries
@@ -15,18 +15,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::group::Inner;
-use crate::timing::{ELECTION_MS_MAX, VOTE_LEASE_MS};
 
-/// How often a leader looks whether it is followed.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-
-/// How long its followers may take to say so.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// How long it is silent: its followers forget it, one of them stands for election, and once more if two did.
-const SILENT_FOR: Duration = Duration::from_millis(VOTE_LEASE_MS + 2 * ELECTION_MS_MAX);
-
-/// How often it asks again meanwhile.
+/// How often a silent leader checks for a quorum.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
 /// Watches over this node's leadership until it closes.
@@ -35,7 +25,7 @@ pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>)
     let me = inner.config.node;
     let watch = async {
         while leader.wait_for(|leader| *leader == Some(me)).await.is_ok() {
-            sleep(LOOK_EVERY).await;
+            sleep(inner.quorum_check_interval()).await;
             if inner.is_leader_alone().await && !planted::is(Bug::LeaderStays) {
                 inner.be_silent().await;
             }
@@ -44,10 +34,28 @@ pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>)
     tokio::select! {
         _ = closing.wait_for(|closing| *closing) => {}
         () = watch => {}
+        () = inner.send_heartbeats() => {}
     }
 }
 
 impl Inner {
+    /// Sends heartbeats whenever this node leads, until openraft stops.
+    async fn send_heartbeats(&self) {
+        let (mut leader, me) = (self.leader.subscribe(), self.config.node);
+        while leader.wait_for(|leader| *leader == Some(me)).await.is_ok() {
+            let silent = self.silent.load(Ordering::Acquire);
+            if !silent && self.raft.trigger().heartbeat().await.is_err() {
+                return;
+            }
+            sleep(self.config.timing.heartbeat()).await;
+        }
+    }
+
+    /// Returns how often a leader checks its quorum, and how long followers may take to respond.
+    fn quorum_check_interval(&self) -> Duration {
+        self.config.timing.election_timeout() * 5 / 7
+    }
+
     fn leads(&self) -> bool {
         *self.leader.borrow() == Some(self.config.node)
     }
@@ -57,11 +65,11 @@ impl Inner {
     async fn is_leader_alone(&self) -> bool {
         let is_recent = {
             let acked = self.metrics.borrow_watched().last_quorum_acked;
-            acked.is_some_and(|acked| acked.elapsed() < Duration::from_millis(VOTE_LEASE_MS))
+            acked.is_some_and(|acked| acked.elapsed() < self.config.timing.election_timeout())
         };
         let is_followed = async {
             matches!(
-                timeout(ANSWER_TIMEOUT, self.ask_followers()).await,
+                timeout(self.quorum_check_interval(), self.ask_followers()).await,
                 Ok(Some(_))
             )
         };
@@ -72,12 +80,11 @@ impl Inner {
         tracing::warn!(region = %self.config.region, node = self.config.node,
             "no majority follows this leader: it is silent for a moment, so that another can be elected");
         self.silent.store(true, Ordering::Release);
-        self.raft.runtime_config().heartbeat(false);
-        let until = Instant::now() + SILENT_FOR;
+        // Long enough for the vote hold to expire, and for two elections.
+        let until = Instant::now() + 3 * self.config.timing.election_timeout();
         while Instant::now() < until && self.is_leader_alone().await {
             sleep(ASK_AGAIN).await;
         }
-        self.raft.runtime_config().heartbeat(true);
         self.silent.store(false, Ordering::Release);
     }
 }

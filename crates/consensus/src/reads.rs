@@ -23,7 +23,6 @@ use tokio::time::Instant;
 use crate::config::StopReason;
 use crate::group::{Group, Inner};
 use crate::rounds::Rounds;
-use crate::timing::LEASE;
 
 /// How long a reader waits; together with the way there and back an answer comes within 5 s.
 const READ_LIMIT: Duration = Duration::from_millis(4500);
@@ -94,6 +93,8 @@ pub(crate) enum ReadQuestion {
     LeaseIndex,
     /// Anybody: whether it follows this leader of this term, and has voted for no other since.
     Follows(u64, NodeId),
+    /// The leader: how long its lease requires followers to withhold their votes.
+    VoteHold,
 }
 
 /// The answer.
@@ -102,6 +103,7 @@ pub(crate) enum ReadAnswer {
     Index(LogIndex),
     NotNow,
     Follows(bool),
+    VoteHold(Duration),
 }
 
 impl Group {
@@ -182,7 +184,7 @@ async fn one_round(inner: &Arc<Inner>, lease: bool) -> Option<LogIndex> {
     };
     match peer.call(Kind::ReadIndex, &question, ROUND_TIMEOUT).await {
         Ok(ReadAnswer::Index(index)) => Some(index),
-        Ok(ReadAnswer::NotNow | ReadAnswer::Follows(_)) => None,
+        Ok(ReadAnswer::NotNow | ReadAnswer::Follows(_) | ReadAnswer::VoteHold(_)) => None,
         Err(error) => {
             tracing::debug!(%error, "no read index from the leader");
             None
@@ -264,7 +266,7 @@ impl Inner {
             // Whoever hands over, or is removed, lets another lead before the lease is over.
             && !self.handing_over.load(Ordering::Acquire)
             && membership.get_joint_config().iter().all(|voters| voters.contains(&me))
-            && acked.elapsed() < LEASE
+            && acked.elapsed() < self.config.timing.lease()
     }
 
     /// How far this Region's log may be known to anybody as carried out, if this node leads and has applied
@@ -376,6 +378,10 @@ impl Inner {
         if let Some(index) = self.ask_followers().await {
             return Some(index);
         }
+        // openraft's round is a heartbeat, which would keep followers from electing another leader.
+        if self.silent.load(Ordering::Acquire) {
+            return None;
+        }
         // Without a term that this node can judge itself, openraft's round to a quorum is always right.
         match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
             Ok(linearizer) => {
@@ -406,6 +412,7 @@ impl Inner {
                     return ReadAnswer::Index(index);
                 }
             }
+            ReadQuestion::VoteHold => return ReadAnswer::VoteHold(self.config.timing.vote_hold()),
             ReadQuestion::Index => {}
         }
         let round = tokio::time::timeout(ROUND_TIMEOUT, self.ask_raft()).await;

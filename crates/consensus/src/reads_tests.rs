@@ -29,6 +29,7 @@ async fn start(node: NodeId, peers: &BTreeMap<NodeId, String>, world: World) -> 
         bootstrap: true,
         snapshot_every: 1000,
         history_rows_max: None,
+        timing: Default::default(),
     };
     let disk = SimDisk::new().shared();
     let store = Store::open(disk, Path::new("node"), StoreConfig::default()).unwrap();

@@ -14,9 +14,9 @@ use openraft::vote::RaftLeaderId as _;
 use openraft::{EntryPayload, Membership};
 
 use crate::config::StartError;
-use crate::lost;
 use crate::snapshot::StoredMeta;
 use crate::types::{Entry, LogId, Peer, Vote};
+use crate::{format, lost};
 
 /// What a node that does not run knows of its group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +25,8 @@ pub struct Remains {
     pub voters: BTreeSet<NodeId>,
     /// Where its log ends; `None` if it has nothing.
     pub last_log: Option<LogIndex>,
+    /// The term and node of the leader that wrote the last entry.
+    pub last_log_leader: Option<(u64, NodeId)>,
 }
 
 fn unreadable(error: impl std::fmt::Display) -> StartError {
@@ -45,18 +47,22 @@ pub fn remains(store: &Store) -> Result<Remains, StartError> {
             .collect();
     }
     for row in store.read_log(0, u64::MAX, usize::MAX)? {
-        let entry: Entry = codec::decode(&row.bytes).map_err(unreadable)?;
+        let entry: Entry = format::decode(&row.bytes).map_err(unreadable)?;
         if let EntryPayload::Membership(membership) = entry.payload {
             voters = membership.voter_ids().collect();
         }
     }
-    let last_log = last(store)?.map(|id| id.index);
-    Ok(Remains { voters, last_log })
+    let last = last(store)?;
+    Ok(Remains {
+        voters,
+        last_log: last.map(|id| id.index),
+        last_log_leader: last.map(|id| (id.leader_id.term, id.leader_id.node_id)),
+    })
 }
 
-fn last(store: &Store) -> Result<Option<LogId>, StartError> {
+pub(crate) fn last(store: &Store) -> Result<Option<LogId>, StartError> {
     let ids = [store.purged_id(), store.last_id()].into_iter().flatten();
-    let ids = ids.map(|bytes| codec::decode::<LogId>(&bytes).map_err(unreadable));
+    let ids = ids.map(|bytes| format::decode::<LogId>(&bytes).map_err(unreadable));
     Ok(ids.collect::<Result<Vec<_>, _>>()?.into_iter().max())
 }
 
@@ -66,23 +72,23 @@ pub fn begin_alone(store: &Store, node: NodeId, addr: &str) -> Result<(), StartE
     let last = last(store)?.ok_or_else(nothing)?;
     let voted = store.vote()?;
     let voted: Option<Vote> = voted
-        .map(|bytes| codec::decode(&bytes).map_err(unreadable))
+        .map(|bytes| format::decode(&bytes).map_err(unreadable))
         .transpose()?;
     let voted = voted.map_or(0, |vote| vote.leader_id.term);
     let vote = Vote::new(last.leader_id.term.max(voted) + 1, node);
     // First: no entry may be of a later term than the node knows.
-    store.save_vote(codec::encode(&vote))?;
+    store.save_vote(format::encode(&vote))?;
     let id = LogId::new(vote.leader_id.to_committed(), last.index + 1);
     let addr = addr.to_owned();
     let members = BTreeMap::from([(node, Peer { addr })]);
     let membership = Membership::new(vec![BTreeSet::from([node])], members).map_err(unreadable)?;
     let row = LogRow {
         index: id.index,
-        bytes: codec::encode(&Entry::new_membership(id, membership)).into(),
+        bytes: format::encode(&Entry::new_membership(id, membership)).into(),
     };
     let (done, written) = mpsc::channel();
     let done = Box::new(move |result| drop(done.send(result)));
-    store.append(vec![row], codec::encode(&id), done);
+    store.append(vec![row], format::encode(&id), done);
     let written = written.recv();
     Ok(written.map_err(unreadable)??)
 }

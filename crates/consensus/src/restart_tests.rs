@@ -23,6 +23,7 @@ async fn start(folder: &Path) -> Group {
         bootstrap: true,
         snapshot_every: 1000,
         history_rows_max: None,
+        timing: Default::default(),
     };
     let store = Store::open(RealDisk::shared(), folder, StoreConfig::default()).unwrap();
     let links = Links::simulated("restart", &region, 1);
@@ -48,7 +49,7 @@ async fn a_restarted_node_gives_no_vote_for_a_lease() {
         assert!(Instant::now() < deadline, "it never votes again");
         sleep(Duration::from_millis(10)).await;
     }
-    assert!(before.elapsed() > crate::timing::LEASE);
+    assert!(before.elapsed() > crate::Timing::default().lease());
     again.ready().await.unwrap();
     again.shutdown().await;
 }

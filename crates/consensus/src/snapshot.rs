@@ -21,6 +21,7 @@ pub(crate) type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, 
 /// What a snapshot's file says about it.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct StoredMeta {
+    #[serde(with = "crate::format")]
     pub(crate) meta: SnapshotMeta,
     pub(crate) digest: Digest,
     /// Whether it came from a peer: then this node's history has a hole before it.

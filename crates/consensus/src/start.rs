@@ -25,9 +25,9 @@ use crate::log_storage::LogStorage;
 use crate::machine::Machine;
 use crate::monitor::monitor;
 use crate::network::Factory;
-use crate::timing::{ELECTION_MS_MAX, ELECTION_MS_MIN, HEARTBEAT_MS, SILENCE_AFTER_RESTART};
+use crate::timing::VOTE_HOLD_MAX;
 use crate::types::{Peer, Runtime};
-use crate::{digests, domain, lost, quorum};
+use crate::{digests, domain, lost, quorum, readiness};
 
 /// Entries kept behind a snapshot, so that a node that lags a little needs no snapshot.
 const LOG_KEPT_BEHIND_SNAPSHOT: u64 = 1000;
@@ -161,6 +161,8 @@ impl Group {
             silent: AtomicBool::new(false),
             proposing: AtomicU64::new(0),
             leader_changes: AtomicU64::new(0),
+            snapshots_begun: AtomicU64::new(0),
+            readiness: readiness::Monitor::default(),
             neighbours: Mutex::default(),
             receiver: Mutex::new(None),
         });
@@ -191,6 +193,7 @@ impl Group {
             inner.closing.subscribe(),
         ));
         tasks.spawn_background(quorum::watch(inner.clone(), inner.closing.subscribe()));
+        tasks.spawn_background(readiness::watch(inner.clone(), inner.closing.subscribe()));
         if has_voted {
             let (inner, closing) = (inner.clone(), inner.closing.subscribe());
             tasks.spawn_background(async move { inner.stand_later(closing).await });
@@ -247,9 +250,10 @@ impl Inner {
     async fn stand_later(&self, mut closing: watch::Receiver<bool>) {
         let mut draw = [0; 8];
         self.world.entropy.fill(&mut draw);
-        let apart = Duration::from_millis(u64::from_le_bytes(draw) % ELECTION_MS_MIN);
+        let spread_ms = self.config.timing.vote_hold().as_millis() as u64 / 2;
+        let apart = Duration::from_millis(u64::from_le_bytes(draw) % spread_ms);
         let ended = closing.wait_for(|closing| *closing);
-        if tokio::time::timeout(SILENCE_AFTER_RESTART + apart, ended)
+        if tokio::time::timeout(VOTE_HOLD_MAX + apart, ended)
             .await
             .is_err()
         {
@@ -261,11 +265,16 @@ impl Inner {
 }
 
 fn raft_config(config: &GroupConfig, may_stand: bool) -> Result<openraft::Config, String> {
+    let timeout_ms = config.timing.election_timeout().as_millis() as u64;
     openraft::Config {
         cluster_name: config.region.to_string(),
-        heartbeat_interval: HEARTBEAT_MS,
-        election_timeout_min: ELECTION_MS_MIN,
-        election_timeout_max: ELECTION_MS_MAX,
+        // openraft discards a heartbeat response that takes longer than this, and rejects writes without them. So
+        // this is as long as openraft allows, and `quorum` sends the heartbeats.
+        heartbeat_interval: timeout_ms / 2 - 1,
+        enable_heartbeat: false,
+        election_timeout_min: timeout_ms / 2,
+        // Also how long a follower withholds its vote.
+        election_timeout_max: timeout_ms,
         enable_pre_vote: Some(true),
         enable_elect: may_stand,
         // A leader that restarts in its old term does not know how far it had committed, so its

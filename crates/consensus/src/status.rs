@@ -43,6 +43,9 @@ pub struct NodeStatus {
     pub leader: Option<NodeId>,
     /// Where its log ends.
     pub last_log: Option<LogIndex>,
+    /// The term and node of the leader that wrote its last entry.
+    #[serde(default)]
+    pub last_log_leader: Option<(u64, NodeId)>,
     /// The last entry it knows to be committed.
     pub committed: Option<LogIndex>,
     /// The last entry it has applied.
@@ -173,6 +176,10 @@ impl Group {
             term: metrics.current_term,
             leader: metrics.current_leader,
             last_log: metrics.last_log_index,
+            last_log_leader: {
+                let last = crate::rescue::last(&inner.store).ok().flatten();
+                last.map(|id| (id.leader_id.term, id.leader_id.node_id))
+            },
             committed: metrics.local_committed.map(|id| id.index),
             applied: metrics.last_applied.map(|id| id.index),
             digest: view.state.digest().to_string(),

@@ -1,22 +1,118 @@
-//! How long heartbeats, votes and leases last: each leans on the others.
+//! Heartbeat, election and lease times, and how they depend on each other.
 
 use std::time::Duration;
 
-/// How often a leader tells its followers that it is there, in milliseconds.
-pub(crate) const HEARTBEAT_MS: u64 = 200;
+const HEARTBEAT_DEFAULT: Duration = Duration::from_millis(200);
+const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
+const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
-/// How long after a leader's last message a node gives no other its vote, in milliseconds. A node
-/// asks for votes itself after this and a time between the bounds, so 1.05 to 1.4 s.
-pub(crate) const VOTE_LEASE_MS: u64 = 700;
-pub(crate) const ELECTION_MS_MIN: u64 = 350;
-/// openraft takes its vote lease from this.
-pub(crate) const ELECTION_MS_MAX: u64 = VOTE_LEASE_MS;
+/// The longest time for which any leader relies on a follower not voting, whatever its settings or version. It is
+/// also the default election timeout. A node that does not know its leader's settings waits this long, for example
+/// after a restart.
+pub(crate) const VOTE_HOLD_MAX: Duration = Duration::from_millis(700);
 
-/// How long after a quorum last answered a leader relies on its lease. Less than the time for which
-/// those who answered give no vote, restarted ones included, by a margin for clocks that run at
-/// different speeds.
-pub(crate) const LEASE: Duration = Duration::from_millis(VOTE_LEASE_MS / 7 * 6);
+/// A node's validated heartbeat interval and election timeout. The nodes of a Region may disagree about them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Timing {
+    heartbeat: Duration,
+    election_timeout: Duration,
+}
 
-/// How long a restarted node gives no vote, not to itself either: it does not remember whose heartbeats it
-/// answered, and that leader may still rely on the answer.
-pub(crate) const SILENCE_AFTER_RESTART: Duration = Duration::from_millis(VOTE_LEASE_MS);
+/// Why a heartbeat interval and an election timeout are invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TimingError {
+    /// The election timeout is out of range.
+    #[error("the election timeout must be between 100ms and 30s")]
+    ElectionTimeout,
+    /// The heartbeat interval is too short.
+    #[error("the heartbeat interval must be at least 10ms")]
+    HeartbeatTooShort,
+    /// One late heartbeat would start an election.
+    #[error(
+        "the heartbeat interval must be at most a third of the election timeout ({}ms): shorten the heartbeat \
+         interval or raise the election timeout", .0.as_millis()
+    )]
+    HeartbeatTooLong(Duration),
+}
+
+impl Default for Timing {
+    fn default() -> Self {
+        Self {
+            heartbeat: HEARTBEAT_DEFAULT,
+            election_timeout: VOTE_HOLD_MAX,
+        }
+    }
+}
+
+impl Timing {
+    /// Validates the settings. The default heartbeat interval shrinks with a short election timeout.
+    pub fn new(
+        heartbeat: Option<Duration>,
+        election_timeout: Option<Duration>,
+    ) -> Result<Self, TimingError> {
+        let election_timeout = election_timeout.unwrap_or(VOTE_HOLD_MAX);
+        if !(ELECTION_TIMEOUT_MIN..=ELECTION_TIMEOUT_MAX).contains(&election_timeout) {
+            return Err(TimingError::ElectionTimeout);
+        }
+        let heartbeat = heartbeat.unwrap_or(HEARTBEAT_DEFAULT.min(election_timeout * 2 / 7));
+        if heartbeat < HEARTBEAT_MIN {
+            return Err(TimingError::HeartbeatTooShort);
+        }
+        if heartbeat > election_timeout / 3 {
+            return Err(TimingError::HeartbeatTooLong(election_timeout));
+        }
+        Ok(Self {
+            heartbeat,
+            election_timeout,
+        })
+    }
+
+    /// Returns the interval between a leader's heartbeats.
+    pub fn heartbeat(self) -> Duration {
+        self.heartbeat
+    }
+
+    /// Returns how long after its leader's last message a node grants no vote. It starts an election itself after
+    /// 1.5 to 2 times as long. Votes and heartbeats must complete in half of this time.
+    pub fn election_timeout(self) -> Duration {
+        self.election_timeout
+    }
+
+    /// Returns how long this node, as leader, relies on its followers not voting.
+    pub(crate) fn vote_hold(self) -> Duration {
+        self.election_timeout.min(VOTE_HOLD_MAX)
+    }
+
+    /// Returns how long a quorum's response lets a leader serve lease reads: the vote hold, less a margin for clock
+    /// drift.
+    pub(crate) fn lease(self) -> Duration {
+        self.vote_hold() * 6 / 7
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches unusable settings that are accepted, and a lease that outlasts a default follower's promise.
+    #[test]
+    fn settings_are_validated_and_leases_are_capped() {
+        let ms = |ms| Some(Duration::from_millis(ms));
+        assert_eq!(Timing::new(None, None), Ok(Timing::default()));
+        for (heartbeat, timeout) in [
+            (ms(0), None),
+            (ms(234), None),
+            (None, ms(99)),
+            (None, ms(30_001)),
+        ] {
+            assert!(Timing::new(heartbeat, timeout).is_err());
+        }
+        for (timeout, lease) in [(140, 120), (700, 600), (30_000, 600)] {
+            assert_eq!(
+                Some(Timing::new(None, ms(timeout)).unwrap().lease()),
+                ms(lease)
+            );
+        }
+    }
+}

@@ -23,6 +23,9 @@ openraft::declare_raft_types!(
         AsyncRuntime = Runtime,
 );
 
+/// A term and a node, ordered in that way. One term can have several leaders, so never compare terms alone.
+pub(crate) type LeaderId = openraft::type_config::alias::LeaderIdOf<TypeConfig>;
+pub(crate) type Membership = openraft::Membership<NodeId, Peer>;
 pub(crate) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
 pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
@@ -53,11 +56,8 @@ impl fmt::Display for EncodedProposal {
 
 /// What applying a log entry gave; `None` for openraft's own entries. And when a majority had it and this node
 /// began to apply it, if a span is to tell.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ApplyResult(
-    pub(crate) Option<Applied>,
-    #[serde(skip)] pub(crate) Option<Instant>,
-);
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ApplyResult(pub(crate) Option<Applied>, pub(crate) Option<Instant>);
 
 impl fmt::Display for ApplyResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -116,6 +116,7 @@ impl Cluster {
             bootstrap: self.peers.contains_key(&node),
             snapshot_every: self.snapshot_every,
             history_rows_max: None,
+            timing: Default::default(),
         }
     }
 

@@ -29,7 +29,7 @@ use crate::control::{self, Process, Reply, Request};
 use crate::reach::{self, Reached};
 use crate::run::{Node, NotRunning, RunFile};
 use crate::signals::Signals;
-use crate::{Failure, bundle, certs, joining, members, rescue, reunion, supervisor};
+use crate::{Failure, bundle, certs, joining, members, recover, rescue, reunion, supervisor};
 
 pub(crate) use crate::reach::{ask, folder, told};
 
@@ -78,6 +78,7 @@ pub(crate) async fn run(verb: Cluster) -> Result<ExitCode, Failure> {
         Cluster::Resume(args) => tell(&args, |node| Request::Resume { node }).await?,
         Cluster::Add(args) => add(&args).await?,
         Cluster::Remove(args) => remove(&args).await?,
+        Cluster::Recover(place) => recover::run(&place)?,
         Cluster::Rescue(args) => rescue::run(&args).await?,
         Cluster::Reunite(args) => reunion::run(&args).await?,
         Cluster::AddRegion(args) => add_region(args).await?,
@@ -446,7 +447,7 @@ fn verdicts<'a>(
             .iter()
             .filter_map(|line| line.status.as_ref())
             .filter(in_region)
-            .max_by_key(|status| (status.term, status.leader == Some(status.node)));
+            .max_by_key(|status| (status.term, status.leader == Some(status.node), status.node));
         let channels = leader.map_or(&[][..], |status| &status.channels);
         for channel in channels {
             if channel.waiting > 0 {

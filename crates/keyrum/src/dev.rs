@@ -106,6 +106,10 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
     let regions: Vec<_> = regions.into_iter().map(|(name, _)| name).collect();
     topology.propagation_delay = args.propagation_delay;
     topology.hold_transient = args.hold_transient;
+    topology.set_timing(keyrum_consensus::Timing::new(
+        args.heartbeat,
+        args.election_timeout,
+    )?);
     topology.allow_origins = args.allow_origin;
     topology.allow_reads(args.weakest_reads)?;
     topology.attestation_root = args.attestation_root;

@@ -36,6 +36,7 @@ mod power;
 mod process;
 mod progress;
 mod reach;
+mod recover;
 mod rescue;
 mod reunion;
 mod run;

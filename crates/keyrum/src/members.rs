@@ -74,7 +74,7 @@ impl<'r> Group<'r> {
         let leaving = leaves.then_some(self.of);
         check_majority(&self.of.region, &self.statuses, leaving)?;
         let leaders = self.statuses.iter().filter(|s| s.role == Role::Leader);
-        let leader = leaders.max_by_key(|status| status.term);
+        let leader = leaders.max_by_key(|status| (status.term, status.node));
         let leader = leader.expect("there is one where a majority is");
         let name = NodeName {
             region: self.of.region.clone(),

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use keyrum_consensus::{begin_alone, check_owner, remains};
+use keyrum_consensus::{Remains, begin_alone, check_owner, remains};
 use keyrum_node::data::DataFolder;
 use keyrum_node::output;
 use keyrum_peers::NodeName;
@@ -102,8 +102,8 @@ pub(crate) async fn run(args: &cli::Rescue) -> Result<(), Failure> {
                 }
                 .into());
             }
-            Some(last) if *last > own.last_log => {
-                let (node, last) = (other.clone(), last.unwrap_or(0));
+            Some(end) if end.is_newer_than(&LogEnd::from(&own)) => {
+                let (node, last) = (other.clone(), end.index.unwrap_or(0));
                 return Err(Trouble::Newer { node, last }.into());
             }
             Some(_) => {}
@@ -126,11 +126,11 @@ pub(crate) async fn run(args: &cli::Rescue) -> Result<(), Failure> {
 }
 
 /// Whether a node's data is in this folder.
-fn has_data(folder: &DataFolder, node: &NodeName) -> bool {
+pub(crate) fn has_data(folder: &DataFolder, node: &NodeName) -> bool {
     folder.node(node).is_some() && folder.store(node).join("mark").exists()
 }
 
-fn open(folder: &DataFolder, node: &NodeName) -> Result<Store, Failure> {
+pub(crate) fn open(folder: &DataFolder, node: &NodeName) -> Result<Store, Failure> {
     let opened = Store::open(
         RealDisk::shared(),
         &folder.store(node),
@@ -150,20 +150,66 @@ async fn ends(
     world: &World,
     folder: &DataFolder,
     nodes: &[NodeName],
-) -> Result<BTreeMap<NodeName, Option<LogIndex>>, Failure> {
+) -> Result<BTreeMap<NodeName, LogEnd>, Failure> {
     let reached = Reached::apart(folder)?;
     let asked = nodes.iter().map(async |node| {
         let admin = reached.admin(world, node)?;
         let status = admin.status().await.ok();
         let last = match status {
-            Some(status) => Some(status.last_log),
+            Some(status) => Some(LogEnd {
+                leader: status.last_log_leader,
+                index: status.last_log,
+            }),
             None if has_data(folder, node) => {
                 let store = open(folder, node).ok()?;
-                remains(&store).ok().map(|remains| remains.last_log)
+                remains(&store).ok().as_ref().map(LogEnd::from)
             }
             None => None,
         };
         Some((node.clone(), last?))
     });
     Ok(join_all(asked).await.into_iter().flatten().collect())
+}
+
+/// The last entry of a node's log.
+struct LogEnd {
+    /// The term and node of the leader that wrote it. Running nodes of older versions do not report this.
+    leader: Option<(u64, NodeId)>,
+    index: Option<LogIndex>,
+}
+
+impl From<&Remains> for LogEnd {
+    fn from(remains: &Remains) -> Self {
+        Self {
+            leader: remains.last_log_leader,
+            index: remains.last_log,
+        }
+    }
+}
+
+impl LogEnd {
+    /// Compares two logs as an election does: a deposed leader's log can be longer and still lack committed entries.
+    fn is_newer_than(&self, other: &Self) -> bool {
+        (self.leader.or(other.leader), self.index) > (other.leader, other.index)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a rescue that prefers a deposed leader's uncommitted entries to acknowledged ones.
+    #[test]
+    fn the_later_leader_wins_over_the_longer_log() {
+        let end = |leader, index| LogEnd {
+            leader,
+            index: Some(index),
+        };
+        let current = end(Some((4, 2)), 10);
+        for deposed in [end(Some((3, 3)), 50), end(Some((4, 1)), 50)] {
+            assert!(current.is_newer_than(&deposed) && !deposed.is_newer_than(&current));
+        }
+        assert!(end(None, 11).is_newer_than(&current));
+        assert!(!end(None, 10).is_newer_than(&current));
+    }
 }

@@ -223,6 +223,7 @@ impl Running {
             neighbours: folder.neighbours(&name.region),
             bootstrap: !region.founded && region.founders.contains(&name.id),
             snapshot_every: topology.snapshot_entries,
+            timing: topology.timing(),
             history_rows_max: match topology.history {
                 History::Bounded | History::All => None,
                 History::Entries(count) => Some(count),

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_consensus::ReadMode;
+use keyrum_consensus::{ReadMode, Timing, TimingError};
 use keyrum_peers::SimulatedLink;
 use keyrum_server::console::Console;
 use keyrum_server::http::WebOrigin;
@@ -115,6 +115,12 @@ pub struct Topology {
     /// Log entries between two snapshots of a node; 1 or more.
     #[serde(default = "default_snapshot_entries")]
     pub snapshot_entries: u64,
+    /// The interval between a leader's heartbeats.
+    #[serde(default, deserialize_with = "some_duration")]
+    heartbeat: Option<Duration>,
+    /// How long a follower waits for its leader before it votes for another.
+    #[serde(default, deserialize_with = "some_duration")]
+    election_timeout: Option<Duration>,
     /// The data folder when the command line names none; relative to the working folder.
     #[serde(default)]
     pub data: Option<PathBuf>,
@@ -328,6 +334,8 @@ impl Topology {
             audit: None,
             history: History::default(),
             snapshot_entries: DEFAULT_SNAPSHOT_ENTRIES,
+            heartbeat: None,
+            election_timeout: None,
             data: None,
             regions: regions.iter().map(plan).collect(),
             links: Vec::new(),
@@ -336,6 +344,17 @@ impl Topology {
             .check()
             .map_err(|(_, what)| TopologyError::Flags(what))?;
         Ok(topology)
+    }
+
+    /// Returns the heartbeat interval and election timeout.
+    pub fn timing(&self) -> Timing {
+        Timing::new(self.heartbeat, self.election_timeout).expect("validated with the topology")
+    }
+
+    /// Sets the heartbeat interval and election timeout.
+    pub fn set_timing(&mut self, timing: Timing) {
+        self.heartbeat = Some(timing.heartbeat());
+        self.election_timeout = Some(timing.election_timeout());
     }
 
     /// Lets requests choose no weaker reads than these.
@@ -445,6 +464,13 @@ impl Topology {
                 "tls_cert and tls_key belong together: name both files, or none".to_owned(),
             ));
         }
+        Timing::new(self.heartbeat, self.election_timeout).map_err(|error| {
+            let field = match error {
+                TimingError::ElectionTimeout => "election_timeout",
+                TimingError::HeartbeatTooShort | TimingError::HeartbeatTooLong(_) => "heartbeat",
+            };
+            (Place::Field(field), error.to_string())
+        })?;
         self.check_reads()?;
         let mut regions = BTreeSet::new();
         let mut ports = BTreeSet::from([(None, self.port)]);
@@ -562,6 +588,10 @@ pub fn short_wait(text: &str) -> Result<Duration, String> {
 
 fn wait<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
     short_wait(&String::deserialize(from)?).map_err(de::Error::custom)
+}
+
+fn some_duration<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
+    from_text(from).map(|duration: humantime::Duration| Some(duration.into()))
 }
 
 fn from_text<'de, D, T>(from: D) -> Result<T, D::Error>

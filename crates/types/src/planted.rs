@@ -62,6 +62,9 @@ pub enum Bug {
     ExternalKeyShared,
     /// A node goes on with the certificate that it had at its start, though its file has another.
     RenewalUnseen,
+    /// A node compares only terms to recognize a deposed leader, and mistakes a late append from an earlier leader of
+    /// the same term for data loss.
+    TermsCompared,
 }
 
 impl Bug {

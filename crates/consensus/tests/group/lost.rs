@@ -139,7 +139,7 @@ async fn a_node_that_knows_more_than_its_leader_stops_and_keeps_it() {
     others[0].ready().await.unwrap();
     let second = cluster.start(2).await;
     let words = words_of_stop(&second).await;
-    for part in ["node 2 has carried out", "keep a copy of its folder"] {
+    for part in ["node 2 has applied", "keep a copy of its directory"] {
         assert!(words.contains(part), "{words}");
     }
     assert!(has_key(&second.state(), 9), "it dropped what it had");

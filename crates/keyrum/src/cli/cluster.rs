@@ -37,6 +37,11 @@ pub(crate) enum Cluster {
     /// were acknowledged while this node was away or behind. Refused while any of the nodes named as lost answers, and
     /// as long as a majority may be left.
     Rescue(Rescue),
+    /// Recover nodes that an earlier version wrongly marked as diverged after a network partition
+    ///
+    /// Run it on each affected host while its nodes are stopped. It removes only that marker, loses no data and is
+    /// safe to rerun.
+    Recover(Place),
     /// Have other Regions go on with one that has lost a part of its log
     ///
     /// Needed after `rescue`, or after a Region was put back from an older copy, when `status` says that two Regions do

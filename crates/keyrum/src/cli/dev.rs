@@ -45,6 +45,13 @@ pub(crate) struct Dev {
     /// does not lag
     #[arg(long, default_value = "0s", value_parser = short_wait, value_name = "DURATION")]
     pub(crate) propagation_delay: Duration,
+    /// Interval between a leader's heartbeats, from 10ms to a third of the election timeout [default: 200ms]
+    #[arg(long, value_parser = humantime::parse_duration, value_name = "DURATION")]
+    pub(crate) heartbeat: Option<Duration>,
+    /// How long a follower waits for its leader before it votes for another, 100ms to 30s. Failover takes 1.5 to 2
+    /// times as long [default: 700ms]
+    #[arg(long, value_parser = humantime::parse_duration, value_name = "DURATION")]
+    pub(crate) election_timeout: Option<Duration>,
     /// Let callers choose no weaker reads than these with the header `x-keyrum-consistency`
     #[arg(long, default_value = ReadMode::Eventual.name(), value_parser = read_mode(), value_name = "MODE")]
     pub(crate) weakest_reads: ReadMode,

@@ -13,11 +13,12 @@ const BEGINS: &str = "KEYRUM_";
 
 /// What begins like that and is no flag: of the program, of what it starts, and of its tests; `_` at the end means
 /// all that go on.
-const OTHERS: [&str; 13] = [
+const OTHERS: [&str; 14] = [
     "LOG",
     "CORE_FILES",
     "ENDPOINT",
     "BIN",
+    "FORMER_BIN",
     "CLIENTS",
     "BROWSER",
     "SCREENSHOTS",

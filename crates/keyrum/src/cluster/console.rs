@@ -133,7 +133,11 @@ impl Processes {
         let admins = names.filter_map(|name| reached.admin(&self.world, &name));
         let asked = admins.map(async |admin| {
             let status = admin.status().await.ok()?;
-            Some((status.role == Role::Leader, status.term, admin))
+            Some((
+                status.role == Role::Leader,
+                (status.term, status.node),
+                admin,
+            ))
         });
         let answered = join_all(asked).await.into_iter().flatten();
         let speaker = answered.max_by_key(|(leads, term, _)| (*leads, *term));

@@ -30,7 +30,7 @@ impl Cluster {
             let leader = statuses
                 .iter()
                 .filter(|s| s.leader == Some(s.node))
-                .max_by_key(|s| s.term)
+                .max_by_key(|s| (s.term, s.node))
                 .map(|s| s.node);
             let mut reasons: BTreeMap<_, _> = statuses
                 .iter()

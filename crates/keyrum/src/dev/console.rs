@@ -281,7 +281,7 @@ fn speaker<'s>(state: &'s State, region: &Region) -> Result<&'s Running, Refused
         reachable.filter(|node| node.name.region == *region && !state.has_stopped(&node.name));
     let found = ours.max_by_key(|node| {
         let group = node.service.group();
-        (group.is_leader(), group.term())
+        (group.is_leader(), group.ballot())
     });
     found.ok_or_else(|| Refused(503, format!("no node of {region} runs: restart one first")))
 }

@@ -61,7 +61,7 @@ impl Seen {
         let leads = here.filter_map(|(name, status)| Some((name, status.as_ref()?)));
         leads
             .filter(|(_, status)| status.role == Role::Leader)
-            .max_by_key(|(_, status)| status.term)
+            .max_by_key(|(_, status)| (status.term, status.node))
             .map(|(name, _)| name.id)
     }
 

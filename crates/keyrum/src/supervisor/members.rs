@@ -252,7 +252,7 @@ fn majority(
     leaving: Option<&NodeName>,
 ) -> Result<(), Trouble> {
     // A node that the group has not reached yet knows no voters.
-    let leads = |status: &&NodeStatus| (status.role == Role::Leader, status.term);
+    let leads = |status: &&NodeStatus| (status.role == Role::Leader, status.term, status.node);
     let Some(first) = statuses
         .iter()
         .filter(|s| !s.voters.is_empty())

@@ -315,6 +315,7 @@ impl Machine {
             bootstrap: self.founds.get(),
             snapshot_every: self.shape.snapshot_every,
             history_rows_max: None,
+            timing: Default::default(),
         };
         let links = match &self.shape.certificates {
             None => Links::simulated(CLUSTER, &region, self.place.node),

@@ -142,6 +142,16 @@ fn errors_name_file_and_line() {
         "{text}"
     );
     let rest = format!("{head}nodes = [{{ id = 1 }}]\n");
+    for (setting, cause) in [
+        ("heartbeat = '1s'", "a third"),
+        ("election_timeout = '5ms'", "100ms"),
+    ] {
+        let text = complaint(&format!("credentials = 'any'\n{setting}\n{rest}"));
+        assert!(
+            text.starts_with("x.toml, line 2") && text.contains(cause),
+            "{text}"
+        );
+    }
     let text = complaint(&format!("port = 1\n snapshot_entries = 0\n{rest}"));
     assert!(
         text.starts_with("x.toml, line 2: snapshot_entries"),

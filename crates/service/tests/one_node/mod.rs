@@ -20,6 +20,7 @@ pub(crate) async fn one_node(world: &World) -> Group {
         bootstrap: true,
         snapshot_every: 1000,
         history_rows_max: None,
+        timing: Default::default(),
     };
     let disk = SimDisk::new();
     let store = Store::open(disk.shared(), Path::new("node"), StoreConfig::default()).unwrap();

@@ -1,0 +1,80 @@
+use super::*;
+
+#[track_caller]
+fn check<T: Format>(value: T, released: &[&[u8]]) {
+    let released = [&[1][..], &released.concat()].concat();
+    assert_eq!(encode(&value), released);
+    assert_eq!(encode(&decode::<T>(&released).unwrap()), released);
+}
+
+/// Catches a layout that differs from the bytes that released versions store and send.
+#[test]
+fn layouts_match_the_released_bytes() {
+    const VOTE: &[u8] = &[7, 2, 1];
+    const ID: &[u8] = &[6, 3, 251, 44, 1];
+    const MEMBERS: &[u8] = &[2, 1, 4, 1, 5, 2, 4, 1, b'a', 5, 1, b'b'];
+    let vote = Vote::new_committed(7, 2);
+    let log_id = LogId::new(Vote::new(6, 3).leader_id, 300);
+    let id = Some(log_id);
+    let peer = |addr: &str| Peer { addr: addr.into() };
+    let nodes = BTreeMap::from([(4, peer("a")), (5, peer("b"))]);
+    let members = Membership::new(vec![[4].into(), [5].into()], nodes).unwrap();
+    let entry = |payload| Entry { log_id, payload };
+
+    check(vote, &[VOTE]);
+    check(log_id, &[ID]);
+    check(entry(Payload::Blank), &[ID, &[0]]);
+    check(
+        entry(Payload::Normal(EncodedProposal([8, 9].into()))),
+        &[ID, &[1, 2, 8, 9]],
+    );
+    check(
+        entry(Payload::Membership(members.clone())),
+        &[ID, &[2], MEMBERS],
+    );
+    let meta = SnapshotMeta {
+        last_log_id: id,
+        last_membership: StoredMembership::new(None, members),
+    };
+    check(meta, &[&[1], ID, &[0], MEMBERS, &[0]]);
+    check(SnapshotMeta::default(), &[&[0; 5]]);
+
+    let append = AppendEntriesRequest::<TypeConfig> {
+        vote,
+        prev_log_id: None,
+        entries: vec![entry(Payload::Blank)],
+        leader_commit: id,
+    };
+    check(append, &[VOTE, &[0, 1], ID, &[0, 1], ID]);
+    type Appended = AppendEntriesResponse<TypeConfig>;
+    check(Appended::Success, &[&[0]]);
+    check(Appended::PartialSuccess(id), &[&[1, 1], ID]);
+    check(Appended::Conflict, &[&[2]]);
+    check(Appended::HigherVote(vote), &[&[3], VOTE]);
+    check(
+        VoteRequest::<TypeConfig>::new(vote, id),
+        &[VOTE, &[1], ID, &[0]],
+    );
+    check(
+        VoteResponse::<TypeConfig>::new(vote, id, false),
+        &[VOTE, &[0, 1], ID],
+    );
+    check(SnapshotResponse::<TypeConfig>::new(vote), &[VOTE]);
+
+    check(
+        TransferLeaderRequest::<TypeConfig>::new(vote, 9, id),
+        &[VOTE, &[9, 1], ID],
+    );
+    type Transferred = TransferLeaderResponse<TypeConfig>;
+    check(Transferred::Ok(()), &[&[0]]);
+    let changed = TransferLeaderError::VoteChanged {
+        expected: vote,
+        actual: Vote::new(8, 1),
+    };
+    check(Transferred::Err(changed), &[&[1, 0], VOTE, &[8, 1, 0]]);
+    let behind = TransferLeaderError::LogNotFlushed {
+        expected: id,
+        actual: None,
+    };
+    check(Transferred::Err(behind), &[&[1, 1, 1], ID, &[0]]);
+}

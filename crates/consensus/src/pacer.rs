@@ -1,0 +1,123 @@
+//! Sizes the batches of a log or snapshot transfer to the link that carries them.
+//!
+//! A batch should occupy its link only briefly, because heartbeats queue behind it. Round-trip time and the
+//! receiver's sync do not depend on a batch's size, so they are measured separately and do not shrink it.
+
+use std::time::Duration;
+
+use keyrum_peers::{CallError, Kind, PeerClient};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+const BATCH_BYTES_MIN: usize = 8 << 10;
+pub(crate) const BATCH_BYTES_MAX: usize = 512 << 10;
+
+/// How long one batch should occupy the link.
+const TRANSMIT_TARGET: Duration = Duration::from_millis(100);
+
+/// The slowest rate at which a batch arrives on its first attempt: 0.4 Mbit/s.
+const BYTES_PER_MS_MIN: usize = 50;
+
+/// How far repeated timeouts stretch the next one.
+const TIMEOUT_FACTOR_MAX: u32 = 16;
+
+/// Returns the time to allow for sending `bytes` over a narrow link.
+pub(crate) fn transmit_allowance(bytes: usize) -> Duration {
+    Duration::from_millis((bytes / BYTES_PER_MS_MIN) as u64)
+}
+
+pub(crate) struct Pacer {
+    batch_bytes: usize,
+    /// The duration of a call with the smallest batch.
+    latency: Duration,
+    timeout_factor: u32,
+}
+
+impl Pacer {
+    pub(crate) fn new() -> Self {
+        Self {
+            batch_bytes: BATCH_BYTES_MIN,
+            latency: Duration::MAX,
+            timeout_factor: 1,
+        }
+    }
+
+    /// Returns how many bytes the next batch should have.
+    pub(crate) fn batch_bytes(&self) -> usize {
+        self.batch_bytes
+    }
+
+    /// Sends a batch of `bytes` and adapts to the result. `timeout` excludes the time on the link.
+    pub(crate) async fn call<Q: Serialize, A: DeserializeOwned>(
+        &mut self,
+        peer: &PeerClient,
+        kind: Kind,
+        batch: &Q,
+        bytes: usize,
+        timeout: Duration,
+    ) -> Result<A, CallError> {
+        // Connecting must not count as latency.
+        peer.ensure_connected().await?;
+        let usual = timeout + transmit_allowance(bytes);
+        let (timeout, begun) = (usual * self.timeout_factor, Instant::now());
+        let response = peer.call(kind, batch, timeout).await;
+        let elapsed = begun.elapsed();
+        if elapsed >= timeout {
+            self.timeout_factor = (self.timeout_factor * 2).min(TIMEOUT_FACTOR_MAX);
+        } else if elapsed < usual {
+            self.timeout_factor = 1;
+        }
+        match response {
+            Ok(_) => self.adapt(bytes, elapsed),
+            Err(_) => self.batch_bytes = BATCH_BYTES_MIN,
+        }
+        response
+    }
+
+    fn adapt(&mut self, bytes: usize, elapsed: Duration) {
+        if bytes == 0 {
+            return;
+        }
+        self.latency = match bytes.min(self.batch_bytes) <= BATCH_BYTES_MIN {
+            true => elapsed,
+            false => self.latency.min(elapsed),
+        };
+        let transmit = elapsed - self.latency;
+        let next = if transmit > TRANSMIT_TARGET {
+            let fits = bytes as u128 * TRANSMIT_TARGET.as_micros() / transmit.as_micros();
+            (fits as usize).min(self.batch_bytes / 2)
+        } else if transmit < TRANSMIT_TARGET / 2 {
+            self.batch_bytes.max(2 * bytes)
+        } else {
+            self.batch_bytes
+        };
+        self.batch_bytes = next.clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches batches that stay large on a narrow link, or stay small on a distant or recovered one.
+    #[test]
+    fn batches_follow_bandwidth_and_ignore_latency() {
+        let mut pacer = Pacer::new();
+        let mut settle = |latency_ms: usize, bytes_per_ms: usize| {
+            for _ in 0..20 {
+                let bytes = pacer.batch_bytes();
+                pacer.adapt(
+                    bytes,
+                    Duration::from_millis((latency_ms + bytes / bytes_per_ms) as u64),
+                );
+            }
+            pacer.batch_bytes()
+        };
+        assert_eq!(settle(1, 125_000), BATCH_BYTES_MAX);
+        assert!(settle(1, 125) <= 24 << 10);
+        assert_eq!(settle(1, 125_000), BATCH_BYTES_MAX);
+        assert_eq!(settle(300, 125_000), BATCH_BYTES_MAX);
+        assert!(settle(300, 125) <= 24 << 10);
+    }
+}

@@ -1,0 +1,42 @@
+//! `keyrum cluster recover`: lets nodes start again that an earlier version stopped by mistake.
+
+use keyrum_consensus::clear_unreliable_marker;
+use keyrum_node::data::DataFolder;
+use keyrum_node::output;
+
+use crate::{Failure, cli, reach, rescue};
+
+#[derive(Debug, thiserror::Error)]
+enum RecoverError {
+    #[error("this directory holds no node's data; run the command on the host of the stopped node")]
+    NoData,
+    #[error("{0} node(s) could not be recovered; the lines above give the cause and the next step")]
+    Incomplete(usize),
+}
+
+/// Clears the unreliable divergence marker of every node whose data is on this host.
+pub(crate) fn run(place: &cli::Place) -> Result<(), Failure> {
+    let directory = DataFolder::look(&reach::folder(place)?)?;
+    let mut nodes = directory.nodes();
+    nodes.retain(|node| rescue::has_data(&directory, node));
+    if nodes.is_empty() {
+        return Err(RecoverError::NoData.into());
+    }
+    let mut failed = 0;
+    for node in nodes {
+        let store = rescue::open(&directory, &node);
+        let outcome = match store.and_then(|store| Ok(clear_unreliable_marker(&store)?)) {
+            Ok(true) => "recovered; it can be started again".to_owned(),
+            Ok(false) => "needs no recovery".to_owned(),
+            Err(error) => {
+                failed += 1;
+                error.to_string()
+            }
+        };
+        output::print(&format!("{node}: {outcome}\n"))?;
+    }
+    match failed {
+        0 => Ok(()),
+        _ => Err(RecoverError::Incomplete(failed).into()),
+    }
+}
