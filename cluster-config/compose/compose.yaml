@@ -43,7 +43,8 @@ x-node: &node
       data=/var/lib/keyrum/node bundle=/bundles/$$0-$$1
       [ -e $$data/cluster.json ] || keyrum cluster unpack $$bundle --data $$data <$$bundle.code
       exec keyrum node --region $$0 --node $$1 --config $$data/topology.toml --data $$data
-  healthcheck: {test: [CMD, keyrum, health, "http://127.0.0.1:4601"], interval: 5s}
+  # Readiness needs a quorum, so no node may depend on another being healthy.
+  healthcheck: {test: [CMD, keyrum, health, "http://127.0.0.1:4601"], interval: 5s, start_period: 60s}
   stop_signal: SIGTERM
 
 services:
@@ -81,7 +82,7 @@ services:
     volumes: ["keys:/var/lib/keyrum"]
     ports: ["127.0.0.1:4599:4599"]
     entrypoint: [keyrum, endpoint, --config, /topology, --data, /var/lib/keyrum/keys]
-    healthcheck: {test: [CMD, keyrum, health, "http://127.0.0.1:4599"], interval: 5s}
+    healthcheck: {test: [CMD, keyrum, health, "http://127.0.0.1:4599"], interval: 5s, start_period: 60s}
 
 volumes:
   keys:

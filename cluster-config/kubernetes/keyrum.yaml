@@ -56,7 +56,11 @@ spec:
               exec keyrum node --region us-east-1 --node ${HOSTNAME##*-} --config $KEYRUM_DATA/topology.toml --data $KEYRUM_DATA
           env: [{name: KEYRUM_DATA, value: /var/lib/keyrum/node}]
           ports: [{name: api, containerPort: 4601}, {name: peer, containerPort: 4701}, {name: admin, containerPort: 4801}]
-          readinessProbe: {httpGet: {path: /_keyrum/health, port: api}, periodSeconds: 5, timeoutSeconds: 5}
+          readinessProbe: {httpGet: {path: /_keyrum/health, port: api}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 2}
+          # Liveness ignores quorum, disk and clock: restarting the pod repairs none of them.
+          livenessProbe: {httpGet: {path: /_keyrum/live, port: api}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
+          # The port opens only after the node has loaded its data.
+          startupProbe: {httpGet: {path: /_keyrum/live, port: api}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 300}
           resources: {requests: {cpu: 100m, memory: 128Mi}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
@@ -123,7 +127,11 @@ spec:
               exec keyrum node --region eu-west-1 --node ${HOSTNAME##*-} --config $KEYRUM_DATA/topology.toml --data $KEYRUM_DATA
           env: [{name: KEYRUM_DATA, value: /var/lib/keyrum/node}]
           ports: [{name: api, containerPort: 4601}, {name: peer, containerPort: 4701}, {name: admin, containerPort: 4801}]
-          readinessProbe: {httpGet: {path: /_keyrum/health, port: api}, periodSeconds: 5, timeoutSeconds: 5}
+          readinessProbe: {httpGet: {path: /_keyrum/health, port: api}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 2}
+          # Liveness ignores quorum, disk and clock: restarting the pod repairs none of them.
+          livenessProbe: {httpGet: {path: /_keyrum/live, port: api}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
+          # The port opens only after the node has loaded its data.
+          startupProbe: {httpGet: {path: /_keyrum/live, port: api}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 300}
           resources: {requests: {cpu: 100m, memory: 128Mi}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:

@@ -128,3 +128,19 @@ async fn a_page_outlives_its_server() {
     }
     drop(dev);
 }
+
+/// Catches a console that shows a leader without a quorum as healthy.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_not_ready_shows_the_cause() {
+    let cluster = Cluster::up(&Shape::one_region(2)).await;
+    let test = "a_node_that_is_not_ready_shows_the_cause";
+    let Some(mut page) = Page::at(test, cluster.endpoint(), "/") else {
+        return;
+    };
+    page.press(&format!("Cut off {REGION}/2")).await;
+    page.says("Not ready: no quorum").await;
+    page.says("No leader").await;
+    page.press("Heal all").await;
+    page.says("leads in term").await;
+    page.is_well();
+}

@@ -20,7 +20,7 @@ async fn get(url: &str, headers: &[(&'static str, &str)]) -> Answer {
     request.send(url).await.unwrap()
 }
 
-async fn page(url: &str) -> String {
+pub(crate) async fn page(url: &str) -> String {
     let answer = get(url, &[]).await;
     assert_eq!(answer.status, 200, "{answer:?}");
     assert!(answer.header("content-type").unwrap().contains("0.0.4"));
@@ -28,7 +28,7 @@ async fn page(url: &str) -> String {
 }
 
 /// The sum of all samples of a metric whose labels have these texts.
-fn sum(page: &str, name: &str, labels: &[&str]) -> f64 {
+pub(crate) fn sum(page: &str, name: &str, labels: &[&str]) -> f64 {
     let samples = page.lines().filter_map(|line| {
         let rest = line.strip_prefix(name)?.strip_prefix('{')?;
         let (found, value) = rest.rsplit_once("} ")?;
@@ -140,7 +140,8 @@ async fn one_page_has_all_nodes() {
     let rules = files.join("alerts.yml").to_str().unwrap().to_owned();
     let tests = files.join("alerts.test.yml").to_str().unwrap().to_owned();
     accepted(&["check", "rules", &rules], "");
-    accepted(&["test", "rules", &tests], "");
+    let long = files.join("long-outage.test.yml");
+    accepted(&["test", "rules", &tests, long.to_str().unwrap()], "");
 
     cluster.command(&["kill", "us-east-1/3"]).await;
     wait::until_true("two nodes", wait::LONG, async || {

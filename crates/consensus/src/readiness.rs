@@ -1,11 +1,193 @@
-//! Readiness.
-#[derive(Default)]
-pub(crate) struct Monitor {}
-pub(crate) async fn watch(
-    _: std::sync::Arc<crate::group::Inner>,
-    _: tokio::sync::watch::Receiver<bool>,
-) {
+//! Readiness: whether this node can serve requests now, and if not, why.
+//!
+//! [`Group::not_ready`] is the one definition behind health endpoints, routing, metrics and `cluster status`. It
+//! reads the results of background probes and does no I/O. Readiness is advisory: a node that is not ready still
+//! attempts every request it receives.
+
+mod contact;
+mod skew;
+
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use keyrum_runtime::lock;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::group::{Group, Inner};
+
+/// The largest tolerated clock skew. A write stamped further ahead needs an extra confirmation round, and at five
+/// minutes the node rejects valid signatures.
+pub const CLOCK_SKEW_MAX_MS: u64 = keyrum_state::CLOCK_JUMP_MAX_MS;
+
+/// With less free space than this, the next extension of the log or the history may fail.
+const FREE_BYTES_MIN: u64 = 1 << 20;
+
+/// The kinds of reasons for which a node is not ready, in order of precedence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Cause {
+    /// The node stopped itself for a reason other than its disk.
+    Stopped,
+    /// It has no two-way contact with a leader that a quorum follows.
+    Quorum,
+    /// Its disk is full or has failed.
+    Disk,
+    /// It does not apply log entries in time.
+    Lag,
+    /// Its clock differs from the majority's.
+    Clock,
+    /// Replicas have diverged, and writes are rejected.
+    Diverged,
+    /// It cannot write audit records.
+    Audit,
+    /// A cause that only a newer version knows.
+    #[serde(other)]
+    Other,
 }
+
+impl Cause {
+    /// Every cause that this version reports.
+    pub const ALL: [Self; 7] = [
+        Self::Stopped,
+        Self::Quorum,
+        Self::Disk,
+        Self::Lag,
+        Self::Clock,
+        Self::Diverged,
+        Self::Audit,
+    ];
+
+    /// Returns the name used in JSON, metric labels and tables.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Stopped => "stopped",
+            Self::Quorum => "quorum",
+            Self::Disk => "disk",
+            Self::Lag => "lag",
+            Self::Clock => "clock",
+            Self::Diverged => "diverged",
+            Self::Audit => "audit",
+            Self::Other => "other",
+        }
+    }
+
+    pub(crate) fn because(self, reason: impl Into<String>) -> NotReady {
+        NotReady {
+            cause: self,
+            reason: reason.into(),
+        }
+    }
+}
+
+/// Why a node is not ready.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NotReady {
+    /// The kind of reason, for programs.
+    pub cause: Cause,
+    /// The reason and the next step, for operators.
+    pub reason: String,
+}
+
+impl NotReady {
+    pub(crate) fn no_leader() -> Self {
+        Self::no_quorum("no leader is known")
+    }
+
+    fn no_quorum(detail: &str) -> Self {
+        Cause::Quorum.because(format!(
+            "no quorum: {detail}; check that the Region's other nodes are running and that peer ports are reachable \
+             in both directions"
+        ))
+    }
+}
+
+/// The latest probe results of one node.
+pub(crate) struct Monitor {
+    /// The debounced result of the quorum contact probe.
+    contact: watch::Sender<Result<(), NotReady>>,
+    leader_heard_at: Mutex<Option<Instant>>,
+    clock_skew_ms: AtomicI64,
+    disk_full: AtomicBool,
+}
+
+impl Default for Monitor {
+    fn default() -> Self {
+        Self {
+            contact: watch::Sender::new(Err(NotReady::no_leader())),
+            leader_heard_at: Mutex::default(),
+            clock_skew_ms: AtomicI64::new(0),
+            disk_full: AtomicBool::new(false),
+        }
+    }
+}
+
 impl Monitor {
-    pub(crate) fn heard_leader(&self) {}
+    /// Records that a heartbeat, log entries or part of a snapshot arrived.
+    pub(crate) fn heard_leader(&self) {
+        *lock(&self.leader_heard_at) = Some(Instant::now());
+    }
+
+    /// Returns how far this node's clock is ahead of the majority's; negative if it is behind.
+    pub(crate) fn clock_skew_ms(&self) -> i64 {
+        self.clock_skew_ms.load(Ordering::Relaxed)
+    }
+}
+
+impl Group {
+    /// Returns why this node cannot serve requests now, or `None` if it is ready.
+    pub fn not_ready(&self) -> Option<NotReady> {
+        let (inner, monitor) = (&self.inner, &self.inner.readiness);
+        if let Some(reason) = inner.stop_reason() {
+            let cause = inner
+                .store
+                .failure()
+                .map_or(Cause::Stopped, |_| Cause::Disk);
+            return Some(cause.because(reason));
+        }
+        let contact = monitor.contact.borrow().clone().err();
+        let has_quorum = contact
+            .as_ref()
+            .is_none_or(|why| why.cause != Cause::Quorum);
+        if has_quorum && monitor.disk_full.load(Ordering::Relaxed) {
+            let reason = "its disk is full; free some space in the data directory's file system";
+            return Some(Cause::Disk.because(reason));
+        }
+        let diverged = || Some(Cause::Diverged.because(inner.mutations_stopped.load().as_deref()?));
+        contact
+            .or_else(|| skew::check(monitor.clock_skew_ms()))
+            .or_else(diverged)
+    }
+
+    /// Waits until the readiness probe has confirmed quorum contact, or this node has stopped.
+    pub async fn wait_for_quorum_contact(&self) {
+        let mut contact = self.inner.readiness.contact.subscribe();
+        tokio::select! {
+            biased;
+            _ = contact.wait_for(Result::is_ok) => {}
+            _ = self.stopped() => {}
+        }
+    }
+
+    /// Records the free space on this node's disk.
+    pub fn report_free_space(&self, bytes: u64) {
+        let is_full = bytes < FREE_BYTES_MIN;
+        self.inner
+            .readiness
+            .disk_full
+            .store(is_full, Ordering::Relaxed);
+    }
+}
+
+/// Runs the probes until the node closes or stops itself.
+pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {
+    let mut stop = inner.stop_watch();
+    tokio::select! {
+        biased;
+        _ = closing.wait_for(|closing| *closing) => {}
+        _ = stop.wait_for(Option::is_some) => {}
+        () = contact::watch(&inner) => {}
+        () = skew::watch(&inner) => {}
+    }
 }

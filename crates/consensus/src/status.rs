@@ -11,6 +11,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use serde::{Deserialize, Serialize};
 
 use crate::group::Group;
+use crate::readiness::{Cause, NotReady};
 
 /// The part a node plays in its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,6 +101,51 @@ pub struct NodeStatus {
     pub stopped: Option<String>,
     /// Why it takes no mutations.
     pub mutations_stopped: Option<String>,
+    /// Whether it can serve requests now; `None` from a version that does not report readiness.
+    #[serde(default)]
+    pub ready: Option<bool>,
+    /// Why it cannot. [`Self::why_not_ready`] also covers older versions.
+    #[serde(default)]
+    pub not_ready: Option<NotReady>,
+    /// How far its machine's clock is ahead of the majority's, in milliseconds; negative if it is behind.
+    #[serde(default)]
+    pub clock_skew_ms: i64,
+}
+
+impl NodeStatus {
+    /// Adds the audit trail's error, if any. A node that cannot write audit records is not ready.
+    pub fn with_audit_error(mut self, error: Option<String>) -> Self {
+        if let Some(error) = &error {
+            self.ready = Some(false);
+            self.not_ready
+                .get_or_insert_with(|| Cause::Audit.because(error));
+        }
+        self.audit_trouble = error;
+        self
+    }
+
+    /// Returns why the node is not ready. A version that does not report readiness is held to the rules of its own
+    /// health endpoint.
+    pub fn why_not_ready(&self) -> Option<NotReady> {
+        match (self.ready, &self.stopped, &self.audit_trouble) {
+            (Some(_), ..) => self.not_ready.clone(),
+            (None, Some(reason), _) => Some(Cause::Stopped.because(reason)),
+            (None, None, Some(error)) => Some(Cause::Audit.because(error)),
+            (None, None, None) => self.leader.is_none().then(NotReady::no_leader),
+        }
+    }
+
+    /// Returns the leader that the node knows of, unless the node has stopped or lost quorum contact.
+    pub fn leader_with_quorum(&self) -> Option<NodeId> {
+        let cause = self.not_ready.as_ref().map(|why| why.cause);
+        self.leader
+            .filter(|_| self.stopped.is_none() && cause != Some(Cause::Quorum))
+    }
+
+    /// Returns whether the node is a leader that a quorum follows.
+    pub fn leads_quorum(&self) -> bool {
+        self.role == Role::Leader && self.leader_with_quorum().is_some()
+    }
 }
 
 /// What is wrong with a Region's domain key on a node.
@@ -169,7 +215,11 @@ impl Group {
             ServerState::Shutdown => Role::Stopped,
         };
         let membership = metrics.membership_config.membership();
+        let not_ready = self.not_ready();
         NodeStatus {
+            ready: Some(not_ready.is_none()),
+            not_ready,
+            clock_skew_ms: inner.readiness.clock_skew_ms(),
             region: inner.config.region.to_string(),
             node: inner.config.node,
             role,

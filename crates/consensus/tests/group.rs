@@ -22,6 +22,8 @@ use tokio::time::{Instant, sleep, timeout};
 mod apart;
 #[path = "group/lost.rs"]
 mod lost;
+#[path = "group/readiness.rs"]
+mod readiness;
 
 const CLUSTER: &str = "test-cluster";
 

@@ -37,7 +37,7 @@ pub(crate) use key_files::{
 };
 pub(crate) use lab::{Lab, LabOutputs, LabReport, LabRun, LabSim};
 pub(crate) use policy::{Explain, Policy};
-pub(crate) use xks::{HsmModule, XksFault, XksProxy, XksRotate, XksRun, XksVerb};
+pub(crate) use xks::{Hsm, HsmModule, XksFault, XksProxy, XksRotate, XksRun, XksVerb};
 
 /// The data folder unless one is named.
 pub(crate) const DEFAULT_DATA: &str = ".keyrum";
@@ -103,10 +103,13 @@ pub(crate) enum Verb {
     Fault(Fault),
     /// Run a stand-in for an external key store proxy: to test a KMS against, or to learn the protocol
     XksProxy(XksProxy),
+    /// Manage the mock HSMs of a test cluster
+    #[command(subcommand)]
+    Hsm(Hsm),
     /// Answer for a token of a PKCS#11 module; nodes start this
     #[command(hide = true)]
     HsmModule(HsmModule),
-    /// Tell whether an endpoint of `keyrum dev` can be called: fails if not
+    /// Check that an endpoint or a node is ready for requests; exit with status 1 if not
     Health(Health),
     /// Print what lets a shell complete these commands, such as for bash in
     /// ~/.local/share/bash-completion/completions/keyrum
@@ -118,6 +121,9 @@ pub(crate) enum Verb {
 
 #[derive(Debug, Args)]
 pub(crate) struct Health {
+    /// Check only that the process responds (liveness), whether or not it is ready
+    #[arg(long)]
+    pub(crate) live: bool,
     /// Such as http://127.0.0.1:4599 [default: where `keyrum dev` listens in this environment]
     pub(crate) url: Option<String>,
 }

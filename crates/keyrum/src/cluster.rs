@@ -3,6 +3,7 @@
 
 pub(crate) mod console;
 mod glance;
+mod readiness;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -14,6 +15,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use keyrum_consensus::readiness::CLOCK_SKEW_MAX_MS;
 use keyrum_consensus::{ChannelStatus, NodeStatus};
 use keyrum_node::data::{DataFolder, Stop};
 use keyrum_node::output;
@@ -37,7 +39,7 @@ pub(crate) use crate::reach::{ask, folder, told};
 const STOP_LIMIT: Duration = Duration::from_secs(10);
 
 /// How far the clocks of two machines may be apart unmentioned.
-const CLOCKS_APART_MAX: Duration = Duration::from_secs(60);
+const CLOCKS_APART_MAX: Duration = Duration::from_millis(CLOCK_SKEW_MAX_MS);
 
 /// Why a command cannot be carried out.
 #[derive(Debug, thiserror::Error)]
@@ -70,7 +72,7 @@ enum Trouble {
 pub(crate) async fn run(verb: Cluster) -> Result<ExitCode, Failure> {
     match verb {
         Cluster::Up(args) => return supervisor::up(args).await,
-        Cluster::Status(args) => status(&args).await?,
+        Cluster::Status(args) => status(&args.show, args.check).await?,
         Cluster::Stop(place) => stop(&folder(&place)?).await?,
         Cluster::Kill(args) => tell(&args, |node| Request::Kill { node, for_ms: None }).await?,
         Cluster::Restart(args) => tell(&args, |node| Request::Restart { node }).await?,
@@ -254,7 +256,7 @@ async fn look(folder: &Path) -> Result<(Reached, Vec<Line>), Failure> {
     Ok((running, lines))
 }
 
-async fn status(args: &cli::Status) -> Result<(), Failure> {
+async fn status(args: &cli::Status, check: bool) -> Result<(), Failure> {
     let folder = folder(&args.place)?;
     if args.watch {
         return glance::watch(&folder).await;
@@ -271,6 +273,9 @@ async fn status(args: &cli::Status) -> Result<(), Failure> {
             );
         }
         output::print(&format!("{}{verdicts}", table(&lines)))?;
+    }
+    if check {
+        readiness::check(&lines)?;
     }
     Ok(())
 }
@@ -350,7 +355,7 @@ fn clocks_apart(theirs: UnixMillis, ours: UnixMillis) -> Option<String> {
     })
 }
 
-const HEADINGS: [&str; 11] = [
+const HEADINGS: [&str; 12] = [
     "NODE",
     "PROCESS",
     "ROLE",
@@ -362,6 +367,7 @@ const HEADINGS: [&str; 11] = [
     "SNAPSHOT",
     "KEYS",
     "DIGEST",
+    "READY",
 ];
 
 fn table(lines: &[Line]) -> String {
@@ -389,6 +395,7 @@ fn table(lines: &[Line]) -> String {
                     s.digest_index
                 )
             }),
+            readiness::cell(line),
         ]);
     }
     output::columns(&rows)
@@ -421,11 +428,8 @@ fn verdicts<'a>(
             text.push_str(&format!("{}: {said}\n", line.node));
         }
         let Some(status) = &line.status else { continue };
-        for reason in status.stopped.iter().chain(&status.mutations_stopped) {
+        for reason in readiness::reasons(status) {
             text.push_str(&format!("{}: {reason}\n", line.node));
-        }
-        if let Some(trouble) = &status.audit_trouble {
-            text.push_str(&format!("{}: {trouble}\n", line.node));
         }
         // Nodes that share a file say the same of it.
         if let Some(trouble) = &status.keys_trouble

@@ -38,6 +38,7 @@ use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::time::Instant;
 
 use crate::admin::Admin;
+use crate::exposed::network::Exposure;
 use crate::identities::IdentitiesFile;
 use crate::init_scripts::InitScripts;
 use crate::listen::Doors;
@@ -207,7 +208,14 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
         }
     };
 
+    let exposure = Exposure {
+        credentials: topology.credentials,
+        reset: true,
+        console: args.console.share_console && !args.console.no_console,
+    };
+    exposure.warn(&front.addrs());
     let signs = Signs {
+        listeners: front.addrs(),
         url: format!("{}://{}", topology.scheme(), front.main_addr()),
         control: cluster.take_commands().await,
         ready_file: args.ready_file,
@@ -250,6 +258,7 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
 
 /// By what a cluster that runs is found.
 struct Signs {
+    listeners: Vec<SocketAddr>,
     url: String,
     /// Where other commands reach the nodes.
     control: Option<PathBuf>,
@@ -433,7 +442,12 @@ impl Cluster {
             whereabouts.write_ready_file(file)?;
         }
         if signs.command.is_empty() {
-            whereabouts.greet(&state.folder, signs.ephemeral, signs.console);
+            whereabouts.greet(
+                &state.folder,
+                &signs.listeners,
+                signs.ephemeral,
+                signs.console,
+            );
             output::say(READY);
         }
         Ok(())
@@ -483,7 +497,11 @@ impl Cluster {
         }
         let nodes = state.nodes.iter_mut();
         nodes.for_each(|node| self.look_after(node));
-        let ready = state.nodes.iter().map(|node| node.service.group().ready());
+        let ready = state.nodes.iter().map(|node| async move {
+            let group = node.service.group();
+            group.wait_for_quorum_contact().await;
+            group.ready().await
+        });
         let mut closing = self.closing.subscribe();
         tokio::select! {
             ready = try_join_all(ready) => drop(ready?),

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use keyrum_node::data::DataFolder;
 use keyrum_node::output;
-use keyrum_node::topology::{Credentials, Topology};
+use keyrum_node::topology::Topology;
 use keyrum_runtime::World;
 use sd_notify::NotifyState;
 
+use crate::exposed::network::Exposure;
 use crate::follow::keep_up;
 use crate::front::{Front, FrontError};
 use crate::listen::CannotListen;
@@ -33,15 +34,16 @@ pub(crate) async fn run(args: cli::Endpoint) -> Result<ExitCode, Failure> {
     // Said now, not with every call.
     reach::operator(&folder)?;
     let started = Front::start(&world, &topology, &folder, &args.config, None).await;
-    if !topology.bind.is_loopback() && topology.credentials == Credentials::Any {
-        output::remark(
-            "keyrum: credentials = \"any\": whoever reaches this endpoint over the network may use, change and delete every key",
-        );
-    }
     let (front, server) = started.map_err(|error| match error {
         FrontError::CannotListen { addr, cause, .. } => CannotListen { addr, cause }.into(),
         other => Failure::from(other),
     })?;
+    let exposure = Exposure {
+        credentials: topology.credentials,
+        reset: false,
+        console: false,
+    };
+    exposure.warn(&[front.addr]);
     output::say(&format!(
         "keyrum: the endpoint takes calls at {} for {}; Ctrl-C stops it\n",
         front.url(),

@@ -4,6 +4,8 @@
 //! A file's group is left alone: volumes give files to one on purpose. The files with a Region's keys have a
 //! stricter check of their own, in `keyrum_crypto`.
 
+pub(crate) mod network;
+
 use std::fs::{self, Metadata};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

@@ -21,6 +21,8 @@ use crate::reach;
 pub(crate) struct Front {
     nodes: Nodes,
     url: String,
+    /// The bound address.
+    pub(crate) addr: SocketAddr,
     scheme: &'static str,
     shown: Mutex<Option<Shown>>,
     /// Its faults; only a test cluster's has any.
@@ -98,6 +100,7 @@ impl Front {
         let front = Self {
             nodes,
             url: format!("{}://{}", topology.scheme(), server.local_addr()),
+            addr: server.local_addr(),
             scheme: topology.scheme(),
             shown: Mutex::default(),
             answers,
@@ -124,6 +127,11 @@ impl Front {
             *shown = Some(Shown { operator, content });
         }
         shown.as_ref().map(|shown| shown.operator.clone())
+    }
+
+    /// Updates routing with every node's current readiness.
+    pub(crate) async fn refresh(&self) {
+        self.nodes.refresh().await;
     }
 
     /// What URLs of the API begin with.

@@ -10,6 +10,7 @@ use hyper::{Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use keyrum_node::output;
 use keyrum_runtime::World;
+use keyrum_server::health::{LIVENESS_PATH, READINESS_PATH};
 use serde_json::Value;
 
 use crate::Failure;
@@ -37,12 +38,21 @@ pub(crate) async fn run(args: cli::Health) -> Result<ExitCode, Failure> {
         Some((_, port)) if port.parse::<u16>().is_ok() => host.to_owned(),
         _ => format!("{host}:80"),
     };
-    let answer = tokio::time::timeout(LIMIT, ask(&host)).await;
+    let path = if args.live {
+        LIVENESS_PATH
+    } else {
+        READINESS_PATH
+    };
+    let answer = tokio::time::timeout(LIMIT, ask(&host, path)).await;
     let late = || format!("{url} does not answer within {} s", LIMIT.as_secs());
     let answer = answer.map_err(|_| late())?;
     let (status, body) = answer.map_err(|error| format!("{url} does not answer: {error}"))?;
     let told: Value = serde_json::from_slice(&body).unwrap_or_default();
     match (status, told["regions"].as_object()) {
+        (StatusCode::OK, _) if args.live && told["status"] == "alive" => {
+            output::print(&format!("{url} is alive\n"))?;
+            Ok(ExitCode::SUCCESS)
+        }
         (StatusCode::OK, Some(regions)) => {
             let names: Vec<_> = regions.keys().map(String::as_str).collect();
             output::print(&format!("{url} is well: {}\n", names.join(", ")))?;
@@ -71,12 +81,12 @@ fn own_url() -> Result<String, Failure> {
     Ok(format!("http://{addr}"))
 }
 
-async fn ask(host: &str) -> Result<(StatusCode, Bytes), Failure> {
+async fn ask(host: &str, path: &str) -> Result<(StatusCode, Bytes), Failure> {
     let stream = World::real().network.connect(host).await?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let connection = keyrum_runtime::spawn(connection);
-    let request = Request::get("/_keyrum/health").header(header::HOST, host);
+    let request = Request::get(path).header(header::HOST, host);
     let answer = sender.send_request(request.body(Empty::<Bytes>::new())?);
     let answer = answer.await?;
     let status = answer.status();

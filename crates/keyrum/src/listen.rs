@@ -50,6 +50,11 @@ impl Doors {
         Ok(Self(servers))
     }
 
+    /// Returns the bound addresses.
+    pub(crate) fn addrs(&self) -> Vec<SocketAddr> {
+        self.0.iter().map(Server::local_addr).collect()
+    }
+
     /// Where clients on this machine are told to call.
     pub(crate) fn main_addr(&self) -> SocketAddr {
         callable(self.0[0].local_addr())

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use keyrum_node::data::{self, DataFolder};
@@ -17,6 +18,7 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::Failure;
+use crate::exposed::network;
 
 /// Where a running cluster and its nodes are.
 #[derive(Debug, Serialize)]
@@ -157,7 +159,13 @@ impl Whereabouts {
 
     /// Greets whoever started the cluster: where it is, how to point a client at it, and three
     /// commands to try. systemd hears that what needs the service may start.
-    pub(crate) fn greet(&self, folder: &DataFolder, ephemeral: bool, console: bool) {
+    pub(crate) fn greet(
+        &self,
+        folder: &DataFolder,
+        listeners: &[SocketAddr],
+        ephemeral: bool,
+        console: bool,
+    ) {
         if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
             tracing::warn!(%error, "systemd cannot be told that the cluster is ready");
         }
@@ -176,10 +184,12 @@ impl Whereabouts {
             true => format!("\n  console  {endpoint}{CONSOLE_PATH}"),
             false => String::new(),
         };
+        let open = network::describe(listeners);
+        let open = open.map_or_else(String::new, |open| format!("\n  bound to {open}"));
         let text = format!(
             "\
 : {held}
-  endpoint {endpoint}   data {data}{kept}{console}
+  endpoint {endpoint}   data {data}{kept}{open}{console}
 
 Point AWS clients at it:
 

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keyrum_consensus::readiness::Cause;
 use keyrum_crypto::Unlock;
 use keyrum_node::assembly::{attestation_roots, check_data};
 use keyrum_node::data::{DataError, DataFolder, Stop, Unnamed, io_at};
@@ -30,6 +31,7 @@ use tokio::time::{Instant, timeout};
 use crate::admin::Admin;
 use crate::cluster::console;
 use crate::control::{self, Process, Reply, Request, Steered};
+use crate::exposed::network::Exposure;
 use crate::fault::answer;
 use crate::front::Front;
 use crate::identities::IdentitiesFile;
@@ -73,7 +75,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(25);
 pub(crate) async fn up(args: cli::Up) -> Result<ExitCode, Failure> {
     let mut signals = Signals::catch()?;
     let world = World::real();
-    let (topology, text) = Topology::load_with_text(&args.config)?;
+    let (mut topology, text) = Topology::load_with_text(&args.config)?;
+    topology.bind = args.bind.unwrap_or(topology.bind);
     if args.power_loss.is_some() && !topology.test_clock {
         return Err("--power-loss is for experiments: only test clusters (test_clock = true) lose writes on purpose".into());
     }
@@ -112,6 +115,12 @@ pub(crate) async fn up(args: cli::Up) -> Result<ExitCode, Failure> {
     let has_console = console.is_some();
     let front = Front::start(&world, &topology, &folder, &args.config, console).await;
     let (front, server) = front.inspect_err(|_| folder.discard())?;
+    let exposure = Exposure {
+        credentials: topology.credentials,
+        reset: false,
+        console: has_console && args.console.share_console,
+    };
+    exposure.warn(&[front.addr]);
 
     let supervisor = Arc::new(Supervisor {
         program: std::env::current_exe()?,
@@ -240,9 +249,11 @@ impl Supervisor {
             output::say(&identities.declare(&nodes).await?);
         }
         self.wait_for_nodes().await;
+        let nodes = self.folder().nodes();
+        self.wait_for_readiness(nodes).await;
         let whereabouts = self.note_ready()?;
         self.ready.store(true, Ordering::SeqCst);
-        whereabouts.greet(&self.folder(), false, self.has_console);
+        whereabouts.greet(&self.folder(), &[self.front.addr], false, self.has_console);
         std::future::pending().await
     }
 
@@ -303,6 +314,26 @@ impl Supervisor {
         }
     }
 
+    /// Waits until the running nodes are ready and the endpoint knows it. A node that stays unready is reported, and
+    /// delays the start only briefly.
+    async fn wait_for_readiness(&self, nodes: Vec<NodeName>) {
+        let deadline = Instant::now() + QUORUM_LIMIT;
+        let wait = |node: NodeName| async move {
+            while self.may_answer(&node).await
+                && let Ok(status) = self.admin(&node).status().await
+                && let Some(why) = status.not_ready
+            {
+                if Instant::now() > deadline || !matches!(why.cause, Cause::Quorum | Cause::Lag) {
+                    output::remark(&format!("keyrum: node {node} is not ready: {}", why.reason));
+                    break;
+                }
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        };
+        join_all(nodes.into_iter().map(wait)).await;
+        self.front.refresh().await;
+    }
+
     /// Whether a node has a process, as far as is known: whoever watches them says when one ends.
     async fn may_answer(&self, node: &NodeName) -> bool {
         let Ok(process) = self.process(node) else {
@@ -314,7 +345,12 @@ impl Supervisor {
 
     async fn has_leader(&self, region: &Region) -> bool {
         for node in self.nodes_of(region) {
-            if self.admin(&node).is_leader().await {
+            if self
+                .admin(&node)
+                .status()
+                .await
+                .is_ok_and(|status| status.leads_quorum())
+            {
                 return true;
             }
         }
@@ -456,7 +492,13 @@ impl Supervisor {
                 let (name, process) = self.named(&node)?;
                 done(self.damage(&name, &process, harm, &file).await?)
             }
-            Request::AddRegion { region, nodes } => done(self.add_region(&region, nodes).await?),
+            Request::AddRegion { region, nodes } => {
+                let added = self.add_region(&region, nodes).await?;
+                let mut joined = self.folder().nodes();
+                joined.retain(|node| node.region.as_str() == region);
+                self.wait_for_readiness(joined).await;
+                done(added)
+            }
             Request::Remove { node } => {
                 let (name, process) = self.named(&node)?;
                 self.remove(&name, &process).await?;

@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_consensus::{Group, GroupConfig, ReadMode, StopReason, check_owner, is_new, last_start};
+use keyrum_consensus::{
+    Group, GroupConfig, NodeStatus, ReadMode, StopReason, check_owner, is_new, last_start,
+};
 use keyrum_crypto::{DomainKeyring, Fingerprint, Unlock};
 use keyrum_peers::{DomainKeyName, NodeName};
 use keyrum_runtime::{BoxFuture, World};
@@ -349,6 +351,7 @@ impl Running {
         let courier = tasks.spawn_background(async move { carrying.run_courier().await });
         let connecting = service.clone();
         let key_stores = tasks.spawn_background(async move { connecting.run_key_stores().await });
+        let space = tasks.spawn_background(storage.clone().watch_space(group));
         Ok(Self {
             name: name.clone(),
             service,
@@ -357,7 +360,7 @@ impl Running {
             tls,
             api,
             admin,
-            tasks: vec![clock, courier, domain_key, key_stores],
+            tasks: vec![clock, courier, domain_key, key_stores, space],
         })
     }
 
@@ -391,9 +394,9 @@ impl Running {
         self.service.group().goes_on_once()
     }
 
-    /// Why audit records cannot be written, if so.
-    pub fn audit_trouble(&self) -> Option<String> {
-        self.audit.as_ref()?.trouble()
+    /// Returns the node's status, including its readiness.
+    pub fn status(&self) -> NodeStatus {
+        self.figures().status()
     }
 
     /// Stops the node in order: answers what it took, hands leadership over, closes its store.

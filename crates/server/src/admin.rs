@@ -187,8 +187,10 @@ impl Admin {
             (&Method::GET, "/status") => Ok(json!(NodeStatus {
                 process: Some(std::process::id()),
                 machine_clock: Some(request.at),
-                audit_trouble: self.audit.as_ref().and_then(Audit::trouble),
-                ..self.service.status()
+                ..self
+                    .service
+                    .status()
+                    .with_audit_error(self.audit.as_ref().and_then(Audit::trouble))
             })),
             (&Method::GET, "/log") => {
                 log::page(group, request.parts.uri.query().unwrap_or_default()).await

@@ -397,12 +397,21 @@ impl Handler for Endpoint {
                 }
             }
             (Ok(Route::Metrics), _) => {
-                let nodes = match &self.measured {
+                let mut nodes = match &self.measured {
                     Some(measured) => measured.nodes().await,
                     None => Vec::new(),
                 };
-                metrics::answer(metrics::page(&self.calls, &nodes, None))
+                for node in &mut nodes {
+                    node.status.machine_clock = Some(request.at);
+                }
+                metrics::answer(metrics::page(
+                    &self.calls,
+                    &self.regions.names(),
+                    &nodes,
+                    None,
+                ))
             }
+            (Ok(Route::Liveness), _) => hook_answer(health::liveness()),
             (Ok(Route::Health), Some(hooks)) => hook_answer(hooks.health().await),
             (Ok(Route::Reset), Some(hooks)) => hook_answer(hooks.reset().await),
             (Ok(Route::LocalStack(page)), Some(hooks)) => hook_answer(hooks.localstack(page).await),
@@ -455,7 +464,7 @@ pub(crate) fn no_hooks() -> ApiError {
         status: 404,
         ..ApiError::client(
             "UnknownOperationException",
-            "This endpoint has /_keyrum/health, and no other path that begins with /_keyrum/ or /_localstack/.",
+            "This endpoint has /_keyrum/health and /_keyrum/live, and no other path that begins with /_keyrum/ or /_localstack/.",
         )
     }
 }

@@ -1,33 +1,65 @@
-//! `GET /_keyrum/health` of a node's own endpoint, and of one that passes calls on to nodes.
+//! The health endpoints: readiness and liveness.
 //!
-//! Both tell what the health page of `keyrum dev` does: 200 while every Region takes changes, and what is known of
-//! each one.
+//! A node's readiness is defined in [`keyrum_consensus::readiness`]. A Region is ready while one of its nodes is.
+
+use std::collections::BTreeMap;
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use keyrum_consensus::NodeStatus;
-use keyrum_types::Region;
+use keyrum_types::{NodeId, Region};
 use serde_json::{Map, Value, json};
 
 use crate::endpoint::HookAnswer;
 
-/// What a node says of its Region.
+/// The readiness endpoint: 200 while requests can be served, otherwise 503.
+pub const READINESS_PATH: &str = "/_keyrum/health";
+
+/// The liveness endpoint: 200 whenever the process responds.
+pub const LIVENESS_PATH: &str = "/_keyrum/live";
+
+/// Returns the liveness response. It ignores quorum, disk and clock, because a restart repairs none of them.
+pub(crate) fn liveness() -> HookAnswer {
+    HookAnswer {
+        status: 200,
+        json: json!({ "status": "alive" }).to_string(),
+    }
+}
+
+/// Returns a Region's entry in the readiness response. `down` has the reasons of nodes that have no status.
+pub fn region_report(
+    leader: Option<NodeId>,
+    nodes: usize,
+    statuses: &[NodeStatus],
+    mut down: BTreeMap<NodeId, String>,
+) -> Value {
+    let mut report = json!({ "leader": leader, "nodes": nodes });
+    for status in statuses {
+        let id = status.node.to_string();
+        if let Some(why) = &status.not_ready {
+            report["not_ready"][&id] = json!(why);
+        }
+        if let Some(error) = &status.audit_trouble {
+            report["audit"][&id] = json!(error);
+        }
+        down.extend(status.stopped.clone().map(|reason| (status.node, reason)));
+    }
+    report["stopped"] = down.keys().copied().collect();
+    if !down.is_empty() {
+        report["reasons"] = json!(down);
+    }
+    report
+}
+
+/// Returns the readiness response of a node's own port.
 pub(crate) fn of_node(status: &NodeStatus) -> HookAnswer {
-    let mut told = json!({
-        "leader": status.leader,
-        "nodes": status.voters.len(),
-        "stopped": status.stopped.iter().map(|_| status.node).collect::<Vec<_>>(),
-    });
-    if let Some(reason) = &status.stopped {
-        told["reasons"] = json!({ status.node.to_string(): reason });
-    }
-    if let Some(trouble) = &status.audit_trouble {
-        told["audit"] = json!({ status.node.to_string(): trouble });
-    }
-    let well =
-        status.leader.is_some() && status.stopped.is_none() && status.audit_trouble.is_none();
-    answer(well, &json!({ status.region.clone(): told }))
+    let (leader, nodes) = (status.leader_with_quorum(), status.voters.len());
+    let report = region_report(leader, nodes, std::slice::from_ref(status), BTreeMap::new());
+    answer(
+        status.not_ready.is_none(),
+        &json!({ status.region.clone(): report }),
+    )
 }
 
 /// What each Region's first node says that is well; if there is none, what another one says. `ask` gets what one node

@@ -19,7 +19,7 @@ mod error;
 mod explain;
 mod feed;
 mod fields;
-mod health;
+pub mod health;
 pub mod http;
 mod identity;
 mod json;

@@ -12,7 +12,7 @@ use keyrum_service::{
     AssumeRoleInput, AssumeRoleOutput, RequestContext, Service, TemporaryCredentials,
 };
 use keyrum_state::KeyRef;
-use keyrum_types::Region;
+use keyrum_types::{NodeId, Region};
 use serde_json::Value;
 
 use crate::audit::Audit;
@@ -27,13 +27,18 @@ pub(crate) trait Backend: Send + Sync + 'static {
     /// Whether this node leads its Region's group.
     fn leads(&self) -> bool;
 
-    /// The term of its group that this node knows of.
-    fn term(&self) -> u64 {
-        0
+    /// Returns the node's term and id. Several nodes can lead in one term; the greatest pair is the newest leader.
+    fn leader_rank(&self) -> (u64, NodeId) {
+        (0, 0)
     }
 
     /// Whether this node can answer at all.
     fn runs(&self) -> bool;
+
+    /// Returns whether this node can serve requests now.
+    fn is_ready(&self) -> bool {
+        self.runs()
+    }
 
     /// Does one operation; the answer's body on success.
     fn call<'a>(
@@ -105,6 +110,12 @@ struct Node {
     audit: Option<Audit>,
 }
 
+impl Node {
+    fn is_ready(&self) -> bool {
+        self.backend.is_ready() && self.audit.as_ref().and_then(Audit::trouble).is_none()
+    }
+}
+
 /// A node's operations and, if it keeps one, its audit trail.
 pub type Audited = (Service, Option<Audit>);
 
@@ -158,6 +169,12 @@ impl Regions {
             .store(Arc::new(regions.into_iter().map(entry).collect()));
     }
 
+    /// Returns the names of all Regions.
+    pub(crate) fn names(&self) -> Vec<Region> {
+        let entries = self.0.load();
+        entries.iter().map(|entry| entry.region.clone()).collect()
+    }
+
     /// The Region called `name`, or the first one for an unsigned request.
     pub(crate) fn named(&self, name: Option<&str>) -> Option<Region> {
         let entries = self.0.load();
@@ -184,6 +201,29 @@ impl Regions {
 }
 
 impl Entry {
+    /// Returns an eligible node: the leader unless any node will do, otherwise the next in turn.
+    fn pick(&self, any_node: bool, eligible: impl Fn(&Node) -> bool) -> Option<&Node> {
+        if !any_node {
+            let leads = |node: &&Node| node.backend.leads() && eligible(node);
+            // One that is cut off from the others does not know that it leads no more.
+            let newest = self.nodes.iter().filter(leads).reduce(|newest, other| {
+                match other.backend.leader_rank() > newest.backend.leader_rank() {
+                    true => other,
+                    false => newest,
+                }
+            });
+            if newest.is_some() {
+                return newest;
+            }
+        }
+        // Keeps the turn if no node is eligible, so that a second attempt skips none.
+        self.nodes.iter().find(|node| eligible(node))?;
+        let start = self.turn.fetch_add(1, Ordering::Relaxed);
+        let count = self.nodes.len();
+        let mut in_turn = (0..count).map(|step| &self.nodes[start.wrapping_add(step) % count]);
+        in_turn.find(|node| eligible(node))
+    }
+
     fn choose(&self, any_node: bool) -> Result<Chosen, ApiError> {
         let chosen = |node: &Node| Chosen {
             region: self.region.clone(),
@@ -193,24 +233,9 @@ impl Entry {
         if let [only] = &self.nodes[..] {
             return Ok(chosen(only));
         }
-        if !any_node {
-            let leads = |node: &&Node| node.backend.leads() && node.backend.runs();
-            let mut leaders = self.nodes.iter().filter(leads);
-            if let Some(first) = leaders.next() {
-                // One that is cut off from the others does not know that it leads no more.
-                let newest = leaders.fold(first, |newest, other| {
-                    match other.backend.term() > newest.backend.term() {
-                        true => other,
-                        false => newest,
-                    }
-                });
-                return Ok(chosen(newest));
-            }
-        }
-        let start = self.turn.fetch_add(1, Ordering::Relaxed);
-        let count = self.nodes.len();
-        let in_turn = (0..count).map(|step| &self.nodes[start.wrapping_add(step) % count]);
-        let node = in_turn.into_iter().find(|node| node.backend.runs());
+        let node = self.pick(any_node, Node::is_ready);
+        // Without a ready node, a live one can still serve weak reads.
+        let node = node.or_else(|| self.pick(any_node, |node| node.backend.runs()));
         // One that has stopped tells why.
         let node = node.or(self.nodes.first());
         node.map(chosen).ok_or_else(|| {

@@ -6,6 +6,7 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, header::HeaderName};
 
 use crate::error::ApiError;
+use crate::health::{LIVENESS_PATH, READINESS_PATH};
 use crate::model::{Model, Operation};
 
 /// Names the operation, in most services.
@@ -28,6 +29,8 @@ pub(crate) enum Route {
     Sts,
     /// Whether the server is there and well.
     Health,
+    /// Whether the process responds, ready or not.
+    Liveness,
     /// Figures for Prometheus and its like.
     Metrics,
     /// Back to an empty cluster; for tests of programs that use one.
@@ -65,7 +68,8 @@ impl Route {
     /// Reads the route off a request.
     pub(crate) fn of(parts: &Parts) -> Result<Self, ApiError> {
         match (parts.uri.path(), &parts.method) {
-            ("/_keyrum/health", &Method::GET) => return Ok(Self::Health),
+            (READINESS_PATH, &Method::GET) => return Ok(Self::Health),
+            (LIVENESS_PATH, &Method::GET) => return Ok(Self::Liveness),
             (METRICS, &Method::GET | &Method::HEAD) => return Ok(Self::Metrics),
             ("/_keyrum/reset" | LOCALSTACK_RESET, &Method::POST) => return Ok(Self::Reset),
             (path, &Method::GET | &Method::HEAD) if let Some(page) = LocalStackPage::at(path) => {
@@ -158,6 +162,7 @@ mod tests {
             Ok(Route::Kms(operation)) => Ok(operation.name),
             Ok(Route::Sts) => Ok("sts"),
             Ok(Route::Health) => Ok("health"),
+            Ok(Route::Liveness) => Ok("live"),
             Ok(Route::Metrics) => Ok("metrics"),
             Ok(Route::Reset) => Ok("reset"),
             Ok(Route::LocalStack(_)) => Ok("localstack"),
@@ -184,6 +189,7 @@ mod tests {
         }
         assert_eq!(route("POST", "/?Action=x", &[encrypt]), Ok("Encrypt"));
         assert_eq!(route("GET", "/_keyrum/health", &[]), Ok("health"));
+        assert_eq!(route("GET", "/_keyrum/live", &[]), Ok("live"));
         assert_eq!(route("GET", "/metrics", &[]), Ok("metrics"));
         assert_eq!(route("POST", "/metrics", &[]), unknown(404));
         assert_eq!(route("POST", "/_keyrum/reset", &[]), Ok("reset"));

@@ -19,6 +19,20 @@ pub trait Disk: Send + Sync + 'static {
 
     /// Whether a folder that ran out of room could be opened and grow again. Tries it.
     fn has_room(&self, folder: &Path) -> bool;
+
+    /// Returns the space of the file system that holds a directory, if it is known.
+    fn space(&self, _directory: &Path) -> Option<DiskSpace> {
+        None
+    }
+}
+
+/// The size and free space of a file system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// The bytes available to an unprivileged process.
+    pub free_bytes: u64,
+    /// The total size.
+    pub total_bytes: u64,
 }
 
 /// An open data folder. Dropping it releases the lock.

@@ -10,7 +10,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::StoreError;
-use crate::disk::{Database, Disk, DiskFile, Folder};
+use crate::disk::{Database, Disk, DiskFile, DiskSpace, Folder};
 
 /// What a disk does wrong until it is lifted. `after` operations of the kind still succeed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -172,6 +172,14 @@ impl Disk for FailingDisk {
 
     fn has_room(&self, folder: &Path) -> bool {
         !self.faults.is_full() && self.below.has_room(folder)
+    }
+
+    fn space(&self, directory: &Path) -> Option<DiskSpace> {
+        let mut space = self.below.space(directory)?;
+        if self.faults.is_full() {
+            space.free_bytes = 0;
+        }
+        Some(space)
     }
 }
 

@@ -35,7 +35,7 @@ mod timed;
 mod writer;
 
 pub use damage::{DAMAGE_FILES, Damage, Damaged, damage};
-pub use disk::{Database, Disk, DiskFile, Folder};
+pub use disk::{Database, Disk, DiskFile, DiskSpace, Folder};
 pub use error::StoreError;
 pub use failing::{DiskFault, DiskFaults, FailingDisk};
 pub use real::RealDisk;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::StoreError;
 use crate::database::Rows;
-use crate::disk::{Database, Disk, DiskFile, Folder};
+use crate::disk::{Database, Disk, DiskFile, DiskSpace, Folder};
 use crate::error::Of;
 use crate::journal::{HISTORY, LOG};
 use crate::snapshot;
@@ -41,6 +41,11 @@ impl Disk for RealDisk {
     fn has_room(&self, folder: &Path) -> bool {
         try_room(folder).is_ok()
     }
+
+    fn space(&self, directory: &Path) -> Option<DiskSpace> {
+        // Some network and FUSE file systems report zero for everything.
+        space(directory).ok().filter(|space| space.total_bytes > 0)
+    }
 }
 
 /// How much room a store needs to be opened and go on for a while, beside that for another snapshot.
@@ -49,13 +54,20 @@ const ROOM_BYTES: u64 = 24 << 20;
 /// What a try writes.
 const TRY_BYTES: usize = 64 << 10;
 
+fn space(directory: &Path) -> io::Result<DiskSpace> {
+    let disk = rustix::fs::statvfs(directory)?;
+    Ok(DiskSpace {
+        free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+        total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
+    })
+}
+
 fn try_room(folder: &Path) -> io::Result<()> {
     let size = |file: PathBuf| fs::metadata(file).map_or(0, |found| found.len());
     let longest = files(folder).map(size).max().unwrap_or(0);
     let snapshots = files_in(folder.join(snapshot::FOLDER));
     let needed = ROOM_BYTES + snapshots.map(size).max().unwrap_or(0);
-    let disk = rustix::fs::statvfs(folder)?;
-    if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
+    if space(folder)?.free_bytes < needed {
         return Err(io::ErrorKind::StorageFull.into());
     }
     // Quotas, and a limit of how long files may be, show only when something is written.

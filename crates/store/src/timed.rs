@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::StoreError;
-use crate::disk::{Database, Disk, DiskFile, Folder};
+use crate::disk::{Database, Disk, DiskFile, DiskSpace, Folder};
 use crate::journal::LOG;
 
 /// Is told how long each sync of the log took. Runs on the thread that synced, so it must be quick.
@@ -39,6 +39,10 @@ impl Disk for TimedDisk {
 
     fn has_room(&self, folder: &Path) -> bool {
         self.below.has_room(folder)
+    }
+
+    fn space(&self, directory: &Path) -> Option<DiskSpace> {
+        self.below.space(directory)
     }
 }
 

@@ -15,8 +15,8 @@ use crate::leader::OrLeader;
 pub(crate) enum Cluster {
     /// Start every node and the endpoint, and stay in the foreground
     Up(Up),
-    /// Show every node: process, role, term, log, digest
-    Status(Status),
+    /// Show every node: process, role, term, log, digest, readiness
+    Status(ClusterStatus),
     /// Stop a running `up` from another terminal
     Stop(Place),
     /// End a node's process at once, as a crash would
@@ -118,6 +118,9 @@ pub(crate) struct Up {
     /// Data folder; else the topology file's, else .keyrum
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
+    /// Address the endpoint listens on [default: the topology file's `bind`]
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) bind: Option<IpAddr>,
     #[command(flatten)]
     pub(crate) console: Console,
     #[command(flatten)]
@@ -143,6 +146,15 @@ pub(crate) struct Status {
     /// Show it anew once a second, until Ctrl-C
     #[arg(long, conflicts_with = "json")]
     pub(crate) watch: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ClusterStatus {
+    #[command(flatten)]
+    pub(crate) show: Status,
+    /// Exit with status 1 unless every node is ready
+    #[arg(long, conflicts_with = "watch")]
+    pub(crate) check: bool,
 }
 
 #[derive(Debug, Args)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use keyrum_node::assembly::{Figures, Running};
 use keyrum_runtime::BoxFuture;
-use keyrum_server::{HookAnswer, Hooks, LocalStackPage, Measured, NodeFigures};
+use keyrum_server::{HookAnswer, Hooks, LocalStackPage, Measured, NodeFigures, health};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -22,40 +22,24 @@ impl Cluster {
         let mut regions = serde_json::Map::new();
         let mut well = true;
         for region in &state.folder.record().regions {
-            let ours = state
-                .nodes
-                .iter()
-                .filter(|node| node.name.region == region.name);
-            let statuses: Vec<_> = ours.map(|node| node.service.group().status()).collect();
-            let leader = statuses
-                .iter()
-                .filter(|s| s.leader == Some(s.node))
-                .max_by_key(|s| (s.term, s.node))
-                .map(|s| s.node);
-            let mut reasons: BTreeMap<_, _> = statuses
-                .iter()
-                .filter_map(|s| Some((s.node, s.stopped.clone()?)))
-                .collect();
+            let ours = state.within_reach().into_iter();
+            let ours = ours.filter(|node| node.name.region == region.name);
+            let statuses: Vec<_> = ours.map(Running::status).collect();
+            let leaders = statuses.iter().filter(|s| s.leads_quorum());
+            let leader = leaders.max_by_key(|s| (s.term, s.node)).map(|s| s.node);
             let absent = state.absent.iter();
             let ours = absent.filter(|(node, _)| node.region == region.name);
-            reasons.extend(ours.map(|(node, reason)| (node.id, reason.clone())));
-            reasons.extend(state.done_by_hand(&region.name));
-            well &= leader.is_some() && reasons.is_empty();
-            let stopped: Vec<_> = reasons.keys().collect();
-            let nodes = region.nodes.len();
-            let mut report = json!({ "leader": leader, "nodes": nodes, "stopped": stopped });
-            if !reasons.is_empty() {
-                report["reasons"] = json!(reasons);
-            }
-            let ours = state.nodes.iter();
-            let ours = ours.filter(|node| node.name.region == region.name);
-            let audit: BTreeMap<_, _> = ours
-                .filter_map(|node| Some((node.name.id, node.audit_trouble()?)))
+            let mut down: BTreeMap<_, _> = ours
+                .map(|(node, reason)| (node.id, reason.clone()))
                 .collect();
-            if !audit.is_empty() {
-                well = false;
-                report["audit"] = json!(audit);
-            }
+            down.extend(state.done_by_hand(&region.name));
+            well &= statuses.iter().any(|s| s.not_ready.is_none());
+            // This process is every node, so it also reports the failure of any one of them.
+            well &= down.is_empty()
+                && statuses
+                    .iter()
+                    .all(|s| s.stopped.is_none() && s.audit_trouble.is_none());
+            let report = health::region_report(leader, region.nodes.len(), &statuses, down);
             regions.insert(region.name.to_string(), report);
         }
         let (status, word) = if well { (200, "ok") } else { (503, "degraded") };

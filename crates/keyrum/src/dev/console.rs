@@ -299,7 +299,7 @@ fn show_region(state: &State, region: &Region) -> Value {
         });
         let running = state.nodes.iter().find(|node| node.name == name);
         if let Some(node) = running {
-            told["status"] = json!(node.service.status());
+            told["status"] = json!(node.status());
         }
         told
     });

@@ -32,11 +32,9 @@ impl Figures {
         }
     }
 
-    fn status(&self) -> NodeStatus {
-        NodeStatus {
-            audit_trouble: self.audit.as_ref().and_then(Audit::trouble),
-            ..self.service.status()
-        }
+    pub(super) fn status(&self) -> NodeStatus {
+        let audit_error = self.audit.as_ref().and_then(Audit::trouble);
+        self.service.status().with_audit_error(audit_error)
     }
 }
 
@@ -55,7 +53,10 @@ impl Storage {
         let path = self.path.clone();
         let sizes = move || ["log", "history", "snapshots"].map(|name| size(&path.join(name)));
         let [log_bytes, history_bytes, snapshots_bytes] = self.blocking.run(sizes).await;
+        let space = self.space().await;
         DiskFigures {
+            free_bytes: space.map(|space| space.free_bytes),
+            total_bytes: space.map(|space| space.total_bytes),
             log_bytes,
             history_bytes,
             snapshots_bytes,

@@ -4,11 +4,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyrum_consensus::Group;
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::Faults;
 use keyrum_runtime::{Blocking, World};
 use keyrum_server::SyncHistogram;
-use keyrum_store::{Disk, FailingDisk, RealDisk, TimedDisk};
+use keyrum_store::{Disk, DiskSpace, FailingDisk, RealDisk, TimedDisk};
 use tokio::time::sleep;
 
 use super::NodeError;
@@ -17,6 +18,9 @@ use crate::topology::Topology;
 
 /// How often a full disk is looked at.
 const ROOM_LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// How often free space is checked for readiness.
+const SPACE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Where a node keeps its data, and what is put in its way: both stay when it is started again.
 pub struct Storage {
@@ -52,6 +56,22 @@ impl Storage {
             faults,
             blocking: world.blocking,
         })
+    }
+
+    /// Returns the size and free space of the node's file system.
+    pub(super) async fn space(&self) -> Option<DiskSpace> {
+        let (disk, path) = (self.disk.clone(), self.path.clone());
+        self.blocking.run(move || disk.space(&path)).await
+    }
+
+    /// Reports free space forever, so that a full disk ends readiness before a write fails on it.
+    pub(super) async fn watch_space(self: Arc<Self>, group: Group) {
+        loop {
+            if let Some(space) = self.space().await {
+                group.report_free_space(space.free_bytes);
+            }
+            sleep(SPACE_INTERVAL).await;
+        }
     }
 
     /// Waits until a full disk has room again, a moment at least.

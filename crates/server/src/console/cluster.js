@@ -168,7 +168,8 @@ function nodeRow(region, id) {
       say(applied, own === undefined || own === null ? '–' : count(own));
       const missing = own === undefined || own === null ? 0 : furthest - own;
       say(behind, missing > 0 ? ` · ${count(missing)} behind` : '');
-      say(trouble, node.trouble ?? node.status?.stopped ?? node.status?.mutations_stopped ?? '');
+      const notReady = is === 'paused' ? null : node.status?.not_ready;
+      say(trouble, notReady ? `Not ready: ${notReady.reason}` : node.trouble ?? node.status?.stopped ?? node.status?.mutations_stopped ?? '');
       for (const { at, button } of buttons) button.hidden = !at.includes(is);
     },
   };

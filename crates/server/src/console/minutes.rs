@@ -23,7 +23,7 @@ const FAULTS_EVERY: Duration = Duration::from_secs(4);
 const WATCHED_MS: u64 = 5000;
 
 /// Of a node's status, what says which part it has in its group.
-const OF_STATUS: [&str; 4] = ["role", "term", "leader", "stopped"];
+const OF_STATUS: [&str; 5] = ["not_ready", "role", "term", "leader", "stopped"];
 
 /// What is known.
 #[derive(Default)]

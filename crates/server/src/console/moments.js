@@ -9,7 +9,7 @@ import { length } from './dom.js';
  *
  * @typedef {{ role: string, term: number, leader: number | null, last_log: number | null, applied: number | null,
  *   keys: number, region_clock: number, clock_offset_ms: number, stopped: string | null,
- *   mutations_stopped: string | null, channels: Channel[] }} Status
+ *   mutations_stopped: string | null, channels: Channel[], not_ready?: { cause: string, reason: string } | null }} Status
  *
  * @typedef {{ to: string, waiting: number, delivered: number, oldest_ms: number | null, last_error: string | null,
  *   broken: string | null }} Channel
@@ -30,13 +30,14 @@ const SHOWN_FIRST_MS = 30_000;
 const REMEMBERED = 200;
 
 /**
- * The node that leads: of several that think so, the one of the newest term.
+ * The node that leads: of several that think so, the one of the newest term. A leader without a quorum does not count.
  * @param {RegionTold} region
  */
 export function leaderOf(region) {
-  const leaders = region.nodes.filter((node) => node.condition === 'running' && node.status?.role === 'leader');
+  const leaders = region.nodes.filter((node) => node.condition === 'running' && node.status?.role === 'leader'
+    && node.status.not_ready?.cause !== 'quorum');
   return leaders.reduce((/** @type {NodeTold | undefined} */ newest, node) => (
-    newest && (newest.status?.term ?? 0) >= (node.status?.term ?? 0) ? newest : node), undefined);
+    newest && (newest.status?.term ?? 0) > (node.status?.term ?? 0) ? newest : node), undefined);
 }
 
 /**
@@ -46,7 +47,7 @@ export function leaderOf(region) {
  */
 export function partOf(region, node) {
   if (node.condition === 'paused' || node.condition === 'killed') return node.condition;
-  if (node.trouble || !node.status || node.status.stopped) return 'stopped';
+  if (!node.status || node.status.stopped) return 'stopped';
   const role = /** @type {Part} */ (node.status.role);
   return role === 'leader' && leaderOf(region) !== node ? 'deposed' : role;
 }

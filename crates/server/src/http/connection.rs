@@ -31,6 +31,7 @@ use super::request_uid::{RequestUid, UidSource};
 use super::{Handler, Incoming, Shared, Stage, error_answer, live, web};
 use crate::answers::ASKS_NAMES;
 use crate::error::ApiError;
+use crate::health::{LIVENESS_PATH, READINESS_PATH};
 
 /// The header of request ids.
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
@@ -223,7 +224,9 @@ async fn open<H: Handler>(
 
 /// Whether this machine asks how it is: checks of containers know no certificate.
 fn asks_health(from: &Origin, parts: &Parts) -> bool {
-    from.is_here() && parts.method == Method::GET && parts.uri.path() == "/_keyrum/health"
+    from.is_here()
+        && parts.method == Method::GET
+        && matches!(parts.uri.path(), READINESS_PATH | LIVENESS_PATH)
 }
 
 fn https_only() -> ApiError {

@@ -233,7 +233,7 @@ mod tests {
             }
         }
         calls.end(&Call::unknown(), Some("UnknownOperationException"));
-        let page = page(&calls, &[], Some(5));
+        let page = page(&calls, &[], &[], Some(5));
         let ends = "keyrum_certificate_expiry_timestamp_seconds{shown_to=\"callers\"} 5\n";
         assert!(page.contains(ends), "{page}");
         for operation in Model::get().operations() {

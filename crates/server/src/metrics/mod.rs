@@ -15,6 +15,7 @@ use http_body_util::Full;
 use hyper::Response;
 use hyper::body::Bytes;
 use hyper::header::HeaderValue;
+use keyrum_types::Region;
 use prometheus::proto::{Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use prometheus::{Registry, TextEncoder};
 
@@ -102,10 +103,22 @@ impl Figure for bool {
 }
 
 /// The page of a listener, with what its nodes told, or when its own certificate ends.
-pub(crate) fn page(calls: &Calls, nodes: &[NodeFigures], ends: Option<u64>) -> String {
+pub(crate) fn page(
+    calls: &Calls,
+    regions: &[Region],
+    nodes: &[NodeFigures],
+    ends: Option<u64>,
+) -> String {
     let mut families = Families::default();
     if let Some(ends) = ends {
         families.gauge(nodes::CERTIFICATE, &[nodes::TO_CALLERS], ends);
+    }
+    for region in regions {
+        let about = (
+            "keyrum_region_info",
+            "A Region behind this listener, even if none of its nodes responds; the value is always 1.",
+        );
+        families.gauge(about, &[("region", region.as_str())], true);
     }
     for node in nodes {
         nodes::tell(&mut families, node);

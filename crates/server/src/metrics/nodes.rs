@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use keyrum_consensus::readiness::Cause;
 use keyrum_consensus::{NodeStatus, Role};
 use keyrum_runtime::BoxFuture;
 use prometheus::core::Metric as _;
@@ -42,6 +43,10 @@ pub struct DiskFigures {
     pub history_bytes: u64,
     /// Those of snapshots.
     pub snapshots_bytes: u64,
+    /// The free space of the file system, if it is known.
+    pub free_bytes: Option<u64>,
+    /// The size of the file system, if it is known.
+    pub total_bytes: Option<u64>,
     /// How long syncs of the log took.
     pub syncs: SyncHistogram,
 }
@@ -82,6 +87,46 @@ impl SyncHistogram {
     }
 }
 
+/// Adds a node's readiness and the measurements behind it.
+fn add_readiness(families: &mut Families, node: &NodeFigures, own: [(&str, &str); 2]) {
+    let NodeFigures { status, disk, .. } = node;
+    let current = status.not_ready.as_ref().map(|why| why.cause);
+    let about = ("keyrum_node_ready", "1 while the node can serve requests.");
+    families.gauge(about, &own, current.is_none());
+    for cause in Cause::ALL {
+        let about = (
+            "keyrum_node_not_ready",
+            "1 for the cause for which the node is not ready.",
+        );
+        let labels = [("cause", cause.name()), own[0], own[1]];
+        families.gauge(about, &labels, current == Some(cause));
+    }
+    let about = (
+        "keyrum_clock_skew_seconds",
+        "How far the node's clock is ahead of its Region's majority; negative if it is behind.",
+    );
+    families.gauge(about, &own, status.clock_skew_ms as f64 / 1000.0);
+    if let Some(now) = status.machine_clock {
+        let about = (
+            "keyrum_clock_timestamp_seconds",
+            "The clock of the node's machine, in seconds since 1970.",
+        );
+        families.gauge(about, &own, now.0 as f64 / 1000.0);
+    }
+    if let Some((free, total)) = disk.free_bytes.zip(disk.total_bytes) {
+        let about = (
+            "keyrum_disk_free_bytes",
+            "Free space of the file system that holds the node's data.",
+        );
+        families.gauge(about, &own, free);
+        let about = (
+            "keyrum_disk_size_bytes",
+            "Size of the file system that holds the node's data.",
+        );
+        families.gauge(about, &own, total);
+    }
+}
+
 /// Adds a node's figures.
 pub(super) fn tell(families: &mut Families, node: &NodeFigures) {
     let NodeFigures {
@@ -92,6 +137,7 @@ pub(super) fn tell(families: &mut Families, node: &NodeFigures) {
     } = node;
     let id = status.node.to_string();
     let own = [("node", &*id), ("region", &*status.region)];
+    add_readiness(families, node, own);
     let mut gauge = |name, help, value: f64| families.gauge((name, help), &own, value);
     let number = |value: u64| value as f64;
     let whether = |value: bool| f64::from(u8::from(value));
@@ -104,8 +150,8 @@ pub(super) fn tell(families: &mut Families, node: &NodeFigures) {
     );
     gauge(
         "keyrum_leader",
-        "1 while the node leads its Region.",
-        whether(status.role == Role::Leader),
+        "1 while the node leads its Region and a quorum follows it.",
+        whether(status.leads_quorum()),
     );
     gauge(
         "keyrum_term",

@@ -10,6 +10,7 @@
 //! when it is asked whether it is there, and no other is asked: all would look on the same cores.
 
 mod node;
+mod polling;
 
 use std::io;
 use std::sync::Arc;
@@ -27,9 +28,9 @@ use keyrum_consensus::ReadMode;
 use keyrum_peers::{NodeName, Operator};
 use keyrum_runtime::{BoxFuture, Network, Span, World, spawn};
 use keyrum_types::Region;
-use tokio::sync::Notify;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use crate::answers::{self, ASKS_NAMES, Answers, Names};
 use crate::console::{self, Console, Turn};
@@ -61,7 +62,7 @@ pub struct ProxyWaits {
     pub answer: Duration,
     /// How much of that a node leaves for its answer's way back.
     pub way_back: Duration,
-    /// Between two looks at nodes that did not answer.
+    /// Between two polls of a node that is down or not ready.
     pub probe: Duration,
     /// For a node that looks for a key pair: longer than it does.
     pub search: Duration,
@@ -127,6 +128,8 @@ impl Eq for Protected {}
 pub struct Nodes {
     network: Arc<dyn Network>,
     regions: Arc<ArcSwap<Vec<Entry>>>,
+    /// Changes when a node is added or removed.
+    membership: watch::Sender<()>,
 }
 
 struct Entry {
@@ -141,6 +144,7 @@ impl Nodes {
         Self {
             network: world.network.clone(),
             regions: Arc::default(),
+            membership: watch::Sender::new(()),
         }
     }
 
@@ -148,6 +152,7 @@ impl Nodes {
     /// connections.
     pub fn set(&self, regions: Vec<(Region, Vec<NodeAt>)>) {
         let former = self.regions.load();
+        let before = self.all();
         let known = |at: &NodeAt| {
             let mut nodes = former.iter().flat_map(|entry| &entry.nodes);
             nodes.find(|node| node.is_at(at)).cloned()
@@ -166,23 +171,40 @@ impl Nodes {
         };
         self.regions
             .store(Arc::new(regions.into_iter().map(entry).collect()));
+        let after = self.all();
+        if before
+            .iter()
+            .map(Arc::as_ptr)
+            .ne(after.iter().map(Arc::as_ptr))
+        {
+            self.membership.send_replace(());
+        }
+    }
+
+    fn all(&self) -> Vec<Arc<Node>> {
+        let regions = self.regions.load();
+        regions
+            .iter()
+            .flat_map(|entry| entry.nodes.clone())
+            .collect()
+    }
+
+    fn region_names(&self) -> Vec<Region> {
+        let regions = self.regions.load();
+        regions.iter().map(|entry| entry.region.clone()).collect()
     }
 }
 
 impl Entry {
-    /// The nodes in the order they are asked: each first in turn, those that are down last.
-    /// `fixed`: always in the same order.
+    /// Returns the nodes in the order they are tried: ready, then alive, then down. The best ones take turns to be
+    /// first, unless `fixed`.
     fn order(&self, fixed: bool) -> Vec<Arc<Node>> {
-        let mut nodes = self.nodes.clone();
-        if fixed {
-            nodes.sort_by_key(|node| !node.is_up());
-        } else if !nodes.is_empty() {
-            let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-            let first = turn % nodes.len();
-            nodes.rotate_left(first);
-            nodes.sort_by_key(|node| !node.is_up());
+        let mut nodes: Vec<_> = self.nodes.iter().map(|node| (node.state(), node)).collect();
+        nodes.sort_by_key(|(state, _)| *state);
+        if !fixed && let Some(best) = nodes.chunk_by_mut(|a, b| a.0 == b.0).next() {
+            best.rotate_left(self.turn.fetch_add(1, Ordering::Relaxed) % best.len());
         }
-        nodes
+        nodes.into_iter().map(|(_, node)| node.clone()).collect()
     }
 }
 
@@ -203,16 +225,13 @@ pub struct Proxy {
     calls: Arc<Calls>,
     /// What callers are shown, if anything.
     tls: Option<Tls>,
-    /// Wakes the task that looks after nodes that are down.
-    down: Arc<Notify>,
     looking_after: JoinHandle<()>,
 }
 
 impl Proxy {
     /// A proxy for `nodes`, which may still change. Starts a task that ends with the proxy.
     pub fn new(nodes: Nodes, waits: ProxyWaits, hooks: Option<Arc<dyn Hooks>>) -> Self {
-        let down = Arc::new(Notify::new());
-        let looking_after = spawn(look_after(nodes.clone(), down.clone(), waits.clone()));
+        let looking_after = spawn(polling::run(nodes.clone(), waits.probe));
         Self {
             nodes,
             waits,
@@ -223,7 +242,6 @@ impl Proxy {
             answers: None,
             calls: Arc::new(Calls::new()),
             tls: None,
-            down,
             looking_after,
         }
     }
@@ -358,7 +376,7 @@ impl Proxy {
             match node.ask(outgoing, &self.waits, deadline).await {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => {
-                    self.note_down(&node);
+                    node.mark_down();
                     if failure == Failure::Unanswered {
                         return Err(ApiError::outcome_unknown(format!(
                             "The request was sent to a node of the Region {region} and no answer \
@@ -409,14 +427,14 @@ impl Proxy {
                     match answer {
                         Ok(answer) if answer.status().is_server_error() => fallback = Some(answer),
                         Ok(answer) => return Ok(answer),
-                        Err(_) => self.note_down(&node),
+                        Err(_) => node.mark_down(),
                     }
                 }
                 // The node that was asked last is slow: it waits in the background until it
                 // answers a probe.
                 () = sleep_until(hedge) => {
                     if let Some(slow) = silent.last() {
-                        self.note_down(slow);
+                        slow.mark_down();
                     }
                     if Instant::now() >= deadline {
                         break;
@@ -429,13 +447,7 @@ impl Proxy {
 
     /// What the nodes that answer tell of themselves.
     async fn measure(&self, from: &Origin) -> Vec<String> {
-        let nodes: Vec<Arc<Node>> = {
-            let regions = self.nodes.regions.load();
-            regions
-                .iter()
-                .flat_map(|entry| entry.nodes.clone())
-                .collect()
-        };
+        let nodes = self.nodes.all();
         let asked = nodes
             .iter()
             .map(|node| node.metrics(from, self.waits.connect));
@@ -449,17 +461,7 @@ impl Proxy {
             let region = |entry: &Entry| (entry.region.clone(), entry.nodes.clone());
             regions.iter().map(region).collect()
         };
-        health::of_regions(regions, |node: Arc<Node>| async move {
-            node.health(HEALTH_WAIT).await
-        })
-        .await
-    }
-
-    fn note_down(&self, node: &Node) {
-        if node.set_up(false) {
-            tracing::info!(addr = node.addr(), "a node does not answer");
-        }
-        self.down.notify_one();
+        health::of_regions(regions, |node: Arc<Node>| async move { node.poll().await }).await
     }
 
     /// Listens on an address. In a box, so that connections, which are on every call's way, are compiled here and not
@@ -524,9 +526,15 @@ impl Handler for Proxy {
             }
             (Ok(Route::Metrics), _) => {
                 let nodes = self.measure(&request.from).await;
-                let own = metrics::page(&self.calls, &[], self.tls.as_ref().and_then(Tls::ends));
+                let own = metrics::page(
+                    &self.calls,
+                    &self.nodes.region_names(),
+                    &[],
+                    self.tls.as_ref().and_then(Tls::ends),
+                );
                 metrics::answer(metrics::together(own, &nodes))
             }
+            (Ok(Route::Liveness), _) => hook_answer(health::liveness()),
             (Ok(Route::Health), Some(hooks)) => hook_answer(hooks.health().await),
             (Ok(Route::Reset), Some(hooks)) => hook_answer(hooks.reset().await),
             (Ok(Route::LocalStack(page)), Some(hooks)) => hook_answer(hooks.localstack(page).await),
@@ -548,28 +556,6 @@ fn nobody(region: &Region) -> ApiError {
     ApiError::dependency_timeout(format!(
         "No node of the Region {region} answered in time. Nothing was changed."
     ))
-}
-
-/// Asks nodes that are down whether they are there again. Sleeps while all are up.
-async fn look_after(nodes: Nodes, down: Arc<Notify>, waits: ProxyWaits) {
-    loop {
-        let absent: Vec<Arc<Node>> = {
-            let regions = nodes.regions.load();
-            let nodes = regions.iter().flat_map(|entry| &entry.nodes);
-            nodes.filter(|node| !node.is_up()).cloned().collect()
-        };
-        if absent.is_empty() {
-            down.notified().await;
-            continue;
-        }
-        join_all(absent.iter().map(|node| async {
-            if node.probe(waits.connect).await && node.set_up(true) {
-                tracing::info!(addr = node.addr(), "a node answers again");
-            }
-        }))
-        .await;
-        sleep(waits.probe).await;
-    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! One node as the proxy sees it: its address, whether it answers, and connections to it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Full};
@@ -14,8 +13,10 @@ use keyrum_consensus::ReadMode;
 use keyrum_runtime::{Kept, Network, Span, spawn};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use super::polling::Polled;
 use super::{NodeAt, Protected, ProxyWaits};
 use crate::endpoint::{CONSISTENCY, TIME_LEFT, TRACEPARENT, word};
+use crate::health::READINESS_PATH;
 use crate::http::{Incoming, Origin};
 use crate::route::METRICS;
 use crate::sigv4::Claim;
@@ -123,7 +124,9 @@ type Sender = SendRequest<Full<Bytes>>;
 pub(super) struct Node {
     at: NodeAt,
     network: Arc<dyn Network>,
-    up: AtomicBool,
+    pub(super) polled: Polled,
+    /// Connections for health and metrics requests.
+    monitoring: Kept<Sender>,
     kept: Kept<Sender>,
 }
 
@@ -132,7 +135,8 @@ impl Node {
         Self {
             at,
             network,
-            up: AtomicBool::new(true),
+            polled: Polled::default(),
+            monitoring: Kept::new(|sender: &Sender| !sender.is_closed()),
             kept: Kept::new(|sender: &Sender| !sender.is_closed()),
         }
     }
@@ -144,15 +148,6 @@ impl Node {
     /// Whether it is the node that is there.
     pub(super) fn is_at(&self, at: &NodeAt) -> bool {
         self.at == *at
-    }
-
-    pub(super) fn is_up(&self) -> bool {
-        self.up.load(Ordering::Relaxed)
-    }
-
-    /// Notes whether the node answers; gives whether that is news.
-    pub(super) fn set_up(&self, up: bool) -> bool {
-        self.up.swap(up, Ordering::Relaxed) != up
     }
 
     /// Sends a request and waits for the answer until `deadline`. The node learns how long that is,
@@ -233,7 +228,7 @@ impl Node {
 
     /// What the node's health page says, if it answers HTTP within `wait`.
     pub(super) async fn health(&self, wait: Duration) -> Option<(u16, Vec<u8>)> {
-        let ask = self.look_at("/_keyrum/health", None);
+        let ask = self.look_at(READINESS_PATH, None);
         let (status, page) = timeout(wait, ask).await.ok()??;
         Some((status.as_u16(), page.to_vec()))
     }
@@ -255,7 +250,22 @@ impl Node {
         path: &'static str,
         from: Option<&Origin>,
     ) -> Option<(StatusCode, Bytes)> {
-        let mut sender = self.connect().await?;
+        // A kept connection may have been closed by a node that has since restarted.
+        if let Some(sender) = self.monitoring.take()
+            && let Some(response) = self.get(sender, path, from).await
+        {
+            return Some(response);
+        }
+        self.get(self.connect().await?, path, from).await
+    }
+
+    async fn get(
+        &self,
+        mut sender: Sender,
+        path: &'static str,
+        from: Option<&Origin>,
+    ) -> Option<(StatusCode, Bytes)> {
+        sender.ready().await.ok()?;
         let mut request = Request::new(Full::default());
         *request.uri_mut() = Uri::from_static(path);
         let headers = request.headers_mut();
@@ -267,6 +277,7 @@ impl Node {
         let response = sender.send_request(request).await.ok()?;
         let status = response.status();
         let body = response.into_body().collect().await.ok()?;
+        self.monitoring.put(sender);
         Some((status, body.to_bytes()))
     }
 
@@ -301,6 +312,9 @@ impl Node {
             _ => return Err(Failure::Unanswered),
         };
         self.kept.put(sender);
+        if parts.status.is_server_error() {
+            self.poll_soon();
+        }
         for name in OF_CONNECTION {
             parts.headers.remove(name);
         }

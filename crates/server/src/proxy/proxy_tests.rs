@@ -15,6 +15,8 @@ const NODES: [&str; 3] = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"];
 #[derive(Clone, Copy, PartialEq)]
 enum Manner {
     Answers,
+    /// Serves operations, and reports that it is not ready.
+    NotReady,
     /// With a 500.
     Fails,
     /// Answers operations after 20 s, and whether it is there at once.
@@ -67,7 +69,8 @@ impl Handler for FakeNode {
         }
         let operation = matches!(Route::of(&request.parts), Ok(Route::Kms(_)));
         let status = match manner {
-            Manner::Answers => 200,
+            Manner::NotReady if !operation => 503,
+            Manner::Answers | Manner::NotReady => 200,
             Manner::Searches => {
                 if operation {
                     tokio::time::sleep(Duration::from_secs(20)).await;
@@ -233,6 +236,31 @@ async fn dead_nodes_are_passed_over() {
         assert_eq!(setting.ask("EnableKey", "us-east-1").await.status, 200);
     }
     assert_eq!(node.asked(), 2);
+}
+
+/// Catches requests routed to a node that is not ready while others are, uneven load on those others, a Region
+/// without a ready node that gets no requests, and a recovered node that stays unused.
+#[tokio::test(start_paused = true)]
+async fn ready_nodes_are_preferred_to_live_ones() {
+    use Manner::{Answers, Hangs, NotReady};
+    let mut setting = setting().await;
+    let region = ("us-east-1".parse().unwrap(), NODES.map(at).to_vec());
+    setting.addresses.set(vec![region]);
+    for (manners, expected) in [
+        ([NotReady, Answers, Answers], [0, 3, 3]),
+        ([NotReady, Hangs, NotReady], [3, 0, 3]),
+        ([Answers, Answers, Answers], [2, 2, 2]),
+    ] {
+        for (node, manner) in setting.nodes.iter().zip(manners) {
+            node.set(manner);
+        }
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        for operation in ["EnableKey", "ListKeys"].repeat(3) {
+            assert_eq!(setting.ask(operation, "us-east-1").await.status, 200);
+        }
+        let requests: Vec<_> = setting.nodes.iter().map(FakeNode::asked).collect();
+        assert_eq!(requests, expected);
+    }
 }
 
 /// Catches a change that is sent twice, or whose unknown outcome is passed off as a failure.

@@ -96,8 +96,12 @@ impl Backend for Service {
         self.group().is_leader()
     }
 
-    fn term(&self) -> u64 {
-        self.group().term()
+    fn leader_rank(&self) -> (u64, keyrum_types::NodeId) {
+        (self.group().term(), self.group().node())
+    }
+
+    fn is_ready(&self) -> bool {
+        self.group().not_ready().is_none()
     }
 
     fn runs(&self) -> bool {

@@ -1,0 +1,116 @@
+//! Probes quorum contact by taking the steps of a lease read: get a read index, then wait until it is applied.
+//!
+//! In a healthy Region a probe costs a follower one call and the leader none. Unlike a client's read, it makes one
+//! attempt and reports the step that failed.
+
+use std::time::Duration;
+
+use keyrum_peers::Kind;
+use keyrum_runtime::lock;
+use keyrum_types::{LogIndex, NodeId};
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::{Instant, timeout};
+
+use super::{Cause, NotReady, skew};
+use crate::group::Inner;
+use crate::reads::{ReadAnswer, ReadQuestion};
+
+/// The pause after a successful probe.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The bounds of the exponential backoff after a failed probe.
+const BACKOFF_MIN: Duration = Duration::from_millis(5);
+const BACKOFF_MAX: Duration = Duration::from_millis(250);
+
+/// The lower bound of [`grace_period`].
+const GRACE_MIN: Duration = Duration::from_secs(3);
+
+/// Returns how long probes must keep failing before a ready node stops being ready. It outlasts a failover.
+fn grace_period(inner: &Inner) -> Duration {
+    GRACE_MIN.max(inner.config.timing.election_timeout() * 4)
+}
+
+/// Probes forever and publishes the debounced result.
+pub(super) async fn watch(inner: &Inner) {
+    let published = &inner.readiness.contact;
+    let mut leaders = inner.leader.subscribe();
+    let (mut failing_since, mut backoff, mut starting) = (None, BACKOFF_MIN, true);
+    loop {
+        let leader = *leaders.borrow_and_update();
+        let result = tokio::select! {
+            biased;
+            result = probe(inner, leader) => result,
+            _ = leaders.changed() => {
+                backoff = BACKOFF_MIN;
+                Err(NotReady::no_leader())
+            }
+        };
+        let pause = match result {
+            Ok(()) => {
+                // A node that starts with a wrong clock must not be ready even briefly.
+                if std::mem::take(&mut starting) {
+                    skew::measure(inner).await;
+                }
+                (failing_since, backoff) = (None, BACKOFF_MIN);
+                published.send_modify(|contact| *contact = Ok(()));
+                INTERVAL
+            }
+            Err(why) => {
+                // Counted from the end of the first failure, so one stall of this process is never enough.
+                let since = *failing_since.get_or_insert_with(Instant::now);
+                if published.borrow().is_err() || since.elapsed() >= grace_period(inner) {
+                    published.send_modify(|contact| *contact = Err(why));
+                }
+                let pause = backoff;
+                backoff = BACKOFF_MAX.min(backoff * 2);
+                pause
+            }
+        };
+        if timeout(pause, leaders.changed()).await.is_ok() {
+            backoff = BACKOFF_MIN;
+        }
+    }
+}
+
+async fn probe(inner: &Inner, leader: Option<NodeId>) -> Result<(), NotReady> {
+    let leader = leader.ok_or_else(NotReady::no_leader)?;
+    let index = read_index(inner, leader).await;
+    let index = index.map_err(|detail| NotReady::no_quorum(&detail))?;
+    let mut shown = inner.shared.shown.subscribe();
+    let caught_up = async {
+        let _ = shown.wait_for(|shown| *shown >= index).await;
+        // Reads still succeed while hung disks keep writes from committing, so pending entries count too.
+        let last = inner.metrics.borrow_watched().last_log_index.unwrap_or(0);
+        let _ = shown.wait_for(|shown| *shown >= last).await;
+    };
+    timeout(grace_period(inner), caught_up).await.map_err(|_| {
+        Cause::Lag.because(
+            "it is behind in applying its Region's log; if it does not catch up, check disk latency and the \
+             bandwidth between nodes",
+        )
+    })
+}
+
+/// Returns a read index, or a description of the missing contact.
+async fn read_index(inner: &Inner, leader: NodeId) -> Result<LogIndex, String> {
+    let (question, limit) = (ReadQuestion::LeaseIndex, grace_period(inner) / 2);
+    if leader == inner.config.node {
+        return match timeout(limit, inner.answer_reader(question)).await {
+            Ok(ReadAnswer::Index(index)) => Ok(index),
+            _ => Err("it was elected, but too few followers respond".to_owned()),
+        };
+    }
+    // A node whose peer port is blocked can still call out, but would never see the next write.
+    let heard_at = *lock(&inner.readiness.leader_heard_at);
+    if heard_at.is_none_or(|at| at.elapsed() > inner.config.timing.election_timeout()) {
+        return Err(format!(
+            "no heartbeats arrive from its leader, node {leader}"
+        ));
+    }
+    let peer = inner.directory.requests(leader);
+    match peer.call(Kind::ReadIndex, &question, limit).await {
+        Ok(ReadAnswer::Index(index)) => Ok(index),
+        Ok(_) => Err(format!("its leader, node {leader}, has too few followers")),
+        Err(_) => Err(format!("its leader, node {leader}, does not confirm reads")),
+    }
+}

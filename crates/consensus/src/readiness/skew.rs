@@ -1,0 +1,96 @@
+//! Measures this machine's clock against the majority of the Region's voters.
+//!
+//! Only machine clocks are compared, so `keyrum clock advance`, which moves the Region's clock, is not skew.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use keyrum_peers::Kind;
+use keyrum_types::{NodeId, UnixMillis};
+
+use super::{CLOCK_SKEW_MAX_MS, Cause, NotReady};
+use crate::group::Inner;
+
+const INTERVAL: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// Measures forever.
+pub(super) async fn watch(inner: &Inner) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        measure(inner).await;
+    }
+}
+
+/// Queries every voter's clock and publishes the skew.
+pub(super) async fn measure(inner: &Inner) {
+    let voters = inner.voters();
+    let offsets = join_all(voters.iter().map(|node| offset(inner, *node))).await;
+    let offsets = offsets.into_iter().flatten().collect();
+    let skew = estimate(offsets, voters.len(), inner.readiness.clock_skew_ms());
+    inner.readiness.clock_skew_ms.store(skew, Ordering::Relaxed);
+}
+
+/// Returns how many milliseconds this clock is provably ahead of `node`'s. Latency never counts as skew.
+async fn offset(inner: &Inner, node: NodeId) -> Option<i64> {
+    if node == inner.config.node {
+        return Some(0);
+    }
+    let (clock, peer) = (&inner.world.clock, inner.directory.requests(node));
+    let sent = clock.now();
+    let theirs: UnixMillis = peer.call(Kind::Clock, &(), TIMEOUT).await.ok()?;
+    let ours = theirs.max(sent).min(clock.now());
+    i64::try_from(i128::from(ours.0) - i128::from(theirs.0)).ok()
+}
+
+/// Returns the median offset. Missing responses or an even number of voters leave a range of possible medians; the
+/// one nearest to `previous` is chosen, so that losing a peer neither blames a good clock nor clears a bad one.
+fn estimate(mut offsets: Vec<i64>, voters: usize, previous: i64) -> i64 {
+    let quorum = voters / 2 + 1;
+    if offsets.len() < quorum {
+        return previous;
+    }
+    offsets.sort_unstable();
+    previous.clamp(offsets[offsets.len() - quorum], offsets[quorum - 1])
+}
+
+/// Returns the reason if a skew is too large.
+pub(super) fn check(skew_ms: i64) -> Option<NotReady> {
+    (skew_ms.unsigned_abs() > CLOCK_SKEW_MAX_MS).then(|| {
+        let side = if skew_ms > 0 { "ahead of" } else { "behind" };
+        let seconds = (skew_ms.unsigned_abs() + 500) / 1000;
+        Cause::Clock.because(format!(
+            "its clock is {seconds} s {side} the majority of its Region; synchronize it with NTP"
+        ))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a good clock blamed for a peer's, and a verdict that changes only because a peer is down.
+    #[test]
+    fn only_a_majority_changes_the_estimate() {
+        for (offsets, voters, previous, expected) in [
+            (&[0][..], 1, 600, 0),
+            (&[0, 600, 601], 3, 0, 600),
+            (&[0, -600, -601], 3, 0, -600),
+            (&[0, 0, -600], 3, 0, 0),
+            (&[0, -600], 3, 0, 0),
+            (&[0, 600], 3, 600, 600),
+            (&[0, 0], 3, 600, 0),
+            (&[0], 3, 600, 600),
+            (&[0, 600], 2, 0, 0),
+            (&[0, 600, 600, 600], 5, 0, 600),
+            (&[], 0, 0, 0),
+        ] {
+            assert_eq!(
+                estimate(offsets.to_vec(), voters, previous),
+                expected,
+                "{offsets:?} of {voters}"
+            );
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Readiness of a node whose clock is wrong or whose peer port is unreachable.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use keyrum_consensus::readiness::Cause;
+use keyrum_types::{Clock, UnixMillis};
+
+use super::*;
+
+/// The machine's clock plus an offset in milliseconds.
+struct Skewed(Arc<dyn Clock>, AtomicI64);
+
+impl Clock for Skewed {
+    fn now(&self) -> UnixMillis {
+        let offset = self.1.load(Ordering::Relaxed);
+        UnixMillis(self.0.now().0.saturating_add_signed(offset))
+    }
+}
+
+fn cause(group: &Group) -> Option<Cause> {
+    group.not_ready().map(|why| why.cause)
+}
+
+/// Catches a node with a wrong clock that is ready, stays unready once corrected, or takes its peers down with it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_node_with_the_wrong_clock_is_not_ready() {
+    let cluster = Cluster::new(3, 1000);
+    let others = [cluster.start(1).await, cluster.start(2).await];
+    let mut world = World::real();
+    let links = Links::mutual_tls(&cluster.certs(), CLUSTER, &region(), 3, world.clock.clone());
+    let links = links.unwrap().for_domain_key(DomainKeyName {
+        fingerprint: keyrum_types::Fingerprint(DOMAIN_KEY),
+        file: "key".into(),
+    });
+    let clock = Arc::new(Skewed(world.clock, AtomicI64::new(600_000)));
+    world.clock = clock.clone();
+    let directory = cluster.folder.path().join("node-3");
+    let store = Store::open(RealDisk::shared(), &directory, StoreConfig::default()).unwrap();
+    let skewed = Group::start(cluster.config(3), world, store, links)
+        .await
+        .unwrap();
+    for (offset, expected) in [
+        (600_000, Some(Cause::Clock)),
+        (5_000, None),
+        (-600_000, Some(Cause::Clock)),
+    ] {
+        clock.1.store(offset, Ordering::Relaxed);
+        eventually("the skew is measured", async || {
+            cause(&skewed) == expected
+                && skewed.status().clock_skew_ms.abs_diff(offset) < 2000
+                && others.iter().all(|group| cause(group).is_none())
+        })
+        .await;
+    }
+}
+
+/// Catches a follower that counts as ready because it can call out, although the leader cannot reach it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_needs_inbound_connections() {
+    let cluster = Cluster::new(3, 1000);
+    let mut groups = cluster.start_all().await;
+    let follower = groups.remove((leader(&groups) + 1) % 3);
+    let mut config = cluster.config(follower.node());
+    follower.shutdown().await;
+    drop(follower);
+    config.listen = "127.0.0.1:0".to_owned();
+    let follower = cluster.start_holding(config, DOMAIN_KEY).await.unwrap();
+    eventually("missing heartbeats are reported", async || {
+        follower
+            .not_ready()
+            .is_some_and(|why| why.reason.contains("no heartbeats"))
+    })
+    .await;
+}

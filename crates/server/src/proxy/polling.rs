@@ -1,0 +1,103 @@
+//! Polls the readiness of the nodes behind a proxy, so that routing a request needs no I/O.
+
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use super::node::Node;
+use super::{HEALTH_WAIT, Nodes};
+
+/// The pause between two polls of a ready node.
+const READY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A node's state, in the order of preference for requests.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum State {
+    Ready,
+    /// Alive, and able to serve at most weak reads.
+    NotReady,
+    Down,
+}
+
+/// The last known state of a node; ready until shown otherwise.
+#[derive(Default)]
+pub(super) struct Polled {
+    state: AtomicU8,
+    poll_soon: Notify,
+}
+
+impl Node {
+    pub(super) fn state(&self) -> State {
+        let index = self.polled.state.load(Ordering::Relaxed);
+        [State::Ready, State::NotReady, State::Down][usize::from(index)]
+    }
+
+    fn set_state(&self, state: State) {
+        if self.polled.state.swap(state as u8, Ordering::Relaxed) != state as u8 {
+            let change = match state {
+                State::Ready => "is ready",
+                State::NotReady => "is not ready",
+                State::Down => "does not respond",
+            };
+            tracing::info!(addr = self.addr(), "a node {change}");
+        }
+    }
+
+    /// Avoids the node until it responds to a poll.
+    pub(super) fn mark_down(&self) {
+        self.set_state(State::Down);
+        self.poll_soon();
+    }
+
+    /// Brings the next poll forward.
+    pub(super) fn poll_soon(&self) {
+        self.polled.poll_soon.notify_one();
+    }
+
+    /// Queries the node's readiness, records it for routing, and returns the response.
+    pub(super) async fn poll(&self) -> Option<(u16, Vec<u8>)> {
+        let response = self.health(HEALTH_WAIT).await;
+        self.set_state(match response {
+            None => State::Down,
+            Some((503, _)) => State::NotReady,
+            // Includes versions that have no health endpoint.
+            Some(_) => State::Ready,
+        });
+        response
+    }
+}
+
+impl Nodes {
+    /// Polls every node now.
+    pub async fn refresh(&self) {
+        join_all(self.all().iter().map(|node| node.poll())).await;
+    }
+}
+
+/// Polls each node independently, so that one that hangs delays no other. `pause` is the least time between polls.
+pub(super) async fn run(nodes: Nodes, pause: Duration) {
+    let mut membership = nodes.membership.subscribe();
+    loop {
+        let all = nodes.all();
+        let polls = join_all(all.iter().map(|node| poll_forever(node, pause)));
+        tokio::select! {
+            biased;
+            _ = membership.changed() => {}
+            _ = polls, if !all.is_empty() => {}
+        }
+    }
+}
+
+async fn poll_forever(node: &Node, pause: Duration) {
+    loop {
+        node.poll().await;
+        sleep(pause).await;
+        if node.state() == State::Ready {
+            let rest = READY_INTERVAL.saturating_sub(pause);
+            let _ = timeout(rest, node.polled.poll_soon.notified()).await;
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Health endpoints, routing, metrics and `cluster status` agree on which nodes can serve.
+
+use std::process::Command;
+
+use keyrum_tests::http::Raw;
+use keyrum_tests::sdk::HERE;
+use keyrum_tests::{Cluster, Dev, Node, Ready, Shape, keyrum, wait};
+
+use crate::metrics::{page, sum};
+
+/// Runs a command against the cluster, checks its exit code, and returns all of its output.
+fn run(cluster: &Ready, line: &str, code: i32) -> String {
+    let mut command = Command::new(keyrum());
+    command
+        .args(line.split(' '))
+        .env("KEYRUM_DATA", cluster.data());
+    let output = command.output().unwrap();
+    assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+/// Waits until a node's health endpoint reports a cause; `None` means ready.
+async fn wait_for(node: &Node, cause: Option<&str>) {
+    let what = format!("cause {cause:?} on node {}", node.id);
+    wait::until_true(&what, wait::LONG, async || {
+        let Ok(health) = Raw::beside("GET", "health").send(&node.api).await else {
+            return false;
+        };
+        let report = &health.json()["regions"][HERE]["not_ready"][node.id.to_string()];
+        assert_eq!(health.status, if report.is_null() { 200 } else { 503 });
+        report["cause"].as_str() == cause
+    })
+    .await;
+}
+
+/// Clears all faults and waits until every node is ready.
+async fn heal(cluster: &Ready) {
+    run(cluster, "fault heal", 0);
+    for node in cluster.nodes() {
+        wait_for(node, None).await;
+    }
+}
+
+/// Returns the leader and the followers.
+async fn roles(cluster: &Ready) -> (&Node, Vec<&Node>) {
+    let id = wait::until("leader", wait::LONG, async || {
+        let health = Raw::beside("GET", "health").send(&cluster.endpoint).await;
+        health.unwrap().json()["regions"][HERE]["leader"].as_u64()
+    })
+    .await;
+    let (leader, followers): (Vec<_>, _) = cluster.nodes().partition(|node| node.id == id);
+    (leader[0], followers)
+}
+
+fn weak_read(operation: &str, body: &str) -> Raw {
+    Raw::kms(operation, body).header("x-keyrum-consistency", "local")
+}
+
+/// Isolates a follower, and then the leader as well.
+async fn lose_the_quorum(cluster: &Ready) {
+    let endpoint = &cluster.endpoint;
+    assert_eq!(sum(&page(endpoint).await, "keyrum_node_ready", &[]), 3.0);
+    run(cluster, "clock advance 30d", 0);
+    run(cluster, "cluster status --check", 0);
+
+    let (leader, followers) = roles(cluster).await;
+    let isolated = format!("{HERE}/{}", followers[0].id);
+    run(cluster, &format!("fault cut {isolated}"), 0);
+    wait_for(followers[0], Some("quorum")).await;
+    run(cluster, &format!("health {endpoint}"), 0);
+    let status = run(cluster, "cluster status --check", 1);
+    assert!(
+        status.contains(&format!("{isolated}: not ready: no quorum")),
+        "{status}"
+    );
+    assert!(status.contains("every Region still has"), "{status}");
+    // The isolated node never learns of this key.
+    let key = Raw::kms("CreateKey", "{}").send(&leader.api).await.unwrap();
+    let body = format!(r#"{{"KeyId":{}}}"#, key.json()["KeyMetadata"]["KeyId"]);
+    let describe = weak_read("DescribeKey", &body);
+    let mut successes = 0;
+    wait::until_true("routing around the node", wait::LONG, async || {
+        let found = describe.send(endpoint).await.unwrap().status == 200;
+        successes = if found { successes + 1 } else { 0 };
+        successes == 12
+    })
+    .await;
+
+    run(cluster, &format!("fault cut {HERE}/{}", leader.id), 0);
+    for node in cluster.nodes() {
+        wait_for(node, Some("quorum")).await;
+    }
+    let metrics = page(endpoint).await;
+    for name in [
+        "keyrum_leader",
+        "keyrum_node_ready",
+        "keyrum_clock_skew_seconds",
+    ] {
+        assert_eq!(sum(&metrics, name, &[]), 0.0, "{name}");
+    }
+    assert_eq!(sum(&metrics, "keyrum_node_not_ready", &["quorum"]), 3.0);
+    for url in [endpoint, &leader.api] {
+        assert!(run(cluster, &format!("health {url}"), 1).contains("no quorum"));
+        run(cluster, &format!("health --live {url}"), 0);
+        let response = weak_read("ListKeys", "{}").send(url).await.unwrap();
+        assert_eq!(response.status, 200);
+    }
+    run(cluster, "cluster status", 0);
+    let status = run(cluster, "cluster status --json --check", 1);
+    assert!(status.contains("no node is ready in us-east-1"), "{status}");
+    heal(cluster).await;
+    run(cluster, "cluster status --check", 0);
+}
+
+/// Catches a node without a quorum that is reported healthy or gets traffic, and weak reads or liveness that fail
+/// with it.
+#[tokio::test(flavor = "multi_thread")]
+async fn quorum_loss_in_one_process() {
+    let dev = Dev::start(&["--ephemeral", "--regions", HERE]).await;
+    lose_the_quorum(&dev.ready).await;
+}
+
+/// Catches the same errors where the endpoint is a proxy.
+#[tokio::test(flavor = "multi_thread")]
+async fn quorum_loss_across_processes() {
+    let cluster = Cluster::up(&Shape::one_region(3)).await;
+    lose_the_quorum(cluster.ready()).await;
+}
+
+/// Catches a follower that counts one-way contact, or heartbeats of a leader without a quorum, as quorum contact.
+#[tokio::test(flavor = "multi_thread")]
+async fn partial_contact_is_not_enough() {
+    let dev = Dev::start(&["--ephemeral", "--regions", HERE, "--nodes", "5"]).await;
+    let cluster = &dev.ready;
+    let (_, followers) = roles(cluster).await;
+    for (node, direction) in followers.iter().zip(["in", "out"]) {
+        run(
+            cluster,
+            &format!("fault cut {HERE}/{} --direction {direction}", node.id),
+            0,
+        );
+    }
+    for node in &followers[..2] {
+        wait_for(node, Some("quorum")).await;
+    }
+    wait_for(followers[3], None).await;
+    run(
+        cluster,
+        &format!("cluster kill {HERE}/{}", followers[2].id),
+        0,
+    );
+    wait_for(followers[3], Some("quorum")).await;
+    heal(cluster).await;
+}
+
+/// Catches a full or hung disk that goes unnoticed, and a dead Region that vanishes from the metrics.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_single_node_depends_on_its_disk() {
+    let processes = Cluster::up(&Shape::one_region(1)).await;
+    let cluster = processes.ready();
+    let node = cluster.nodes().next().unwrap();
+    let metric = async |name| sum(&page(&cluster.endpoint).await, name, &[HERE]);
+    run(cluster, "cluster status --check", 0);
+    assert!(metric("keyrum_disk_free_bytes").await > 0.0);
+
+    run(cluster, "fault error us-east-1/1 full", 0);
+    wait_for(node, Some("disk")).await;
+    assert_eq!(metric("keyrum_disk_free_bytes").await, 0.0);
+    heal(cluster).await;
+
+    run(cluster, "fault error us-east-1/1 slow=60s", 0);
+    let write = Raw::kms("CreateKey", "{}").send(&node.api).await.unwrap();
+    assert_eq!(write.status, 500);
+    wait_for(node, Some("lag")).await;
+    heal(cluster).await;
+
+    run(cluster, "cluster kill us-east-1/1", 0);
+    assert!(run(cluster, "cluster status --check", 1).contains("no:down"));
+    assert_eq!(metric("keyrum_region_info").await, 1.0);
+}
