@@ -58,3 +58,82 @@ tests:
           - exp_labels: {severity: warning, job: k, region: a, node: "2"}
             exp_annotations:
               summary: "a/2 is 4000 changes behind its Region"
+  # A Region behind a live endpoint was already dead when Prometheus started.
+  - interval: 1m
+    input_series:
+      - {series: 'keyrum_region_info{job="k",region="a"}', values: '1x9'}
+    promql_expr_test:
+      - expr: &firing 'count by (alertname, severity, region, node) (ALERTS{alertstate="firing"})'
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="KeyrumRegionDown",severity="critical",region="a"}', value: 1}
+  # Two endpoints report every node. Node 3 dies, and is then removed from the Region.
+  - interval: 1m
+    input_series:
+      - {series: 'keyrum_voters{job="k",region="a",node="1",instance="h1"}', values: '3x9 2x9'}
+      - {series: 'keyrum_node_up{job="k",region="a",node="1",instance="h1"}', values: '1x19'}
+      - {series: 'keyrum_node_up{job="k",region="a",node="2",instance="h1"}', values: '1x19'}
+      - {series: 'keyrum_node_up{job="k",region="a",node="3",instance="h1"}', values: '1x4 stale'}
+      - {series: 'keyrum_voters{job="k",region="a",node="1",instance="h2"}', values: '3x9 2x9'}
+      - {series: 'keyrum_node_up{job="k",region="a",node="1",instance="h2"}', values: '1x19'}
+      - {series: 'keyrum_node_up{job="k",region="a",node="2",instance="h2"}', values: '1x19'}
+      - {series: 'keyrum_node_up{job="k",region="a",node="3",instance="h2"}', values: '1x4 stale'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+      - expr: *firing
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="KeyrumNodeDown",severity="warning",region="a"}', value: 1}
+      - expr: *firing
+        eval_time: 12m
+  # One node is not ready while an older node, which does not report readiness, is up; then that one stops.
+  - interval: 1m
+    input_series:
+      - {series: 'keyrum_node_up{job="k",region="a",node="1"}', values: '1x9'}
+      - {series: 'keyrum_node_ready{job="k",region="a",node="1"}', values: '1 0x8'}
+      - {series: 'keyrum_node_up{job="k",region="a",node="2"}', values: '1x4 0x4'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+      - expr: *firing
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="KeyrumNodeNotReady",severity="warning",region="a",node="1"}', value: 1}
+      - expr: *firing
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="KeyrumNodeNotReady",severity="warning",region="a",node="1"}', value: 1}
+          - {labels: '{alertname="KeyrumRegionNotReady",severity="critical",region="a"}', value: 1}
+  # A disk fills up until the next snapshot no longer fits.
+  - interval: 1m
+    input_series:
+      - {series: 'keyrum_disk_size_bytes{job="k",region="a",node="1"}', values: '1e10x29'}
+      - {series: 'keyrum_snapshots_size_bytes{job="k",region="a",node="1"}', values: '2e8x29'}
+      - {series: 'keyrum_disk_free_bytes{job="k",region="a",node="1"}', values: '5e9x9 5e8x9 2e8x9'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 9m
+      - expr: *firing
+        eval_time: 19m
+        exp_samples:
+          - {labels: '{alertname="KeyrumDiskSpaceLow",severity="warning",region="a",node="1"}', value: 1}
+      - expr: *firing
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="KeyrumDiskSpaceLow",severity="warning",region="a",node="1"}', value: 1}
+          - {labels: '{alertname="KeyrumDiskAlmostFull",severity="critical",region="a",node="1"}', value: 1}
+  # Node 1 is behind its peers, node 2 is ahead of Prometheus, and node 3 is close enough to both.
+  - interval: 1m
+    input_series:
+      - {series: 'keyrum_clock_skew_seconds{job="k",region="a",node="1"}', values: '-600x9'}
+      - {series: 'keyrum_clock_skew_seconds{job="k",region="a",node="2"}', values: '0x9'}
+      - {series: 'keyrum_clock_timestamp_seconds{job="k",region="a",node="2"}', values: '600+60x9'}
+      - {series: 'keyrum_clock_skew_seconds{job="k",region="a",node="3"}', values: '2x9'}
+      - {series: 'keyrum_clock_timestamp_seconds{job="k",region="a",node="3"}', values: '2+60x9'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="KeyrumClockSkew",severity="warning",region="a",node="1"}', value: 1}
+          - {labels: '{alertname="KeyrumClockSkew",severity="warning",region="a",node="2"}', value: 1}

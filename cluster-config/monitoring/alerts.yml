@@ -1,12 +1,46 @@
 # Alerts for Prometheus. Each says what is wrong and where to look. `job` tells clusters apart.
+# Every endpoint reports every node, so rules first reduce a node's series to one.
 groups:
   - name: keyrum
     rules:
+      # An endpoint keeps reporting a Region that has no nodes left. If the scrape targets died with the Region, it is
+      # remembered for a day, and after that for as long as a target of its job is down.
+      - alert: KeyrumRegionDown
+        expr: |
+          group by (job, region) (
+            keyrum_region_info
+              or last_over_time(keyrum_voters[1d])
+              or (last_over_time(ALERTS{alertname="KeyrumRegionDown", alertstate="firing"}[1d]) and on (job) up == 0)
+          ) unless on (job, region) keyrum_node_up == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.region }} is running or reachable"
+          description: "Check its hosts and the scraped endpoints. `keyrum cluster status` shows each node."
+
+      # Older nodes do not report readiness, and count as ready while they are up.
+      - alert: KeyrumRegionNotReady
+        expr: max by (job, region) (keyrum_node_ready or keyrum_node_up) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.region }} can serve requests"
+          description: "`keyrum cluster status` names the cause for each node."
+
+      - alert: KeyrumNodeNotReady
+        expr: max by (job, region, node) (keyrum_node_ready) == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.region }}/{{ $labels.node }} cannot serve requests"
+          description: "`keyrum cluster status` and the metric keyrum_node_not_ready name the cause."
+
       - alert: KeyrumNodeDown
         expr: |
-          max by (job, region) (max_over_time(keyrum_voters[1h]))
-            - (sum by (job, region) (keyrum_node_up) or 0 * max by (job, region) (max_over_time(keyrum_voters[1h])))
-            > 0
+          (
+            max by (job, region) (keyrum_voters) - sum by (job, region) (max by (job, region, node) (keyrum_node_up))
+              or max by (job, region) (last_over_time(keyrum_voters[1h]))
+          ) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -37,6 +71,37 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.region }} fail, by no fault of their callers"
+
+      - alert: KeyrumDiskSpaceLow
+        expr: min by (job, region, node) (keyrum_disk_free_bytes / keyrum_disk_size_bytes) < 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.region }}/{{ $labels.node }} has {{ $value | humanizePercentage }} free"
+
+      # The next snapshot is written before the previous one is removed.
+      - alert: KeyrumDiskAlmostFull
+        expr: |
+          min by (job, region, node) (keyrum_disk_free_bytes)
+            < 64 * 1024 * 1024 + max by (job, region, node) (keyrum_snapshots_size_bytes or 0 * keyrum_disk_free_bytes)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.region }}/{{ $labels.node }} has only {{ $value | humanize1024 }}B free"
+          description: "The node stops when a write fails, and resumes automatically once there is free space."
+
+      # The comparison with Prometheus' own clock covers Regions that are too small to outvote a wrong one.
+      - alert: KeyrumClockSkew
+        expr: |
+          max by (job, region, node) (
+            abs(keyrum_clock_skew_seconds) > 30
+              or abs(keyrum_clock_timestamp_seconds - timestamp(keyrum_clock_timestamp_seconds)) > 30
+          )
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.region }}/{{ $labels.node }} is off by {{ $value | humanizeDuration }}"
+          description: "Synchronize it with NTP. At five minutes the node rejects valid signatures."
 
       - alert: KeyrumDiskSlow
         expr: |
