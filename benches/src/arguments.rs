@@ -28,6 +28,7 @@ Parts, all of them unless some are named:
   guarded   Encrypt with signature, policy, grant and audit record beside one without
   spans     what traces cost while nobody collects them
   outside   Encrypt through a custom key store beside its proxy alone
+  hsm       Encrypt with a key in a PKCS#11 token of 500 keys against a token of one
 
 Options:
 
@@ -59,11 +60,12 @@ pub(crate) enum Part {
     Sigv4,
     Guarded,
     Outside,
+    Hsm,
     Spans,
 }
 
 impl Part {
-    const ALL: [Self; 17] = [
+    const ALL: [Self; 18] = [
         Self::Encrypt,
         Self::Create,
         Self::Failover,
@@ -80,6 +82,7 @@ impl Part {
         Self::Sigv4,
         Self::Guarded,
         Self::Outside,
+        Self::Hsm,
         Self::Spans,
     ];
 }
@@ -103,6 +106,7 @@ impl fmt::Display for Part {
             Self::Sigv4 => "sigv4",
             Self::Guarded => "guarded",
             Self::Outside => "outside",
+            Self::Hsm => "hsm",
             Self::Spans => "spans",
         })
     }

@@ -125,7 +125,8 @@ impl Cluster {
         Self::start(setting, command, folder).await
     }
 
-    async fn start(
+    /// Runs a command that starts a cluster, and waits for its ready file.
+    pub(crate) async fn start(
         setting: &Setting,
         mut command: Command,
         folder: &Path,

@@ -139,6 +139,7 @@ async fn measure(parts: &[Part], setting: &Setting, report: &mut Report) {
             Part::Sigv4 => parts::sigv4::run(setting, report),
             Part::Guarded => parts::guarded::run(setting, report).await,
             Part::Outside => parts::outside::run(setting, report).await,
+            Part::Hsm => parts::hsm::run(setting, report).await,
             Part::Spans => parts::spans::run(setting, report),
         };
         // The other parts still have something to say.

@@ -1,10 +1,7 @@
-//! Custom key stores' other side, with other people's programs: AWS's test client for proxies, AWS's sample proxy, and
-//! SoftHSM.
+//! The client of HSMs against a real PKCS#11 module, SoftHSM.
 
 mod module;
-mod peers;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use keyrum_xks::Call;
@@ -19,13 +16,4 @@ fn call() -> Call<'static> {
         key_arn: Some(KEY),
         ..Call::new("4112f4d6-db54-4af4-ae30-c55a22a8dfae", "Encrypt")
     }
-}
-
-/// The first of these files that is there; says what is left out if none is.
-fn find(files: &[&str], left_out: &str) -> Option<PathBuf> {
-    let found = files.iter().map(PathBuf::from).find(|file| file.exists());
-    if found.is_none() {
-        eprintln!("left out: {left_out}, since there is none of {files:?}");
-    }
-    found
 }

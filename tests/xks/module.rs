@@ -145,3 +145,82 @@ async fn a_module_that_dies_is_started_again() {
     })
     .await;
 }
+
+/// Catches a search through the token on every request. SoftHSM reads each key's file in a search, so the test counts
+/// the read system calls of the module's process.
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn using_a_key_does_not_read_the_other_keys() {
+    let Some(site) = Site::new() else {
+        return;
+    };
+    let client = &site.client;
+    let reads = || -> u64 {
+        let io =
+            fs::read_to_string(format!("/proc/{}/io", site.process().as_raw_nonzero())).unwrap();
+        let count = io.lines().find_map(|line| line.strip_prefix("syscr: "));
+        count.unwrap().parse().unwrap()
+    };
+    let cost = async || {
+        // A new process has to search once.
+        client.log_in(PASSWORD, &call()).await.unwrap();
+        client.key_metadata(KEY, &call()).await.unwrap();
+        let before = reads();
+        for _ in 0..10 {
+            let sealed = client.encrypt(KEY, b"a", b"", &call()).await.unwrap();
+            client.decrypt(KEY, &sealed, b"", &call()).await.unwrap();
+        }
+        reads() - before
+    };
+    client.log_in(PASSWORD, &call()).await.unwrap();
+    client.create_key(KEY, &call()).await.unwrap();
+    let one = cost().await;
+    for other in 0..40 {
+        client
+            .create_key(&other.to_string(), &call())
+            .await
+            .unwrap();
+    }
+    let many = cost().await;
+    assert!(many < 2 * one, "{one} reads with 1 key, {many} with 41");
+}
+
+/// Catches a cached handle that is used after another node has replaced or destroyed the key.
+#[tokio::test(flavor = "multi_thread")]
+async fn stale_handles_are_not_used() {
+    let Some(Site { client, hsm }) = Site::new() else {
+        return;
+    };
+    let other = self::client(&hsm.folder().join("keyrum"), &hsm.library, "cluster");
+    for node in [&client, &other] {
+        node.log_in(PASSWORD, &call()).await.unwrap();
+    }
+    for _ in 0..2 {
+        other.create_key(KEY, &call()).await.unwrap();
+        let sealed = client.encrypt(KEY, b"a", b"", &call()).await.unwrap();
+        other.decrypt(KEY, &sealed, b"", &call()).await.unwrap();
+        other.destroy_key(KEY, &call()).await.unwrap();
+    }
+    let gone = client.key_metadata(KEY, &call()).await;
+    assert_eq!(refused(gone), ProxyError::KeyNotFound);
+}
+
+/// Catches concurrent first requests that fail each other's login or restart the module.
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_requests_share_a_login() {
+    let Some(site) = Site::new() else {
+        return;
+    };
+    let client = &site.client;
+    client.health(&call()).await.unwrap();
+    let process = site.process();
+    let request = async || {
+        client.ensure_logged_in(PASSWORD, &call()).await.unwrap();
+        let unknown = client.key_metadata(KEY, &call()).await;
+        assert_eq!(refused(unknown), ProxyError::KeyNotFound);
+    };
+    futures_util::future::join_all((0..16).map(|_| request())).await;
+    // This request was rejected before the login, and reacts after it.
+    request().await;
+    assert_eq!(site.process(), process);
+}

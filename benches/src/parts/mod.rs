@@ -9,6 +9,7 @@ pub(crate) mod encrypt;
 pub(crate) mod failover;
 pub(crate) mod granted;
 pub(crate) mod guarded;
+pub(crate) mod hsm;
 pub(crate) mod keys;
 pub(crate) mod outside;
 pub(crate) mod peers;

@@ -156,21 +156,29 @@ impl Proxy {
 
 /// Makes a connected store and a key in it.
 async fn key_in_store(addr: &str, proxy: &Proxy) -> Result<String, Failure> {
+    let store = json!({
+        "CustomKeyStoreName": "outside",
+        "CustomKeyStoreType": "EXTERNAL_KEY_STORE",
+        "XksProxyConnectivity": "PUBLIC_ENDPOINT",
+        "XksProxyUriEndpoint": format!("https://{HOST}"),
+        "XksProxyUriPath": PATH,
+        "XksProxyAuthenticationCredential": proxy.credential,
+    });
+    let key = json!({ "Origin": "EXTERNAL_KEY_STORE", "XksKeyId": KEY });
+    fill_store(addr, store, key, 1).await
+}
+
+/// Creates and connects a store, creates `count` keys in it, and returns the id of the last key.
+pub(super) async fn fill_store(
+    addr: &str,
+    store: Value,
+    mut key: Value,
+    count: usize,
+) -> Result<String, Failure> {
     let ask = async |operation: &str, body: Value| {
         client::once(addr, &Call::new(operation, &body.to_string())).await
     };
-    let made = ask(
-        "CreateCustomKeyStore",
-        json!({
-            "CustomKeyStoreName": "outside",
-            "CustomKeyStoreType": "EXTERNAL_KEY_STORE",
-            "XksProxyConnectivity": "PUBLIC_ENDPOINT",
-            "XksProxyUriEndpoint": format!("https://{HOST}"),
-            "XksProxyUriPath": PATH,
-            "XksProxyAuthenticationCredential": proxy.credential,
-        }),
-    );
-    let store = made.await?;
+    let store = ask("CreateCustomKeyStore", store).await?;
     ask("ConnectCustomKeyStore", store.clone()).await?;
     let deadline = Instant::now() + START_LIMIT;
     loop {
@@ -182,15 +190,16 @@ async fn key_in_store(addr: &str, proxy: &Proxy) -> Result<String, Failure> {
             _ => return Err(format!("the store is not connected: {found}").into()),
         }
     }
-    let mut key = store;
-    key["Origin"] = "EXTERNAL_KEY_STORE".into();
-    key["XksKeyId"] = KEY.into();
+    key["CustomKeyStoreId"] = store["CustomKeyStoreId"].clone();
+    for _ in 1..count {
+        ask("CreateKey", key.clone()).await?;
+    }
     let made = ask("CreateKey", key).await?;
     let id = made["KeyMetadata"]["KeyId"].as_str();
     Ok(id.ok_or("a key without an id")?.to_owned())
 }
 
-fn encrypt(key: &str) -> Vec<u8> {
+pub(super) fn encrypt(key: &str) -> Vec<u8> {
     let body = json!({ "KeyId": key, "Plaintext": STANDARD.encode([7; PLAINTEXT_BYTES]) });
     Call::new("Encrypt", &body.to_string()).bytes()
 }

@@ -20,6 +20,7 @@ mod fault;
 mod follow;
 mod front;
 mod health;
+mod hsm;
 mod identities;
 mod init_scripts;
 mod joining;
@@ -186,6 +187,7 @@ fn start(verb: Verb) -> Result<ExitCode, Failure> {
             Verb::DomainKey(cli::DomainKey::Files(verb)) => key_files::run(verb).await,
             Verb::Fault(verb) => fault::run(verb).await,
             Verb::XksProxy(args) => xks::run(args).await,
+            Verb::Hsm(cli::Hsm::Unlock(place)) => hsm::unlock(&place),
             Verb::HsmModule(args) => xks::serve_module(args).await,
             Verb::Health(args) => health::run(args).await,
             Verb::Lab(cli::Lab::Sim(args)) => lab::runs(&args).await,

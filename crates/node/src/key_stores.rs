@@ -25,7 +25,7 @@ pub const STRANGER_CLUSTER: &str = "cluster-keyrumstranger";
 #[serde(default, deny_unknown_fields)]
 pub struct KeyStoresPlan {
     /// Where each proxy's host is.
-    pub xks_hosts: BTreeMap<String, SocketAddr>,
+    pub xks_hosts: BTreeMap<String, ProxyAddress>,
     /// Certificates in PEM of the authorities that may say who those hosts are; relative to the working folder.
     pub xks_authority: Option<PathBuf>,
     /// A PKCS#11 library; relative to the working folder.
@@ -38,6 +38,42 @@ pub struct KeyStoresPlan {
     /// What test clusters bring along.
     #[serde(skip)]
     pub stand_ins: StandIns,
+}
+
+/// Where a proxy listens: an IP address or a host name, with a port.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(try_from = "String")]
+pub struct ProxyAddress(String);
+
+impl std::str::FromStr for ProxyAddress {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let is_label = |label: &str| {
+            let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+            (1..=63).contains(&label.len()) && label.bytes().all(is_allowed)
+        };
+        let is_name = text.split_once(':').is_some_and(|(host, port)| {
+            // Digits and dots alone are a mistyped IP address.
+            host.bytes().any(|byte| byte.is_ascii_alphabetic())
+                && host.split_terminator('.').all(is_label)
+                && port.parse::<std::num::NonZeroU16>().is_ok()
+        });
+        match is_name || text.parse::<SocketAddr>().is_ok() {
+            true => Ok(Self(text.to_owned())),
+            false => Err(
+                "expected a host name or IP address with a port, such as localhost:8443 or [::1]:8443",
+            ),
+        }
+    }
+}
+
+impl TryFrom<String> for ProxyAddress {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.parse()
+    }
 }
 
 /// Stand-ins that run as long as a clone of this is kept.
@@ -105,7 +141,7 @@ impl StandIns {
         proxy.make_usual_keys()?;
         proxy.certificate(&[STAND_IN_HOST.to_owned()])?;
         let cluster = StandIn::open(world, &cluster_folder(data))?;
-        let stranger = StandIn::open(world, &data.join("key-stores/stranger"))?;
+        let stranger = StandIn::open(world, &stranger_folder(data))?;
         for cluster in [&cluster, &stranger] {
             cluster.trust_anchor()?;
         }
@@ -145,6 +181,24 @@ fn cluster_folder(data: &Path) -> PathBuf {
     data.join("key-stores/cluster")
 }
 
+fn stranger_folder(data: &Path) -> PathBuf {
+    data.join("key-stores/stranger")
+}
+
+/// Returns the cluster id and the directory of each mock HSM in a data directory.
+pub fn mock_hsms(data: &Path) -> [(&'static str, PathBuf); 2] {
+    [
+        (STAND_IN_CLUSTER, cluster_folder(data)),
+        (STRANGER_CLUSTER, stranger_folder(data)),
+    ]
+}
+
+/// Returns the paths of the mock HSMs' passwords and lockouts, which a reset removes together with the stores.
+pub(crate) fn mock_hsm_users(data: &Path) -> impl Iterator<Item = PathBuf> {
+    let hsms = mock_hsms(data).into_iter();
+    hsms.flat_map(|(_, hsm)| ["user.json", "passwords"].map(|name| hsm.join(name)))
+}
+
 impl KeyStoresPlan {
     /// Reads what is named.
     pub fn places(&self) -> Result<StorePlaces, String> {
@@ -158,8 +212,8 @@ impl KeyStoresPlan {
             }
         };
         let authorities: Arc<[u8]> = authorities.into();
-        let place = |(host, address): (&String, &SocketAddr)| {
-            let (address, authorities) = (*address, authorities.clone());
+        let place = |(host, address): (&String, &ProxyAddress)| {
+            let (address, authorities) = (address.0.clone(), authorities.clone());
             let place = ProxyPlace {
                 address,
                 authorities,
@@ -199,7 +253,7 @@ impl KeyStoresPlan {
         }
         if let Some(running) = &self.stand_ins.0 {
             let place = ProxyPlace {
-                address: running.listening.addr(),
+                address: running.listening.addr().to_string(),
                 authorities: running.authority.clone(),
                 stand_in: Some(running.proxy.clone()),
             };
@@ -245,7 +299,7 @@ mod tests {
     /// makes a store.
     #[test]
     fn what_belongs_together_is_asked_for_at_once() {
-        let (host, address) = named::<SocketAddr>("xks.example.com=127.0.0.1:8443").unwrap();
+        let (host, address) = named::<ProxyAddress>("xks.example.com=127.0.0.1:8443").unwrap();
         let mut plan = KeyStoresPlan {
             xks_hosts: [(host, address)].into(),
             ..KeyStoresPlan::default()
@@ -261,8 +315,19 @@ mod tests {
                 .unwrap()
                 .contains("cluster-other234567=LABEL")
         );
-        for text in ["xks.example.com", "=127.0.0.1:1", "a=localhost:1"] {
-            assert!(named::<SocketAddr>(text).is_err(), "{text}");
+        for text in ["xks.example.com", "=127.0.0.1:1"] {
+            assert!(named::<ProxyAddress>(text).is_err(), "{text}");
+        }
+    }
+
+    /// Catches a rejected host name, and a mistyped address that is only noticed at the first request.
+    #[test]
+    fn a_proxy_address_is_a_host_with_a_port() {
+        for text in ["localhost:1", "my_proxy-1.test.:443", "[::1]:8443"] {
+            assert!(text.parse::<ProxyAddress>().is_ok(), "{text}");
+        }
+        for text in "a a: :1 a:0 a:65536 a..b:1 https://a:1 a:1/b ::1:1 127.0.0.256:1".split(' ') {
+            assert!(text.parse::<ProxyAddress>().is_err(), "{text}");
         }
     }
 }

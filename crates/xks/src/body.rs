@@ -31,10 +31,13 @@ pub(crate) async fn whole(mut body: Incoming) -> Result<Zeroizing<Vec<u8>>, Call
 
 /// Either what came is no HTTP, or the connection ended.
 pub(crate) fn broken(error: hyper::Error) -> CallError {
+    // On its own, hyper's message is often just "connection error".
+    let cause = match std::error::Error::source(&error) {
+        Some(source) => format!("{error}: {source}"),
+        None => error.to_string(),
+    };
     match error.is_parse() {
-        true => Malformed::Garbage.into(),
-        false => CallError::Ended {
-            cause: error.to_string(),
-        },
+        true => Malformed::NotHttp { cause }.into(),
+        false => CallError::Ended { cause },
     }
 }

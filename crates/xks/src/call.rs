@@ -70,9 +70,17 @@ pub struct KeyMetadata {
 }
 
 impl KeyMetadata {
-    /// Whether a KMS key can rest on it. If not, CreateKey answers XksKeyInvalidConfigurationException.
-    pub fn is_fit(&self) -> bool {
-        self.is_aes_256 && self.encrypts && self.decrypts && self.enabled
+    /// Returns why a KMS key cannot use this key, in which case CreateKey fails with
+    /// XksKeyInvalidConfigurationException.
+    pub fn defect(&self) -> Option<&'static str> {
+        [
+            (self.is_aes_256, "keySpec is not AES_256"),
+            (self.encrypts, "keyUsage lacks ENCRYPT"),
+            (self.decrypts, "keyUsage lacks DECRYPT"),
+            (self.enabled, "keyStatus is not ENABLED"),
+        ]
+        .into_iter()
+        .find_map(|(holds, defect)| (!holds).then_some(defect))
     }
 }
 

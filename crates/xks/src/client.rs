@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 use crate::call::{Call, Health, KeyManager, KeyMetadata, ManagerHealth, Sealed};
 use crate::connections::{Connections, Way};
 use crate::error::{CallError, Malformed, ProxyError};
-use crate::hsm::{Hsm, Line};
+use crate::hsm::{Hsm, Line, Login};
 use crate::proxy::{Credential, InvalidProxy, Proxy, Trust};
 use crate::signing::Signer;
 use crate::standin::StandIn;
@@ -69,7 +69,7 @@ impl Client {
             signer: Signer::new(region.clone(), credential),
             connections: Connections::new(
                 world,
-                Way::Tls(proxy.address.to_string(), Trust::of(proxy)?),
+                Way::Tls(proxy.address.clone(), Trust::of(proxy)?),
             ),
         };
         let (world, to) = (world.clone(), To::Proxy(Box::new(to)));
@@ -109,7 +109,7 @@ impl Client {
         read_health(&answer(&body.await?)?)
     }
 
-    /// Asks what an external key is good for: see [`KeyMetadata::is_fit`].
+    /// Asks what an external key is good for: see [`KeyMetadata::defect`].
     pub async fn key_metadata(&self, key: &str, call: &Call<'_>) -> Result<KeyMetadata, CallError> {
         let path = format!("/keys/{}/metadata", in_path(key));
         let body = self.ask(&path, Request::default(), 0, true, call).await?;
@@ -167,12 +167,52 @@ impl Client {
     /// A module's process that breaks down is started again and logged in with the same password. If another node has
     /// changed that, calls are refused in the same way until somebody logs in with the one of today.
     pub async fn log_in(&self, password: &str, call: &Call<'_>) -> Result<(), CallError> {
+        let (login, deadline) = (self.login()?, Instant::now() + call.limit);
+        let _turn = login.turn(deadline).await?;
         self.log_out();
-        let request = log_in_request(password);
-        let path = "/user/log-in";
-        self.ask(path, request, password.len(), false, call).await?;
-        self.remember(password);
-        Ok(())
+        self.send_login(password, call, deadline).await
+    }
+
+    /// Logs in after a call failed with [`ProxyError::NotLoggedIn`], without disturbing calls in flight.
+    ///
+    /// Concurrent callers share one login. A password that the HSM has rejected is not sent again, because a few wrong
+    /// passwords lock the user; only [`log_in`](Self::log_in) retries it.
+    pub async fn ensure_logged_in(&self, password: &str, call: &Call<'_>) -> Result<(), CallError> {
+        let (login, deadline) = (self.login()?, Instant::now() + call.limit);
+        let successes = login.successes();
+        let _turn = login.turn(deadline).await?;
+        if login.successes() != successes {
+            return Ok(());
+        }
+        if login.was_rejected(password) {
+            return Err(ProxyError::IncorrectPassword.into());
+        }
+        self.send_login(password, call, deadline).await
+    }
+
+    async fn send_login(
+        &self,
+        password: &str,
+        call: &Call<'_>,
+        deadline: Instant,
+    ) -> Result<(), CallError> {
+        let limit = deadline.saturating_duration_since(Instant::now());
+        let (request, call) = (log_in_request(password), Call { limit, ..*call });
+        let response = self
+            .ask("/user/log-in", request, password.len(), false, &call)
+            .await;
+        match &response {
+            Ok(_) => self.remember(password),
+            Err(error) => self.login()?.failed(password, error),
+        }
+        response.map(drop)
+    }
+
+    fn login(&self) -> Result<&Login, CallError> {
+        match &self.0.to {
+            To::Hsm(line) => Ok(&line.login),
+            To::Proxy(_) => Err(ProxyError::UnsupportedOperation.into()),
+        }
     }
 
     /// Gives an HSM's crypto user another password. Whoever is logged in, here or elsewhere, stays so.
@@ -204,7 +244,8 @@ impl Client {
     fn remember(&self, password: &str) {
         if let To::Hsm(line) = &self.0.to {
             let json = to_json(&log_in_request(password), password.len());
-            line.remember(Some(self.0.request("/user/log-in", json)));
+            let request = self.0.request("/user/log-in", json);
+            line.login.succeeded(password, request);
         }
     }
 
@@ -297,10 +338,35 @@ fn some_bytes(bytes: &[u8]) -> Option<Text<'static>> {
 }
 
 fn answer(body: &[u8]) -> Result<Answer<'_>, CallError> {
-    serde_json::from_slice(body).map_err(|_| Malformed::Garbage.into())
+    // The parser's own message may quote a value, which may be a secret.
+    serde_json::from_slice(body).map_err(|error| {
+        let (line, column) = (error.line(), error.column());
+        match error.is_data() {
+            true => Malformed::Type {
+                member: member_at(body, line, column)
+                    .unwrap_or("the body")
+                    .to_owned(),
+            },
+            false => Malformed::NotJson { line, column },
+        }
+        .into()
+    })
 }
 
-fn refusal(status: StatusCode, body: &[u8]) -> CallError {
+/// Returns the name of the last JSON member that starts before a position.
+fn member_at(body: &[u8], line: usize, column: usize) -> Option<&str> {
+    let text = std::str::from_utf8(body).ok()?;
+    let lines = text.split_inclusive('\n').take(line.checked_sub(1)?);
+    let before = text.get(..lines.map(str::len).sum::<usize>() + column)?;
+    before.rsplit(':').skip(1).find_map(|part| {
+        let (_, name) = part.trim_end().strip_suffix('"')?.rsplit_once('"')?;
+        let is_name =
+            (1..=64).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphabetic());
+        is_name.then_some(name)
+    })
+}
+
+pub(crate) fn refusal(status: StatusCode, body: &[u8]) -> CallError {
     let answer = serde_json::from_slice::<Answer<'_>>(body).unwrap_or_default();
     let name = answer.error_name.as_ref().map_or("", Text::as_str);
     let known = ProxyError::ALL.iter().find(|error| error.name() == name);

@@ -1,7 +1,5 @@
 //! Connections to a proxy, kept open. Each call has one of its own while it lasts.
 
-use std::io;
-
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1::{SendRequest, handshake};
@@ -18,6 +16,7 @@ use crate::body::{broken, whole};
 use crate::error::CallError;
 use crate::proxy::Trust;
 use crate::standin::StandIn;
+use crate::tls::handshake_error;
 
 type Sender = SendRequest<Full<Bytes>>;
 
@@ -49,6 +48,18 @@ impl Connections {
 
     /// Sends a request that does no harm when it is carried out twice.
     pub(crate) async fn exchange(
+        &self,
+        request: &Request<Full<Bytes>>,
+        deadline: Instant,
+    ) -> Result<Answered, CallError> {
+        let result = self.send_on_any(request, deadline).await;
+        match &self.way {
+            Way::Tls(_, trust) => trust.client_certificate.explain(result),
+            Way::Here(..) => result,
+        }
+    }
+
+    async fn send_on_any(
         &self,
         request: &Request<Full<Bytes>>,
         deadline: Instant,
@@ -92,13 +103,17 @@ impl Connections {
         let (network, to) = (self.world.network.clone(), address.to_owned());
         let connecting = async move { network.connect(&to).await };
         let stream = timeout_at(deadline, self.world.tasks.in_serving(connecting)).await;
-        let stream = stream.map_err(|_| unreachable(format!("{address} is silent")))?;
+        let stream = stream.map_err(|_| {
+            unreachable(format!(
+                "{address}: timed out while resolving or connecting"
+            ))
+        })?;
         let stream = stream.map_err(|error| unreachable(format!("{address}: {error}")))?;
         let connector = TlsConnector::from(trust.config.clone());
         let stream = connector.connect(trust.name.clone(), stream);
         let stream = timeout_at(deadline, stream).await;
         let stream = stream.map_err(|_| CallError::TimedOut)?;
-        stream.map_err(tls_error)
+        stream.map_err(handshake_error)
     }
 
     async fn speak<S>(&self, stream: S) -> Result<Sender, CallError>
@@ -129,14 +144,4 @@ pub(crate) async fn received(
     let response = response.map_err(broken)?;
     let status = response.status();
     Ok((status, whole(response.into_body()).await?))
-}
-
-/// What rustls found wrong is TLS; whatever else happens is the connection's.
-fn tls_error(error: io::Error) -> CallError {
-    let cause = error.to_string();
-    let inner = error.get_ref();
-    match inner.is_some_and(|inner| inner.is::<rustls::Error>()) {
-        true => CallError::Tls { cause },
-        false => CallError::Unreachable { cause },
-    }
 }

@@ -50,9 +50,26 @@ fn said(message: &Option<String>) -> String {
 /// What is wrong with an answer. Shows nothing of it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// No HTTP, no JSON, or members of other types.
-    #[error("it is garbage")]
-    Garbage,
+    /// The status line or a header is not valid HTTP.
+    #[error("it is not valid HTTP: {cause}")]
+    NotHttp {
+        /// The parser's message.
+        cause: String,
+    },
+    /// The body is not valid JSON.
+    #[error("the body is not valid JSON at line {line}, column {column}")]
+    NotJson {
+        /// The line at which parsing stopped.
+        line: usize,
+        /// The column at which parsing stopped.
+        column: usize,
+    },
+    /// A member has another JSON type than the specification requires.
+    #[error("{member} has the wrong JSON type, or is followed by a duplicate member")]
+    Type {
+        /// Its name on the wire.
+        member: String,
+    },
     /// It is longer than any answer may be.
     #[error("it is longer than {max} bytes")]
     TooLong {
@@ -200,7 +217,36 @@ pub enum KeyTrouble {
     StoreState,
 }
 
+impl From<ProxyError> for CallError {
+    fn from(error: ProxyError) -> Self {
+        Self::Refused {
+            error,
+            message: None,
+        }
+    }
+}
+
 impl CallError {
+    /// Returns whether the key store responded with this error.
+    pub fn is(&self, expected: ProxyError) -> bool {
+        matches!(self, Self::Refused { error, .. } if *error == expected)
+    }
+
+    /// Returns the message for the KMS caller if the store is an HSM cluster. Only the last one is AWS's own.
+    pub fn hsm_text(&self) -> &'static str {
+        if self.is(ProxyError::KeyNotFound) {
+            "The key material of this KMS key was not found in your CloudHSM cluster."
+        } else if self.is(ProxyError::UserLockedOut) {
+            "The crypto user of your CloudHSM cluster is locked out. Unlock the user (in the mock HSM with \
+             `keyrum hsm unlock`) and retry the request."
+        } else if self.is(ProxyError::IncorrectPassword) {
+            "Your CloudHSM cluster rejected the password of its crypto user. Disconnect the custom key store, \
+             update its KeyStorePassword and connect it again."
+        } else {
+            "KMS cannot communicate with your CloudHSM cluster"
+        }
+    }
+
     /// What CreateCustomKeyStore and UpdateCustomKeyStore answer.
     /// Source: external key store proxy API, "Error Codes".
     pub fn store_trouble(&self) -> StoreTrouble {

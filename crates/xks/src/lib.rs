@@ -14,13 +14,14 @@ mod proxy;
 mod serve;
 mod signing;
 mod standin;
+mod tls;
 mod wire;
 
 pub use anchor::TrustAnchor;
 pub use call::{Call, Health, KeyManager, KeyMetadata, LIMIT, ManagerHealth, Sealed};
 pub use client::Client;
 pub use error::{CallError, KeyTrouble, Malformed, ProxyError, StoreTrouble};
-pub use hsm::{Hsm, serve_module};
+pub use hsm::{Hsm, generate_password, serve_module};
 pub use proxy::{Credential, InvalidProxy, Proxy};
 pub use standin::{
     FIRST_PASSWORD, Faults, InvalidAnswer, KeyUse, Listening, RefusedWith, STAND_IN_CLUSTER,

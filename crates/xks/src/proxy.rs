@@ -1,6 +1,5 @@
 //! Where a proxy is, and what opens it.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use keyrum_types::text;
@@ -9,13 +8,15 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use zeroize::Zeroizing;
 
-/// An external key store proxy, found already: nothing here asks for a name's address.
+use crate::tls::NoClientCertificate;
+
+/// An external key store proxy.
 #[derive(Debug, Clone)]
 pub struct Proxy {
     /// The host's name, for which its certificate must be: the store's endpoint without `https://`.
     pub host: String,
-    /// Where the host is.
-    pub address: SocketAddr,
+    /// Where to connect: `HOST:PORT`. A name is resolved for each new connection.
+    pub address: String,
     /// The store's URI path, `/kms/xks/v1` at its end.
     pub path: String,
     /// Certificates in PEM, one or more, of the authorities that may say who the host is.
@@ -66,6 +67,7 @@ impl Credential {
 pub(crate) struct Trust {
     pub(crate) name: ServerName<'static>,
     pub(crate) config: Arc<ClientConfig>,
+    pub(crate) client_certificate: Arc<NoClientCertificate>,
 }
 
 impl Trust {
@@ -86,14 +88,19 @@ impl Trust {
         if roots.is_empty() {
             return Err(wrong("there is none".to_owned()));
         }
+        let client_certificate = Arc::<NoClientCertificate>::default();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut config = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
             .map_err(|error| wrong(error.to_string()))?
             .with_root_certificates(roots)
-            .with_no_client_auth();
+            .with_client_cert_resolver(client_certificate.clone());
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         let config = Arc::new(config);
-        Ok(Self { name, config })
+        Ok(Self {
+            name,
+            config,
+            client_certificate,
+        })
     }
 }

@@ -82,7 +82,8 @@ async fn wrong_passwords_lock_the_user_out() {
     }
     let right = client.log_in(FIRST_PASSWORD, &call()).await;
     assert_eq!(refused(right), ProxyError::UserLockedOut);
-    stand_in.reset_user().unwrap();
+    assert!(stand_in.unlock_user().unwrap());
+    assert!(!stand_in.unlock_user().unwrap());
     client.log_in(FIRST_PASSWORD, &call()).await.unwrap();
 }
 
@@ -152,4 +153,52 @@ async fn faults_are_read_from_their_file() {
     assert!(wrong.to_string().contains("anwser"), "{wrong}");
     stand_in.set_faults(&Faults::default()).unwrap();
     client.log_in(FIRST_PASSWORD, &call()).await.unwrap();
+}
+
+/// Catches stores that invalidate each other's passwords, also when they rotate at the same moment.
+#[tokio::test(flavor = "multi_thread")]
+async fn each_store_rotates_its_own_password() {
+    let (world, directory) = (World::real(), tempfile::tempdir().unwrap());
+    let stores = ["a", "b", "c", "d"].map(|store| {
+        let mock = StandIn::open(&world, directory.path()).unwrap();
+        let client = Client::of_hsm(&world, Hsm::StandIn(mock));
+        keyrum_runtime::spawn(async move {
+            let mut password = FIRST_PASSWORD.to_owned();
+            for round in ["a", "b", "c"] {
+                let next = [store, round].concat().repeat(16);
+                client.log_in(&password, &call()).await.unwrap();
+                client
+                    .change_password(&password, &next, &call())
+                    .await
+                    .unwrap();
+                password = next;
+            }
+            (client, password)
+        })
+    });
+    let mut rotated = Vec::new();
+    for store in stores {
+        rotated.push(store.await.unwrap());
+    }
+    for (client, password) in rotated {
+        client.log_in(&password, &call()).await.unwrap();
+        let replaced = client.log_in(&"a".repeat(32), &call()).await;
+        assert_eq!(refused(replaced), ProxyError::IncorrectPassword);
+    }
+}
+
+/// Catches a stale password that is sent with every request until the user is locked.
+#[tokio::test]
+async fn a_rejected_password_is_not_sent_again() {
+    let world = World::real();
+    let client = Client::of_hsm(&world, Hsm::StandIn(StandIn::in_memory(&world)));
+    for _ in 0..10 {
+        let stale = client.ensure_logged_in("stale", &call()).await;
+        assert_eq!(refused(stale), ProxyError::IncorrectPassword);
+    }
+    client
+        .ensure_logged_in(FIRST_PASSWORD, &call())
+        .await
+        .unwrap();
+    client.random(1, &call()).await.unwrap();
 }

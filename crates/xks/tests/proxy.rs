@@ -8,6 +8,7 @@ use keyrum_xks::{
     Call, CallError, Client, Credential, Faults, KeyTrouble, KeyUse, Listening, Malformed, Proxy,
     ProxyError, StandIn, StoreTrouble, WrongAnswer,
 };
+use rustls::server::WebPkiClientVerifier;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
@@ -36,7 +37,7 @@ impl Site {
         let listening = stand_in.listen("127.0.0.1:0", PATH).await.unwrap();
         let proxy = Proxy {
             host: HOST.to_owned(),
-            address: listening.addr(),
+            address: format!("localhost:{}", listening.addr().port()),
             path: PATH.to_owned(),
             authorities,
         };
@@ -102,9 +103,11 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, CallError>, expected: Pr
 async fn keys_are_judged_by_what_they_are() {
     let site = Site::start().await;
     let client = site.client();
-    assert!(client.key_metadata("both", &call()).await.unwrap().is_fit());
+    let whole = client.key_metadata("both", &call()).await.unwrap();
+    assert_eq!(whole.defect(), None);
     let half = client.key_metadata("encrypts", &call()).await.unwrap();
-    assert!(!half.is_fit() && half.encrypts && half.enabled, "{half:?}");
+    assert_eq!(half.defect(), Some("keyUsage lacks DECRYPT"));
+    assert!(half.encrypts && half.enabled, "{half:?}");
     let unknown = client.key_metadata("unknown", &call()).await.unwrap_err();
     assert_eq!(unknown.key_trouble(), KeyTrouble::NotFound);
     // The integrity value promises that it can be decrypted.
@@ -188,7 +191,7 @@ async fn nobody_waits_longer_than_the_limit() {
     let network = site.world.network.clone();
     let silent = network.listen("127.0.0.1:0").await.unwrap();
     let silent_proxy = Proxy {
-        address: silent.local_addr().unwrap(),
+        address: silent.local_addr().unwrap().to_string(),
         ..site.proxy.clone()
     };
     let credential = || site.stand_in.credential().unwrap();
@@ -227,7 +230,7 @@ async fn wrong_settings_are_told_apart() {
     let network = site.world.network.clone();
     let free = network.listen("127.0.0.1:0").await.unwrap();
     let nobody = Proxy {
-        address: free.local_addr().unwrap(),
+        address: free.local_addr().unwrap().to_string(),
         ..site.proxy.clone()
     };
     drop(free);
@@ -286,7 +289,7 @@ async fn connections_are_kept_and_replaced() {
     let network = site.world.network.clone();
     let mut counting = network.listen("127.0.0.1:0").await.unwrap();
     let through = Proxy {
-        address: counting.local_addr().unwrap(),
+        address: counting.local_addr().unwrap().to_string(),
         ..site.proxy.clone()
     };
     let to = site.listening.addr().to_string();
@@ -328,13 +331,30 @@ async fn strange_answers_are_refused() {
         )
     };
     let member = |member| CallError::from(Malformed::Value { member });
+    let wrong_type = |member: &str| {
+        CallError::from(Malformed::Type {
+            member: member.to_owned(),
+        })
+    };
     let max = 64 << 10;
     let cases = [
         (
             "SSH-2.0-OpenSSH\r\n\r\n".to_owned(),
-            Malformed::Garbage.into(),
+            Malformed::NotHttp {
+                cause: "invalid HTTP version parsed".to_owned(),
+            }
+            .into(),
         ),
-        (ok("[1]".to_owned()), Malformed::Garbage.into()),
+        (ok("[1]".to_owned()), wrong_type("the body")),
+        (
+            ok("<html>".to_owned()),
+            Malformed::NotJson { line: 1, column: 1 }.into(),
+        ),
+        (ok(health(r#"{"id" : 1}"#)), wrong_type("id")),
+        (
+            ok(r#"{"xksProxyFleetSize":"a \"secret\": b"}"#.to_owned()),
+            wrong_type("xksProxyFleetSize"),
+        ),
         (
             ok("{}".to_owned()),
             Malformed::Missing {
@@ -354,24 +374,49 @@ async fn strange_answers_are_refused() {
         (ok(" ".repeat(max + 1)), Malformed::TooLong { max }.into()),
     ];
     for (answer, expected) in cases {
-        let proxy = serve_text(&site, answer).await;
+        let proxy = serve_text(&site, answer, None).await;
         let client = site.client_of(&proxy, site.stand_in.credential().unwrap());
         assert_eq!(client.health(&call()).await.unwrap_err(), expected);
     }
 }
 
-/// Answers the first request with this text, under the site's certificate.
-async fn serve_text(site: &Site, answer: String) -> Proxy {
+/// Catches a proxy with mutual TLS that is reported as a network error, or without the cause.
+#[tokio::test]
+async fn a_required_client_certificate_is_named() {
+    let site = Site::start().await;
+    for version in rustls::ALL_VERSIONS {
+        let proxy = serve_text(&site, String::new(), Some(version)).await;
+        let client = site.client_of(&proxy, site.stand_in.credential().unwrap());
+        let error = client.health(&call()).await.unwrap_err();
+        assert!(matches!(error, CallError::Tls { .. }), "{error}");
+        assert!(error.to_string().contains("client certificate"), "{error}");
+    }
+}
+
+/// Responds to the first request with this text. With `mutual`, requires a client certificate in that TLS version.
+async fn serve_text(
+    site: &Site,
+    answer: String,
+    mutual: Option<&'static rustls::SupportedProtocolVersion>,
+) -> Proxy {
     let mut listener = site.world.network.listen("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
+    let address = listener.local_addr().unwrap().to_string();
     let key = rcgen::KeyPair::generate().unwrap();
     let params = rcgen::CertificateParams::new(vec![HOST.to_owned()]).unwrap();
     let certificate = params.self_signed(&key).unwrap();
-    let provider = rustls::crypto::ring::default_provider();
-    let config = rustls::ServerConfig::builder_with_provider(provider.into())
-        .with_safe_default_protocol_versions()
+    let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(certificate.der().clone()).unwrap();
+    let verifier = match mutual {
+        Some(_) => WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone())
+            .build()
+            .unwrap(),
+        None => WebPkiClientVerifier::no_client_auth(),
+    };
+    let config = rustls::ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[mutual.unwrap_or(&rustls::version::TLS13)])
         .unwrap()
-        .with_no_client_auth()
+        .with_client_cert_verifier(verifier)
         .with_single_cert(
             vec![certificate.der().clone()],
             rustls::pki_types::PrivateKeyDer::Pkcs8(key.serialize_der().into()),
@@ -380,7 +425,9 @@ async fn serve_text(site: &Site, answer: String) -> Proxy {
     spawn(async move {
         let (stream, _) = listener.accept().await.unwrap();
         let acceptor = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(config));
-        let mut stream = acceptor.accept(stream).await.unwrap();
+        let Ok(mut stream) = acceptor.accept(stream).await else {
+            return;
+        };
         let mut request = [0; 4096];
         let _ = stream.read(&mut request).await.unwrap();
         let _ = stream.write_all(answer.as_bytes()).await;

@@ -2,6 +2,7 @@
 //! and faults in it.
 
 mod clusters;
+mod diagnostics;
 mod errors;
 mod module;
 mod released;

@@ -66,7 +66,7 @@ async fn a_module_works_behind_a_store() {
     let refused = scene
         .error("Decrypt", json!({ "CiphertextBlob": sealed }))
         .await;
-    assert_eq!(refused, "KMSInvalidStateException");
+    assert_eq!(refused, "InvalidCiphertextException");
     let data_key = scene
         .ok(
             "GenerateDataKey",

@@ -1,18 +1,17 @@
 //! Flags about custom key stores.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
-use keyrum_node::key_stores::{KeyStoresPlan, named};
+use keyrum_node::key_stores::{KeyStoresPlan, ProxyAddress, named};
 
 /// Where what is behind custom key stores is.
 #[derive(Debug, Args)]
 pub(crate) struct KeyStores {
-    /// Where an external key store proxy is; may be repeated. One that is not named is never called
-    #[arg(long, value_delimiter = ',', value_parser = named::<SocketAddr>, requires = "xks_authority",
+    /// Where an external key store proxy is, by IP address or host name; may be repeated. One that is not named is never called
+    #[arg(long, value_delimiter = ',', value_parser = named::<ProxyAddress>, requires = "xks_authority",
           value_name = "HOST=ADDRESS:PORT")]
-    xks_host: Vec<(String, SocketAddr)>,
+    xks_host: Vec<(String, ProxyAddress)>,
     /// Believe certificates of those proxies that lead to one in this PEM file
     #[arg(long, value_name = "FILE")]
     xks_authority: Option<PathBuf>,

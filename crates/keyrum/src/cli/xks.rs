@@ -1,4 +1,4 @@
-//! `keyrum xks-proxy` and `keyrum hsm-module`.
+//! `keyrum xks-proxy`, `keyrum hsm` and `keyrum hsm-module`.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -81,6 +81,14 @@ pub(crate) struct XksRotate {
     /// Forget the former material: what it has encrypted is lost
     #[arg(long)]
     pub(crate) lose_former: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Hsm {
+    /// Unlock the crypto user after too many wrong passwords; keys and passwords are kept
+    ///
+    /// The cluster may be running or stopped. To unlock a PKCS#11 token, use its vendor's tools.
+    Unlock(super::Place),
 }
 
 #[derive(Debug, Args)]

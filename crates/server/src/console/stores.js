@@ -15,7 +15,7 @@ const WHY = {
   NETWORK_ERRORS: 'Nothing answers there. See that it runs, disconnect, and connect again.',
   INTERNAL_ERROR: 'Something went wrong inside. Disconnect, and connect again.',
   INSUFFICIENT_CLOUDHSM_HSMS: 'The cluster has no active module. Add one to it, and connect again.',
-  USER_LOCKED_OUT: 'The cluster’s user kmsuser is locked out after too many wrong passwords. Change its password there and here.',
+  USER_LOCKED_OUT: 'The cluster’s user kmsuser is locked out after too many wrong passwords. Change its password there and here. For the mock HSM, run “keyrum hsm unlock”.',
   USER_NOT_FOUND: 'The cluster has no user kmsuser. Make it, and enter its password here.',
   USER_LOGGED_IN: 'The cluster’s user kmsuser is logged in already. Log it out, and connect again.',
   XKS_PROXY_ACCESS_DENIED: 'The proxy takes another credential. Edit the store and enter it.',

@@ -4,7 +4,7 @@ use keyrum_state::{Backend, Cluster, KeyStore, Proxy};
 use keyrum_types::XksProxyConnectivity;
 use keyrum_xks::{CallError, Health, ProxyError, TrustAnchor, WrongAnswer};
 
-use super::outside::{Asking, Trouble, host_of, refused};
+use super::outside::{Asking, Trouble, host_of};
 use crate::{RequestContext, Service, ServiceError};
 
 /// A certificate without anything in it, which is taken as well where no trust anchor is named: Keyrum's guide had it
@@ -43,11 +43,7 @@ impl Service {
         store: &KeyStore,
     ) -> Result<Health, Trouble> {
         let asking = Asking::by_itself(ctx.request, operation, store);
-        let call = asking.call(None);
-        let asked = self.ask(store, &asking, |client| async move {
-            client.health(&call).await
-        });
-        asked.await
+        self.store_health(store, &asking).await
     }
 
     async fn look_at_proxy(
@@ -59,7 +55,7 @@ impl Service {
         let health = self.health(ctx, operation, store).await;
         let looked = health.and_then(|health| match health.is_available() {
             true => Ok(()),
-            false => Err(refused(ProxyError::DependencyTimeout).into()),
+            false => Err(CallError::from(ProxyError::DependencyTimeout).into()),
         });
         looked.map_err(|trouble| trouble.told(store, proxy_failed))
     }
@@ -74,7 +70,7 @@ impl Service {
             Some(WrongAnswer::Error(
                 error @ (ProxyError::VpcServiceNotFound | ProxyError::VpcServiceInvalid),
             )) => {
-                let error = refused(error);
+                let error = CallError::from(error);
                 Err(proxy_failed(error.text(), &error))
             }
             _ => Ok(()),
@@ -125,10 +121,7 @@ impl Service {
                 ProxyError::NoHsm => Err(ServiceError::ClusterNotActive),
                 _ => Ok(()),
             },
-            Err(Trouble::Outside(error)) => {
-                tracing::info!(cluster = %cluster.id, %error, "a cluster does not say how it is");
-                Ok(())
-            }
+            Err(Trouble::Outside(_)) => Ok(()),
         }
     }
 }

@@ -173,17 +173,14 @@ impl Service {
         let mut request = [0; 16];
         self.inner.world.entropy.fill(&mut request);
         let asking = Asking::by_itself(request, operation, store);
-        let call = asking.call(None);
         let looked = async {
             if let (Backend::Cluster(cluster), Connection::Connecting) =
                 (&store.backend, store.connection)
             {
-                self.take_over(store, cluster, &asking).await?;
+                let result = self.take_over(store, cluster, &asking).await;
+                result.inspect_err(|trouble| self.log_failure(store, &asking, trouble))?;
             }
-            self.ask(store, &asking, |client| async move {
-                client.health(&call).await
-            })
-            .await
+            self.store_health(store, &asking).await
         };
         match looked.await {
             Ok(health) if health.is_available() => Ok(()),
@@ -195,10 +192,7 @@ impl Service {
                 tracing::warn!(store = %store.id, %error, "a custom key store could not be asked");
                 Err(ConnectionError::InternalError)
             }
-            Err(Trouble::Outside(error)) => {
-                tracing::info!(store = %store.id, %error, "a custom key store does not answer as it must");
-                Err(error.connection_error(store.kind()))
-            }
+            Err(Trouble::Outside(error)) => Err(error.connection_error(store.kind())),
         }
     }
 

@@ -7,7 +7,7 @@ use keyrum_state::{
     Backend, Command, Key, KeyRef, KeyStore, KeyStoreRef, Refusal, State, StoredKey,
 };
 use keyrum_types::{KeyId, KeyStoreId, Origin, key_arn};
-use keyrum_xks::{KeyTrouble, Sealed};
+use keyrum_xks::{KeyTrouble, ProxyError, Sealed};
 use zeroize::Zeroizing;
 
 use super::outside::{Asking, Trouble};
@@ -117,7 +117,17 @@ impl Service {
         let opened = self.ask(place.store, &asking, |client| async move {
             client.decrypt(&place.name, sealed, data, &call).await
         });
-        opened.await.map_err(|trouble| trouble.in_use(place.store))
+        opened
+            .await
+            .map_err(|trouble| match (trouble, &place.store.backend) {
+                // For a proxy, its specification prescribes KMSInvalidStateException here.
+                (Trouble::Outside(error), Backend::Cluster(_))
+                    if error.is(ProxyError::InvalidCiphertext) =>
+                {
+                    ServiceError::InvalidCiphertext
+                }
+                (trouble, _) => trouble.in_use(place.store),
+            })
     }
 
     /// Random bytes of a cluster.
@@ -218,13 +228,14 @@ impl Service {
                         text,
                     })
                 })?;
-                match found.is_fit() {
-                    true => Ok(()),
-                    false => Err(ServiceError::ExternalKeyFailed {
-                        trouble: KeyTrouble::InvalidConfiguration,
-                        text: UNFIT,
-                    }),
-                }
+                let Some(defect) = found.defect() else {
+                    return Ok(());
+                };
+                self.inner.outside.failures.unusable(store, &call, defect);
+                Err(ServiceError::ExternalKeyFailed {
+                    trouble: KeyTrouble::InvalidConfiguration,
+                    text: UNFIT,
+                })
             }
             (Backend::Cluster(_), None) => {
                 let call = asking.call(Some(arn));

@@ -7,6 +7,7 @@
 
 mod before;
 mod connecting;
+mod failures;
 mod keys;
 mod outside;
 
@@ -26,10 +27,6 @@ pub(crate) use self::outside::Outside;
 pub use self::outside::{ClusterPlace, ProxyPlace, StorePlaces};
 use crate::page::{DESCRIBE_CUSTOM_KEY_STORES, Markers, Page, PageRequest};
 use crate::{RequestContext, Service, ServiceError};
-
-/// How long a password is that a cluster's crypto user is given. Source: AWS KMS API Reference,
-/// `KeyStorePassword`: 7 to 32 characters.
-const PASSWORD_CHARS: usize = 32;
 
 /// A proxy's credential, as a request gives it.
 pub struct ProxyCredential {
@@ -210,11 +207,8 @@ impl Service {
         let known = self.inner.group.state().key_store(store).cloned();
         let next_password = match known.map(|known| known.kind()) {
             Some(KeyStoreType::Cloudhsm) => {
-                let mut random = Zeroizing::new([0; PASSWORD_CHARS]);
-                self.inner.world.entropy.fill(&mut *random);
-                // Sixteen letters are enough for 128 bits.
-                random.iter_mut().for_each(|byte| *byte = b'a' + *byte % 16);
-                Some(self.seal_secret(store, &*random))
+                let password = keyrum_xks::generate_password(&*self.inner.world.entropy);
+                Some(self.seal_secret(store, &*password))
             }
             Some(KeyStoreType::External) | None => None,
         };

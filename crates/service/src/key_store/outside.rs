@@ -1,7 +1,6 @@
 //! What is behind custom key stores, as this node reaches it: each node has connections of its own.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,9 +8,12 @@ use keyrum_crypto::UnsealError;
 use keyrum_runtime::{World, lock};
 use keyrum_state::{Backend, Cluster, KeyStore, KeyStoreRef, Proxy, key_store_secret_name};
 use keyrum_types::{KeyId, Region, SealedMaterial};
-use keyrum_xks::{Call, CallError, Client, Credential, Hsm, ProxyError, StandIn, TrustAnchor};
+use keyrum_xks::{
+    Call, CallError, Client, Credential, Health, Hsm, ProxyError, StandIn, TrustAnchor,
+};
 use zeroize::Zeroizing;
 
+use super::failures::FailureLog;
 use crate::{RequestContext, Service, ServiceError};
 
 /// How long a cluster may take for a call. Its helper process may have to start first.
@@ -40,8 +42,8 @@ pub struct ClusterPlace {
 /// Where a proxy is.
 #[derive(Clone)]
 pub struct ProxyPlace {
-    /// Its address.
-    pub address: SocketAddr,
+    /// Its address or host name, with the port.
+    pub address: String,
     /// Certificates in PEM of the authorities that may say who it is.
     pub authorities: Arc<[u8]>,
     /// What answers there, if it is a stand-in: its faults include those of a private network.
@@ -50,7 +52,10 @@ pub struct ProxyPlace {
 
 /// The clients of this node's custom key stores.
 #[derive(Default)]
-pub(crate) struct Outside(Mutex<BTreeMap<KeyStoreRef, Made>>);
+pub(crate) struct Outside {
+    clients: Mutex<BTreeMap<KeyStoreRef, Made>>,
+    pub(super) failures: FailureLog,
+}
 
 struct Made {
     /// What the client was made for.
@@ -61,7 +66,7 @@ struct Made {
 impl Outside {
     /// Drops the clients of all other stores, and with them their connections.
     pub(super) fn keep(&self, wanted: impl Fn(KeyStoreRef) -> bool) {
-        lock(&self.0).retain(|store, _| wanted(*store));
+        lock(&self.clients).retain(|store, _| wanted(*store));
     }
 }
 
@@ -87,16 +92,14 @@ fn client_of_proxy(
         return Ok(Client::of_stand_in(world, region, there, credential));
     }
     let Some(place) = places.proxies.get(&host) else {
-        tracing::warn!(
-            "the external key store proxy {host} is not called, since nothing says where it is: name its \
-             address with --xks-host {host}=ADDRESS:PORT, or in the topology file"
+        let cause = format!(
+            "{host} is not configured: name its address with --xks-host {host}=ADDRESS:PORT, or in the topology file"
         );
-        let cause = format!("nothing says where {host} is");
         return Err(CallError::Unreachable { cause });
     };
     let named = keyrum_xks::Proxy {
         host,
-        address: place.address,
+        address: place.address.clone(),
         path: proxy.path.clone(),
         authorities: place.authorities.to_vec(),
     };
@@ -188,10 +191,9 @@ impl Trouble {
         match self {
             Self::Here(error) => error,
             Self::Outside(error) => {
-                tracing::info!(store = %store.id, %error, "a custom key store did not do what was asked");
                 let text = match store.backend {
                     Backend::Proxy(_) => error.text(),
-                    Backend::Cluster(_) => "KMS cannot communicate with your CloudHSM cluster",
+                    Backend::Cluster(_) => error.hsm_text(),
                 };
                 answer(text, &error)
             }
@@ -220,7 +222,9 @@ impl Service {
     /// A client for what is behind a store, made when it is first wanted.
     pub(super) fn client(&self, store: &KeyStore) -> Result<Client, Trouble> {
         let (inner, name) = (&self.inner, store.reference());
-        if let Some(made) = lock(&inner.outside.0).get(&name)
+        // Held until the end: concurrent first requests must share one client, and with it one module process.
+        let mut clients = lock(&inner.outside.clients);
+        if let Some(made) = clients.get(&name)
             && is_same(&made.backend, &store.backend)
         {
             return Ok(made.client.clone());
@@ -238,7 +242,7 @@ impl Service {
             backend: store.backend.clone(),
             client: client.clone(),
         };
-        lock(&inner.outside.0).insert(name, made);
+        clients.insert(name, made);
         Ok(client)
     }
 
@@ -249,11 +253,12 @@ impl Service {
     ) -> Result<Client, CallError> {
         let Some(place) = places.clusters.get(&cluster.id) else {
             let id = &cluster.id;
-            tracing::warn!(
+            let message = Some(format!(
                 "the cluster {id} is not known here: name its PKCS#11 token with --hsm-cluster {id}=LABEL and the \
                  module with --hsm-library, or both in the topology file"
-            );
-            return Err(refused(ProxyError::ClusterNotFound));
+            ));
+            let error = ProxyError::ClusterNotFound;
+            return Err(CallError::Refused { error, message });
         };
         Ok(Client::of_hsm(&self.inner.world, place.hsm.clone()))
     }
@@ -268,29 +273,51 @@ impl Service {
     where
         F: Future<Output = Result<T, CallError>>,
     {
-        let client = self.client(store)?;
-        let answer = ask(client.clone()).await;
-        let (Err(CallError::Refused { error, .. }), Backend::Cluster(cluster)) =
-            (&answer, &store.backend)
-        else {
-            return Ok(answer?);
+        let result = async {
+            let client = self.client(store)?;
+            let cluster = match (ask(client.clone()).await, &store.backend) {
+                (Err(error), Backend::Cluster(cluster)) if error.is(ProxyError::NotLoggedIn) => {
+                    cluster
+                }
+                (response, _) => return Ok(response?),
+            };
+            let password = self.open_text(store, &cluster.password)?;
+            client
+                .ensure_logged_in(&password, &asking.call(None))
+                .await?;
+            Ok(ask(client).await?)
         };
-        if *error != ProxyError::NotLoggedIn {
-            return Ok(answer?);
-        }
-        self.log_in(store, cluster, &client, asking).await?;
-        Ok(ask(client).await?)
+        result
+            .await
+            .inspect_err(|trouble| self.log_failure(store, asking, trouble))
     }
 
-    async fn log_in(
+    /// Logs the cause if the failure is the store's.
+    pub(super) fn log_failure(&self, store: &KeyStore, asking: &Asking<'_>, trouble: &Trouble) {
+        if let Trouble::Outside(error) = trouble {
+            let failures = &self.inner.outside.failures;
+            failures.error(store, &asking.call(None), error);
+        }
+    }
+
+    /// Requests a store's health status.
+    pub(super) async fn store_health(
         &self,
         store: &KeyStore,
-        cluster: &Cluster,
-        client: &Client,
         asking: &Asking<'_>,
-    ) -> Result<(), Trouble> {
-        let password = self.open_text(store, &cluster.password)?;
-        Ok(client.log_in(&password, &asking.call(None)).await?)
+    ) -> Result<Health, Trouble> {
+        let call = asking.call(None);
+        let health = self.ask(
+            store,
+            asking,
+            |client| async move { client.health(&call).await },
+        );
+        let health = health.await?;
+        if !health.is_available() {
+            let cause = "every healthStatus in ekmFleetDetails is UNAVAILABLE";
+            self.inner.outside.failures.unusable(store, &call, cause);
+        }
+        Ok(health)
     }
 
     fn open_text(
@@ -316,21 +343,14 @@ impl Service {
         let next = cluster.next_password.as_ref();
         let next = next.map(|next| self.open_text(store, next)).transpose()?;
         let call = asking.call(None);
-        match (self.log_in(store, cluster, &client, asking).await, &next) {
-            (Ok(()), None) => Ok(()),
-            (Ok(()), Some(next)) => {
-                let password = self.open_text(store, &cluster.password)?;
-                Ok(client.change_password(&password, next, &call).await?)
+        let password = self.open_text(store, &cluster.password)?;
+        Ok(match (client.log_in(&password, &call).await, &next) {
+            (Ok(()), Some(next)) => client.change_password(&password, next, &call).await,
+            (Err(error), Some(next)) if error.is(ProxyError::IncorrectPassword) => {
+                client.log_in(next, &call).await
             }
-            (
-                Err(Trouble::Outside(CallError::Refused {
-                    error: ProxyError::IncorrectPassword,
-                    ..
-                })),
-                Some(next),
-            ) => Ok(client.log_in(next, &call).await?),
-            (Err(trouble), _) => Err(trouble),
-        }
+            (result, _) => result,
+        }?)
     }
 }
 
@@ -339,12 +359,5 @@ fn is_same(made: &Backend, wanted: &Backend) -> bool {
     match (made, wanted) {
         (Backend::Cluster(made), Backend::Cluster(wanted)) => made.id == wanted.id,
         (made, wanted) => made == wanted,
-    }
-}
-
-pub(super) fn refused(error: ProxyError) -> CallError {
-    CallError::Refused {
-        error,
-        message: None,
     }
 }

@@ -3,7 +3,9 @@
 //! A login belongs to a connection, so there is one for all calls. What is at its other end, a process with a PKCS#11
 //! module or a stand-in, begins and ends with it.
 
+mod login;
 mod module;
+mod password;
 mod pkcs11;
 
 use std::io;
@@ -24,11 +26,15 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::body::broken;
+use crate::client::refusal;
 use crate::connections::{Answered, received};
 use crate::error::CallError;
 use crate::standin::StandIn;
 
+pub(crate) use login::Login;
 pub use module::serve_module;
+pub use password::generate_password;
+pub(crate) use password::is_generated_password;
 
 /// How long a module's process may take to end by itself.
 const END_LIMIT: Duration = Duration::from_secs(5);
@@ -60,8 +66,7 @@ pub(crate) struct Line {
     open: Mutex<Option<(u64, Sender)>>,
     /// Held by whoever opens it. How many were opened so far.
     opening: tokio::sync::Mutex<u64>,
-    /// The request that logs a new connection in.
-    log_in: Mutex<Option<Request<Full<Bytes>>>>,
+    pub(crate) login: Login,
 }
 
 impl Line {
@@ -71,7 +76,7 @@ impl Line {
             hsm,
             open: Mutex::default(),
             opening: Default::default(),
-            log_in: Mutex::default(),
+            login: Login::default(),
         })
     }
 
@@ -103,13 +108,8 @@ impl Line {
 
     /// Ends the connection, and with it the login and what is at the other end.
     pub(crate) fn close(&self) {
-        self.remember(None);
+        self.login.forget();
         lock(&self.open).take();
-    }
-
-    /// What logs in whenever there is a new connection.
-    pub(crate) fn remember(&self, log_in: Option<Request<Full<Bytes>>>) {
-        *lock(&self.log_in) = log_in;
     }
 
     fn current(&self) -> Option<(u64, Sender)> {
@@ -152,13 +152,10 @@ impl Line {
                 see_off(process).await;
             }
         });
-        let log_in = lock(&self.log_in).clone();
-        if let Some(request) = log_in {
-            let (status, _) = received(sender.send_request(request).await).await?;
-            // Not tried again: a few wrong passwords lock the user out.
+        if let Some((password, request)) = self.login.for_new_connection() {
+            let (status, body) = received(sender.send_request(request).await).await?;
             if !status.is_success() {
-                tracing::warn!("the HSM does not take the password any more that it took before");
-                self.remember(None);
+                self.login.failed(&password, &refusal(status, &body));
             }
         }
         *opened += 1;

@@ -1,5 +1,6 @@
 //! A token of a PKCS#11 module.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Mutex;
 
@@ -7,7 +8,7 @@ use cryptoki::context::{CInitializeArgs, CInitializeFlags, Pkcs11};
 use cryptoki::error::{Error, RvError};
 use cryptoki::mechanism::Mechanism;
 use cryptoki::mechanism::aead::GcmParams;
-use cryptoki::object::{Attribute, KeyType, ObjectClass, ObjectHandle};
+use cryptoki::object::{Attribute, AttributeType, KeyType, ObjectClass, ObjectHandle};
 use cryptoki::session::{Session, UserType};
 use cryptoki::slot::Slot;
 use cryptoki::types::AuthPin;
@@ -30,6 +31,8 @@ pub(super) struct Token {
     sessions: Mutex<Vec<Session>>,
     /// Open as long as the user is logged in.
     login: Mutex<Option<Session>>,
+    /// Handles by label, since a search by label may read every object of the token.
+    handles: Mutex<BTreeMap<String, ObjectHandle>>,
 }
 
 impl Token {
@@ -55,6 +58,7 @@ impl Token {
                     model: (vendor, model),
                     sessions: Mutex::default(),
                     login: Mutex::default(),
+                    handles: Mutex::default(),
                 });
             }
         }
@@ -86,11 +90,28 @@ impl Token {
         if lock(&self.login).is_none() {
             return Err(ProxyError::NotLoggedIn.into());
         }
-        self.with(|session| match find(session, key)? {
-            Some(found) => work(session, found),
-            None => Err(ProxyError::KeyNotFound.into()),
-        })
+        self.with(|session| work(session, self.handle(session, key)?))
     }
+
+    /// Returns a key's handle, from the cache if it is still valid.
+    ///
+    /// Another process may have destroyed the key, and a module may reuse its handle for another key. Using that
+    /// handle would succeed with the wrong key, so the label is checked on every use.
+    fn handle(&self, session: &Session, key: &str) -> Result<ObjectHandle, Problem> {
+        let cached = lock(&self.handles).get(key).copied();
+        if let Some(handle) = cached.filter(|handle| has_label(session, *handle, key)) {
+            return Ok(handle);
+        }
+        lock(&self.handles).remove(key);
+        let handle = find(session, key)?.ok_or(ProxyError::KeyNotFound)?;
+        lock(&self.handles).insert(key.to_owned(), handle);
+        Ok(handle)
+    }
+}
+
+fn has_label(session: &Session, handle: ObjectHandle, key: &str) -> bool {
+    let attributes = session.get_attributes(handle, &[AttributeType::Label]);
+    matches!(attributes.as_deref(), Ok([Attribute::Label(label)]) if label == key.as_bytes())
 }
 
 fn find(session: &Session, key: &str) -> Result<Option<ObjectHandle>, Problem> {
@@ -217,10 +238,12 @@ impl Vault for Token {
     fn log_in(&self, password: &str) -> Result<(), Problem> {
         let mut login = lock(&self.login);
         let session = self.context.open_rw_session(self.slot).map_err(problem)?;
-        session
-            .login(UserType::User, Some(&pin(password)))
-            .map_err(problem)?;
-        *login = Some(session);
+        match session.login(UserType::User, Some(&pin(password))) {
+            Ok(()) => *login = Some(session),
+            // The only client has logged in since its call was rejected, or gave up waiting for that login.
+            Err(Error::Pkcs11(RvError::UserAlreadyLoggedIn, _)) if login.is_some() => {}
+            Err(error) => return Err(problem(error)),
+        }
         Ok(())
     }
 
@@ -251,13 +274,15 @@ impl Vault for Token {
                 Attribute::Label(key.as_bytes().to_vec()),
             ];
             let made = session.generate_key(&Mechanism::AesKeyGen, &template);
-            made.map(drop).map_err(problem)
+            lock(&self.handles).insert(key.to_owned(), made.map_err(problem)?);
+            Ok(())
         })
     }
 
     fn destroy_key(&self, key: &str) -> Result<(), Problem> {
-        self.with_key(key, |session, key| {
-            session.destroy_object(key).map_err(problem)
+        self.with_key(key, |session, handle| {
+            lock(&self.handles).remove(key);
+            session.destroy_object(handle).map_err(problem)
         })
     }
 

@@ -87,9 +87,9 @@ impl StandIn {
         keys::destroy(&self.0.place, name)
     }
 
-    /// Gives an HSM's crypto user [`FIRST_PASSWORD`] again, also one who is locked out.
-    pub fn reset_user(&self) -> io::Result<()> {
-        user::reset(&self.0.place)
+    /// Unlocks an HSM's crypto user and returns whether it was locked. Keys and passwords are kept.
+    pub fn unlock_user(&self) -> io::Result<bool> {
+        user::unlock(&self.0.place)
     }
 
     /// What goes wrong from now on, with every call.

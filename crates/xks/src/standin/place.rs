@@ -6,6 +6,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use keyrum_runtime::lock;
 use zeroize::Zeroizing;
@@ -46,13 +47,18 @@ impl Place {
             Self::Folder(folder) => {
                 let path = folder.join(name);
                 make_room(&path)?;
-                let temporary = folder.join(format!("{name}.{}.tmp", std::process::id()));
+                // Several nodes of one process may replace the same file at once.
+                static WRITES: AtomicU64 = AtomicU64::new(0);
+                let number = WRITES.fetch_add(1, Ordering::Relaxed);
+                let temporary = folder.join(format!("{name}.{number}.{}.tmp", std::process::id()));
                 let mut options = OpenOptions::new();
                 options.write(true).create(true).truncate(true).mode(0o600);
                 let mut file = options.open(&temporary)?;
                 file.write_all(bytes)?;
                 file.sync_all()?;
-                fs::rename(&temporary, path)
+                fs::rename(&temporary, &path)?;
+                // A key must survive a power loss once the KMS key that uses it does.
+                fs::File::open(path.parent().unwrap_or(folder))?.sync_all()
             }
             Self::Memory(files) => {
                 let bytes = Zeroizing::new(bytes.to_vec());

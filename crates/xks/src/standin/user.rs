@@ -1,9 +1,18 @@
 //! The crypto user of a stand-in HSM.
+//!
+//! Stores of any Region and account share the mock, and each rotates the password when it connects. So the user has
+//! one valid password per store, and a rotation replaces only the password it was authorized with. Each password is a
+//! file of its own, so that processes can rotate concurrently without a lock.
 
+use std::io;
+
+use keyrum_types::hex;
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use super::place::Place;
 use crate::error::ProxyError;
+use crate::hsm::is_generated_password;
 use crate::serve::Problem;
 use crate::wire::{Text, to_json};
 
@@ -19,49 +28,96 @@ const FILE: &str = "user.json";
 /// The password lies beside the keys that it opens, so it is not hidden further.
 #[derive(Serialize, Deserialize)]
 struct User<'a> {
+    /// The password that was set last.
     #[serde(borrow)]
     password: Text<'a>,
     /// Wrong passwords since the last right one.
     wrong: u32,
+    /// Whether every store's password has its file. Older binaries kept only the last password and omit this field;
+    /// the passwords that they discarded can only be recognized by their form.
+    #[serde(default)]
+    complete: bool,
+}
+
+impl<'a> User<'a> {
+    fn new(complete: bool) -> Self {
+        Self {
+            password: Text::of(FIRST_PASSWORD),
+            wrong: 0,
+            complete,
+        }
+    }
+
+    /// Parses the file, which is empty for a new user. Returns `None` if it is corrupt.
+    fn parse(bytes: &'a [u8]) -> Option<Self> {
+        match bytes.is_empty() {
+            true => Some(Self::new(true)),
+            false => serde_json::from_slice(bytes).ok(),
+        }
+    }
+
+    fn accepts(&self, place: &Place, password: &str) -> io::Result<bool> {
+        Ok(password == FIRST_PASSWORD
+            || password == self.password.as_str()
+            || (!self.complete && is_generated_password(password))
+            || place.read(&password_file(password))?.is_some())
+    }
+
+    fn save(&self, place: &Place) -> io::Result<()> {
+        place.write(FILE, &to_json(self, 0))
+    }
+}
+
+/// Returns the name of the empty file that marks a password as valid.
+fn password_file(password: &str) -> String {
+    let hash = digest(&SHA256, password.as_bytes());
+    format!("passwords/{}", hex(hash.as_ref()))
 }
 
 fn trouble(error: impl std::fmt::Display) -> Problem {
     Problem::new(ProxyError::Internal, format!("{FILE}: {error}"))
 }
 
-/// Checks a password, and gives the user a new one if there is any.
+/// Checks a password, and replaces it with the new one if there is any.
 pub(super) fn check(
     place: &Place,
     password: &str,
     new_password: Option<&str>,
 ) -> Result<(), Problem> {
     let bytes = place.read(FILE).map_err(trouble)?.unwrap_or_default();
-    let mut user = match bytes.is_empty() {
-        true => User {
-            password: Text::of(FIRST_PASSWORD),
-            wrong: 0,
-        },
-        false => serde_json::from_slice(&bytes).map_err(|_| trouble("it is no user"))?,
-    };
+    let corrupt = || trouble("the file is corrupt; run `keyrum hsm unlock` to repair it");
+    let mut user = User::parse(&bytes).ok_or_else(corrupt)?;
     if user.wrong >= WRONG_MAX {
-        return Err(ProxyError::UserLockedOut.into());
+        let advice = "too many wrong passwords; run `keyrum hsm unlock`";
+        return Err(Problem::new(ProxyError::UserLockedOut, advice));
     }
-    let right = password == user.password.as_str() || password == FIRST_PASSWORD;
-    let wrong = if right { 0 } else { user.wrong + 1 };
-    if let (true, Some(new)) = (right, new_password) {
+    if !user.accepts(place, password).map_err(trouble)? {
+        user.wrong += 1;
+        user.save(place).map_err(trouble)?;
+        return Err(ProxyError::IncorrectPassword.into());
+    }
+    let had_failures = std::mem::take(&mut user.wrong) > 0;
+    if let Some(new) = new_password.filter(|new| *new != password) {
+        // In this order, a crash leaves at least one of the two passwords valid.
+        place.write(&password_file(new), b"").map_err(trouble)?;
         user.password = Text::of(new);
-    } else if wrong == user.wrong {
-        return Ok(());
+        user.save(place).map_err(trouble)?;
+        place.remove(&password_file(password)).map_err(trouble)?;
+    } else if had_failures {
+        user.save(place).map_err(trouble)?;
     }
-    user.wrong = wrong;
-    place.write(FILE, &to_json(&user, 0)).map_err(trouble)?;
-    match right {
-        true => Ok(()),
-        false => Err(ProxyError::IncorrectPassword.into()),
-    }
+    Ok(())
 }
 
-/// Gives the user the first password again, also one who is locked out.
-pub(super) fn reset(place: &Place) -> std::io::Result<()> {
-    place.remove(FILE).map(drop)
+/// Clears the count of wrong passwords and repairs a corrupt file. Returns whether the user was unable to log in.
+pub(super) fn unlock(place: &Place) -> io::Result<bool> {
+    let bytes = place.read(FILE)?.unwrap_or_default();
+    let Some(mut user) = User::parse(&bytes) else {
+        return User::new(false).save(place).map(|()| true);
+    };
+    let wrong = std::mem::take(&mut user.wrong);
+    if wrong > 0 {
+        user.save(place)?;
+    }
+    Ok(wrong >= WRONG_MAX)
 }

@@ -1,0 +1,52 @@
+//! `keyrum hsm`: manages the mock HSMs in a data directory.
+
+use std::io;
+use std::path::Path;
+use std::process::ExitCode;
+
+use keyrum_node::key_stores::mock_hsms;
+use keyrum_node::output;
+use keyrum_runtime::World;
+use keyrum_xks::{Faults, StandIn};
+
+use crate::{Failure, cli, reach};
+
+/// Unlocks the crypto user of every mock HSM.
+pub(crate) fn unlock(place: &cli::Place) -> Result<ExitCode, Failure> {
+    let data = reach::folder(place)?;
+    let mut hsms = mock_hsms(&data).to_vec();
+    // A directory that cannot be read is reported with its cause below.
+    hsms.retain(|(_, directory)| directory.try_exists().unwrap_or(true));
+    if hsms.is_empty() {
+        let data = data.display();
+        return Err(format!(
+            "{data} has no mock HSM: name a test cluster's data directory with --data"
+        )
+        .into());
+    }
+    for (id, directory) in hsms {
+        let report =
+            unlock_one(&directory).map_err(|error| format!("{}: {error}", directory.display()))?;
+        output::print(&format!("{id}: {report}\n"))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Unlocks one mock's user, and returns the result with the next steps.
+fn unlock_one(directory: &Path) -> io::Result<String> {
+    let hsm = StandIn::open(&World::real(), directory)?;
+    let mut report = String::from(match hsm.unlock_user()? {
+        true => "unlocked. If a store is FAILED, disconnect it and connect it again.",
+        false => "not locked.",
+    });
+    if !hsm.troubles()?.is_empty() {
+        report += " An injected fault is still active: clear it with `keyrum fault heal`.";
+    }
+    if hsm.faults()? != Faults::default() {
+        report += &format!(
+            " An injected fault is still active: clear it with `keyrum xks-proxy fault --data {}`.",
+            directory.display()
+        );
+    }
+    Ok(report)
+}

@@ -1,0 +1,75 @@
+//! Logs why requests to custom key stores fail. KMS callers only get AWS's generic messages.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use keyrum_runtime::lock;
+use keyrum_state::{Backend, KeyStore};
+use keyrum_xks::{Call, CallError, ProxyError};
+use tokio::time::Instant;
+
+/// How long repetitions of a warning are logged at the `info` level instead.
+const QUIET: Duration = Duration::from_secs(10);
+
+/// The recent warnings of one node, so that a broken store under load does not flood the log.
+#[derive(Default)]
+pub(super) struct FailureLog(Mutex<BTreeMap<String, Instant>>);
+
+impl FailureLog {
+    /// Logs a request that failed.
+    pub(super) fn error(&self, store: &KeyStore, call: &Call<'_>, error: &CallError) {
+        match (error, &store.backend) {
+            // The caller's own mistake, and reported to the caller as such.
+            (_, Backend::Cluster(_)) if error.is(ProxyError::InvalidCiphertext) => {}
+            // A proxy's message may differ for each request.
+            (CallError::Refused { error: name, .. }, _) => self.log(store, call, name, error),
+            _ => self.log(store, call, error, error),
+        }
+    }
+
+    /// Logs a well-formed response that makes the operation fail.
+    pub(super) fn unusable(&self, store: &KeyStore, call: &Call<'_>, cause: &str) {
+        self.log(store, call, &cause, &cause);
+    }
+
+    fn log(&self, store: &KeyStore, call: &Call<'_>, kind: &dyn Display, cause: &dyn Display) {
+        let (operation, request) = (call.operation, call.request_id);
+        let backend = match &store.backend {
+            Backend::Proxy(proxy) => &proxy.endpoint,
+            Backend::Cluster(cluster) => &cluster.id,
+        };
+        let message = format!("{operation} failed at {backend}: {cause}");
+        match self.is_new(format!("{} {} {operation} {kind}", store.id, store.attempt)) {
+            true => tracing::warn!(store = %store.id, %request, "{message}"),
+            false => tracing::info!(store = %store.id, %request, "{message}"),
+        }
+    }
+
+    fn is_new(&self, failure: String) -> bool {
+        let (mut recent, now) = (lock(&self.0), Instant::now());
+        if recent.get(&failure).is_some_and(|until| now < *until) {
+            return false;
+        }
+        recent.retain(|_, until| now < *until);
+        recent.insert(failure, now + QUIET);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a warning for every request, a cause hidden by another, and a lasting failure that is logged only once.
+    #[tokio::test(start_paused = true)]
+    async fn each_cause_is_a_warning_once_per_period() {
+        let log = FailureLog::default();
+        let is_new = |cause: &str| log.is_new(cause.to_owned());
+        assert_eq!(["a", "b", "a"].map(is_new), [true, true, false]);
+        tokio::time::advance(QUIET).await;
+        assert!(is_new("a"));
+        assert_eq!(lock(&log.0).len(), 1);
+    }
+}
