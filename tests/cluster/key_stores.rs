@@ -1,5 +1,7 @@
 //! Custom key stores of a cluster of processes, each of which asks the proxy by itself.
 
+mod mocks;
+
 use keyrum_runtime::World;
 use keyrum_tests::http::Raw;
 use keyrum_tests::{Cluster, Shape, wait};
@@ -47,7 +49,7 @@ async fn stores_survive_their_nodes() {
     let pem = cluster.folder().join("authority.pem");
     std::fs::write(&pem, authority).unwrap();
     let listening = proxy.listen("127.0.0.1:0", PATH).await.unwrap();
-    let address = listening.addr();
+    let address = format!("localhost:{}", listening.addr().port());
     cluster.reshape(&Shape {
         lines: format!(
             "hold_transient = \"2s\"\nkey_stores = {{ xks_hosts = {{ {HOST:?} = \"{address}\" }}, xks_authority = {:?} }}",

@@ -9,6 +9,7 @@
 //! DIR/domain-key.rotating       which Regions a rotation of several has begun, until all are done
 //! DIR/certs/                    the cluster's certificate authority and the nodes' certificates,
 //!                               which `cluster certs` replaces while they run
+//! DIR/key-stores/               the keys, credentials and faults of the mock XKS proxy and the mock HSMs
 //! DIR/<region>/domain.key       the Region's root secret; which version of it seals is noted beside it, in
 //!                               .domain.key.seals
 //! DIR/<region>/region.key       unwraps what other Regions send; its public half is in cluster.json
@@ -44,6 +45,7 @@ mod exchange;
 mod founding;
 mod joining;
 mod look;
+mod omitted;
 mod own_keys;
 mod record;
 mod settling;
@@ -325,7 +327,8 @@ impl DataFolder {
 
     /// Removes what a reset has left, then makes the cluster anew.
     fn finish_reset(&mut self, entropy: &dyn Entropy) -> Result<(), DataError> {
-        for path in self.keys_and_history() {
+        let users = crate::key_stores::mock_hsm_users(&self.root);
+        for path in self.keys_and_history().into_iter().chain(users) {
             files::remove_all(&path).map_err(io_at(&path))?;
         }
         self.draw_locked_region_keys_again()?;

@@ -15,7 +15,7 @@ use keyrum_peers::NodeName;
 use keyrum_store::{RealDisk, Store, StoreConfig};
 use keyrum_types::{Entropy, hex};
 
-use super::{Before, DataError, DataFolder, Ports, absolute, io_at, lock};
+use super::{Before, DataError, DataFolder, Ports, absolute, io_at, lock, omitted};
 use crate::files;
 
 /// The original's record, in case that it is lost there: the copy's own names another cluster.
@@ -146,17 +146,29 @@ impl Copying {
             if started.exists() {
                 self.copy_file(&started, &to.started_file(&node))?;
             }
-            if from.store(&node).exists() {
-                self.copy_folder(&from.store(&node), &to.store(&node))?;
+        }
+        for directory in self.whole_directories() {
+            if let Ok(relative) = directory.strip_prefix(&from.root)
+                && directory.exists()
+            {
+                self.copy_folder(&directory, &to.root.join(relative))?;
             }
         }
-        let topology = "topology.toml";
-        if from.root.join(topology).exists() {
-            self.copy_file(&from.root.join(topology), &to.root.join(topology))?;
+        for name in ["topology.toml", "domain-key.rotating"] {
+            if from.root.join(name).exists() {
+                self.copy_file(&from.root.join(name), &to.root.join(name))?;
+            }
         }
         // From memory: the file may be gone.
         let original = to.root.join(ORIGINAL);
         files::replace(&original, &from.record.render()).map_err(not_copied(&original))
+    }
+
+    /// Returns the directories that are copied recursively: each node's store, and the mock key stores.
+    fn whole_directories(&self) -> Vec<PathBuf> {
+        let from = &self.from;
+        let stores = from.nodes().into_iter().map(|node| from.store(&node));
+        stores.chain([from.root.join("key-stores")]).collect()
     }
 
     fn go_on(&self) -> Result<(), DataError> {
@@ -175,6 +187,9 @@ impl Copying {
         make_folder(to)?;
         for entry in fs::read_dir(from).map_err(not_copied(from))? {
             let path = entry.map_err(not_copied(from))?.path();
+            if omitted::is_disposable(&self.from.root, &path) {
+                continue;
+            }
             let to = to.join(path.file_name().unwrap_or_default());
             match path.is_dir() {
                 true => self.copy_folder(&path, &to)?,
@@ -217,6 +232,13 @@ impl Copying {
             }
         }
         self.copy.save()?;
+        let whole = self.whole_directories();
+        for path in omitted::unexpected(&self.from.root, &self.copy.root, &whole) {
+            warnings.push(format!(
+                "{} is not in the copy, since it is not cluster data: copy it manually if you need it",
+                path.display()
+            ));
+        }
         self.go_on()?;
         fs::rename(&self.copy.root, &self.to).map_err(not_copied(&self.to))?;
         let parent = self.to.parent().unwrap_or(Path::new("/"));

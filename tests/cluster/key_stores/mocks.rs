@@ -1,0 +1,165 @@
+//! Keys in the built-in mock stores survive restarts, copies and lockouts.
+
+use keyrum_tests::http::{Answer, Raw};
+use keyrum_tests::sdk::{HERE, THERE};
+use keyrum_tests::{Cluster, Shape, wait};
+use keyrum_xks::{
+    FIRST_PASSWORD, STAND_IN_CLUSTER, STAND_IN_CREDENTIAL, STAND_IN_HOST, STAND_IN_PATH,
+};
+use serde_json::{Value, json};
+
+const PLAINTEXT: &str = "aGVsbG8=";
+
+/// A Region and a Decrypt request that must succeed in it.
+type Ciphertext = (&'static str, Value);
+
+fn shape() -> Shape {
+    Shape {
+        regions: vec![(HERE, 1), (THERE, 1)],
+        ..Shape::one_region(1)
+    }
+}
+
+/// Sends a request, and repeats it if a busy machine misses the key store's deadline.
+async fn call(cluster: &Cluster, region: &str, operation: &str, body: &Value) -> Answer {
+    let request = Raw::kms(operation, body.to_string()).signed("111122223333", region);
+    wait::until(operation, wait::LONG, async || {
+        let response = request.send(cluster.endpoint()).await.unwrap();
+        let text = response.text();
+        let late = text.contains("in time") || text.contains("KMS cannot communicate");
+        (!late).then_some(response)
+    })
+    .await
+}
+
+/// Encrypts with a key in the mock proxy and a key in the mock HSM, in each Region.
+async fn encrypt_everywhere(cluster: &Cluster) -> Vec<Ciphertext> {
+    let anchor = cluster.data().join("key-stores/cluster/customerCA.crt");
+    let hsm = json!({
+        "CustomKeyStoreName": "hsm",
+        "CloudHsmClusterId": STAND_IN_CLUSTER,
+        "TrustAnchorCertificate": std::fs::read_to_string(anchor).unwrap(),
+        "KeyStorePassword": FIRST_PASSWORD,
+    });
+    let proxy = json!({
+        "CustomKeyStoreName": "proxy",
+        "CustomKeyStoreType": "EXTERNAL_KEY_STORE",
+        "XksProxyConnectivity": "PUBLIC_ENDPOINT",
+        "XksProxyUriEndpoint": format!("https://{STAND_IN_HOST}"),
+        "XksProxyUriPath": STAND_IN_PATH,
+        "XksProxyAuthenticationCredential": STAND_IN_CREDENTIAL.parse::<Value>().unwrap(),
+    });
+    let mut ciphertexts = Vec::new();
+    for region in [HERE, THERE] {
+        let ok = async |operation: &str, body: &Value| {
+            let response = call(cluster, region, operation, body).await;
+            assert_eq!(response.status, 200, "{}", response.text());
+            response.json()
+        };
+        for (store, mut key) in [
+            (&hsm, json!({ "Origin": "AWS_CLOUDHSM" })),
+            (
+                &proxy,
+                json!({ "Origin": "EXTERNAL_KEY_STORE", "XksKeyId": "foo" }),
+            ),
+        ] {
+            let store = ok("CreateCustomKeyStore", store).await;
+            ok("ConnectCustomKeyStore", &store).await;
+            wait::until_true("connected store", wait::LONG, async || {
+                let found = ok("DescribeCustomKeyStores", &store).await;
+                found["CustomKeyStores"][0]["ConnectionState"] == "CONNECTED"
+            })
+            .await;
+            key["CustomKeyStoreId"] = store["CustomKeyStoreId"].clone();
+            let key = ok("CreateKey", &key).await;
+            let plain = json!({ "KeyId": key["KeyMetadata"]["KeyId"], "Plaintext": PLAINTEXT });
+            let sealed = ok("Encrypt", &plain).await;
+            ciphertexts.push((
+                region,
+                json!({ "CiphertextBlob": sealed["CiphertextBlob"] }),
+            ));
+        }
+    }
+    ciphertexts
+}
+
+async fn assert_decrypts(cluster: &Cluster, ciphertexts: &[Ciphertext]) {
+    for (region, request) in ciphertexts {
+        let response = call(cluster, region, "Decrypt", request).await.json();
+        assert_eq!(response["Plaintext"], PLAINTEXT, "{region}: {response}");
+    }
+}
+
+/// Runs a command that must succeed, and returns its output.
+async fn run(cluster: &Cluster, verb: &str, args: &[&str]) -> String {
+    let output = cluster.ask(verb, args).await;
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Catches anything in a used data directory that is neither copied nor listed as disposable (in `data/omitted.rs`
+/// of the node crate), a copy without the mocks' keys, and a copy that inherits injected faults.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_omits_only_what_is_disposable() {
+    let cluster = Cluster::up(&shape()).await;
+    let ciphertexts = encrypt_everywhere(&cluster).await;
+    run(&cluster, "domain-key", &["rotate"]).await;
+    cluster.command(&["certs", "rotate"]).await;
+    cluster.command(&["add", "us-east-1/2"]).await;
+    cluster.command(&["remove", "us-east-1/2"]).await;
+    run(&cluster, "fault", &["store", "forgets"]).await;
+    let faults = cluster.data().join("key-stores/proxy/faults.json");
+    std::fs::write(faults, r#"{"answer":"garbage"}"#).unwrap();
+    // These show that an unknown entry is noticed at every level.
+    let unknown = ["unknown", "us-east-1/node-1/unknown", "us-east-1/unknown"]
+        .map(|name| cluster.data().join(name));
+    for path in &unknown {
+        std::fs::create_dir(path).unwrap();
+    }
+
+    let mut copy = Cluster::prepare(&shape());
+    let output = run(
+        &cluster,
+        "cluster",
+        &["copy", "--to", copy.data().to_str().unwrap()],
+    )
+    .await;
+    let omitted = output
+        .lines()
+        .filter_map(|line| line.split_once(" is not in the copy"));
+    let omitted: Vec<_> = omitted
+        .map(|(path, _)| std::path::PathBuf::from(path))
+        .collect();
+    assert_eq!(omitted, unknown);
+    drop(cluster);
+    copy.start().await;
+    assert_decrypts(&copy, &ciphertexts).await;
+}
+
+/// Catches Regions that invalidate each other's password in the mock HSM, and a data directory that cannot be
+/// recovered after an older binary did so.
+#[tokio::test(flavor = "multi_thread")]
+async fn regions_share_the_mock_hsm() {
+    let mut cluster = Cluster::prepare(&shape());
+    assert!(!cluster.ask("hsm", &["unlock"]).await.status.success());
+    cluster.start().await;
+    let ciphertexts = encrypt_everywhere(&cluster).await;
+    cluster.stop().await;
+    cluster.start().await;
+    assert_decrypts(&cluster, &ciphertexts).await;
+
+    // An older binary's state: a single password, and a locked user.
+    cluster.stop().await;
+    let hsm = cluster.data().join("key-stores/cluster");
+    std::fs::remove_dir_all(hsm.join("passwords")).unwrap();
+    let user = json!({ "password": "a".repeat(32), "wrong": 5 });
+    std::fs::write(hsm.join("user.json"), user.to_string()).unwrap();
+    cluster.start().await;
+    let locked = call(&cluster, HERE, "Decrypt", &ciphertexts[0].1)
+        .await
+        .text();
+    assert!(locked.contains("keyrum hsm unlock"), "{locked}");
+    let output = run(&cluster, "hsm", &["unlock"]).await;
+    assert!(output.contains("keyrumstandin: unlocked"), "{output}");
+    assert_decrypts(&cluster, &ciphertexts).await;
+}
