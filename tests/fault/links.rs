@@ -133,6 +133,19 @@ async fn losses_are_made_good() {
     cluster.agree().await;
 }
 
+/// Catches a bandwidth limit that is not applied, or under which the nodes do not converge.
+#[tokio::test]
+async fn nodes_converge_under_a_bandwidth_limit() {
+    let cluster = Cluster::up(&Shape::one_region(3)).await;
+    let follower = other_than(&cluster.leader().await);
+    let printed = fault(&cluster, &["bandwidth", "1Mbit", &follower]).await;
+    assert!(printed.contains("limited to 1 Mbit/s"), "{printed}");
+    let kms = sdk::client(cluster.endpoint(), HERE, "test");
+    make_key_in_time(&kms, &"x".repeat(8_000)).await;
+    cluster.agree().await;
+    assert!(done(&cluster, &follower, "bytes_delayed").await > 8_000);
+}
+
 /// Catches a cut from clients that the other nodes meet, one that fails a call where a real one
 /// leaves it hanging, and a call that is lost though the cut was lifted in time.
 #[tokio::test]

@@ -52,6 +52,7 @@ fn value(kind: FaultKind, setting: Setting, other: &str, lasts_ms: usize) -> Str
         Setting::AfterSyncs => "2".to_owned(),
         Setting::Latency => "\"30ms\"".to_owned(),
         Setting::Percent => "60".to_owned(),
+        Setting::Rate => "\"1Mbit\"".to_owned(),
         Setting::Days => "3".to_owned(),
         Setting::Answer => "\"KMSInternalException\"".to_owned(),
         Setting::Operations => r#"["DescribeKey", "EnableKey", "DisableKey"]"#.to_owned(),
@@ -71,13 +72,7 @@ fn every_fault_takes_effect_with_every_setting() {
     let kinds = FaultKind::ALL.into_iter();
     let mut wanted: Vec<(FaultKind, Vec<Setting>)> = Vec::new();
     for kind in kinds.filter(|kind| kind.check(STAGE, &topology).is_ok()) {
-        // What only a simulation sees.
-        let all = kind
-            .settings()
-            .iter()
-            .copied()
-            .filter(|setting| *setting != Setting::When);
-        let all: Vec<Setting> = all.collect();
+        let all = kind.settings().to_vec();
         // These two are about different links.
         let without = |not: Setting| -> Vec<Setting> {
             all.iter()

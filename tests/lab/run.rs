@@ -196,3 +196,17 @@ async fn an_interrupt_ends_it_all() {
         wait::until_true("its end", wait::LONG, async || !left.exists()).await;
     }
 }
+
+/// Catches timing settings that do not reach the cluster.
+#[test]
+fn timing_settings_reach_the_topology_file() {
+    let scenario = "title = \"x\"\nminutes = 0.05\n[topology]\nregions = 1\nnodes = 1\n\
+                    heartbeat = \"50ms\"\nelection_timeout = \"2s\"\n\
+                    [[workload]]\nkind = \"counters\"\nclients = 1\n";
+    let kept = tempfile::tempdir().unwrap();
+    let (output, ..) = run(scenario, &["--keep", kept.path().to_str().unwrap()]);
+    assert!(output.status.success(), "{output:?}");
+    let topology = std::fs::read_to_string(kept.path().join("topology.toml")).unwrap();
+    let settings = "heartbeat = \"50ms\"\nelection_timeout = \"2s\"";
+    assert!(topology.contains(settings), "{topology}");
+}

@@ -1,4 +1,4 @@
-//! `keyrum fault cut|delay|lose|answer|kill|pause|error|heal|status`: faults by hand on a running cluster.
+//! `keyrum fault cut|delay|lose|bandwidth|answer|kill|pause|error|heal|status`: faults by hand on a running cluster.
 //!
 //! What concerns links and disks goes to the nodes' admin interfaces ([`Steer`]), what concerns
 //! processes and files of killed nodes to the supervisor. A fault that several nodes share has one
@@ -95,6 +95,15 @@ pub(crate) async fn run(verb: cli::Fault) -> Result<ExitCode, Failure> {
                 with,
                 direction,
                 share,
+            })?;
+            put(&steer, faults, args.lasting.lasts).await
+        }
+        cli::Fault::Bandwidth(args) => {
+            let (steer, between) = connections(&args.lasting, args.between).await?;
+            let faults = plan::between(&steer, &between, |with, direction| Fault::Bandwidth {
+                with,
+                direction,
+                bits_per_second: args.rate,
             })?;
             put(&steer, faults, args.lasting.lasts).await
         }

@@ -17,7 +17,7 @@ pub enum Plant {
 }
 
 /// Every bug that can be planted, by its name.
-const NAMES: [(&str, Plant); 27] = [
+const NAMES: [(&str, Plant); 28] = [
     (
         "acknowledge-before-sync",
         inside(Bug::AcknowledgeBeforeSync),
@@ -53,6 +53,7 @@ const NAMES: [(&str, Plant); 27] = [
     ("leaving-store-serves", inside(Bug::LeavingStoreServes)),
     ("external-key-shared", inside(Bug::ExternalKeyShared)),
     ("renewal-unseen", inside(Bug::RenewalUnseen)),
+    ("terms-compared", inside(Bug::TermsCompared)),
     ("damaged-snapshots", inside(Bug::DamagedSnapshots)),
 ];
 

@@ -29,7 +29,7 @@ const HISTORY: &str = "KEYRUM_LAB_HISTORY";
 const SEEDS_MAX: u64 = 200;
 
 /// A seed that finds each bug, and what says so. As in `docs/planted-bugs.md`, which `sweep` prints.
-const FOUND: [(&str, u64, &str); 26] = [
+const FOUND: [(&str, u64, &str); 27] = [
     ("acknowledge-before-sync", 1, "run"),
     ("vote-not-synced", 1, "ballots"),
     ("read-without-read-index", 1, "session-order"),
@@ -56,6 +56,7 @@ const FOUND: [(&str, u64, &str); 26] = [
     ("folder-shared", 1, "run"),
     ("old-messages-dropped", 2, "channels"),
     ("renewal-unseen", 1, "healed"),
+    ("terms-compared", 1, "no-self-stop"),
 ];
 
 /// Bugs that clients meet, and not only those who look at the nodes' states.
@@ -89,6 +90,7 @@ fn scenario(plant: Plant) -> Option<(String, Scenario)> {
         Plant::Inside(Bug::SilenceTrusted) => "half-open.toml",
         Plant::Inside(Bug::FolderShared) => "second-start.toml",
         Plant::Inside(Bug::OldMessagesDropped) => "back-after-months.toml",
+        Plant::Inside(Bug::TermsCompared) => "two-leaders-in-one-term.toml",
         Plant::Inside(Bug::RenewalUnseen) => "certificates-end.toml",
         Plant::Inside(
             Bug::IntegrityUnchecked | Bug::LeavingStoreServes | Bug::ExternalKeyShared,

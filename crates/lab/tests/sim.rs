@@ -1,5 +1,10 @@
 //! Whole runs. Each is a process of its own: only the first run of a process is fixed by its seed.
 
+#[path = "sim/networks.rs"]
+mod networks;
+#[path = "sim/triggers.rs"]
+mod triggers;
+
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::future::ready;
@@ -100,6 +105,29 @@ impl<'r> Run<'r> {
         self.command().spawn().unwrap()
     }
 
+    /// Runs to the end, with all faults of the plan or with these, and returns the verdict and the trace.
+    fn observe(self, faults: Option<&str>) -> (Verdict, Trace) {
+        let directory = tempfile::tempdir().unwrap();
+        let files = ["verdict", "trace"].map(|name| directory.path().join(name));
+        let mut command = self.command();
+        command.env(JSON, &files[0]).env(TRACE, &files[1]);
+        let output = command
+            .envs(faults.map(|faults| (FAULTS, faults)))
+            .output()
+            .unwrap();
+        let [verdict, trace] = files.map(|file| {
+            std::fs::read_to_string(file).unwrap_or_else(|_| panic!("{}", text(&output)))
+        });
+        (serde_json::from_str(&verdict).unwrap(), Trace(trace))
+    }
+
+    /// Like `observe`, for a run that must pass.
+    fn pass(self) -> (Verdict, Trace) {
+        let (verdict, trace) = self.observe(None);
+        assert!(verdict.passed(), "{verdict}");
+        (verdict, trace)
+    }
+
     fn command(self) -> Command {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command
@@ -126,6 +154,21 @@ impl<'r> Run<'r> {
             command.env(PLANT, plant);
         }
         command
+    }
+}
+
+struct Trace(String);
+
+impl Trace {
+    /// Returns the lines that contain `part`: each line's time on the scenario's clock, in seconds, and the text
+    /// after `part`.
+    fn find(&self, part: &str) -> Vec<(f64, &str)> {
+        const FAULTS_FROM: f64 = 3.0;
+        let lines = self.0.lines().filter_map(|line| {
+            let time: f64 = line.split_whitespace().next()?.parse().ok()?;
+            Some((time - FAULTS_FROM, line.split_once(part)?.1))
+        });
+        lines.collect()
     }
 }
 

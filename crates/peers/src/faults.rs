@@ -8,11 +8,13 @@
 //! A fault is one node's: both directions of a connection are held at that end, so the other end
 //! need not know. It is not kept anywhere: a node that is started again has none.
 
+mod bandwidth;
 mod condition;
 mod gate;
 mod kinds;
 mod shape;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,6 +29,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::name::NodeName;
 
+pub use bandwidth::{InvalidRate, LinkLimit, Rate, Throttle};
 use condition::{Condition, Counts, Other};
 pub(crate) use gate::Gate;
 use gate::Gated;
@@ -47,6 +50,8 @@ struct Entry {
     since: Instant,
     until: Option<Instant>,
     counts: Arc<Counts>,
+    /// The limits of a bandwidth fault, by link and direction.
+    limits: Mutex<BTreeMap<(Other, Direction), Arc<LinkLimit>>>,
     /// The disk's name for it, and this module's: numbers are used again.
     id: u64,
 }
@@ -63,6 +68,8 @@ struct Table {
 /// The faults of one node.
 pub struct Faults {
     region: Region,
+    /// The origin of the clock that bandwidth limits use.
+    started: Instant,
     entropy: Arc<dyn Entropy>,
     disk: Arc<DiskFaults>,
     /// Goes up with every change; what it was is what a connection compares.
@@ -76,6 +83,7 @@ impl Faults {
     pub fn new(region: &Region, entropy: Arc<dyn Entropy>) -> Arc<Self> {
         Arc::new(Self {
             region: region.clone(),
+            started: Instant::now(),
             entropy,
             disk: Arc::default(),
             version: AtomicU64::new(0),
@@ -116,6 +124,7 @@ impl Faults {
             since: now,
             until,
             counts: Arc::default(),
+            limits: Mutex::default(),
             id,
         });
         drop(table);
@@ -213,6 +222,9 @@ impl Faults {
         | Fault::Delay {
             with, direction, ..
         }
+        | Fault::Bandwidth {
+            with, direction, ..
+        }
         | Fault::Lose {
             with, direction, ..
         }) = &entry.fault
@@ -231,6 +243,16 @@ impl Faults {
             } => {
                 condition.delay += Duration::from_millis(*by_ms);
                 condition.jitter += Duration::from_millis(*jitter_ms);
+                condition.delayed_by.push(counts);
+            }
+            Fault::Bandwidth {
+                bits_per_second, ..
+            } => {
+                let mut limits = lock(&entry.limits);
+                let limit = limits
+                    .entry((other.clone(), way))
+                    .or_insert_with(|| LinkLimit::new(*bits_per_second));
+                condition.limits.push(limit.clone());
                 condition.delayed_by.push(counts);
             }
             Fault::Lose { share, .. } => {
@@ -340,7 +362,9 @@ fn on_disk(fault: &Fault) -> Option<DiskFault> {
         Fault::SlowDisk { by_ms } => DiskFault::Slow {
             by: Duration::from_millis(by_ms),
         },
-        Fault::Cut { .. } | Fault::Delay { .. } | Fault::Lose { .. } => return None,
+        Fault::Cut { .. } | Fault::Delay { .. } | Fault::Lose { .. } | Fault::Bandwidth { .. } => {
+            return None;
+        }
     })
 }
 

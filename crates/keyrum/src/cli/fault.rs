@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use keyrum_peers::NodeName;
-use keyrum_peers::faults::{DELAY_MAX, Direction, Party, Shape};
+use keyrum_peers::faults::{DELAY_MAX, Direction, Party, Rate, Shape};
 
 use super::{FaultAnswer, Place, Status, StoreFault};
 use crate::leader::OrLeader;
@@ -20,10 +20,15 @@ pub(crate) enum Fault {
     Cut(Cut),
     /// Let everything take longer, each way
     ///
-    /// From about 200ms on, peers cannot make new connections in time, so a longer delay becomes a cut.
+    /// Within a Region, a delay acts as a partition once the round trip reaches half the election timeout: 175ms each
+    /// way by default.
     Delay(Delay),
     /// Let segments get lost: TCP sends them again, so what follows comes at least 200ms later
     Lose(Lose),
+    /// Limit the bandwidth of each link, in each direction
+    ///
+    /// All connections between two nodes share their link's limit. With --clients, a node's clients share one limit.
+    Bandwidth(Bandwidth),
     /// Answer calls of the API with an error, late or not at all
     Answer(Box<FaultAnswer>),
     /// End a node's process at once, as a crash would
@@ -94,6 +99,17 @@ pub(crate) struct Lose {
     /// Of how many segments, such as 5% or 0.05
     #[arg(value_parser = share, value_name = "SHARE")]
     pub(crate) share: f64,
+    #[command(flatten)]
+    pub(crate) between: Between,
+    #[command(flatten)]
+    pub(crate) lasting: Lasting,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Bandwidth {
+    /// Bits per second, such as 500kbit or 1Mbit
+    #[arg(value_name = "RATE")]
+    pub(crate) rate: Rate,
     #[command(flatten)]
     pub(crate) between: Between,
     #[command(flatten)]
@@ -243,6 +259,7 @@ mod tests {
             "delay 50ms us-east-1/1 --jitter 10ms",
             "lose 5% us-east-1/1",
             "lose 0.05 us-east-1/1",
+            "bandwidth 1Mbit us-east-1/3 --direction in",
             "answer ThrottlingException Decrypt --share 10%",
             "answer silence --region us-east-1 --for 30s",
             "answer slow=300ms Encrypt Decrypt --key alias/app",
@@ -273,6 +290,7 @@ mod tests {
             "cut us-east-1/1 --for 0s",
             "delay us-east-1/1",
             "delay 10m us-east-1/1",
+            "bandwidth 1000 us-east-1/3",
             "lose 0 us-east-1/1",
             "lose 101% us-east-1/1",
             "answer",

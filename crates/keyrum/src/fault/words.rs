@@ -68,6 +68,15 @@ pub(crate) fn what(fault: &Fault) -> String {
             with(other),
             way(*direction)
         ),
+        Fault::Bandwidth {
+            with: other,
+            direction,
+            bits_per_second,
+        } => format!(
+            "limited to {bits_per_second} with {}{}",
+            with(other),
+            way(*direction)
+        ),
         Fault::SyncFails { after: n } => format!("syncs fail{}", after(*n, "syncs")),
         Fault::DiskFull { after: n } => format!("the disk is full{}", after(*n, "writes")),
         Fault::SlowDisk { by_ms } => format!("each sync takes {} longer", time(*by_ms)),
@@ -81,7 +90,7 @@ fn consequence(fault: &Fault) -> &'static str {
         Fault::Cut { .. } => {
             "nothing is lost: what is sent waits, calls that need the other side end as timeouts, and a majority that is left goes on"
         }
-        Fault::Delay { .. } | Fault::Lose { .. } => {
+        Fault::Delay { .. } | Fault::Lose { .. } | Fault::Bandwidth { .. } => {
             "nothing is lost: it comes later, and whoever is too late is taken for gone"
         }
         Fault::DiskFull { .. } => {

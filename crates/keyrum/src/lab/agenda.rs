@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use keyrum_lab::dice::Dice;
 use keyrum_lab::scenario::{FaultKind, FaultPlan, NodeChoice, Scenario, Setting, Stage, Unsynced};
-use keyrum_peers::faults::Direction;
+use keyrum_peers::faults::{Direction, Rate};
 
 /// Shortest and longest of the faults that come by chance.
 const LASTS: (u64, u64) = (1_000, 6_000);
@@ -109,6 +109,9 @@ fn by_chance(
     }
     if takes(Setting::Percent) {
         fault.percent = Some(dice.pick(&[1, 5, 20]));
+    }
+    if takes(Setting::Rate) {
+        fault.rate = Some(dice.pick(&Rate::TYPICAL));
     }
     if takes(Setting::Days) {
         fault.days = Some(dice.pick(&[1, 8, 31, 91]));

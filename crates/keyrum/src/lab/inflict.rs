@@ -401,15 +401,22 @@ impl Inflict {
                 };
                 vec![(node()?, slow)]
             }
-            FaultKind::Lose => {
-                let lose = |with| Fault::Lose {
-                    with,
-                    direction,
-                    share,
+            FaultKind::Lose | FaultKind::Bandwidth => {
+                let degrade = |with| match fault.rate {
+                    Some(bits_per_second) => Fault::Bandwidth {
+                        with,
+                        direction,
+                        bits_per_second,
+                    },
+                    None => Fault::Lose {
+                        with,
+                        direction,
+                        share,
+                    },
                 };
                 match fault.between_regions {
-                    Some(true) => everywhere(lose(With::OtherRegions)),
-                    _ => vec![(node()?, lose(With::Nodes))],
+                    Some(true) => everywhere(degrade(With::OtherRegions)),
+                    _ => vec![(node()?, degrade(With::Nodes))],
                 }
             }
             FaultKind::Sever => everywhere(cut(other_regions()?)),

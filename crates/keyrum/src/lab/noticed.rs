@@ -47,6 +47,7 @@ fn kind(fault: &Fault) -> &'static str {
     match fault {
         Fault::Cut { .. } => "cut",
         Fault::Delay { .. } => FaultKind::Slow.name(),
+        Fault::Bandwidth { .. } => FaultKind::Bandwidth.name(),
         Fault::Lose { .. } => FaultKind::Lose.name(),
         Fault::SyncFails { .. } => FaultKind::SyncFails.name(),
         Fault::DiskFull { .. } => FaultKind::DiskFull.name(),

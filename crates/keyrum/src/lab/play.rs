@@ -47,6 +47,15 @@ pub(crate) async fn play(args: &LabRun) -> Result<ExitCode, Failure> {
     args.outputs.check()?;
     let power_loss = args.power_loss.as_deref().map(library).transpose()?;
     let scenario = Scenario::load(&args.file, on(power_loss.as_deref()))?;
+    if scenario
+        .random
+        .as_ref()
+        .is_some_and(|random| !random.events(&scenario.topology).is_empty())
+    {
+        output::remark(
+            "`events = \"all\"` selects no events on processes; use `keyrum lab sim` for event-triggered faults",
+        );
+    }
     // Before anything is started, since it may start the command again.
     let packets = match args.hosts {
         true => {
@@ -272,6 +281,7 @@ async fn experiment(
     let mut show = Show {
         began,
         lasts,
+        heal_limit: HEAL_LIMIT + scenario.topology.election_allowance(),
         seen: seen.clone(),
         stage,
         workers,
@@ -362,6 +372,13 @@ fn topology_of(scenario: &Scenario, args: &LabRun) -> String {
         "port = 0\ncredentials = \"any\"\ntest_clock = true\nreads = \"linearizable\"\n\
          propagation_delay = \"{delay_ms}ms\"\n"
     );
+    let timing = topology.timing();
+    for (key, value) in [
+        ("heartbeat", timing.heartbeat()),
+        ("election_timeout", timing.election_timeout()),
+    ] {
+        text += &format!("{key} = \"{}\"\n", humantime::format_duration(value));
+    }
     if let Some(every) = topology.snapshot_every() {
         text += &format!("snapshot_entries = {every}\n");
     }
@@ -392,6 +409,7 @@ fn topology_of(scenario: &Scenario, args: &LabRun) -> String {
 struct Show {
     began: Instant,
     lasts: Duration,
+    heal_limit: Duration,
     seen: Seen,
     stage: Stage,
     workers: Vec<Rc<Progress>>,
@@ -448,7 +466,7 @@ impl Show {
         let rested = wait(REST_LIMIT, all(|worker| worker.rests.get())).await;
         let healed = match (self.inflict.broken(), rested) {
             (Some(broken), _) => Err(broken),
-            (None, Ok(())) => wait(HEAL_LIMIT, || self.seen.unrest()).await,
+            (None, Ok(())) => wait(self.heal_limit, || self.seen.unrest()).await,
             (None, unrested) => unrested,
         };
         if let Err(why) = healed {

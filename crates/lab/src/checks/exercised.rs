@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Finding;
 
-const CHECK: &str = "not-exercised";
+pub(crate) const CHECK: &str = "not-exercised";
 
 /// What a run went through.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +22,12 @@ pub struct Figures {
     /// repeated, calls on a disk that failed or took long, clocks read while they were off.
     #[serde(default)]
     pub effects: BTreeMap<Cow<'static, str>, u64>,
+    /// Faults that waited for an event, by event.
+    #[serde(default)]
+    pub triggers_armed: BTreeMap<Cow<'static, str>, u64>,
+    /// Those of them that the event triggered, by event.
+    #[serde(default)]
+    pub triggers_fired: BTreeMap<Cow<'static, str>, u64>,
     /// Regions whose whole history no node had in the end, because those that had it were replaced: what
     /// it would have to tell was not judged.
     #[serde(default)]

@@ -10,6 +10,7 @@ pub mod healed;
 pub mod history;
 pub mod member;
 pub mod never_twice;
+pub mod no_self_stop;
 pub mod register;
 pub mod replicas;
 pub mod served;

@@ -24,7 +24,11 @@ pub struct Standing {
 
 /// Since when each connected majority of a Region has been without a leader.
 #[derive(Debug, Default)]
-pub struct Served(BTreeMap<BTreeSet<NodeId>, u64>);
+pub struct Served {
+    since: BTreeMap<BTreeSet<NodeId>, u64>,
+    /// Extra time for nodes with a long election timeout, in milliseconds.
+    pub allowance_ms: u64,
+}
 
 impl Served {
     /// Takes how a Region's nodes stand at a time.
@@ -34,16 +38,16 @@ impl Served {
             .values()
             .any(|node| node.leads && is_majority(&node.may_reach));
         if is_led {
-            self.0.clear();
+            self.since.clear();
             return Ok(());
         }
         let connected = connected_majorities(nodes);
-        self.0.retain(|group, _| connected.contains(group));
+        self.since.retain(|group, _| connected.contains(group));
         for group in connected {
-            self.0.entry(group).or_insert(now_ms);
+            self.since.entry(group).or_insert(now_ms);
         }
-        let waits = |since: &u64| now_ms - since > WITHOUT_MS_MAX;
-        match self.0.iter().find(|(_, since)| waits(since)) {
+        let waits = |since: &u64| now_ms - since > WITHOUT_MS_MAX + self.allowance_ms;
+        match self.since.iter().find(|(_, since)| waits(since)) {
             None => Ok(()),
             Some((group, since)) => Err(Finding::new(
                 "served",

@@ -24,7 +24,8 @@ use super::shrink::smallest;
 use crate::experiment::{Call, Experiment, FaultWindow, Judgement};
 
 /// Faults that leave a node's process as it is, in alphabetical order.
-const HARMLESS: [&str; 26] = [
+const HARMLESS: [&str; 27] = [
+    "bandwidth",
     "bridge",
     "clock-jump",
     "clock-off",

@@ -12,8 +12,8 @@ use super::{FaultPlan, NamedFault, Stage, StoreFault, Topology};
 pub enum Setting {
     /// How long it lasts.
     For,
-    /// What it waits for.
-    When,
+    /// The bandwidth limit.
+    Rate,
     /// Which node.
     Node,
     /// Which other Region.
@@ -50,7 +50,7 @@ impl fmt::Display for Setting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::For => "for",
-            Self::When => "when",
+            Self::Rate => "rate",
             Self::Node => "node",
             Self::To => "to",
             Self::Direction => "direction",
@@ -117,6 +117,8 @@ pub enum FaultKind {
     Slow,
     /// Segments get lost and are sent again.
     Lose,
+    /// Links have limited bandwidth.
+    Bandwidth,
     /// Calls between nodes come twice.
     Repeat,
     /// Calls between nodes come out of order.
@@ -151,10 +153,10 @@ pub enum FaultKind {
     Store(StoreFault),
 }
 
-/// A kind, its name, and the settings that it takes beside `kind`, `at` and `region`.
+/// A kind, its name, and the settings that it takes beside `kind`, `at`, `when` and `region`.
 type Row = (FaultKind, &'static str, &'static [Setting]);
 
-const TABLE: [Row; 50] = {
+const TABLE: [Row; 51] = {
     use FaultKind as K;
     use NamedFault as N;
     use Setting as S;
@@ -212,7 +214,12 @@ const TABLE: [Row; 50] = {
             "reorder",
             &[S::For, S::Node, S::Percent, S::BetweenRegions],
         ),
-        (K::Sever, "sever", &[S::For, S::To, S::Direction, S::When]),
+        (
+            K::Bandwidth,
+            "bandwidth",
+            &[S::For, S::Node, S::Rate, S::BetweenRegions],
+        ),
+        (K::Sever, "sever", &[S::For, S::To, S::Direction]),
         (
             K::CutCourier,
             "cut-courier",
@@ -283,7 +290,7 @@ impl FaultKind {
         self.row().1
     }
 
-    /// The settings that it takes beside `kind`, `at` and `region`.
+    /// The settings that it takes beside `kind`, `at`, `when` and `region`.
     pub fn settings(self) -> &'static [Setting] {
         self.row().2
     }
@@ -309,6 +316,7 @@ impl FaultKind {
             | Self::CutPair
             | Self::Slow
             | Self::Lose
+            | Self::Bandwidth
             | Self::Repeat
             | Self::Reorder => "consensus",
             Self::MemberAdded | Self::MemberRemoved => "members",
@@ -399,7 +407,7 @@ impl FaultPlan {
     fn given(&self) -> Vec<Setting> {
         let given = [
             (Setting::For, self.lasts.is_some()),
-            (Setting::When, self.when.is_some()),
+            (Setting::Rate, self.rate.is_some()),
             (Setting::Node, self.node.is_some()),
             (Setting::To, self.to.is_some()),
             (Setting::Direction, self.direction.is_some()),
@@ -428,13 +436,14 @@ impl FaultPlan {
             let names = ["kind", "at", "region"].map(str::to_owned).into_iter();
             let names = names.chain(takes.iter().map(Setting::to_string));
             return Err(format!(
-                "it takes no `{wrong}`; it takes {}",
+                "it takes no `{wrong}`; it takes {}, when",
                 names.collect::<Vec<_>>().join(", ")
             ));
         }
         let needed = [
             Setting::For,
             Setting::Latency,
+            Setting::Rate,
             Setting::By,
             Setting::Percent,
             Setting::Days,

@@ -4,6 +4,7 @@
 //! `cluster-config/experiments/all-faults.toml` explains every setting.
 
 mod clients;
+mod events;
 mod kinds;
 mod named;
 mod names;
@@ -14,6 +15,7 @@ mod tests;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use keyrum_consensus::{Timing, TimingError};
 use keyrum_types::{NodeId, Region, text};
 use serde::Deserialize;
 use serde::de::{self, Deserializer};
@@ -21,7 +23,8 @@ use toml::Spanned;
 
 pub(crate) use clients::{FAMILIES, SESSIONS};
 pub use clients::{Readers, Workload};
-pub use keyrum_peers::faults::Direction;
+pub use events::Event;
+pub use keyrum_peers::faults::{Direction, Rate};
 pub use kinds::{FaultKind, Setting};
 pub use named::NamedFault;
 use names::Named;
@@ -37,6 +40,9 @@ const REGIONS: [&str; REGIONS_MAX] = crate::sim::REGION_NAMES;
 
 /// Shortest and longest run, in minutes.
 const MINUTES: std::ops::RangeInclusive<f64> = 0.05..=1_440.0;
+
+/// How many election timeouts the slowest acceptable failover takes.
+const FAILOVER_TIMEOUTS: u32 = 11;
 
 /// Most faults a minute that come by chance.
 const PER_MINUTE_MAX: f64 = 600.0;
@@ -86,7 +92,15 @@ pub struct Topology {
     /// How long `eventual` reads may lag behind.
     #[serde(default, deserialize_with = "time")]
     pub propagation_delay: Duration,
+    #[serde(default)]
+    heartbeat: Option<Spanned<Interval>>,
+    #[serde(default)]
+    election_timeout: Option<Spanned<Interval>>,
 }
+
+#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
+#[serde(transparent)]
+struct Interval(#[serde(deserialize_with = "time")] Duration);
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(
@@ -105,6 +119,21 @@ pub struct Random {
     kinds: Spanned<RandomKinds>,
     /// How many a minute in each Region, more or less.
     per_minute: Spanned<f64>,
+    /// The events that trigger additional faults.
+    #[serde(default)]
+    events: Option<Spanned<RandomEvents>>,
+    #[serde(default)]
+    events_per_minute: Option<Spanned<f64>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(
+    untagged,
+    expecting = "events are \"all\" or a list of events, such as [\"vote-won\"]"
+)]
+enum RandomEvents {
+    All(AllKinds),
+    Some(Vec<Event>),
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -132,9 +161,9 @@ pub struct FaultPlan {
     /// How long it lasts; not for what is done at once.
     #[serde(default, rename = "for", deserialize_with = "some_time")]
     pub lasts: Option<Duration>,
-    /// Whether it waits from its time on until something is under way.
+    /// The event that it waits for from its time on. `region` and `node` then default to the event's.
     #[serde(default)]
-    pub when: Option<Await>,
+    pub when: Option<Event>,
     /// The Region that it hits; the first if absent.
     #[serde(default)]
     pub region: Option<String>,
@@ -171,6 +200,9 @@ pub struct FaultPlan {
     /// Of a hundred, how many.
     #[serde(default)]
     pub percent: Option<u64>,
+    /// The bandwidth limit.
+    #[serde(default, deserialize_with = "some_rate")]
+    pub rate: Option<Rate>,
     /// How far a Region's clock is moved ahead.
     #[serde(default)]
     pub days: Option<u64>,
@@ -186,16 +218,6 @@ pub struct FaultPlan {
     /// Whether the other end of each fault's links, where it has the choice, is other Regions' nodes.
     #[serde(default)]
     pub between_regions: Option<bool>,
-}
-
-/// What a fault waits for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Await {
-    /// A move of a family's primary is under way.
-    PrimaryMoves,
-    /// A rotation of a family waits for a Region.
-    FamilyRotates,
 }
 
 /// A node.
@@ -426,17 +448,18 @@ impl Scenario {
         if fault.kind == FaultKind::Named(NamedFault::Answer) {
             fault.answers(hit, 0)?;
         }
-        if fault.to.as_deref() == Some(hit) {
+        let follows_event = fault.when.is_some() && fault.region.is_none() && regions.len() > 1;
+        if fault.to.as_deref() == Some(hit) && !follows_event {
             return Err(format!("{hit} cannot be cut off from itself"));
         }
         if fault.kind == FaultKind::CutCourier && fault.to.is_none() {
             return Err("it needs `to`, the other Region".to_owned());
         }
-        if fault.when.is_some() && stage != Stage::Simulation {
-            return Err(
-                "only a simulation sees what is under way in all Regions at an instant, so `when` is for `keyrum lab sim`"
-                    .to_owned(),
-            );
+        if let Some(event) = fault.when {
+            event.check(stage, &self.topology)?;
+            if fault.kind == FaultKind::Named(NamedFault::CertificatesEnd) {
+                return Err("certificates expire at a fixed time, so it takes no `when`".to_owned());
+            }
         }
         let loses = !matches!(fault.unsynced, None | Some(Unsynced::Kept));
         if let Some(why) = stage.keeps_unsynced().filter(|_| loses) {
@@ -480,6 +503,7 @@ impl FaultPlan {
             latency: None,
             by: None,
             percent: None,
+            rate: None,
             days: None,
             answer: None,
             operations: None,
@@ -511,7 +535,34 @@ impl Topology {
         self.snapshot_every.as_ref().map(|every| *every.get_ref())
     }
 
+    /// Returns the nodes' heartbeat interval and election timeout.
+    pub fn timing(&self) -> Timing {
+        self.checked_timing().expect("the scenario was checked")
+    }
+
+    /// Returns how much longer than with the default timing a Region may take to replace its leader.
+    pub fn election_allowance(&self) -> Duration {
+        let default = Timing::default().election_timeout();
+        self.timing().election_timeout().saturating_sub(default) * FAILOVER_TIMEOUTS
+    }
+
+    fn checked_timing(&self) -> Result<Timing, Wrong> {
+        let value =
+            |setting: &Option<Spanned<Interval>>| setting.as_ref().map(|value| value.get_ref().0);
+        Timing::new(value(&self.heartbeat), value(&self.election_timeout)).map_err(|error| {
+            let setting = match error {
+                TimingError::ElectionTimeout => &self.election_timeout,
+                _ => &self.heartbeat,
+            };
+            (
+                setting.as_ref().map_or(0, |value| value.span().start),
+                error.to_string(),
+            )
+        })
+    }
+
     fn check(&self, stage: Stage) -> Result<(), Wrong> {
+        self.checked_timing()?;
         let at = self.regions.span().start;
         let names = self.regions();
         let count = match self.regions.get_ref() {
@@ -556,6 +607,8 @@ impl Default for Topology {
             nodes: three(),
             snapshot_every: None,
             propagation_delay: Duration::ZERO,
+            heartbeat: None,
+            election_timeout: None,
         }
     }
 }
@@ -581,6 +634,56 @@ impl Random {
         *self.per_minute.get_ref()
     }
 
+    /// Returns the events that trigger random faults in a simulation of this topology.
+    pub fn events(&self, topology: &Topology) -> Vec<Event> {
+        match self.events.as_ref().map(Spanned::get_ref) {
+            None => Vec::new(),
+            Some(RandomEvents::Some(events)) => events.clone(),
+            Some(RandomEvents::All(AllKinds::All)) => Event::all()
+                .filter(|event| event.check(Stage::Simulation, topology).is_ok())
+                .collect(),
+        }
+    }
+
+    /// Returns the mean number of event-triggered faults per minute and Region.
+    pub fn events_per_minute(&self) -> f64 {
+        *self
+            .events_per_minute
+            .as_ref()
+            .unwrap_or(&self.per_minute)
+            .get_ref()
+    }
+
+    fn check_events(&self, stage: Stage, topology: &Topology) -> Result<(), Wrong> {
+        let Some(events) = &self.events else {
+            return match &self.events_per_minute {
+                Some(rate) => Err((
+                    rate.span().start,
+                    "events_per_minute needs `events`".to_owned(),
+                )),
+                None => Ok(()),
+            };
+        };
+        let at = events.span().start;
+        if let RandomEvents::Some(events) = events.get_ref() {
+            if events.is_empty() {
+                return Err((at, "`events` needs at least one event".to_owned()));
+            }
+            for event in events {
+                event.check(stage, topology).map_err(|what| (at, what))?;
+            }
+        }
+        if !self
+            .kinds(stage, topology)
+            .into_iter()
+            .any(FaultKind::lasts)
+        {
+            let what = "events trigger faults that have a duration, and `kinds` has none";
+            return Err((at, what.to_owned()));
+        }
+        Ok(())
+    }
+
     fn check(&self, stage: Stage, topology: &Topology) -> Result<(), Wrong> {
         let at = self.kinds.span().start;
         if let RandomKinds::Some(kinds) = self.kinds.get_ref() {
@@ -599,11 +702,18 @@ impl Random {
                 checked.map_err(|what| (at, format!("fault {kind}: {what}")))?;
             }
         }
-        if !(self.per_minute() > 0.0 && self.per_minute() <= PER_MINUTE_MAX) {
-            let what = format!("per_minute is more than 0 and at most {PER_MINUTE_MAX}");
-            return Err((self.per_minute.span().start, what));
+        for (name, rate) in [
+            ("per_minute", Some(&self.per_minute)),
+            ("events_per_minute", self.events_per_minute.as_ref()),
+        ] {
+            if let Some(rate) = rate
+                && !(*rate.get_ref() > 0.0 && *rate.get_ref() <= PER_MINUTE_MAX)
+            {
+                let what = format!("{name} is more than 0 and at most {PER_MINUTE_MAX}");
+                return Err((rate.span().start, what));
+            }
         }
-        Ok(())
+        self.check_events(stage, topology)
     }
 }
 
@@ -627,6 +737,13 @@ fn time<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
 
 fn some_time<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
     time(from).map(Some)
+}
+
+fn some_rate<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Rate>, D::Error> {
+    String::deserialize(from)?
+        .parse()
+        .map(Some)
+        .map_err(de::Error::custom)
 }
 
 impl<'de> Deserialize<'de> for Offset {

@@ -99,7 +99,7 @@ fn a_scenario_is_what_its_file_says() {
         (one_way.clients, one_way.region.as_deref()),
         (Some(true), Some("eu-west-1"))
     );
-    assert_eq!(sever.when, Some(Await::PrimaryMoves));
+    assert_eq!(sever.when, Some(Event::PrimaryMoves));
     assert_eq!(clock.by, Some(Offset(-5_000)));
     assert_eq!(clock.node, Some(NodeChoice::Number(2)));
     let [sessions, keys] = &scenario.workloads().collect::<Vec<_>>()[..] else {
@@ -432,6 +432,9 @@ fn the_explaining_file_names_every_kind() {
         text.match_indices(&line)
             .any(|(at, _)| next(&text[at + line.len()..]))
     };
+    for event in Event::all() {
+        assert!(explained(event.name()), "{event}");
+    }
     for kind in FaultKind::ALL {
         assert!(explained(kind.name()), "{kind}");
         for setting in kind.settings() {
@@ -482,5 +485,50 @@ fn a_file_is_read_however_it_was_saved() {
     assert!(
         error.to_string().contains("line 2: this is not UTF-8"),
         "{error}"
+    );
+}
+
+/// Catches invalid triggers, rates and timing that are accepted, or rejected without their cause.
+#[test]
+fn triggers_rates_and_timing_are_validated() {
+    let random = "[random]\nkinds = \"all\"\nper_minute = 1\n";
+    let lasting = "[[fault]]\nat = \"1s\"\nfor = \"1s\"\n";
+    let topology = "[topology]\n";
+    for (table, settings, part) in [
+        (lasting, "kind = 'crash'\nwhen = 'x'", "there are vote-won"),
+        (
+            lasting,
+            "kind = 'certificates-end'\nwhen = 'vote-won'",
+            "takes no `when`",
+        ),
+        (
+            lasting,
+            "kind = 'crash'\nwhen = 'primary-reserved'\n[topology]\nregions = 1",
+            "needs two Regions",
+        ),
+        (lasting, "kind = 'bandwidth'", "needs `rate`"),
+        (
+            lasting,
+            "kind = 'bandwidth'\nrate = '1MB'",
+            "bits per second",
+        ),
+        (random, "events = []", "at least one event"),
+        (random, "events_per_minute = 1", "needs `events`"),
+        (
+            random,
+            "events = 'all'\nevents_per_minute = 0",
+            "more than 0",
+        ),
+        (topology, "heartbeat = '1s'", "line 4: the heartbeat"),
+        (topology, "election_timeout = '1ms'", "line 4: the election"),
+    ] {
+        let error = with(&format!("{table}{settings}")).unwrap_err();
+        assert!(error.contains(part), "{settings}: {error}");
+    }
+    let text = format!("title = 't'\n{random}events = ['vote-won']");
+    assert!(
+        parse(&text, PROCESSES)
+            .unwrap_err()
+            .contains("use `keyrum lab sim`")
     );
 }

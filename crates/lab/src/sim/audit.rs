@@ -151,9 +151,24 @@ impl Run {
         let (certain, by_chance): (Vec<usize>, Vec<usize>) =
             (0..self.plan.len()).partition(certain);
         let words = |number: usize| format!("#{number} {}", self.plan[number]);
-        let listed: Vec<String> = certain.into_iter().filter(in_vain).map(words).collect();
+        let listed: Vec<String> = certain
+            .into_iter()
+            .filter(|number| in_vain(number) && !self.is_unfired(*number))
+            .map(words)
+            .collect();
         let random = scenario.random.is_some() && by_chance.iter().all(in_vain);
-        exercised::check_scenario(&self.figures, nodes, &listed, random)
+        let events = scenario
+            .random
+            .as_ref()
+            .map(|random| random.events(&scenario.topology));
+        let mut found = self.unfired_triggers(events.is_some_and(|events| !events.is_empty()));
+        found.extend(exercised::check_scenario(
+            &self.figures,
+            nodes,
+            &listed,
+            random,
+        ));
+        found
     }
 
     fn check_acknowledged(&mut self, held: &Final) {

@@ -6,16 +6,18 @@ use std::sync::Arc;
 use keyrum_state::{Command, KeyRef, State, Transit};
 use keyrum_types::{LogIndex, MaterialId, NodeId, Region};
 
-use super::faults::When;
+use super::faults::Fault;
 use super::node::Order;
 use super::place::{self, account};
-use super::run::{Run, Turn};
+use super::run::Run;
+use super::triggers::Occurrence;
 use crate::checks::ballots::Ballots;
 use crate::checks::families::Members;
 use crate::checks::replicas::Replicas;
 use crate::checks::served::Served;
 use crate::checks::{Finding, channels, families};
 use crate::plant::Plant;
+use crate::scenario::Event;
 
 /// Shortest time between two tries to make a planted bug show.
 const PLANT_EVERY_MS: u64 = 200;
@@ -35,6 +37,12 @@ pub(super) struct Watched {
 }
 
 impl Watched {
+    pub(super) fn new(election_allowance_ms: u64) -> Self {
+        let mut watched = Self::default();
+        watched.served.allowance_ms = election_allowance_ms;
+        watched
+    }
+
     /// Takes what a node shows. Gives whether it is further than all before.
     pub(super) fn advance(&mut self, index: LogIndex, state: Arc<State>) -> bool {
         let further = self.front.as_ref().is_none_or(|(front, _)| index > *front);
@@ -97,34 +105,46 @@ impl Run {
         families::at_an_instant(&self.members())?;
         self.figures.cuts += 1;
         self.note_members();
-        let (due, waiting) = std::mem::take(&mut self.armed)
-            .into_iter()
-            .map(|number| (number, self.target_of(number)))
-            .partition::<Vec<_>, _>(|(_, target)| target.is_some());
-        self.armed = waiting.into_iter().map(|(number, _)| number).collect();
-        for (number, target) in due {
-            let planned = &mut self.plan[number];
-            planned.region = target.unwrap_or(planned.region);
-            let until_ms = self.time.ms() + planned.lasts_ms;
-            if until_ms < self.faults_until_ms {
-                self.agenda.insert((until_ms, number, Turn::End));
-                self.begin(number);
-            }
+        if !self.armed.is_empty() {
+            self.fire(&self.family_events());
         }
         self.sow();
         Ok(())
     }
 
-    /// Which Region a fault that waits is to hit now.
-    fn target_of(&self, number: usize) -> Option<usize> {
-        let when = self.plan[number].when;
-        let awaited = |under_way: &UnderWay| match when {
-            When::Then => true,
-            When::MoveUnderWay => matches!(under_way.what, What::Move(_)),
-            When::RotationUnderWay => matches!(under_way.what, What::Rotation(_)),
+    /// Returns the moves and rotations in progress, and the last step that each move completed.
+    fn family_events(&self) -> Vec<Occurrence> {
+        let mut occurred = Vec::new();
+        let mut add = |event, region| {
+            occurred.push(Occurrence {
+                event,
+                region,
+                node: None,
+            })
         };
-        let found = self.under_way().into_iter().find(awaited);
-        found.map(|under_way| under_way.to)
+        for UnderWay {
+            from,
+            to,
+            key,
+            what,
+        } in self.under_way()
+        {
+            let What::Move(transit) = what else {
+                add(Event::FamilyRotates, to);
+                continue;
+            };
+            add(Event::PrimaryMoves, to);
+            let target = self.watched[to].state().and_then(|state| state.family(key));
+            let reserved =
+                target.is_some_and(|family| matches!(family.transit, Transit::Reserved { .. }));
+            match (transit, reserved) {
+                (Transit::SteppedDown, true) => add(Event::PrimarySteppedDown, from),
+                (Transit::SteppedDown, false) => add(Event::PrimarySteppedUp, to),
+                (_, true) => add(Event::PrimaryReserved, to),
+                (_, false) => add(Event::PrimaryRequested, from),
+            }
+        }
+        occurred
     }
 
     /// Everything that waits for another Region, as the Region in which it began knows it.
@@ -191,12 +211,13 @@ impl Run {
             still.partition(|(_, held)| matches!(held.what, What::Move(_)));
         self.figures.moves_held += moves.len() as u64;
         self.figures.rotations_held += rotations.len() as u64;
-        let in_vain = match self.plan[fault].when {
-            When::Then => false,
-            When::MoveUnderWay => moves.is_empty(),
-            When::RotationUnderWay => rotations.is_empty(),
+        let planned = self.plan[fault];
+        let in_vain = match planned.trigger.map(|trigger| trigger.event) {
+            Some(Event::PrimaryMoves) => moves.is_empty(),
+            Some(Event::FamilyRotates) => rotations.is_empty(),
+            _ => false,
         };
-        if in_vain {
+        if in_vain && matches!(planned.fault, Fault::Sever { .. }) {
             self.armed.push(fault);
         }
     }

@@ -15,7 +15,7 @@ use super::between::Watched;
 use super::certificates::Certificates;
 use super::effects::Effects;
 use super::family::FamilySession;
-use super::faults::{self, Fault, Planned, When};
+use super::faults::{self, Fault, Planned};
 use super::inflict::leading;
 use super::links::{LATENCY_MS_MAX, LATENCY_MS_MIN, Links};
 use super::members::{self, Changes};
@@ -130,6 +130,9 @@ impl Run {
             seed,
             roster: roster.clone(),
             founders: nodes,
+            timing: scenario
+                .map(|scenario| scenario.topology.timing())
+                .unwrap_or_default(),
             snapshot_every: wanted.unwrap_or(by_chance),
             propagation_delay: scenario
                 .map(|scenario| scenario.topology.propagation_delay)
@@ -262,12 +265,16 @@ impl Run {
         for (number, planned) in plan.iter().enumerate().filter(|(number, _)| comes(number)) {
             agenda.insert((planned.at_ms, number, Turn::Begin));
             // What waits for something ends when it has begun.
-            if planned.when == When::Then {
+            if planned.trigger.is_none() {
                 agenda.insert((planned.at_ms + planned.lasts_ms, number, Turn::End));
             }
         }
+        let election_allowance_ms = scenario.map_or(0, |scenario| {
+            wanted::millis(scenario.topology.election_allowance())
+        });
         Self {
             sim,
+            election_allowance_ms,
             time: time.clone(),
             trace: trace.clone(),
             wires,
@@ -300,7 +307,9 @@ impl Run {
             sow_from_ms: FAULTS_FROM_MS,
             down: BTreeMap::new(),
             failing: BTreeMap::new(),
-            watched: (0..regions).map(|_| Watched::default()).collect(),
+            watched: (0..regions)
+                .map(|_| Watched::new(election_allowance_ms))
+                .collect(),
             held: Vec::new(),
             figures: Figures::default(),
             findings: Vec::new(),

@@ -7,8 +7,9 @@ use keyrum_types::NodeId;
 use super::CLIENT_HOSTS;
 use super::named::Named;
 use super::place;
+use super::triggers::Trigger;
 use crate::dice::Dice;
-use crate::scenario::{Direction, FaultKind, NodeChoice, StoreFault};
+use crate::scenario::{Direction, Event, FaultKind, NodeChoice, Rate, StoreFault};
 
 /// What a power loss does to unsynced writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,6 +107,8 @@ pub(crate) enum Fault {
     Ring,
     /// Of a hundred segments so many have to be sent again.
     Lose { over: Over, percent: u64 },
+    /// Each link carries at most this rate in each direction.
+    Bandwidth { over: Over, rate: Rate },
     /// Of a hundred calls between nodes, and answers, so many come a second time, later.
     Repeat { over: Over, percent: u64 },
     /// Of a hundred so many come after later ones.
@@ -130,21 +133,18 @@ pub(crate) enum Fault {
     Store { fault: StoreFault, latency_ms: u64 },
 }
 
-/// When a fault begins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum When {
-    /// At its time.
-    Then,
-    /// From then on as soon as a move of a primary is under way; it hits where it goes.
-    MoveUnderWay,
-    /// From then on as soon as a rotation waits for a Region, which it hits.
-    RotationUnderWay,
-}
-
 impl Fault {
     /// The one node that it hits; `None` if it hits several, or none.
     pub(crate) fn node(&self) -> Option<NodeChoice> {
         match *self {
+            Self::Minority { .. } => None,
+            mut fault => fault.node_mut().copied(),
+        }
+    }
+
+    /// Returns the setting that selects its node, if it has one.
+    pub(super) fn node_mut(&mut self) -> Option<&mut NodeChoice> {
+        match self {
             Self::Crash { node, .. }
             | Self::SyncFails { node, .. }
             | Self::DiskFull { node }
@@ -161,29 +161,30 @@ impl Fault {
             | Self::OldDisk { node }
             | Self::LostDisk { node }
             | Self::SlowDisk { node, .. }
+            | Self::Minority { node, .. }
             | Self::Bridge { node }
             | Self::ClockJump { node, .. }
             | Self::MemberRemoved { node }
             | Self::SnapshotNow { node }
             | Self::PurgeNow { node } => Some(node),
-            Self::Lose { over, .. } | Self::Repeat { over, .. } | Self::Reorder { over, .. } => {
-                match over {
-                    Over::Node(node) => Some(node),
-                    Over::Regions => None,
-                }
-            }
+            Self::Lose { over, .. }
+            | Self::Bandwidth { over, .. }
+            | Self::Repeat { over, .. }
+            | Self::Reorder { over, .. } => match over {
+                Over::Node(node) => Some(node),
+                Over::Regions => None,
+            },
             Self::Blackout { .. }
             | Self::Sever { .. }
             | Self::Delay
             | Self::Distant { .. }
             | Self::Halves
-            | Self::Minority { .. }
             | Self::Ring
             | Self::MemberAdded
             | Self::TimePasses { .. }
             | Self::DomainKeyTurns
             | Self::Store { .. } => None,
-            Self::Named(named) => named.node(),
+            Self::Named(named) => named.node_mut(),
         }
     }
 
@@ -219,6 +220,7 @@ impl Fault {
             Self::Bridge { .. } => FaultKind::Bridge,
             Self::Ring => FaultKind::Ring,
             Self::Lose { .. } => FaultKind::Lose,
+            Self::Bandwidth { .. } => FaultKind::Bandwidth,
             Self::Repeat { .. } => FaultKind::Repeat,
             Self::Reorder { .. } => FaultKind::Reorder,
             Self::ClockJump { .. } => FaultKind::ClockJump,
@@ -239,7 +241,8 @@ impl Fault {
 pub(crate) struct Planned {
     /// When it begins, in simulated milliseconds.
     pub(crate) at_ms: u64,
-    pub(crate) when: When,
+    /// The event that it waits for from then on.
+    pub(crate) trigger: Option<Trigger>,
     /// How long it lasts.
     pub(crate) lasts_ms: u64,
     /// The Region it hits, by number.
@@ -257,7 +260,18 @@ impl fmt::Display for Planned {
             "at {} ms {fault:?} for {lasts_ms} ms in {}",
             self.at_ms,
             place::region(self.region)
-        )
+        )?;
+        let Some(trigger) = self.trigger else {
+            return Ok(());
+        };
+        write!(f, ", on {}", trigger.event)?;
+        if trigger.any_region {
+            f.write_str(" in any Region")?;
+        }
+        if trigger.hits_event_node && fault.node().is_some() {
+            f.write_str(", aimed at the event's node")?;
+        }
+        Ok(())
     }
 }
 
@@ -304,7 +318,7 @@ pub(crate) fn plan(
         while at_ms + 1 < until_ms {
             plan.push(Planned {
                 at_ms,
-                when: When::Then,
+                trigger: None,
                 lasts_ms: 1,
                 region,
                 fault: Fault::DomainKeyTurns,
@@ -327,7 +341,7 @@ fn inside(
 ) -> Vec<Planned> {
     let planned = |at_ms, lasts_ms, fault| Planned {
         at_ms,
-        when: When::Then,
+        trigger: None,
         lasts_ms,
         region,
         fault,
@@ -372,10 +386,14 @@ fn between(
         from: None,
         cut: Direction::Both,
     };
-    let certain = [When::MoveUnderWay, When::RotationUnderWay];
-    let certain = certain.map(|when| Planned {
+    let certain = [Event::PrimaryMoves, Event::FamilyRotates];
+    let certain = certain.map(|event| Planned {
         at_ms: from_ms + dice.between(0, 3_000),
-        when,
+        trigger: Some(Trigger {
+            event,
+            any_region: true,
+            hits_event_node: false,
+        }),
         lasts_ms: dice.between(2_500, 4_000),
         region: 0,
         fault: everything,
@@ -386,7 +404,7 @@ fn between(
         if at_ms + lasts_ms < until_ms {
             plan.push(Planned {
                 at_ms,
-                when: When::Then,
+                trigger: None,
                 lasts_ms,
                 region,
                 fault,
@@ -534,8 +552,11 @@ mod tests {
                 )
             };
             assert!(has(&leader_alone), "{seed}");
-            for when in [When::MoveUnderWay, When::RotationUnderWay] {
-                assert_eq!(has(&|planned| planned.when == when), regions > 1);
+            for when in [Event::PrimaryMoves, Event::FamilyRotates] {
+                assert_eq!(
+                    has(&|planned| planned.trigger.is_some_and(|trigger| trigger.event == when)),
+                    regions > 1
+                );
             }
             assert!(
                 faults

@@ -26,7 +26,7 @@ pub(super) struct Jumping {
     next_ms: u64,
 }
 
-/// NodeChoice leads a Region; of two that think so, the one with the later term is right.
+/// Returns a Region's leader. Of two nodes that claim to lead, the greater (term, node id) is right.
 pub(super) fn leading(machines: &[Rc<Machine>], region: usize) -> Option<Place> {
     let leads = |machine: &&Rc<Machine>| {
         let life = machine.life.borrow();
@@ -34,15 +34,15 @@ pub(super) fn leading(machines: &[Rc<Machine>], region: usize) -> Option<Place> 
             .as_ref()
             .is_some_and(|live| live.group.status().role == Role::Leader)
     };
-    let term = |machine: &&Rc<Machine>| {
+    let ballot = |machine: &&Rc<Machine>| {
         let life = machine.life.borrow();
-        life.running.as_ref().map(|live| live.group.status().term)
+        life.running.as_ref().map(|live| live.group.ballot())
     };
     machines
         .iter()
         .filter(|machine| machine.place.region == region)
         .filter(leads)
-        .max_by_key(term)
+        .max_by_key(ballot)
         .map(|machine| machine.place)
 }
 
@@ -212,6 +212,11 @@ impl Run {
             Fault::Lose { over, percent } => {
                 for (here, there) in self.links_over(region, over) {
                     trouble(here, there, Trouble::Lose(percent));
+                }
+            }
+            Fault::Bandwidth { over, rate } => {
+                for (here, there) in self.links_over(region, over) {
+                    trouble(here, there, Trouble::Limit(rate));
                 }
             }
             Fault::Repeat { over, percent } => {

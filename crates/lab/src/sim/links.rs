@@ -7,6 +7,7 @@ use std::time::Duration;
 use turmoil::Sim;
 
 use super::network::{Befallen, Wires};
+use crate::scenario::Rate;
 
 /// Latency of a healthy link, in milliseconds; most messages are near the lower bound.
 pub(crate) const LATENCY_MS_MIN: u64 = 1;
@@ -29,6 +30,8 @@ pub(crate) enum Trouble {
     Repeat(u64),
     /// Of a hundred so many come after later ones, in both directions.
     Reorder(u64),
+    /// Each direction carries at most this rate.
+    Limit(Rate),
 }
 
 impl Trouble {
@@ -107,7 +110,8 @@ impl Links {
                 Trouble::Hold => state.hold = true,
                 Trouble::Slow(ms) => state.slow_ms = state.slow_ms.max(Some(*ms)),
                 // The receiving end does it.
-                Trouble::Lose(_) | Trouble::Repeat(_) | Trouble::Reorder(_) => {}
+                Trouble::Lose(_) | Trouble::Repeat(_) | Trouble::Reorder(_) | Trouble::Limit(_) => {
+                }
             }
         }
         for (pair, state) in &mut wanted {
@@ -138,6 +142,7 @@ impl Links {
                     Trouble::CutBack => (false, true, Befallen::Cut),
                     Trouble::Hold => (true, true, Befallen::Held),
                     Trouble::Slow(_) => (true, true, Befallen::Slow),
+                    Trouble::Limit(rate) => (true, true, Befallen::Limited(*rate)),
                     Trouble::Lose(percent) => (true, true, Befallen::Lost(*percent)),
                     Trouble::Repeat(percent) => (true, true, Befallen::Repeated(*percent)),
                     Trouble::Reorder(percent) => (true, true, Befallen::Reordered(*percent)),

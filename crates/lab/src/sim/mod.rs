@@ -47,6 +47,7 @@ mod shorten;
 mod stores;
 mod sweep;
 mod trace;
+mod triggers;
 mod verdict;
 mod wanted;
 

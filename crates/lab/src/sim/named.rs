@@ -77,7 +77,7 @@ impl Named {
         }
     }
 
-    pub(super) fn node(self) -> Option<NodeChoice> {
+    pub(super) fn node_mut(&mut self) -> Option<&mut NodeChoice> {
         match self {
             Self::ClockDrift { node, .. }
             | Self::HalfOpen { node }

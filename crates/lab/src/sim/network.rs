@@ -7,8 +7,10 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
+use keyrum_peers::faults::{LinkLimit, Rate, Throttle};
 use keyrum_runtime::{BoxFuture, BoxStream, Listener, Network, lock};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
@@ -30,6 +32,7 @@ const SEGMENT_BYTES: usize = 16 << 10;
 pub(crate) struct Wires {
     counts: Mutex<Counts>,
     links: Mutex<Befalls>,
+    limits: Mutex<Limits>,
     dice: Mutex<Dice>,
     effects: Effects,
     pub(super) flights: Flights,
@@ -41,6 +44,9 @@ pub(crate) struct Wires {
 
 /// What befalls what a host sends, by receiver; with the faults that do it.
 type Befalls = BTreeMap<String, BTreeMap<String, Vec<(usize, Befallen)>>>;
+
+/// The active bandwidth limits, by sender, receiver and fault.
+type Limits = BTreeMap<(String, String, usize), Arc<LinkLimit>>;
 
 /// Counters over a whole run.
 #[derive(Debug, Default, Clone)]
@@ -71,6 +77,8 @@ pub(crate) enum Befallen {
     Repeated(u64),
     /// Of a hundred so many come after later ones.
     Reordered(u64),
+    /// It arrives at this rate at most.
+    Limited(Rate),
 }
 
 impl Wires {
@@ -78,6 +86,7 @@ impl Wires {
         Self {
             counts: Mutex::default(),
             links: Mutex::default(),
+            limits: Mutex::default(),
             dice: Mutex::new(Dice::new(seed, "wires")),
             effects,
             flights: Flights::default(),
@@ -93,7 +102,16 @@ impl Wires {
     /// Says what befalls what is sent from now on: from where, to where, by which fault.
     pub(crate) fn set_befalls(&self, all: Vec<(String, String, usize, Befallen)>) {
         let mut links = Befalls::new();
+        let mut limits = lock(&self.limits);
+        let mut previous = std::mem::take(&mut *limits);
         for (from, to, fault, what) in all {
+            if let Befallen::Limited(rate) = what {
+                let key = (from.clone(), to.clone(), fault);
+                let limit = previous
+                    .remove(&key)
+                    .unwrap_or_else(|| LinkLimit::new(rate));
+                limits.insert(key, limit);
+            }
             let there = links.entry(from).or_default().entry(to).or_default();
             there.push((fault, what));
         }
@@ -161,10 +179,19 @@ impl Wires {
                 Befallen::Lost(percent) => mishaps.lose = Some((*fault, *percent)),
                 Befallen::Repeated(percent) => mishaps.repeat = Some((*fault, *percent)),
                 Befallen::Reordered(percent) => mishaps.reorder = Some((*fault, *percent)),
-                Befallen::Cut | Befallen::Held | Befallen::Slow => {}
+                Befallen::Cut | Befallen::Held | Befallen::Slow | Befallen::Limited(_) => {}
             }
         }
         mishaps
+    }
+
+    /// Returns the faults that limit one direction of a link, and their limits.
+    fn limits(&self, from: &str, to: &str) -> (Vec<usize>, Vec<Arc<LinkLimit>>) {
+        lock(&self.limits)
+            .iter()
+            .filter(|((sender, receiver, _), _)| sender == from && receiver == to)
+            .map(|((.., fault), limit)| (*fault, limit.clone()))
+            .unzip()
     }
 
     fn take(&self, inbound: &mut Inbound, bytes: &[u8], mishaps: Mishaps) {
@@ -196,6 +223,8 @@ impl SimNetwork {
                 port == Some(PEER_PORT) && !self.wires.sealed.load(Ordering::Relaxed),
             ),
             sleep: None,
+            due: Vec::new(),
+            throttle: Throttle::default(),
             host: self.host.clone(),
             peer: peer.into(),
             wires: self.wires.clone(),
@@ -263,6 +292,9 @@ struct Watched {
     here: SocketAddr,
     there: SocketAddr,
     inbound: Inbound,
+    /// Bytes that only a bandwidth limit still holds back.
+    due: Vec<u8>,
+    throttle: Throttle,
     /// Until the time of what comes late.
     sleep: Option<Pin<Box<Sleep>>>,
     host: Arc<str>,
@@ -295,14 +327,34 @@ impl AsyncRead for Watched {
         }
         let mishaps = this.wires.mishaps(&this.peer, &this.host);
         let quiet = mishaps == Mishaps::default() && this.inbound.is_empty();
-        if quiet && !this.inbound.between_nodes {
+        let (limited_by, limits) = this.wires.limits(&this.peer, &this.host);
+        if quiet && limits.is_empty() && this.due.is_empty() && !this.inbound.between_nodes {
             let before = buf.filled().len();
             let polled = Pin::new(&mut this.stream).poll_read(cx, buf);
             this.note_read(buf.filled().len() - before);
             return polled;
         }
         loop {
+            if !this.due.is_empty() {
+                let now = Duration::from_millis(this.time.ms());
+                let allowed =
+                    ready!(
+                        this.throttle
+                            .poll_allowance(cx, &limits, this.due.len(), now)
+                    );
+                let count = allowed.min(buf.remaining());
+                buf.put_slice(this.due.drain(..count).as_slice());
+                this.throttle.consume(count);
+                for fault in limited_by {
+                    this.wires.effects.add(fault, count as u64);
+                }
+                return Poll::Ready(Ok(()));
+            }
             let wait = match this.inbound.hand_on(buf.remaining(), Instant::now()) {
+                Ok(bytes) if !limits.is_empty() && !bytes.is_empty() => {
+                    this.due = bytes;
+                    continue;
+                }
                 Ok(bytes) => {
                     buf.put_slice(&bytes);
                     return Poll::Ready(Ok(()));

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_consensus::{Group, GroupConfig, ReadMode};
+use keyrum_consensus::{Group, GroupConfig, ReadMode, Timing};
 use keyrum_crypto::{
     DomainKeyring, DomainKeys as _, FIRST_DOMAIN_KEY_VERSION, MemoryDomainKeys, RegionKey,
 };
@@ -29,6 +29,7 @@ use super::place::{self, Place, Roster, account};
 use super::seed::{SeededEntropy, SimClock, Time};
 use super::stores::Outside;
 use super::trace::Trace;
+use super::triggers::RaftEvents;
 use super::{API_PORT, PEER_PORT};
 
 pub(super) const CLUSTER: &str = "lab";
@@ -60,6 +61,7 @@ pub(crate) struct Shape {
     /// How many nodes founded each Region.
     pub(crate) founders: NodeId,
     pub(crate) snapshot_every: u64,
+    pub(crate) timing: Timing,
     /// How long `eventual` reads may lag behind.
     pub(crate) propagation_delay: Duration,
     pub(crate) time: Time,
@@ -95,6 +97,7 @@ pub(crate) enum End {
 /// A running node as the run watches it.
 pub(crate) struct Live {
     pub(crate) group: Group,
+    pub(crate) events: RaftEvents,
     pub(crate) applied: watch::Receiver<LogIndex>,
     pub(crate) leader: watch::Receiver<Option<NodeId>>,
     /// Has the node do something beside what clients ask of it.
@@ -188,6 +191,7 @@ impl Machine {
                 leader.mark_changed();
                 self.life.borrow_mut().running = Some(Live {
                     applied: group.applied(),
+                    events: RaftEvents::default(),
                     leader,
                     orders,
                     group: group.clone(),
@@ -315,7 +319,7 @@ impl Machine {
             bootstrap: self.founds.get(),
             snapshot_every: self.shape.snapshot_every,
             history_rows_max: None,
-            timing: Default::default(),
+            timing: self.shape.timing,
         };
         let links = match &self.shape.certificates {
             None => Links::simulated(CLUSTER, &region, self.place.node),

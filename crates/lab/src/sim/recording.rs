@@ -98,7 +98,10 @@ impl Run {
         let hit = node.map(|node| self.who(planned.region, node).node);
         let window = FaultWindow {
             kind: planned.fault.kind().name().into(),
-            what: format!("{:?}", planned.fault),
+            what: match planned.trigger {
+                Some(trigger) => format!("{:?}, triggered by {}", planned.fault, trigger.event),
+                None => format!("{:?}", planned.fault),
+            },
             region: Some(place::region(planned.region).to_string()),
             nodes: hit.into_iter().collect(),
             from_us,

@@ -15,7 +15,7 @@ use super::cast::Cast;
 use super::certificates::Certificates;
 use super::damage::Damaged;
 use super::effects::Effects;
-use super::faults::{Planned, When};
+use super::faults::Planned;
 use super::inflict::Jumping;
 use super::links::Links;
 use super::members::Changes;
@@ -33,7 +33,7 @@ use super::{CAN_RUN, NODES_MAX, REGIONS_MAX, SimOptions, Verdict};
 use crate::checks::exercised::Figures;
 use crate::checks::healed::Member;
 use crate::checks::history::Told;
-use crate::checks::{Finding, healed};
+use crate::checks::{Finding, healed, no_self_stop};
 use crate::dice::Dice;
 use crate::experiment::Experiment;
 use crate::judge;
@@ -218,9 +218,11 @@ pub(super) struct Run {
     pub(super) begun: BTreeSet<usize>,
     /// By time; the number is the fault's in the plan.
     pub(super) agenda: BTreeSet<(u64, usize, Turn)>,
-    /// Faults whose time has come and that wait for something to be under way.
+    /// Faults whose time has come and that wait for an event.
     pub(super) armed: Vec<usize>,
     pub(super) faults_until_ms: u64,
+    /// Extra time to heal for nodes with a long election timeout.
+    pub(super) election_allowance_ms: u64,
     pub(super) founders: NodeId,
     /// What is to happen if it is not the usual.
     pub(super) scenario: Option<Scenario>,
@@ -276,9 +278,9 @@ impl Run {
                 self.agenda.insert((at_ms, number, turn));
                 break;
             }
-            match (turn, self.plan[number].when) {
-                (Turn::Begin, When::Then) => self.begin(number),
-                (Turn::Begin, _) => self.armed.push(number),
+            match (turn, self.plan[number].trigger) {
+                (Turn::Begin, None) => self.begin(number),
+                (Turn::Begin, Some(trigger)) => self.arm(number, trigger.event),
                 (Turn::End, _) => self.end(number),
             }
         }
@@ -300,7 +302,7 @@ impl Run {
         self.trace.line("run", "every fault is lifted");
         self.phase.set(Phase::Rest);
         let mut unhealed = Ok(());
-        let deadline = self.time.ms() + HEAL_MS_MAX;
+        let deadline = self.time.ms() + HEAL_MS_MAX + self.election_allowance_ms;
         while self.time.ms() < deadline {
             self.step()?;
             if self.time.ms().is_multiple_of(LOOK_EVERY_MS) {
@@ -349,6 +351,7 @@ impl Run {
         self.jump();
         self.watch_nodes()?;
         self.watch_damaged()?;
+        self.watch_raft_events();
         self.watch_named()?;
         if self.time.ms().is_multiple_of(LOOK_EVERY_MS) {
             self.watch_service()?;
@@ -401,16 +404,13 @@ impl Run {
                     moved_on |= watched.advance(status.digest_index, live.group.state());
                 }
             }
+            let tampered = self.damaged.contains_key(&place) || self.failing.contains_key(&place);
             match &life.ended {
-                _ if self.damaged.contains_key(&place) => {}
-                Some(End::Refused(reason)) if !self.failing.contains_key(&place) => {
+                Some(End::Refused(reason)) if !tampered => {
                     let what = format!("node {place} does not start: {reason}");
                     return Err(Finding::new(RUN, what));
                 }
-                Some(End::Stopped(reason)) if !self.failing.contains_key(&place) => {
-                    let what = format!("node {place} stopped by itself: {reason}");
-                    return Err(Finding::new(RUN, what));
-                }
+                Some(End::Stopped(reason)) => no_self_stop::check(place, reason, tampered)?,
                 _ => {}
             }
         }

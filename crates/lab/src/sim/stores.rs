@@ -11,7 +11,7 @@ use keyrum_runtime::{Blocking, Tasks, World};
 use keyrum_service::{ClusterPlace, StorePlaces};
 use keyrum_xks::{Hsm, STAND_IN_CLUSTER, STAND_IN_HOST, StandIn};
 
-use super::faults::{Fault, Planned, When};
+use super::faults::{Fault, Planned};
 use super::network::{SimNetwork, Wires};
 use super::seed::{SeededEntropy, SimClock, Time};
 use crate::dice::Dice;
@@ -117,7 +117,7 @@ pub(super) fn plan(seed: u64, from_ms: u64, until_ms: u64) -> Vec<Planned> {
         }
         plan.push(Planned {
             at_ms,
-            when: When::Then,
+            trigger: None,
             lasts_ms,
             region: 0,
             fault,

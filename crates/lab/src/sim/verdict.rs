@@ -155,6 +155,17 @@ pub(super) fn tell(figures: &Figures, regions: usize, f: &mut fmt::Formatter<'_>
         .map(|(kind, count)| format!("{count} {kind}{}", in_vain(kind, count)))
         .collect();
     writeln!(f, "  faults: {}", faults.join(", "))?;
+    if !figures.triggers_armed.is_empty() {
+        let triggers = figures.triggers_armed.iter().map(|(event, armed)| {
+            let fired = figures.triggers_fired.get(event).unwrap_or(&0);
+            format!("{fired} of {armed} {event}")
+        });
+        writeln!(
+            f,
+            "  triggers fired: {}",
+            triggers.collect::<Vec<_>>().join(", ")
+        )?;
+    }
     writeln!(
         f,
         "  effect: {} crashes, {} restarts, {} leader changes; {} segments sent, {} lost, {} held; \

@@ -5,17 +5,18 @@ use std::time::Duration;
 use keyrum_consensus::ReadMode;
 use keyrum_types::NodeId;
 
-use super::faults::{Fault, Loss, Over, Planned, When, who};
+use super::faults::{Fault, Loss, Over, Planned, who};
 use super::named::Named;
 use super::session::LEASE_PERCENT;
+use super::triggers::Trigger;
 use super::{
     CLIENT_HOSTS, FAMILY_SESSIONS_PER_HOST, SESSIONS_BESIDE_FAMILIES, SESSIONS_PER_HOST, place,
     stores,
 };
 use crate::dice::Dice;
 use crate::scenario::{
-    Await, Direction, FAMILIES, FaultKind, FaultPlan, NodeChoice, SESSIONS, Scenario, Stage,
-    Unsynced,
+    Direction, Event, FAMILIES, FaultKind, FaultPlan, NamedFault, NodeChoice, Rate, SESSIONS,
+    Scenario, Stage, Unsynced,
 };
 use crate::workload::Workload;
 
@@ -24,6 +25,9 @@ const SPREAD: (u64, u64) = (10, 190);
 
 /// How long the nodes that a random plan adds stay at least.
 const STAYS_MS: (u64, u64) = (2_000, 6_000);
+
+/// How many random triggered faults are aimed at their event's node, in percent.
+const EVENT_NODE_PERCENT: u64 = 70;
 
 /// Clients of one workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,11 +95,13 @@ pub(super) fn plan(seed: u64, scenario: &Scenario, from_ms: u64, until_ms: u64) 
         .faults()
         .map(|wanted| Planned {
             at_ms: from_ms + millis(wanted.at),
-            when: match wanted.when {
-                None => When::Then,
-                Some(Await::PrimaryMoves) => When::MoveUnderWay,
-                Some(Await::FamilyRotates) => When::RotationUnderWay,
-            },
+            trigger: wanted.when.map(|event| Trigger {
+                event,
+                // An answer fault is built for its Region before the run.
+                any_region: wanted.region.is_none()
+                    && wanted.kind != FaultKind::Named(NamedFault::Answer),
+                hits_event_node: wanted.node.is_none(),
+            }),
             lasts_ms: wanted.lasts.map_or(1, millis).max(1),
             region: number(&wanted.region).unwrap_or(0),
             fault: match wanted.kind {
@@ -110,30 +116,51 @@ pub(super) fn plan(seed: u64, scenario: &Scenario, from_ms: u64, until_ms: u64) 
         .collect();
     if let Some(random) = &scenario.random {
         let kinds = random.kinds(Stage::Simulation, &scenario.topology);
-        let mean_ms = (60_000.0 / random.per_minute()) as u64;
+        let lasting: Vec<_> = kinds.iter().copied().filter(|kind| kind.lasts()).collect();
+        let events = random.events(&scenario.topology);
         let shape = (regions.len(), scenario.topology.nodes());
+        let election_ms = millis(scenario.topology.timing().election_timeout());
+        let mut streams = vec![("random", random.per_minute(), false)];
+        if !events.is_empty() {
+            streams.push(("triggered", random.events_per_minute(), true));
+        }
         for region in 0..regions.len() {
-            let purpose = format!("random faults of {}", place::region(region));
-            let mut dice = Dice::new(seed, &purpose);
-            let mut at_ms = from_ms;
-            loop {
-                at_ms += (mean_ms * dice.between(SPREAD.0, SPREAD.1) / 100).max(1);
-                if at_ms >= until_ms {
-                    break;
-                }
-                let kind = dice.pick(&kinds);
-                for (later_ms, lasts_ms, fault) in draw(&mut dice, kind, region, shape) {
-                    let at_ms = at_ms + later_ms;
-                    if at_ms + lasts_ms < until_ms {
-                        plan.push(Planned {
-                            at_ms,
-                            when: When::Then,
-                            lasts_ms,
-                            region,
-                            fault,
-                            certain: false,
-                        });
+            for &(name, per_minute, triggered) in &streams {
+                let mean_ms = (60_000.0 / per_minute) as u64;
+                let mut dice =
+                    Dice::new(seed, &format!("{name} faults of {}", place::region(region)));
+                let mut at_ms = from_ms;
+                loop {
+                    at_ms += (mean_ms * dice.between(SPREAD.0, SPREAD.1) / 100).max(1);
+                    if at_ms >= until_ms {
+                        break;
                     }
+                    let mut add = |trigger, faults: Vec<(u64, u64, Fault)>| {
+                        for (later_ms, lasts_ms, fault) in faults {
+                            let at_ms = at_ms + later_ms;
+                            if at_ms + lasts_ms < until_ms {
+                                plan.push(Planned {
+                                    at_ms,
+                                    trigger,
+                                    lasts_ms,
+                                    region,
+                                    fault,
+                                    certain: false,
+                                });
+                            }
+                        }
+                    };
+                    let trigger = triggered.then(|| {
+                        let event = dice.pick(&events);
+                        add(None, provoke(&mut dice, event, region, shape, election_ms));
+                        Trigger {
+                            event,
+                            any_region: !event.is_raft(),
+                            hits_event_node: dice.percent(EVENT_NODE_PERCENT),
+                        }
+                    });
+                    let kind = dice.pick(if triggered { &lasting } else { &kinds });
+                    add(trigger, draw(&mut dice, kind, region, shape));
                 }
             }
         }
@@ -142,7 +169,51 @@ pub(super) fn plan(seed: u64, scenario: &Scenario, from_ms: u64, until_ms: u64) 
     plan
 }
 
-fn millis(duration: Duration) -> u64 {
+/// Returns faults that cause a Raft event, in the form of [`draw`]. Clients cause the other events.
+fn provoke(
+    dice: &mut Dice,
+    event: Event,
+    region: usize,
+    shape: (usize, NodeId),
+    election_ms: u64,
+) -> Vec<(u64, u64, Fault)> {
+    let node = NodeChoice::Leader;
+    let crash = |node| Fault::Crash {
+        node,
+        loss: Loss::None,
+        quietly: false,
+    };
+    match event {
+        // The old leader misses the election and returns as a candidate, so it can compete for the winner's term.
+        Event::VoteWon => {
+            let isolate = Fault::Isolate {
+                node,
+                cut: Direction::Both,
+                with_clients: false,
+            };
+            vec![
+                (0, dice.between(2 * election_ms, 4 * election_ms), isolate),
+                (election_ms, 10, crash(node)),
+            ]
+        }
+        Event::LearnerAdded | Event::MembershipChange => {
+            draw(dice, FaultKind::MemberAdded, region, shape)
+        }
+        // A follower needs a snapshot only if it misses enough entries; a node that joins after a purge always does.
+        Event::SnapshotInstall if dice.percent(50) => vec![
+            (0, 4_000, crash(NodeChoice::Follower)),
+            (3_500, 1, Fault::SnapshotNow { node }),
+        ],
+        Event::SnapshotInstall => {
+            let joins = draw(dice, FaultKind::MemberAdded, region, shape).into_iter();
+            let joins = joins.map(|(later_ms, lasts_ms, fault)| (later_ms + 300, lasts_ms, fault));
+            joins.chain([(0, 1, Fault::PurgeNow { node })]).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -200,6 +271,10 @@ fn fault(wanted: &FaultPlan, to: Option<usize>) -> Fault {
         },
         FaultKind::Slow => Fault::Slow { node, latency_ms },
         FaultKind::Lose => Fault::Lose { over, percent },
+        FaultKind::Bandwidth => Fault::Bandwidth {
+            over,
+            rate: wanted.rate.expect("the scenario was checked"),
+        },
         FaultKind::Repeat => Fault::Repeat { over, percent },
         FaultKind::Reorder => Fault::Reorder { over, percent },
         FaultKind::Sever => Fault::Sever { from: to, cut },
@@ -311,6 +386,10 @@ fn draw(
         FaultKind::Lose => {
             let percent = dice.pick(&[2, 10, 30]);
             one(1_000, 6_000, dice, Fault::Lose { over, percent })
+        }
+        FaultKind::Bandwidth => {
+            let rate = dice.pick(&Rate::TYPICAL);
+            one(1_000, 8_000, dice, Fault::Bandwidth { over, rate })
         }
         FaultKind::Repeat => {
             let percent = dice.pick(&[5, 20, 60]);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use keyrum_types::Entropy;
 
+use super::bandwidth::LinkLimit;
 use crate::distance::{SimulatedLink, travel};
 use crate::name::NodeName;
 
@@ -19,7 +20,7 @@ pub(crate) struct Counts {
 }
 
 /// Whom a connection leads to.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Other {
     Peer(NodeName),
     Clients,
@@ -33,6 +34,7 @@ pub(crate) struct Condition {
     pub(super) delay: Duration,
     pub(super) jitter: Duration,
     pub(super) delayed_by: Vec<Arc<Counts>>,
+    pub(super) limits: Vec<Arc<LinkLimit>>,
     pub(super) loss: f64,
     pub(super) lost_by: Vec<Arc<Counts>>,
 }

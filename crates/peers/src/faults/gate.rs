@@ -10,7 +10,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use keyrum_runtime::{BoxStream, lock, spawn};
@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use super::Faults;
+use super::bandwidth::Throttle;
 use super::condition::{Condition, Other};
 
 /// Bytes read from the socket at a time, and how many of one way may wait before the sender does.
@@ -41,6 +42,7 @@ enum Freight {
 #[derive(Default)]
 struct Way {
     condition: Condition,
+    throttle: Throttle,
     queue: VecDeque<(Instant, Freight)>,
     bytes: usize,
     /// When the last of the queue is due: nothing overtakes.
@@ -216,10 +218,17 @@ impl Gate {
         };
         match freight {
             Freight::Bytes(bytes, from) => {
-                let count = buf.remaining().min(bytes.len() - *from);
+                let (limits, now) = (&way.condition.limits, self.faults.started.elapsed());
+                let allowed =
+                    ready!(
+                        way.throttle
+                            .poll_allowance(cx, limits, bytes.len() - *from, now)
+                    );
+                let count = buf.remaining().min(allowed);
                 buf.put_slice(&bytes[*from..*from + count]);
                 *from += count;
                 way.bytes -= count;
+                way.throttle.consume(count);
                 if *from == bytes.len() {
                     way.queue.pop_front();
                 }
@@ -313,11 +322,19 @@ impl Gate {
             };
             let written = match freight {
                 Freight::Bytes(bytes, from) => {
-                    match Pin::new(&mut wire.stream).poll_write(cx, &bytes[*from..]) {
+                    let (limits, now) = (&way.condition.limits, self.faults.started.elapsed());
+                    let allowed =
+                        ready!(
+                            way.throttle
+                                .poll_allowance(cx, limits, bytes.len() - *from, now)
+                        );
+                    match Pin::new(&mut wire.stream).poll_write(cx, &bytes[*from..*from + allowed])
+                    {
                         Poll::Pending => return Poll::Pending,
                         Poll::Ready(Ok(count)) => {
                             *from += count;
                             way.bytes -= count;
+                            way.throttle.consume(count);
                             if *from < bytes.len() {
                                 continue;
                             }

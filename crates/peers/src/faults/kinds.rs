@@ -8,6 +8,7 @@ use std::time::Duration;
 use keyrum_types::{NodeId, Region};
 use serde::{Deserialize, Serialize};
 
+use super::bandwidth::Rate;
 use crate::name::NodeName;
 
 /// The longest delay that can be asked for, each way: far beyond what any call waits for.
@@ -92,7 +93,7 @@ pub enum With {
 }
 
 /// Which way of a connection, as the node that has the fault sees it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Direction {
     /// Both ways.
@@ -141,6 +142,17 @@ pub enum Fault {
         /// The probability for each segment, above 0 and at most 1.
         share: f64,
     },
+    /// Limits each link in each affected direction. A link's connections share its limit, and all clients count as
+    /// one link.
+    Bandwidth {
+        /// With whom.
+        with: With,
+        /// Which way.
+        #[serde(default)]
+        direction: Direction,
+        /// The limit.
+        bits_per_second: Rate,
+    },
     /// The disk's syncs fail. The node stops by itself.
     SyncFails {
         /// Syncs that still succeed.
@@ -187,7 +199,7 @@ pub struct Effects {
     pub connects_held: u64,
     /// Bytes that were held by a cut.
     pub bytes_held: u64,
-    /// Bytes that came later for a delay.
+    /// Bytes that came later for a delay or a bandwidth limit.
     pub bytes_delayed: u64,
     /// Segments that got lost and were sent again.
     pub segments_lost: u64,
@@ -234,7 +246,10 @@ pub(super) fn check(fault: &Fault) -> Result<(), Unfit> {
     let no = |text: &str| Err(Unfit::Senseless(text.to_owned()));
     let most = u64::try_from(DELAY_MAX.as_millis()).unwrap_or(u64::MAX);
     match fault {
-        Fault::Cut { with, .. } | Fault::Delay { with, .. } | Fault::Lose { with, .. }
+        Fault::Cut { with, .. }
+        | Fault::Delay { with, .. }
+        | Fault::Lose { with, .. }
+        | Fault::Bandwidth { with, .. }
             if *with == With::These(BTreeSet::new()) =>
         {
             no("a fault on links names nodes or Regions, and this one names none")

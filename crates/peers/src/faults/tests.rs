@@ -271,3 +271,47 @@ fn orders_are_json() {
     }
     assert!(serde_json::from_str::<Order>(r#"{"fault":"cut","with":{"these":["x"]}}"#).is_err());
 }
+
+/// Sends one megabit, and returns how many tenths of a second it took to arrive.
+async fn transfer(mut from: impl AsyncWriteExt + Unpin, mut to: impl AsyncReadExt + Unpin) -> u128 {
+    let sent: Vec<u8> = (0..125_000_u32).map(|nth| nth as u8).collect();
+    let (mut received, begun) = (vec![0; sent.len()], Instant::now());
+    tokio::try_join!(from.write_all(&sent), to.read_exact(&mut received)).unwrap();
+    assert!(sent == received);
+    (begun.elapsed().as_millis() + 50) / 100
+}
+
+/// Catches a limit that is per connection, is shared between links or directions, or outlasts its fault.
+#[tokio::test(start_paused = true)]
+async fn bandwidth_is_shared_per_link_and_direction() {
+    let faults = faults();
+    let limit = r#"{"fault":"bandwidth","with":"nodes","bits_per_second":1000000}"#;
+    faults.put(serde_json::from_str(limit).unwrap()).unwrap();
+    let [a, b, c, d] = ["us-east-1/2"; 4].map(|peer| connected(&faults, peer));
+    let other = connected(&faults, "us-east-1/3");
+    let took = tokio::join!(
+        transfer(a.0, a.1),
+        transfer(b.0, b.1),
+        transfer(c.1, c.0),
+        transfer(other.0, other.1)
+    );
+    assert_eq!(took, (20, 20, 10, 10));
+    assert_eq!(faults.in_force()[0].effects.bytes_delayed, 500_000);
+    let heal = async {
+        sleep(Duration::from_millis(300)).await;
+        faults.lift(None);
+    };
+    assert_eq!(tokio::join!(transfer(d.0, d.1), heal).0, 3);
+}
+
+/// Catches a misread unit, and a rate that is accepted though it is ambiguous or out of range.
+#[test]
+fn rates_are_validated() {
+    for text in ["1500kbit", "1.5mbit", "1.5 Mbit/s", "0.0015Gbit"] {
+        assert_eq!(text.parse::<Rate>().unwrap().to_string(), "1.5 Mbit/s");
+    }
+    for text in ["", "1000", "1MB", "Mbit", "0kbit", "-1Mbit", "101Gbit"] {
+        assert_eq!(text.parse::<Rate>(), Err(InvalidRate), "{text}");
+    }
+    assert!(serde_json::from_str::<Rate>("0").is_err());
+}

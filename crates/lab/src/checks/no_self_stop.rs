@@ -1,0 +1,16 @@
+//! No node stops itself unless its disk was tampered with: crashes and network faults never justify it.
+
+use std::fmt::Display;
+
+use super::Finding;
+
+const CHECK: &str = "no-self-stop";
+
+/// Checks a node that stopped itself. `tampered` is whether a fault corrupted or replaced its disk, or makes it fail.
+pub fn check(node: impl Display, reason: &str, tampered: bool) -> Result<(), Finding> {
+    if tampered {
+        return Ok(());
+    }
+    let what = format!("node {node} stopped itself though its disk is intact: {reason}");
+    Err(Finding::new(CHECK, what))
+}

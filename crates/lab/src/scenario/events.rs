@@ -1,0 +1,100 @@
+//! The events that can trigger a fault.
+
+use std::fmt;
+
+use serde::Deserialize;
+use serde::de::{self, Deserializer};
+
+use super::{Stage, Topology};
+
+/// An event that a fault can wait for. It happens in one Region, and a Raft event on one node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Event {
+    /// A node has just won an election.
+    VoteWon,
+    /// A leader has just appended a configuration with a new learner.
+    LearnerAdded,
+    /// A leader has just appended a configuration that adds or drops a voter.
+    MembershipChange,
+    /// A node has just begun to receive a snapshot.
+    SnapshotInstall,
+    /// Step 1 of UpdatePrimaryRegion: the old primary has committed the request.
+    PrimaryRequested,
+    /// Step 2: the new primary has reserved its key.
+    PrimaryReserved,
+    /// Step 3: the old primary has stepped down.
+    PrimarySteppedDown,
+    /// Step 4: the new primary has stepped up, and the old one does not know yet.
+    PrimarySteppedUp,
+    /// A primary is moving to this Region, at any step.
+    PrimaryMoves,
+    /// A rotation of a family waits for this Region.
+    FamilyRotates,
+}
+
+const NAMES: [(Event, &str); 10] = [
+    (Event::VoteWon, "vote-won"),
+    (Event::LearnerAdded, "learner-added"),
+    (Event::MembershipChange, "membership-change"),
+    (Event::SnapshotInstall, "snapshot-install"),
+    (Event::PrimaryRequested, "primary-requested"),
+    (Event::PrimaryReserved, "primary-reserved"),
+    (Event::PrimarySteppedDown, "primary-stepped-down"),
+    (Event::PrimarySteppedUp, "primary-stepped-up"),
+    (Event::PrimaryMoves, "primary-moves"),
+    (Event::FamilyRotates, "family-rotates"),
+];
+
+impl Event {
+    /// Returns all events.
+    pub fn all() -> impl Iterator<Item = Self> {
+        NAMES.into_iter().map(|(event, _)| event)
+    }
+
+    /// Returns its name in scenario files.
+    pub fn name(self) -> &'static str {
+        let row = NAMES.iter().find(|(event, _)| *event == self);
+        row.expect("every event has a name").1
+    }
+
+    /// Returns whether it is an event of one Raft group, and not of a multi-Region key.
+    pub(crate) fn is_raft(self) -> bool {
+        matches!(
+            self,
+            Self::VoteWon | Self::LearnerAdded | Self::MembershipChange | Self::SnapshotInstall
+        )
+    }
+
+    /// Checks that it can trigger a fault on a stage and topology.
+    pub(super) fn check(self, stage: Stage, topology: &Topology) -> Result<(), String> {
+        if stage != Stage::Simulation {
+            return Err(format!(
+                "only a simulation can inject a fault at the instant of the event {self}; use `keyrum lab sim`"
+            ));
+        }
+        if !self.is_raft() && topology.regions().len() < 2 {
+            return Err(format!(
+                "the event {self} needs two Regions, and the topology has one"
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl<'de> Deserialize<'de> for Event {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(from)?;
+        Self::all()
+            .find(|event| event.name() == text)
+            .ok_or_else(|| {
+                let names = NAMES.map(|(_, name)| name).join(", ");
+                de::Error::custom(format!("there is no event {text:?}; there are {names}"))
+            })
+    }
+}

@@ -1,0 +1,120 @@
+//! Event-triggered faults.
+
+use std::path::Path;
+
+use crate::{Run, all_pass, same_trace, scenario};
+
+const ONE_REGION: &str = "regions = 1\n[[workload]]\nkind = 'sessions'";
+
+/// Catches a trigger that fires late or not at all, or whose fault misses the event's node.
+#[test]
+fn raft_events_trigger_faults_on_their_node() {
+    for (event, causes) in [
+        ("vote-won", &["isolate 2s 4s"][..]),
+        ("learner-added", &["member-added 2s 0s"]),
+        ("membership-change", &["member-added 2s 0s"]),
+        (
+            "membership-change",
+            &["member-removed 2s 0s node = 'follower'"],
+        ),
+        (
+            "snapshot-install",
+            &["purge-now 2s 0s", "member-added 3s 0s"],
+        ),
+    ] {
+        let crash = format!("crash 1s 1s when = '{event}'");
+        let file = scenario(
+            event,
+            ONE_REGION,
+            0.25,
+            &[causes, &[crash.as_str()]].concat(),
+        );
+        let (verdict, trace) = Run::of(1, &file).pass();
+        assert!(
+            verdict
+                .to_string()
+                .contains(&format!("triggers fired: 1 of 1 {event}")),
+            "{verdict}"
+        );
+        let events = trace.find(&format!("event     {event} on us-east-1/"));
+        let (at, node) = events.iter().find(|(at, _)| *at > 1.0).unwrap();
+        assert_eq!(
+            trace.find(&format!("node-{node}    crashes"))[0].0,
+            *at,
+            "{event}"
+        );
+    }
+}
+
+/// Catches steps of UpdatePrimaryRegion that are missed, confused or attributed to the wrong Region.
+#[test]
+fn each_step_of_a_primary_move_triggers_a_fault() {
+    let steps = ["requested", "reserved", "stepped-down", "stepped-up"];
+    let faults = steps.map(|step| format!("crash 0s 500ms when = 'primary-{step}'"));
+    let topology = "regions = 2\n[[workload]]\nkind = 'primary-moves'\nclients = 1\nobjects = 1";
+    let file = scenario(
+        "steps",
+        topology,
+        0.4,
+        &faults.each_ref().map(String::as_str),
+    );
+    let (_, trace) = Run::of(1, &file).pass();
+    let fired = steps.map(|step| trace.find(&format!("triggered by primary-{step} in "))[0]);
+    // The faults may be armed in the middle of a move, so one pair of steps may be out of order.
+    let in_order: Vec<_> = fired
+        .windows(2)
+        .filter(|pair| pair[0].0 < pair[1].0)
+        .collect();
+    assert!(in_order.len() >= 2, "{fired:?}");
+    assert!(
+        in_order.iter().all(|pair| pair[0].1 != pair[1].1),
+        "{fired:?}"
+    );
+}
+
+/// Catches a run that passes though its triggers never fired.
+#[test]
+fn a_trigger_that_never_fires_fails_the_run() {
+    let topology = "regions = 2\nnodes = 1\n[[workload]]\nkind = 'counters'\nclients = 1\n\
+                    [random]\nkinds = ['slow-disk']\nper_minute = 20\nevents = ['primary-moves']";
+    let file = scenario(
+        "unfired",
+        topology,
+        0.25,
+        &["crash 1s 1s when = 'learner-added'"],
+    );
+    let printed = Run::of(1, &file).observe(None).0.to_string();
+    for part in [
+        "not-exercised: this trigger never fired",
+        "not-exercised: no random trigger fired",
+        "0 of 1 learner-added",
+    ] {
+        assert!(printed.contains(part), "{printed}");
+    }
+}
+
+/// Catches a triggered fault that shrinking cannot remove, or that fires without its cause.
+#[test]
+fn a_shrunk_plan_keeps_only_the_selected_triggers() {
+    let file = scenario(
+        "shrunk",
+        ONE_REGION,
+        0.25,
+        &["crash 1s 1s when = 'vote-won'", "isolate 2s 4s"],
+    );
+    for (faults, crashes) in [("0", 0), ("1", 0), ("0 1", 1)] {
+        let (verdict, _) = Run::of(1, &file).observe(Some(faults));
+        assert!(
+            verdict.passed() && verdict.figures.crashes == crashes,
+            "{verdict}"
+        );
+    }
+}
+
+/// Catches failures under random triggered faults, and triggers that the seed does not determine.
+#[test]
+fn the_shipped_scenario_passes_deterministically() {
+    let file = Path::new(crate::ALL_FAULTS).with_file_name("event-faults.toml");
+    same_trace(Run::of(1, &file));
+    all_pass(&[2, 3].map(|seed| Run::of(seed, &file)));
+}
