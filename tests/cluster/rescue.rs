@@ -48,3 +48,38 @@ async fn a_region_begins_again_with_its_last_node() {
     assert!(lines.iter().all(|line| line.number("keys") == 6));
     assert_eq!(lines[1].say("voters"), &serde_json::json!([3, 4]));
 }
+
+/// Catches a data directory that stays unusable, or loses keys, after an earlier version marked it by mistake.
+#[tokio::test(flavor = "multi_thread")]
+async fn wrongly_marked_nodes_are_recovered() {
+    use keyrum_store::{RealDisk, Store, StoreConfig};
+
+    let mut cluster = Cluster::up(&Shape::one_region(3)).await;
+    let kms = sdk::client(cluster.endpoint(), HERE, "test");
+    kms.create_key().send().await.unwrap();
+    assert!(!cluster.try_command(&["recover"]).await.status.success());
+    cluster.stop().await;
+    for id in [1, 3] {
+        let path = cluster.data().join(format!("{HERE}/node-{id}/store"));
+        let store = Store::open(RealDisk::shared(), &path, StoreConfig::default()).unwrap();
+        let marker =
+            format!("node {id} has carried out the log through 4 (term 2), and the log of node 2");
+        store.put_meta("lost", marker.as_bytes()).unwrap();
+    }
+    let rescue = ["rescue", "us-east-1/3", "--lost", "us-east-1/1,us-east-1/2"];
+    let advice = cluster.try_command(&rescue).await.stderr;
+    assert!(String::from_utf8_lossy(&advice).contains("keyrum cluster recover"));
+    for expected in [2, 0] {
+        let output = cluster.try_command(&["recover"]).await;
+        let recovered = String::from_utf8_lossy(&output.stdout)
+            .matches("recovered")
+            .count();
+        assert!(
+            output.status.success() && recovered == expected,
+            "{output:?}"
+        );
+    }
+    cluster.start().await;
+    let lines = cluster.agree().await;
+    assert_eq!((lines.len(), lines[0].number("keys")), (3, 1), "{lines:?}");
+}

@@ -1,5 +1,6 @@
 //! Nodes of an earlier version that are replaced one after the other, while calls go on.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -9,7 +10,7 @@ use keyrum_tests::{keyrum, wait};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-const TOPOLOGY: &str = "port = 0\ncredentials = \"any\"\n[[region]]\nname = \"us-east-1\"\nnodes = [{ id = 1 }, { id = 2 }, { id = 3 }]\n";
+const TOPOLOGY: &str = "port = 0\ncredentials = \"any\"\nsnapshot_entries = 10\n[[region]]\nname = \"us-east-1\"\nnodes = [{ id = 1 }, { id = 2 }, { id = 3 }]\n";
 
 /// A process that ends with the test.
 struct Process(Child);
@@ -77,7 +78,7 @@ async fn nodes_are_upgraded_one_after_the_other() {
         let args: Vec<_> = args.iter().map(String::as_str).collect();
         Process::start(program, folder, &args, &format!("node-{id}"))
     };
-    let mut nodes: Vec<_> = (1..=3).map(|id| start(&former, id)).collect();
+    let nodes: Vec<_> = (1..=3).map(|id| start(&former, id)).collect();
     let _endpoint = Process::start(keyrum(), folder, &["endpoint"], "endpoint");
     let url = wait::until("endpoint", wait::LONG, async || {
         let said = std::fs::read_to_string(folder.join("endpoint")).unwrap();
@@ -96,17 +97,17 @@ async fn nodes_are_upgraded_one_after_the_other() {
         wait::until_true("acknowledged changes", wait::LONG, enough).await;
     };
     go_on().await;
-    for id in 1..=3 {
-        nodes.remove(0).stop().await;
-        nodes.push(start(keyrum(), id));
-        let name = format!("{HERE}/{id}");
-        wait::until_true("the node with all changes", wait::LONG, async || {
-            let status = status(folder, &name);
-            // The clock of its machine is what only the later version tells.
-            status
-                .is_some_and(|status| status["leader"].is_u64() && status["machine_clock"].is_u64())
-        })
-        .await;
+    // Each node misses enough writes to need a snapshot: the first gets it from an old leader, and the old node that
+    // restarts last gets it from a new one.
+    let mut nodes: BTreeMap<_, _> = (1..).zip(nodes).collect();
+    for (id, program) in [(1, keyrum()), (2, keyrum()), (3, &former), (3, keyrum())] {
+        nodes.remove(&id).unwrap().stop().await;
+        go_on().await;
+        let applied = |id| status(folder, &format!("{HERE}/{id}"))?["applied"].as_u64();
+        let missed = wait::until("a peer's status", wait::LONG, async || applied(id % 3 + 1)).await;
+        nodes.insert(id, start(program, id));
+        let caught_up = async || applied(id) >= Some(missed);
+        wait::until_true("the node with all writes", wait::LONG, caught_up).await;
         go_on().await;
     }
     let histories = writers.stop().await;

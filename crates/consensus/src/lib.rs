@@ -13,6 +13,8 @@ mod digests;
 mod directory;
 mod domain;
 mod eventual;
+#[cfg(test)]
+mod follower_tests;
 mod format;
 mod group;
 mod handler;
