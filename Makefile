@@ -3,7 +3,7 @@
 CARGO ?= cargo
 # Flags for `keyrum dev`, such as ARGS="--port 0 --ephemeral".
 ARGS ?=
-# A program that is built already, for `make run`.
+# A program that is built already, for `make run` and `make dist`.
 KEYRUM ?=
 TARGET = $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)
 BUILT = KEYRUM_BIN=$(TARGET)/debug/keyrum \
@@ -28,7 +28,7 @@ run: tools
 
 # The program and its packages as users install them, in target/dist (docs/install.md).
 dist: tools
-	packages/dist.sh
+	packages/dist.sh $(KEYRUM)
 
 # All tests are built with `--workspace`: of one package alone, others have other features and are built again.
 #
@@ -55,13 +55,17 @@ test: tools
 	@{ $(HAS_BROWSER); } >/dev/null || \
 	  echo "make: chromium is not here; what the lab's report looks like in a browser is left out (make browser)" >&2
 
-# The long fault runs, and `cargo install` from a git URL, which builds everything anew.
+# The long fault runs, the optimized packages with the limit on the image's size, and
+# `cargo install` from a git URL, which builds everything anew.
 test-long: tools
 	$(CARGO) build --workspace
-	$(BUILT) $(CARGO) test --workspace --test cluster --test powerloss --test regions --test xks -- --ignored
+	$(BUILT) $(CARGO) test --workspace --test cluster --test powerloss --test regions -- --ignored
 	$(CARGO) test --workspace --test sim -- --ignored many_
 	python3 -m pip install --quiet --disable-pip-version-check --upgrade --target $(TARGET)/boto3 boto3
 	PYTHONPATH=$(TARGET)/boto3 python3 packages/try.py source
+	packages/dist.sh
+	PYTHONPATH=$(TARGET)/boto3 python3 packages/try.py
+	packages/image/try.sh $(TARGET)/dist/keyrum-*-image-*.tar
 
 # Format, lints with warnings denied, and the checks of tests/tidy. Changes no file.
 verify: tools

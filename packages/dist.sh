@@ -2,6 +2,8 @@
 # Makes the program as users get it, and the packages that carry it, in target/dist: `make dist`.
 #
 # The tools for it are installed into target/tools; a first run takes some minutes.
+#
+# With a binary as its argument, it packages that instead of building one. Such packages only test the packaging.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -64,12 +66,19 @@ if [[ $os == linux && ! -x $tools/bin/cargo-deb ]]; then
   cargo install --quiet --debug --locked --no-default-features --root "$tools" "cargo-deb@$cargo_deb"
 fi
 
-# They would replace the flags of .cargo/config.toml, without which there is no simulation.
-unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
-"${build[@]}" --locked --profile dist --package keyrum
 binary=$target/$triple/dist/keyrum
+if (($#)); then
+  mkdir -p "${binary%/*}"
+  # It may be a hard link into Cargo's cache.
+  rm -f "$binary"
+  strip -o "$binary" "$1"
+else
+  # They would replace the flags of .cargo/config.toml, without which there is no simulation.
+  unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
+  "${build[@]}" --locked --profile dist --package keyrum
+fi
 
-if [[ $os == linux ]]; then
+if [[ $os == linux && $# == 0 ]]; then
   needs=$(objdump -T "$binary" | grep -o 'GLIBC_[0-9.]*' | sort -Vu | tail -1)
   [[ $(printf '%s\n' GLIBC_2.28 "$needs" | sort -V | tail -1) == GLIBC_2.28 ]] ||
     fail "$binary needs $needs, newer than the packages promise"
