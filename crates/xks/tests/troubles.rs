@@ -70,7 +70,7 @@ async fn each_trouble_is_met_and_lifted() {
             match (&trouble, &error) {
                 (Trouble::StoreSlow { .. }, CallError::TimedOut)
                 | (Trouble::StoreDies, CallError::Ended { .. })
-                | (Trouble::StoreGarbage, CallError::Malformed(Malformed::Garbage))
+                | (Trouble::StoreGarbage, CallError::Malformed(Malformed::NotJson { .. }))
                 | (Trouble::StoreWrongIntegrity, CallError::Malformed(Malformed::Integrity))
                 | (
                     Trouble::StoreRefuses { .. } | Trouble::StoreForgets { .. },
