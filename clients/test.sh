@@ -2,15 +2,14 @@
 # Lints, types and tests of the packages for Python and Node, with the program that KEYRUM_BIN names; and lints and
 # types of the console's page.
 #
-# What cannot be had on this machine is left out, and said; KEYRUM_CLIENTS=required makes that a failure.
+# A package whose tools are absent is skipped and recorded, as tests/prerequisites does.
 set -euo pipefail
 cd "$(dirname "$0")"
 
 tools=${CARGO_TARGET_DIR:-$PWD/../target}/clients
 
-left_out() {
-  echo "clients/test.sh: $1; the tests of the $2 package are left out" >&2
-  [[ ${KEYRUM_CLIENTS:-} != required ]]
+skip() {
+  printf '%s\tthe %s package\t%s\n' "$1" "$2" "$3" >>"${KEYRUM_SKIPS_FILE:-/dev/stderr}"
 }
 
 # Tools leave files where they work, so that is a copy.
@@ -69,17 +68,17 @@ test_node() {
 }
 
 if ! python3 -c 'import sys; sys.exit(sys.version_info < (3, 9))' 2>/dev/null; then
-  left_out 'there is no Python 3.9' Python
+  skip python Python 'install Python 3.9 or newer'
 elif ! prepare python pyproject.toml "$tools/python/.venv" install_python; then
-  left_out 'what they need cannot be installed (on Debian: apt-get install python3-venv)' Python
+  skip python-packages Python 'apt-get install python3-venv, and check access to PyPI'
 else
   test_python
 fi
 if ! node -e 'process.exitCode = Number(parseInt(process.versions.node) < 20)' 2>/dev/null || ! command -v npm >/dev/null; then
-  left_out 'there is no Node.js 20 with npm' npm
+  skip node npm 'install Node.js 20 or newer, with npm'
 elif ! prepare node package.json "$tools/node/node_modules" \
   npm install --no-audit --no-fund --no-package-lock --loglevel error; then
-  left_out 'what they need cannot be installed' npm
+  skip npm-packages npm 'check access to the npm registry'
 else
   test_node
 fi

@@ -5,7 +5,7 @@ use keyrum_tests::http::Raw;
 use keyrum_tests::sdk::{self, HERE, refused, unseen, unseen_ciphertext};
 use keyrum_tests::shared_dev;
 
-use crate::desk::{Desk, NOBODY};
+use crate::api::desk::{Desk, NOBODY};
 
 /// Catches an account that sees another's keys or aliases in its lists.
 #[tokio::test]

@@ -8,7 +8,7 @@ use aws_sdk_kms::types::{
 };
 use keyrum_tests::sdk::refused;
 
-use crate::desk::{Desk, Key};
+use crate::api::desk::{Desk, Key};
 
 const DRY_RUN: &str = "DryRunOperationException";
 const YES: &str = "The request would have succeeded, but the DryRun option is set.";

@@ -2,7 +2,7 @@
 
 use keyrum_tests::sdk::{THERE, refused};
 
-use crate::desk::{Desk, NOBODY, arn};
+use crate::api::desk::{Desk, NOBODY, arn};
 
 /// Catches a name that is taken although the real service refuses it, or in other words.
 #[tokio::test]

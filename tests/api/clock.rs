@@ -7,7 +7,7 @@ use aws_sdk_kms::types::KeyState;
 use keyrum_tests::sdk::{HERE, THERE, refused, unseen_ciphertext};
 use keyrum_tests::{Dev, keyrum, wait};
 
-use crate::desk::{Desk, Key};
+use crate::api::desk::{Desk, Key};
 
 /// Runs `keyrum clock advance`.
 pub(crate) fn advance(dev: &Dev, by: &str) -> Output {

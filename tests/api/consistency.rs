@@ -4,7 +4,7 @@ use keyrum_tests::http::Raw;
 use keyrum_tests::sdk::{HERE, THERE};
 use keyrum_tests::{shared_dev, wait};
 
-use crate::desk::{Desk, Key, arn};
+use crate::api::desk::{Desk, Key, arn};
 
 const HEADER: &str = "x-keyrum-consistency";
 

@@ -4,7 +4,7 @@ use aws_sdk_kms::primitives::Blob;
 use aws_sdk_kms::types::{DataKeySpec, EncryptionAlgorithmSpec};
 use keyrum_tests::sdk::refused;
 
-use crate::desk::{Desk, NOBODY};
+use crate::api::desk::{Desk, NOBODY};
 
 /// Catches a ciphertext that opens although it, or what it was bound to, was changed.
 #[tokio::test]

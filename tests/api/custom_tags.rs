@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use keyrum_tests::sdk::{THERE, refused};
 use keyrum_tests::{Dev, wait};
 
-use crate::desk::{Desk, tag};
+use crate::api::desk::{Desk, tag};
 
 const ID: &str = "_custom_id_";
 const MATERIAL: &str = "_custom_key_material_";

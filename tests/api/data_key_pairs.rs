@@ -8,7 +8,7 @@ use ring::signature::{
     UnparsedPublicKey,
 };
 
-use crate::desk::Desk;
+use crate::api::desk::Desk;
 
 /// Catches a pair that cannot be made, whose private key is not what its ciphertext holds, is not
 /// bound to its context, or is shown to one who asked for the ciphertext only.

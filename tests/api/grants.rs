@@ -8,8 +8,8 @@ use aws_sdk_kms::types::{GrantConstraints, GrantListEntry, GrantOperation, KeySp
 use keyrum_tests::sdk::{self, HERE, THERE, refused};
 use keyrum_tests::{Dev, shared_dev, wait};
 
-use crate::clock::advance;
-use crate::desk::{Desk, Key, NOBODY};
+use crate::api::clock::advance;
+use crate::api::desk::{Desk, Key, NOBODY};
 
 const INVALID_TOKEN: (&str, &str) = ("InvalidGrantTokenException", "A grant token is not valid.");
 const DRY_RUN: (&str, &str) = (

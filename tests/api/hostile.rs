@@ -11,7 +11,7 @@ use keyrum_tests::{Dev, sdk, wait};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::tls::Authority;
+use crate::api::tls::Authority;
 
 const IDLE: usize = 2_000;
 const SLOW: usize = 200;

@@ -16,8 +16,8 @@ use keyrum_tests::import::{openssl, wrap};
 use keyrum_tests::sdk::refused;
 use ring::hmac;
 
-use crate::clock::advance;
-use crate::desk::{Desk, Key};
+use crate::api::clock::advance;
+use crate::api::desk::{Desk, Key};
 
 const VALIDATION: &str = "ValidationException";
 const STATE: &str = "KMSInvalidStateException";

@@ -5,9 +5,9 @@ use aws_sdk_kms::types::{KeyMetadata, KeySpec, KeyUsageType, OriginType};
 use keyrum_tests::Dev;
 use keyrum_tests::sdk::{HERE, patiently, refused};
 
-use crate::desk::{Desk, Key};
-use crate::rush::Rush;
-use crate::{agreement, asymmetric, macs, signing};
+use crate::api::desk::{Desk, Key};
+use crate::api::rush::Rush;
+use crate::api::{agreement, asymmetric, macs, signing};
 
 /// Every spec with each of its usages and the algorithms that these lead to, for Regions outside
 /// China. Source: AWS KMS Developer Guide, "Key spec reference".

@@ -3,7 +3,7 @@
 use aws_sdk_kms::primitives::Blob;
 use keyrum_tests::sdk::refused;
 
-use crate::desk::Desk;
+use crate::api::desk::Desk;
 
 /// Catches a use that is not told of, or told of another key, and an answer that an SDK cannot read.
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use keyrum_tests::sdk::refused;
 
-use crate::desk::{Desk, tag};
+use crate::api::desk::{Desk, tag};
 
 /// Catches a key with more tags than it may have, and tags of a refused call that stay.
 #[tokio::test]
@@ -93,7 +93,7 @@ async fn a_key_has_fifty_aliases() {
 async fn a_policy_has_32_kilobytes() {
     let desk = Desk::dev("32 KB").await;
     let key = desk.key().await;
-    let default = crate::policies::DEFAULT.replace("ACCOUNT", &desk.account);
+    let default = crate::api::policies::DEFAULT.replace("ACCOUNT", &desk.account);
     let padded = |bytes: usize| format!("{default}{}", " ".repeat(bytes - default.len()));
     let put = async |bytes: usize| {
         desk.kms

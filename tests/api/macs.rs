@@ -6,7 +6,7 @@ use aws_sdk_kms::primitives::Blob;
 use aws_sdk_kms::types::{KeySpec, KeyUsageType};
 use keyrum_tests::sdk::refused;
 
-use crate::desk::{Desk, Key};
+use crate::api::desk::{Desk, Key};
 
 const INVALID: &str = "KMSInvalidMacException";
 

@@ -7,8 +7,8 @@ use aws_sdk_kms::types::{AliasListEntry, IncludeKeyMaterial, KeyManagerType, Key
 use keyrum_tests::sdk::{Failed, HERE, THERE, failed, refused};
 use keyrum_tests::{Dev, shared_dev};
 
-use crate::clock::advance;
-use crate::desk::{Desk, tag};
+use crate::api::clock::advance;
+use crate::api::desk::{Desk, tag};
 
 /// Says which service a call comes through.
 macro_rules! through {

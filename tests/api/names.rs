@@ -3,7 +3,7 @@
 use aws_sdk_kms::primitives::Blob;
 use keyrum_tests::sdk::{HERE, THERE, refused, unseen};
 
-use crate::desk::{Desk, NOBODY, arn};
+use crate::api::desk::{Desk, NOBODY, arn};
 
 /// Catches a form of a key's name that is not understood where the real service takes it.
 #[tokio::test]
@@ -167,7 +167,7 @@ async fn some_operations_take_no_alias() {
         let call = kms
             .tag_resource()
             .key_id(name)
-            .tags(crate::desk::tag("a", ""));
+            .tags(crate::api::desk::tag("a", ""));
         refused(call.send().await, code, message);
         refused(
             kms.untag_resource().key_id(name).tag_keys("a").send().await,

@@ -6,7 +6,7 @@ use keyrum_tests::sdk::refused;
 use keyrum_types::ManagedService;
 use tokio::task::JoinSet;
 
-use crate::desk::{Desk, tag};
+use crate::api::desk::{Desk, tag};
 
 /// Catches a list of keys that loses or repeats some between pages, or whose default page is not
 /// the real one.

@@ -2,7 +2,7 @@
 
 use keyrum_tests::sdk::refused;
 
-use crate::desk::Desk;
+use crate::api::desk::Desk;
 
 /// What the real service gives a key without a policy, but for the account.
 pub(crate) const DEFAULT: &str = r#"{

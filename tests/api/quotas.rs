@@ -211,8 +211,10 @@ async fn the_sdk_waits_and_tries_again() {
 
 /// Catches a throttled call that boto3 takes for a failure instead of trying again later.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs python3 with boto3"]
 async fn boto3_waits_and_tries_again() {
+    if !keyrum_prerequisites::boto3() {
+        return;
+    }
     const SCRIPT: &str = "
 import sys, boto3
 from botocore.config import Config

@@ -17,7 +17,7 @@ use keyrum_tests::sdk::{patiently, refused};
 use keyrum_tests::{Dev, shared_dev};
 use tempfile::NamedTempFile;
 
-use crate::desk::Desk;
+use crate::api::desk::Desk;
 
 const VALIDATION: &str = "ValidationException";
 const DRY_RUN: &str = "DryRunOperationException";
@@ -209,8 +209,10 @@ async fn others_get_nothing() {
 /// Catches an example in docs/keys.md that makes documents which nobody believes, and answers that the
 /// openssl program cannot read.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "runs python and the openssl program, which are not everywhere"]
 async fn the_example_makes_documents() {
+    if !keyrum_prerequisites::python() || !keyrum_prerequisites::openssl() {
+        return;
+    }
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().to_str().unwrap();
     let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/attest.py");

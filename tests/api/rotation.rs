@@ -5,8 +5,8 @@ use aws_sdk_kms::types::{IncludeKeyMaterial, KeyMaterialState, RotationType, Rot
 use keyrum_tests::sdk::{HERE, refused};
 use keyrum_tests::{Dev, wait};
 
-use crate::clock::advance;
-use crate::desk::{Desk, Key};
+use crate::api::clock::advance;
+use crate::api::desk::{Desk, Key};
 
 const DAY_SECONDS: f64 = 86_400.0;
 

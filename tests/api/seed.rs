@@ -9,7 +9,7 @@ use keyrum_tests::http::Raw;
 use keyrum_tests::sdk::{HERE, THERE, client};
 use keyrum_tests::{Dev, keyrum, wait};
 
-use crate::clock::advance;
+use crate::api::clock::advance;
 
 const AES: &str = "bc436485-5092-42b8-92a3-0aa8b93536dc";
 const ECC: &str = "800d5768-3fd7-4edd-a4b8-4c81c3e4c147";

@@ -9,8 +9,8 @@ use keyrum_tests::sdk::{HERE, refused};
 use ring::digest;
 use ring::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
 
-use crate::desk::{Desk, Key};
-use crate::rush::Rush;
+use crate::api::desk::{Desk, Key};
+use crate::api::rush::Rush;
 
 const INVALID: &str = "KMSInvalidSignatureException";
 

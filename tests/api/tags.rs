@@ -2,7 +2,7 @@
 
 use keyrum_tests::sdk::refused;
 
-use crate::desk::{Desk, tag};
+use crate::api::desk::{Desk, tag};
 
 /// Catches tags that the real service refuses, on a new key and on an old one.
 #[tokio::test]

@@ -252,8 +252,10 @@ assert refused.returncode and 'SSL validation failed' in refused.stderr, refused
 
 /// Catches TLS that boto3 and the AWS CLI do not get along with.
 #[tokio::test]
-#[ignore = "needs python3 with boto3, and the AWS CLI"]
 async fn boto3_and_the_cli_get_along() {
+    if !keyrum_prerequisites::boto3() || !keyrum_prerequisites::aws_cli() {
+        return;
+    }
     let authority = Authority::new();
     let [cert, key] = authority.files();
     let args = [

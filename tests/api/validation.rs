@@ -3,7 +3,7 @@
 use aws_sdk_kms::types::{EncryptionAlgorithmSpec, KeySpec, OriginType};
 use keyrum_tests::sdk::refused;
 
-use crate::desk::Desk;
+use crate::api::desk::Desk;
 
 const CODE: &str = "ValidationException";
 

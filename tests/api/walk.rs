@@ -10,7 +10,7 @@ use aws_sdk_kms::types::{
 use keyrum_tests::sdk::{HERE, THERE, patiently};
 use keyrum_tests::{Cluster, Shape, shared_dev};
 
-use crate::desk::{Desk, Key, tag};
+use crate::api::desk::{Desk, Key, tag};
 
 fn recent(time: Option<&DateTime>) -> bool {
     #[expect(
@@ -28,7 +28,7 @@ fn check_metadata(desk: &Desk, data: &KeyMetadata, region: &str) {
     let resource = format!("key/{}", data.key_id());
     assert_eq!(
         data.arn(),
-        Some(crate::desk::arn(region, &desk.account, &resource).as_str())
+        Some(crate::api::desk::arn(region, &desk.account, &resource).as_str())
     );
     assert_eq!(data.aws_account_id(), Some(desk.account.as_str()));
     assert!(recent(data.creation_date()), "{data:?}");
@@ -263,7 +263,7 @@ async fn policies(desk: &Desk, key: &Key) {
     assert!(!names.truncated() && names.next_marker().is_none());
     let policy = kms.get_key_policy().key_id(&key.id).send().await.unwrap();
     assert_eq!(policy.policy_name(), Some("default"));
-    let expected = crate::policies::DEFAULT.replace("ACCOUNT", &desk.account);
+    let expected = crate::api::policies::DEFAULT.replace("ACCOUNT", &desk.account);
     assert_eq!(policy.policy(), Some(expected.as_str()));
     let other = expected.replace("Enable IAM User Permissions", "Other");
     let call = kms
@@ -392,23 +392,23 @@ async fn other_kinds(desk: &Desk, key: &Key) {
     let signs = desk
         .key_of("ECC_NIST_EDWARDS25519".into(), KeyUsageType::SignVerify)
         .await;
-    crate::signing::try_out(desk, &signs, "ECC_NIST_EDWARDS25519", &["ED25519_SHA_512"]).await;
+    crate::api::signing::try_out(desk, &signs, "ECC_NIST_EDWARDS25519", &["ED25519_SHA_512"]).await;
     let macs = desk
         .key_of("HMAC_384".into(), KeyUsageType::GenerateVerifyMac)
         .await;
-    crate::macs::try_out(desk, &macs, "HMAC_SHA_384").await;
+    crate::api::macs::try_out(desk, &macs, "HMAC_SHA_384").await;
     let agrees = desk
         .key_of("ECC_NIST_P256".into(), KeyUsageType::KeyAgreement)
         .await;
-    crate::agreement::try_out_ecdh(desk, &agrees, "ECC_NIST_P256").await;
+    crate::api::agreement::try_out_ecdh(desk, &agrees, "ECC_NIST_P256").await;
     let encapsulates = desk
         .key_of("ML_KEM_768".into(), KeyUsageType::EncapsulateDecapsulate)
         .await;
-    crate::agreement::try_out_ml_kem(desk, &encapsulates, "ML_KEM_768").await;
+    crate::api::agreement::try_out_ml_kem(desk, &encapsulates, "ML_KEM_768").await;
     let encrypts = desk
         .key_of("RSA_2048".into(), KeyUsageType::EncryptDecrypt)
         .await;
-    crate::asymmetric::try_out(desk, &encrypts, &["RSAES_OAEP_SHA_256"]).await;
+    crate::api::asymmetric::try_out(desk, &encrypts, &["RSAES_OAEP_SHA_256"]).await;
 
     let material = desk.describe(&key.id).await.current_key_material_id;
     let call = kms.generate_data_key_pair().key_id(&key.id);

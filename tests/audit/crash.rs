@@ -9,7 +9,7 @@ use keyrum_tests::sdk::HERE;
 use keyrum_tests::{Cluster, Shape, wait};
 use serde_json::{Value, json};
 
-use crate::trail::{read, text};
+use crate::audit::trail::{read, text};
 
 const ACCOUNT: &str = "111122223333";
 

@@ -8,8 +8,8 @@ use keyrum_tests::recipients::{attested_now, root_file};
 use keyrum_tests::{Dev, wait};
 use serde_json::{Value, json};
 
-use crate::trail::read;
-use crate::walk::Walker;
+use crate::audit::trail::read;
+use crate::audit::walk::Walker;
 
 /// Catches a record that does not say which enclave asked, by every register of its document.
 #[tokio::test(flavor = "multi_thread")]

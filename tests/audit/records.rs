@@ -8,8 +8,8 @@ use keyrum_tests::sdk::{HERE, THERE};
 use keyrum_tests::{Dev, wait};
 use serde_json::{Map, Value};
 
-use crate::trail::{read, text};
-use crate::walk::{ACCOUNT, OTHER, Walker, walk};
+use crate::audit::trail::{read, text};
+use crate::audit::walk::{ACCOUNT, OTHER, Walker, walk};
 
 /// What the record of each call that succeeded has, by hand from the real service's documentation:
 /// operation | requestParameters | responseElements | additionalEventData | kinds of resources. `-`

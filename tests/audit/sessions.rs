@@ -6,7 +6,7 @@ use keyrum_tests::sdk::HERE;
 use keyrum_tests::{Dev, wait};
 use serde_json::{Value, json};
 
-use crate::trail::{read, text};
+use crate::audit::trail::{read, text};
 
 const SECRETS: [&str; 2] = ["a/secret+of=adas/0001", "a/secret+of=nobodys/0002"];
 

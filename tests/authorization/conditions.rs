@@ -13,13 +13,13 @@ use keyrum_tests::attestation::{Enclave, Hypervisor};
 use keyrum_tests::recipients::root_file;
 use serde_json::{Value, json};
 
-use crate::foretold::Foreteller;
-use crate::matrix::{
+use crate::authorization::foretold::Foreteller;
+use crate::authorization::matrix::{
     AT_A_TIME, Need, SHOWN, actions, expected, judge, needs, on_a_key, start_with,
 };
-use crate::people::{At, OWNER, People, Person, on_key, own};
-use crate::requests::{Bench, Prepared, Setting, blob, root_statement};
-use crate::table::{Table, golden, markdown};
+use crate::authorization::people::{At, OWNER, People, Person, on_key, own};
+use crate::authorization::requests::{Bench, Prepared, Setting, blob, root_statement};
+use crate::authorization::table::{Table, golden, markdown};
 
 struct Case {
     request: &'static str,

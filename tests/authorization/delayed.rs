@@ -4,10 +4,10 @@ use futures_util::StreamExt as _;
 use keyrum_tests::wait;
 use serde_json::json;
 
-use crate::matrix::{AT_A_TIME, Need, expected, needs, start_with};
-use crate::people::{At, OWNER, People, Person};
-use crate::requests::{Bench, Setting};
-use crate::table::Table;
+use crate::authorization::matrix::{AT_A_TIME, Need, expected, needs, start_with};
+use crate::authorization::people::{At, OWNER, People, Person};
+use crate::authorization::requests::{Bench, Setting};
+use crate::authorization::table::Table;
 
 /// Whether the request of a row worked with a token, and not without it a moment later; if it did, its lag
 /// was so short that nothing is shown.

@@ -3,8 +3,8 @@
 use keyrum_tests::http::Raw;
 use serde_json::{Value, json};
 
-use crate::people::{At, Person};
-use crate::requests::Prepared;
+use crate::authorization::people::{At, Person};
+use crate::authorization::requests::Prepared;
 
 /// Whoever asks the console.
 pub(crate) struct Foreteller {

@@ -3,9 +3,9 @@
 use keyrum_tests::wait;
 use serde_json::{Value, json};
 
-use crate::matrix::start;
-use crate::people::{Answer, OTHER, OWNER, People, Person, own};
-use crate::requests::{Bench, blob, root_statement};
+use crate::authorization::matrix::start;
+use crate::authorization::people::{Answer, OTHER, OWNER, People, Person, own};
+use crate::authorization::requests::{Bench, blob, root_statement};
 
 fn allowed(answer: &Answer) -> bool {
     match answer {
@@ -309,7 +309,7 @@ async fn other_accounts_cannot_tell_what_is_there() {
     let absent_mrk = format!("{prefix}key/mrk-00000000000000000000000000000000");
     let aliased = format!("{prefix}{alias}");
     let absent_alias = format!("{prefix}alias/not-there");
-    let matrix = crate::table::Table::read(include_str!("matrix.tsv"));
+    let matrix = crate::authorization::table::Table::read(include_str!("matrix.tsv"));
     let mut asked = 0;
     for stranger in &strangers {
         for row in &matrix.rows {

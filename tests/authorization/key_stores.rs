@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::matrix::start_with;
-use crate::people::{OWNER, People, own};
+use crate::authorization::matrix::start_with;
+use crate::authorization::people::{OWNER, People, own};
 
 /// Each operation, as a request that would be taken or told that there is no such store.
 fn requests() -> Vec<(&'static str, Value)> {

@@ -11,10 +11,10 @@ use futures_util::StreamExt as _;
 use keyrum_tests::Dev;
 use keyrum_tests::sdk::{HERE, THERE, UNSEEN};
 
-use crate::foretold::Foreteller;
-use crate::people::{Answer, At, OTHER, OWNER, People, Person, known, on_key, own};
-use crate::requests::{Bench, Prepared, Setting, root_statement};
-use crate::table::{Table, golden, markdown};
+use crate::authorization::foretold::Foreteller;
+use crate::authorization::people::{Answer, At, OTHER, OWNER, People, Person, known, on_key, own};
+use crate::authorization::requests::{Bench, Prepared, Setting, root_statement};
+use crate::authorization::table::{Table, golden, markdown};
 
 /// Where the results are shown.
 pub(crate) const SHOWN: &str = "docs/authorization.md";

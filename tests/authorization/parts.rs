@@ -3,10 +3,12 @@
 use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 
-use crate::matrix::{AT_A_TIME, Need, SHOWN, actions, expected, judge, needs, on_a_key, start};
-use crate::people::{OWNER, People, Person, on_key, own};
-use crate::requests::{Setting, of_new_key, root_statement};
-use crate::table::{Table, golden, markdown};
+use crate::authorization::matrix::{
+    AT_A_TIME, Need, SHOWN, actions, expected, judge, needs, on_a_key, start,
+};
+use crate::authorization::people::{OWNER, People, Person, on_key, own};
+use crate::authorization::requests::{Setting, of_new_key, root_statement};
+use crate::authorization::table::{Table, golden, markdown};
 
 const KEYS: &str = "arn:aws:kms:*:*:key/*";
 const ALIASES: &str = "arn:aws:kms:*:*:alias/*";

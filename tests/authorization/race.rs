@@ -8,8 +8,8 @@ use keyrum_tests::{Cluster, Shape, wait};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::people::{At, OWNER, People, Person, known, on_key, own};
-use crate::requests::{Bench, blob, root_statement};
+use crate::authorization::people::{At, OWNER, People, Person, known, on_key, own};
+use crate::authorization::requests::{Bench, blob, root_statement};
 
 /// From when a request was sent until it was answered.
 #[derive(Debug, Clone, Copy)]
@@ -59,7 +59,7 @@ impl User<'_> {
             let answer = self.at.bytes(self.person, self.operation, &self.body).await;
             let end = Instant::now();
             // A node that is down, or a Region without a leader, says nothing about rights.
-            let allowed = match answer.as_ref().map(crate::people::read) {
+            let allowed = match answer.as_ref().map(crate::authorization::people::read) {
                 Ok(Ok(_)) => true,
                 Ok(Err((code, _))) if code == "AccessDeniedException" => false,
                 _ => {
@@ -86,7 +86,7 @@ async fn change(bench: &Bench, operation: &'static str, body: &Value) -> (Span, 
     let begin = Instant::now();
     let answer = wait::until(operation, wait::LONG, async || {
         let answer = bench.here.bytes(&bench.keeper, operation, body).await;
-        match crate::people::read(answer.as_ref().ok()?) {
+        match crate::authorization::people::read(answer.as_ref().ok()?) {
             Ok(answer) => Some(answer),
             // An earlier attempt of this change did it.
             Err((code, _)) if operation == "RevokeGrant" && code == "NotFoundException" => {

@@ -9,7 +9,7 @@ use keyrum_tests::import::wrap;
 use keyrum_tests::wait;
 use serde_json::{Value, json};
 
-use crate::people::{Answer, At, OWNER, Person, on_key, policy};
+use crate::authorization::people::{Answer, At, OWNER, Person, on_key, policy};
 
 /// What all requests of a test share.
 pub(crate) struct Bench {

@@ -4,9 +4,9 @@ use keyrum_tests::http::Raw;
 use keyrum_tests::sdk::UNSEEN;
 use serde_json::{Value, json};
 
-use crate::matrix::start;
-use crate::people::{Answer, At, OTHER, OWNER, People, Person, on_key, own, policy};
-use crate::requests::{Bench, blob, root_statement};
+use crate::authorization::matrix::start;
+use crate::authorization::people::{Answer, At, OTHER, OWNER, People, Person, on_key, own, policy};
+use crate::authorization::requests::{Bench, blob, root_statement};
 
 /// The text between two tags of an XML document.
 fn element<'x>(xml: &'x str, name: &str) -> &'x str {

@@ -10,7 +10,7 @@ use keyrum_tests::{Cluster, Shape, wait};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::peers::{Stranger, greet};
+use crate::cluster::peers::{Stranger, greet};
 
 fn said(output: &Output) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();

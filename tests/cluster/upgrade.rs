@@ -55,7 +55,7 @@ fn status(folder: &Path, node: &str) -> Option<Value> {
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_are_upgraded_one_after_the_other() {
     let Some(former) = std::env::var_os("KEYRUM_FORMER_BIN").map(PathBuf::from) else {
-        println!("left out: KEYRUM_FORMER_BIN names no program of an earlier version");
+        keyrum_prerequisites::Prerequisite::Released.skip();
         return;
     };
     let folder = tempfile::tempdir().unwrap();

@@ -7,7 +7,7 @@ use keyrum_tests::http::Raw;
 use keyrum_tests::wait;
 use serde_json::Value;
 
-use crate::seen::Seen;
+use crate::conformance::seen::Seen;
 
 /// A caller of one account in one Region.
 #[derive(Clone)]

@@ -5,7 +5,7 @@ use base64::prelude::BASE64_STANDARD;
 use keyrum_tests::import::{openssl, wrap};
 use serde_json::{Value, json};
 
-use crate::kms::Kms;
+use crate::conformance::kms::Kms;
 
 /// A kind of key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
-use crate::kms::{Answer, Kms, Refused};
+use crate::conformance::kms::{Answer, Kms, Refused};
 
 static MODEL: LazyLock<Value> = LazyLock::new(|| {
     let text = include_bytes!("../../crates/server/model/kms-service-model.json");

@@ -7,8 +7,8 @@ use keyrum_tests::{Dev, wait};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::kms::{Kms, Refused};
-use crate::prepared::{Bench, Fresh, KINDS, Kind, NO_GRANT, Prepared, new_key};
+use crate::conformance::kms::{Kms, Refused};
+use crate::conformance::prepared::{Bench, Fresh, KINDS, Kind, NO_GRANT, Prepared, new_key};
 
 /// The real service's documented table, with what its footnotes say clients see.
 const TABLE: &str = include_str!("key-states.csv");
@@ -312,7 +312,7 @@ async fn bring_into(kms: &Kms, state: &str, id: &str) {
 /// reason.
 #[test]
 fn the_table_is_the_whole() {
-    let known: Vec<_> = crate::seen::operations().collect();
+    let known: Vec<_> = crate::conformance::seen::operations().collect();
     for row in lines().skip(1) {
         assert!(known.contains(&row[0]), "{row:?}");
     }

@@ -86,7 +86,7 @@ fn middle(mut all: Vec<f64>) -> f64 {
 async fn what_an_open_page_costs() {
     let dev = Dev::start(&["--ephemeral"]).await;
     let url = &dev.ready.endpoint;
-    let Some(mut page) = Page::open("what_an_open_page_costs", &dev, "/") else {
+    let Some(mut page) = Page::open(&dev, "/") else {
         return;
     };
     let (server, browser) = (dev.pid(), page.browser.pid());

@@ -5,8 +5,8 @@ use keyrum_tests::Dev;
 use keyrum_tests::http::Raw;
 use serde_json::{Value, json};
 
-use crate::page::Page;
-use crate::{ACCOUNT, REGION, client, small};
+use crate::console::page::Page;
+use crate::console::{ACCOUNT, REGION, client, small};
 
 const STRANGER: &str = "444455556666";
 
@@ -16,7 +16,7 @@ const STRANGER: &str = "444455556666";
 async fn a_denied_call_is_explained() {
     const HOSTILE: &str = "</script><img src=x onerror='window.broken=1'><b id=bold>x</b>";
     let dev = small().await;
-    let Some(mut page) = Page::open("a_denied_call_is_explained", &dev, "/") else {
+    let Some(mut page) = Page::open(&dev, "/") else {
         return;
     };
     let own = format!("arn:aws:iam::{ACCOUNT}:root");
@@ -108,7 +108,7 @@ access_keys = [{ id = "AKIANOBODY0000000001", secret = "the/secret+of=nobody/001
     std::fs::write(&file, NOBODY).unwrap();
     let identities = ["--identities", file.to_str().unwrap()];
     let dev = Dev::start(&[&["--ephemeral", "--nodes", "1"][..], &identities].concat()).await;
-    let Some(mut page) = Page::open("a_call_without_a_key_is_asked_about", &dev, "/#/calls") else {
+    let Some(mut page) = Page::open(&dev, "/#/calls") else {
         return;
     };
     page.says("Nobody has called").await;
@@ -129,7 +129,7 @@ access_keys = [{ id = "AKIANOBODY0000000001", secret = "the/secret+of=nobody/001
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_is_shown_as_it_was() {
     let dev = small().await;
-    let Some(mut page) = Page::open("a_key_is_shown_as_it_was", &dev, "/") else {
+    let Some(mut page) = Page::open(&dev, "/") else {
         return;
     };
     let kms = client(&dev);

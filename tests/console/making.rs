@@ -18,7 +18,7 @@ use super::{ACCOUNT, Page, REGION, client, small};
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_is_made_in_a_custom_key_store() {
     let dev = small().await;
-    let Some(mut page) = Page::open("a_key_is_made_in_a_custom_key_store", &dev, "/") else {
+    let Some(mut page) = Page::open(&dev, "/") else {
         return;
     };
     page.go(&format!("#/stores/{REGION}"));
@@ -73,7 +73,7 @@ async fn a_key_is_made_in_a_custom_key_store() {
 #[tokio::test(flavor = "multi_thread")]
 async fn private_keys_and_hmac_keys_are_imported() {
     let dev = small().await;
-    let Some(mut page) = Page::open("private_keys_and_hmac_keys_are_imported", &dev, "/") else {
+    let Some(mut page) = Page::open(&dev, "/") else {
         return;
     };
     let kms = client(&dev);

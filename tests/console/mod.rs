@@ -45,7 +45,7 @@ async fn policy(kms: &Client, key: &str) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_is_made_step_by_step() {
     let dev = small().await;
-    let Some(mut page) = Page::open("a_key_is_made_step_by_step", &dev, "/") else {
+    let Some(mut page) = Page::open(&dev, "/") else {
         return;
     };
     let kms = client(&dev);
@@ -158,7 +158,7 @@ async fn a_key_is_made_step_by_step() {
 async fn material_is_imported() {
     const MATERIAL: &[u8; 32] = b"32 bytes that somebody else made";
     let dev = small().await;
-    let Some(mut page) = Page::open("material_is_imported", &dev, "/") else {
+    let Some(mut page) = Page::open(&dev, "/") else {
         return;
     };
     let kms = client(&dev);
@@ -216,7 +216,7 @@ async fn calls_are_from_whom_the_person_chose() {
         "/../cluster-config/identities.toml"
     );
     let dev = Dev::start(&["--ephemeral", "--nodes", "1", "--identities", file]).await;
-    let Some(mut page) = Page::open("calls_are_from_whom_the_person_chose", &dev, "/") else {
+    let Some(mut page) = Page::open(&dev, "/") else {
         return;
     };
     page.press("Acting as test").await;
@@ -246,7 +246,7 @@ async fn calls_are_from_whom_the_person_chose() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_family_moves_to_another_region() {
     let dev = small().await;
-    let Some(mut page) = Page::open("a_family_moves_to_another_region", &dev, "/") else {
+    let Some(mut page) = Page::open(&dev, "/") else {
         return;
     };
     let kms = client(&dev);
@@ -304,7 +304,7 @@ async fn markup_stays_text() {
     // What tags and grants may hold.
     const TAG: &str = "a=b/c:d@e +_.-";
     let dev = small().await;
-    let Some(mut page) = Page::open("markup_stays_text", &dev, "/_keyrum/console/") else {
+    let Some(mut page) = Page::open(&dev, "/_keyrum/console/") else {
         return;
     };
     let kms = client(&dev);
@@ -391,8 +391,7 @@ async fn markup_stays_text() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_is_killed_by_button_while_calls_go_on() {
     let dev = Dev::start(&["--ephemeral"]).await;
-    let Some(mut page) = Page::open("a_leader_is_killed_by_button_while_calls_go_on", &dev, "/")
-    else {
+    let Some(mut page) = Page::open(&dev, "/") else {
         return;
     };
     let steady = Steady::start(vec![client(&dev)]);
@@ -485,7 +484,7 @@ async fn strangers_get_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_view_fits_its_window() {
     let dev = small().await;
-    let Some(mut page) = Page::open("every_view_fits_its_window", &dev, "/") else {
+    let Some(mut page) = Page::open(&dev, "/") else {
         return;
     };
     let made = client(&dev)

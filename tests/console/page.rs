@@ -28,13 +28,13 @@ pub(crate) struct Page {
 
 impl Page {
     /// Opens it as people do; `None` where there is no browser.
-    pub(crate) fn open(test: &str, dev: &Dev, path: &str) -> Option<Self> {
-        Self::at(test, &dev.ready.endpoint, path)
+    pub(crate) fn open(dev: &Dev, path: &str) -> Option<Self> {
+        Self::at(&dev.ready.endpoint, path)
     }
 
     /// Opens that of an endpoint.
-    pub(crate) fn at(test: &str, endpoint: &str, path: &str) -> Option<Self> {
-        let mut browser = Browser::start(test)?;
+    pub(crate) fn at(endpoint: &str, path: &str) -> Option<Self> {
+        let mut browser = Browser::start()?;
         browser.shape(1280, 900, false);
         browser.visit(endpoint, path);
         browser.value(&format!("{{ {FIND} }}"));

@@ -22,8 +22,7 @@ async fn a_guarded_cluster_is_shown_to_who_runs_it() {
     let mut cluster = Cluster::up(&shape).await;
     let token = cluster.data().join(REGION).join("node-1/admin.token");
     let token = std::fs::read_to_string(token).unwrap();
-    let test = "a_guarded_cluster_is_shown_to_who_runs_it";
-    if let Some(mut page) = Page::at(test, cluster.endpoint(), "/") {
+    if let Some(mut page) = Page::at(cluster.endpoint(), "/") {
         page.says("Who runs this cluster?").await;
         page.enter("Operator", "another").await;
         page.press("Open").await;
@@ -106,11 +105,10 @@ async fn a_page_outlives_its_server() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().to_str().unwrap().to_owned();
     let dev = Dev::start(&["--data", &data, "--nodes", "1"]).await;
-    let test = "a_page_outlives_its_server";
-    let Some(mut page) = Page::open(test, &dev, "/") else {
+    let Some(mut page) = Page::open(&dev, "/") else {
         return;
     };
-    let mut second = Page::open(test, &dev, "/").unwrap();
+    let mut second = Page::open(&dev, "/").unwrap();
     page.press(&format!("Pause {REGION}/1")).await;
     second.press(&format!("Resume {REGION}/1")).await;
     page.says(&format!("{REGION}/1 goes on")).await;
@@ -133,8 +131,7 @@ async fn a_page_outlives_its_server() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_not_ready_shows_the_cause() {
     let cluster = Cluster::up(&Shape::one_region(2)).await;
-    let test = "a_node_that_is_not_ready_shows_the_cause";
-    let Some(mut page) = Page::at(test, cluster.endpoint(), "/") else {
+    let Some(mut page) = Page::at(cluster.endpoint(), "/") else {
         return;
     };
     page.press(&format!("Cut off {REGION}/2")).await;

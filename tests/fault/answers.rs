@@ -5,7 +5,7 @@ use aws_sdk_kms::primitives::Blob;
 use keyrum_tests::Shape;
 use keyrum_tests::http::Raw;
 
-use crate::*;
+use crate::fault::*;
 
 /// The error's name that a call ended with, or `ok`.
 fn ended<T, E: ProvideErrorMetadata>(result: Result<T, E>) -> String {

@@ -2,7 +2,7 @@
 
 use keyrum_tests::{Cluster, Dev, Shape, keyrum, wait};
 
-use crate::*;
+use crate::fault::*;
 
 /// Catches a name that acts on something else, a refusal that does not say what there is, and one
 /// that leaves a part of a fault in force.

@@ -7,7 +7,7 @@ use keyrum_tests::writers::{self, Writers};
 use keyrum_tests::{Cluster, Dev, Shape, wait};
 use tokio::time::Instant;
 
-use crate::*;
+use crate::fault::*;
 
 async fn condition(cluster: &Cluster, node: &str) -> String {
     let lines = cluster.status().await;

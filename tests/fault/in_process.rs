@@ -7,7 +7,7 @@ use keyrum_tests::http::Raw;
 use keyrum_tests::{Dev, keyrum, wait};
 use tokio::io::AsyncReadExt as _;
 
-use crate::*;
+use crate::fault::*;
 
 /// Runs a command about the nodes; its exit and its words.
 fn ask(dev: &Dev, args: &[&str]) -> (bool, String) {

@@ -7,7 +7,7 @@ use keyrum_tests::sdk::{self, Failed, failed};
 use keyrum_tests::{Cluster, Shape, wait};
 use tokio::time::Instant;
 
-use crate::*;
+use crate::fault::*;
 
 /// What a node answers about a key's description by this mode of reading; `None` for an error.
 async fn described(url: &str, key: &str, mode: &str) -> Option<String> {

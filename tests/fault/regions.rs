@@ -4,7 +4,7 @@ use aws_sdk_kms::types::KeyState;
 use keyrum_tests::sdk::{Failed, THERE, failed};
 use keyrum_tests::{Cluster, Shape, wait};
 
-use crate::*;
+use crate::fault::*;
 
 async fn state(kms: &Client, key: &str) -> Option<KeyState> {
     let shown = kms.describe_key().key_id(key).send().await.ok()?;

@@ -4,7 +4,7 @@ use keyrum_tests::http::Raw;
 use keyrum_tests::{Cluster, Shape, wait};
 use serde_json::{Value, json};
 
-use crate::*;
+use crate::fault::*;
 
 const ACCOUNT: &str = "111122223333";
 

@@ -6,6 +6,7 @@ use std::os::unix::process::parent_id;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use keyrum_prerequisites::{Prerequisite, current_test, network_tools};
 use keyrum_tests::keyrum;
 
 /// Programs that only administrators have in their path.
@@ -14,9 +15,9 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 /// Debian's `faketime`: the machine's clock is what a variable says, to a process that loads it.
 const OTHER_CLOCK: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 
-/// Runs the test that is called so in a network of its own. Gives whether this is the process in it, which does the
+/// Runs the current test in a network of its own. Gives whether this is the process in it, which does the
 /// work; the other one waits for that.
-pub(crate) fn enter(test: &str) -> bool {
+pub(crate) fn enter() -> bool {
     let network = |pid: u32| std::fs::read_link(format!("/proc/{pid}/ns/net")).ok();
     if network(std::process::id()) != network(parent_id()) {
         return true;
@@ -31,18 +32,23 @@ pub(crate) fn enter(test: &str) -> bool {
         let probe = inside(Path::new(program)).args(words.split(' ')).output();
         probe.is_ok_and(|output| output.status.success())
     };
-    if !works("ip", "link add probe type bridge") || !works("nft", "add table inet probe") {
-        println!(
-            "left out: this user may not make network namespaces, or unshare, ip or nft are missing"
-        );
+    let is_allowed =
+        || works("ip", "link add probe type bridge") && works("nft", "add table inet probe");
+    if !network_tools() || !Prerequisite::Namespaces.check(is_allowed()) {
         return false;
     }
+    let test = current_test();
     let own = std::env::current_exe().unwrap();
-    let status = inside(&own)
-        .args(["--exact", test, "--nocapture"])
+    let output = inside(&own)
+        .args(["--exact", &test, "--nocapture"])
         .env("KEYRUM_BIN", keyrum())
-        .status();
-    assert!(status.unwrap().success(), "{test} failed in its network");
+        .stderr(Stdio::inherit())
+        .output()
+        .unwrap();
+    // A name that matches no test would succeed too.
+    let printed = String::from_utf8_lossy(&output.stdout);
+    let passed = output.status.success() && printed.contains(" 1 passed;");
+    assert!(passed, "{test} failed in its network:\n{printed}");
     false
 }
 
@@ -158,7 +164,7 @@ impl Host {
 
     /// Whether its clock can differ from the others', for which there is no namespace.
     pub(crate) fn has_own_clock(&self) -> bool {
-        Path::new(OTHER_CLOCK).exists()
+        Prerequisite::Faketime.check(Path::new(OTHER_CLOCK).exists())
     }
 
     /// What a node has printed on this host.

@@ -11,8 +11,8 @@ use keyrum_tests::writers::{self, Writers};
 use keyrum_tests::{keyrum, wait};
 use tempfile::TempDir;
 
-use crate::REGIONS;
-use crate::net::{Host, enter, make_network, run};
+use crate::hosts::REGIONS;
+use crate::hosts::net::{Host, enter, make_network, run};
 
 /// The hosts are known by an IPv4 address, a name and an IPv6 address.
 const ADDRESSES: [&str; 3] = ["10.77.0.1", "two.example", "fd77::3"];
@@ -180,7 +180,7 @@ async fn go_on(writers: &Writers) {
 /// room on its disk, an acknowledged change that is lost with it, and a host that nobody finds again at its new address.
 #[test]
 fn any_host_may_go() {
-    if enter("three::any_host_may_go") {
+    if enter() {
         tokio::runtime::Runtime::new()
             .unwrap()
             .block_on(lose_hosts());
@@ -246,7 +246,7 @@ async fn lose_hosts() {
 /// that leads nowhere, a clock that is wrong, a node that comes back without its data, and one that two hosts run.
 #[test]
 fn mistakes_are_named() {
-    if enter("three::mistakes_are_named") {
+    if enter() {
         tokio::runtime::Runtime::new()
             .unwrap()
             .block_on(make_mistakes());

@@ -73,7 +73,9 @@ fn mistakes_in_rust_are_caught_and_repairs_are_not() {
 
 /// The same in Python.
 #[test]
-#[ignore = "needs boto3"]
 fn boto3_mistakes_are_caught_and_repairs_are_not() {
+    if !keyrum_prerequisites::boto3() {
+        return;
+    }
     all_are_caught(|name| vec!["python3".to_owned(), format!("examples/{name}.py")]);
 }

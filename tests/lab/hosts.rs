@@ -5,8 +5,8 @@ use std::process::Command;
 
 use keyrum_tests::keyrum;
 
-use crate::packets::allowed;
-use crate::run::{CREATE_KEY, run, words};
+use crate::lab::packets::allowed;
+use crate::lab::run::{CREATE_KEY, run, words};
 
 /// The second host loses power, with its node of each Region, and comes back; then a leader is cut off.
 const SCENARIO: &str = r#"

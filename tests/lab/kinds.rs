@@ -2,7 +2,7 @@
 
 use keyrum_lab::scenario::{FaultKind, Scenario, Setting, Stage};
 
-use crate::run::{run, words};
+use crate::lab::run::{run, words};
 
 const STAGE: Stage = Stage::Processes { power_loss: false };
 

@@ -4,9 +4,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use keyrum_prerequisites::{Prerequisite, network_tools};
 use keyrum_tests::keyrum;
 
-use crate::run::{run, words};
+use crate::lab::run::{run, words};
 
 const SCENARIO: &str = r#"
 title = "packets"
@@ -58,6 +59,9 @@ grep -q '"KeyState":"Enabled"' <&3 || exit 9
 
 /// Whether this machine gives a network in which packets may be dropped, as the tools themselves say.
 pub(crate) fn allowed() -> bool {
+    if !network_tools() {
+        return false;
+    }
     let script = "PATH=$PATH:/usr/sbin:/sbin; ip link set lo up && nft add table ip probe";
     let ways = [&["--net"][..], &["--user", "--map-root-user", "--net"]];
     let allowed = ways.iter().any(|way| {
@@ -65,10 +69,7 @@ pub(crate) fn allowed() -> bool {
         let probe = probe.args(*way).args(["--", "sh", "-c", script]).output();
         probe.is_ok_and(|output| output.status.success())
     });
-    if !allowed {
-        println!("left out: this machine has no network namespaces with nftables, or gives none");
-    }
-    allowed
+    Prerequisite::Namespaces.check(allowed)
 }
 
 /// Catches faults that drop no packets, or more than theirs for good; that are not counted; and a

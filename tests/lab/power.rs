@@ -4,7 +4,7 @@ use std::process::Command;
 
 use keyrum_tests::{keyrum, powerloss_library};
 
-use crate::run::{run_with, words};
+use crate::lab::run::{run_with, words};
 
 /// All nodes of a Region restart, so that what they did before is on their disks; then they lose power.
 const BLACKOUT: &str = r#"

@@ -5,7 +5,7 @@ use std::process::Command;
 use keyrum_lab::experiment::{Holds, Outcome};
 use keyrum_tests::keyrum;
 
-use crate::run::{CREATE_KEY, run, words};
+use crate::lab::run::{CREATE_KEY, run, words};
 
 const ONE_NODE: &str = "title = \"a program\"\nabout = \"In its own words.\"\nminutes = 0.05\n\
                         [topology]\nregions = 1\nnodes = 1\n";

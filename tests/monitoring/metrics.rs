@@ -163,7 +163,7 @@ fn accepted(args: &[&str], input: &str) {
     command.args(args).stdin(Stdio::piped());
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let Ok(mut child) = command.spawn() else {
-        eprintln!("promtool {args:?} is left out: it is not installed");
+        keyrum_prerequisites::Prerequisite::Promtool.skip();
         return;
     };
     let mut stdin = child.stdin.take().unwrap();

@@ -6,7 +6,7 @@ use keyrum_tests::http::Raw;
 use keyrum_tests::sdk::HERE;
 use keyrum_tests::{Cluster, Dev, Node, Ready, Shape, keyrum, wait};
 
-use crate::metrics::{page, sum};
+use crate::monitoring::metrics::{page, sum};
 
 /// Runs a command against the cluster, checks its exit code, and returns all of its output.
 fn run(cluster: &Ready, line: &str, code: i32) -> String {

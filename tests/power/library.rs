@@ -17,6 +17,7 @@ const VICTIM: &str = "KEYRUM_TESTS_VICTIM";
 
 /// No test by itself: what the victim of the next test's power loss does. Would catch nothing.
 #[test]
+#[ignore = "started by the other tests"]
 fn victim() {
     let Some(folder) = std::env::var_os(VICTIM) else {
         return;
@@ -75,7 +76,12 @@ async fn lose_power(lying: bool, set: impl FnOnce(&Switch)) -> (tempfile::TempDi
     let switch = Switch::new(folder.path());
     set(&switch);
     let mut victim = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "library::victim", "--nocapture"])
+        .args([
+            "--exact",
+            "power::library::victim",
+            "--ignored",
+            "--nocapture",
+        ])
         .env(VICTIM, &machine)
         .envs(switch.environment(&machine, lying))
         .stdin(Stdio::piped())

@@ -9,7 +9,7 @@ use keyrum_tests::switch::Switch;
 use keyrum_tests::{Cluster, Shape, wait};
 use tokio::task::JoinSet;
 
-use crate::nodes::lose_power;
+use crate::power::nodes::lose_power;
 
 /// Keys that get one description after the other at the same time.
 const KEYS: usize = 8;

@@ -3,7 +3,7 @@
 use keyrum_tests::sdk::{Failed, failed};
 use keyrum_tests::{Cluster, Shape, wait};
 
-use crate::relatives::{REGIONS, Relatives, dev, family};
+use crate::regions::relatives::{REGIONS, Relatives, dev, family};
 
 /// Catches a replica that its Region does not know yet when ReplicateKey has answered: programs ask there at
 /// once, for its description or to tag it.

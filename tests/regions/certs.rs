@@ -4,7 +4,7 @@ use keyrum_tests::certificates::terms;
 use keyrum_tests::steady::Steady;
 use keyrum_tests::{Cluster, Shape, sdk};
 
-use crate::relatives::{REGIONS, Relatives};
+use crate::regions::relatives::{REGIONS, Relatives};
 
 /// Catches a rotation, of certificates or of the authority, that fails a call in either Region,
 /// costs one of them its leader, or stops messages between them.

@@ -3,7 +3,7 @@
 use aws_sdk_kms::types::KeyState;
 use keyrum_tests::sdk::refused;
 
-use crate::relatives::{REGIONS, Relatives, advance, dev, family};
+use crate::regions::relatives::{REGIONS, Relatives, advance, dev, family};
 
 /// Catches a primary that goes before its replicas or without a whole wait of its own after them, waits for
 /// ever after they are gone, shows a date that nobody knows yet, or does not come back when its deletion is

@@ -6,7 +6,7 @@ use aws_sdk_kms::types::KeyState;
 use keyrum_tests::{Cluster, Shape, wait};
 use tokio::time::Instant;
 
-use crate::relatives::{REGIONS, Relatives};
+use crate::regions::relatives::{REGIONS, Relatives};
 
 fn apart(between: [&str; 2], rest: &str) -> String {
     let [one, other] = between;

@@ -3,7 +3,7 @@
 use aws_sdk_kms::types::KeyState;
 use keyrum_tests::sdk::refused;
 
-use crate::relatives::{REGIONS, Relatives, dev};
+use crate::regions::relatives::{REGIONS, Relatives, dev};
 
 /// Catches a wrong name or text, and checks in another order than the service's.
 #[tokio::test]

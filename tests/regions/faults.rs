@@ -7,7 +7,7 @@ use keyrum_tests::sdk::{Failed, failed};
 use keyrum_tests::{Cluster, Shape, wait};
 use tokio::time::Instant;
 
-use crate::relatives::{REGIONS, Relatives, family};
+use crate::regions::relatives::{REGIONS, Relatives, family};
 
 fn shape() -> Shape {
     Shape {

@@ -2,9 +2,9 @@
 
 use keyrum_tests::{Cluster, Shape, wait};
 
-use crate::faults::leader;
-use crate::relatives::{REGIONS, Relatives};
-use crate::storm::messages_were_taken_once;
+use crate::regions::faults::leader;
+use crate::regions::relatives::{REGIONS, Relatives};
+use crate::regions::storm::messages_were_taken_once;
 
 const FAMILIES: usize = 10;
 

@@ -7,8 +7,8 @@ use keyrum_tests::sdk::{Failed, failed, refused};
 use keyrum_tests::{Cluster, Dev, Shape, wait};
 use tokio::time::Instant;
 
-use crate::faults::leader;
-use crate::relatives::{REGIONS, Relatives};
+use crate::regions::faults::leader;
+use crate::regions::relatives::{REGIONS, Relatives};
 
 const HOLD: Duration = Duration::from_secs(2);
 

@@ -249,8 +249,10 @@ for region in REGIONS:
 /// Catches temporary credentials that a plain client cannot get or use, in either Region, or that are
 /// taken although they were changed.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs python3 with boto3"]
 async fn boto3_acts_as_a_role_in_every_region() {
+    if !keyrum_prerequisites::boto3() {
+        return;
+    }
     let folder = tempfile::tempdir().expect("a temporary folder");
     let file = folder.path().join("identities.toml");
     std::fs::write(&file, FILE).expect("a file of identities");

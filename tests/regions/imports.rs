@@ -11,8 +11,8 @@ use keyrum_tests::import::wrap;
 use keyrum_tests::sdk::refused;
 use keyrum_tests::{Cluster, Shape, wait};
 
-use crate::faults::leader;
-use crate::relatives::{REGIONS, Relatives, dev};
+use crate::regions::faults::leader;
+use crate::regions::relatives::{REGIONS, Relatives, dev};
 
 impl Relatives {
     /// An import that never expires, with a token of that Region, not sent yet.

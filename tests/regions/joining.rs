@@ -9,7 +9,7 @@ use keyrum_tests::sdk::{Failed, failed, refused};
 use keyrum_tests::{Cluster, Dev, NodeLine, Shape, keyrum, sdk, wait};
 use rustix::process::Signal;
 
-use crate::relatives::{REGIONS, Relatives, advance};
+use crate::regions::relatives::{REGIONS, Relatives, advance};
 
 fn shape(nodes: u64) -> Shape {
     Shape {

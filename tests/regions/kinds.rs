@@ -3,7 +3,7 @@
 use aws_sdk_kms::primitives::Blob;
 use keyrum_tests::sdk::patiently;
 
-use crate::relatives::{REGIONS, Relatives, dev};
+use crate::regions::relatives::{REGIONS, Relatives, dev};
 
 impl Relatives {
     async fn sign(&self, region: &str, key: &str, algorithm: &str) -> Blob {

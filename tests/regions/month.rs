@@ -9,7 +9,7 @@ use keyrum_runtime::{Blocking, spawn};
 use keyrum_tests::{Cluster, Shape, sdk, wait};
 use serde_json::Value;
 
-use crate::relatives::{REGIONS, Relatives, family};
+use crate::regions::relatives::{REGIONS, Relatives, family};
 
 /// How many requests one node's answers are remembered for; see `state/src/dedup.rs`.
 const REMEMBERED: u32 = 1024;

@@ -8,7 +8,7 @@ use keyrum_tests::sdk::{Failed, failed};
 use keyrum_tests::wait;
 use serde_json::{Value, json};
 
-use crate::relatives::{REGIONS, Relatives, advance, dev, family};
+use crate::regions::relatives::{REGIONS, Relatives, advance, dev, family};
 
 /// What a resource reads: metadata, policy, rotation and tags, in this order.
 #[derive(Debug)]

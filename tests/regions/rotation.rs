@@ -3,7 +3,7 @@
 use keyrum_tests::sdk::refused;
 use keyrum_tests::wait;
 
-use crate::relatives::{REGIONS, Relatives, advance, dev};
+use crate::regions::relatives::{REGIONS, Relatives, advance, dev};
 
 impl Relatives {
     /// Waits until all members show the same current material, another than `former`.

@@ -4,7 +4,7 @@ use aws_sdk_kms::types::{KeyState, MultiRegionKeyType, Tag};
 use keyrum_tests::sdk::refused;
 use keyrum_tests::wait;
 
-use crate::relatives::{REGIONS, Relatives, advance, dev, family};
+use crate::regions::relatives::{REGIONS, Relatives, advance, dev, family};
 
 /// Catches a replica that answers wrongly before it is there or never comes, a ciphertext that a
 /// relative cannot open, a move that leaves two primaries or none, and a replica that cannot come

@@ -62,7 +62,7 @@ fn a_browser_shows_ten_thousand_calls() {
     let bytes = file.metadata().unwrap().len();
     println!("report of {} calls: {bytes} bytes", sample::CALLS);
     assert!(bytes < BYTES_MAX as u64, "{bytes}");
-    let Some(mut browser) = Browser::start("a_browser_shows_ten_thousand_calls") else {
+    let Some(mut browser) = Browser::start() else {
         return;
     };
     for (name, width, height, dark) in [
@@ -105,7 +105,7 @@ fn a_browser_shows_ten_thousand_calls() {
 fn the_timeline_can_be_used() {
     let folder = tempfile::tempdir().unwrap();
     let file = write(folder.path(), &sample::experiment());
-    let Some(mut browser) = Browser::start("the_timeline_can_be_used") else {
+    let Some(mut browser) = Browser::start() else {
         return;
     };
     browser.shape(DESK, 900, false);
@@ -210,7 +210,7 @@ fn hostile_text_stays_text() {
     experiment.calls[5].end_us = None;
     experiment.faults[0].until_us = None;
     let file = write(folder.path(), &experiment);
-    let Some(mut browser) = Browser::start("hostile_text_stays_text") else {
+    let Some(mut browser) = Browser::start() else {
         return;
     };
     browser.shape(PHONE, 844, false);
@@ -235,9 +235,7 @@ fn nothing_is_shown_as_nothing_and_verdicts_need_no_script() {
     let folder = tempfile::tempdir().unwrap();
     let mut experiment = sample::experiment();
     let file = write(folder.path(), &experiment);
-    let Some(mut browser) =
-        Browser::start("nothing_is_shown_as_nothing_and_verdicts_need_no_script")
-    else {
+    let Some(mut browser) = Browser::start() else {
         return;
     };
     browser.shape(PHONE, 844, false);

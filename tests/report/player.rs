@@ -41,7 +41,7 @@ fn a_run_can_be_played() {
     let folder = tempfile::tempdir().unwrap();
     let mut experiment = sample::experiment();
     let without = write(folder.path(), &experiment);
-    let Some(mut browser) = Browser::start("a_run_can_be_played") else {
+    let Some(mut browser) = Browser::start() else {
         return;
     };
     browser.shape(1600, 900, false);

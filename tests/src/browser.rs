@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use keyrum_prerequisites::{Prerequisite, succeeds};
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use serde_json::{Value, json};
 
@@ -21,9 +22,6 @@ use crate::wait;
 
 /// Names of the program, most wanted first.
 const NAMES: [&str; 3] = ["chromium", "chromium-browser", "google-chrome"];
-
-/// Set to `required`, a test fails where there is no browser, instead of saying that it was left out.
-const NEED: &str = "KEYRUM_BROWSER";
 
 /// A running browser with one page.
 #[derive(Debug)]
@@ -41,24 +39,11 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Starts one; `None`, said aloud, where there is none.
-    pub fn start(test: &str) -> Option<Self> {
-        let found = NAMES.into_iter().find(|name| {
-            let known = Command::new(name)
-                .arg("--version")
-                .stderr(Stdio::null())
-                .output();
-            known.is_ok_and(|output| output.status.success())
-        });
-        let Some(name) = found else {
-            assert!(
-                std::env::var_os(NEED).is_none_or(|need| need != "required"),
-                "{test}: {NEED}=required, but there is no chromium; `make browser` installs it"
-            );
-            // Not by a macro, whose words the test runner would keep to itself.
-            let line =
-                format!("{test}: SKIPPED, there is no chromium here; `make browser` installs it\n");
-            std::io::stderr().write_all(line.as_bytes()).unwrap();
+    /// Starts one, or records a skip and returns `None` if none is installed.
+    pub fn start() -> Option<Self> {
+        let mut names = NAMES.into_iter();
+        let Some(name) = names.find(|name| succeeds(name, &["--version"])) else {
+            Prerequisite::Browser.skip();
             return None;
         };
         let profile = tempfile::tempdir().unwrap();

@@ -20,11 +20,11 @@ pub struct SoftHsm {
 }
 
 impl SoftHsm {
-    /// Makes a token whose user has this password. `None`, and a word about it, where SoftHSM is not installed.
+    /// Makes a token whose user has this password. Records a skip and returns `None` without SoftHSM.
     pub fn new(password: &str) -> Option<Self> {
         let mut libraries = LIBRARIES.iter().map(PathBuf::from);
         let Some(library) = libraries.find(|library| library.exists()) else {
-            eprintln!("left out: PKCS#11 modules, since there is none of {LIBRARIES:?}");
+            keyrum_prerequisites::Prerequisite::SoftHsm.skip();
             return None;
         };
         let folder = tempfile::tempdir().expect("a temporary folder");

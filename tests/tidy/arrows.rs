@@ -21,12 +21,14 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("lab", &["server"]),
     ("node", &["server"]),
     ("keyrum", &["lab", "node"]),
-    ("tests", &["keyrum"]),
+    ("tests", &["keyrum", "prerequisites"]),
     ("benches", &["keyrum"]),
     // The handle of other people's tests: it knows the program's commands, and nothing of its code.
     ("cluster", &[]),
     // What the tests preload into a node's process: it knows files, and nothing of Keyrum.
     ("powerloss", &[]),
+    // What tests need of the machine.
+    ("prerequisites", &[]),
 ];
 
 /// Outside crates that only some of ours may know, and why.

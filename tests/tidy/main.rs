@@ -6,5 +6,6 @@ mod experiments;
 mod licences;
 mod links;
 mod planted;
+mod skips;
 mod text;
 mod tree;

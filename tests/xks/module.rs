@@ -10,7 +10,7 @@ use keyrum_types::{ConnectionError, KeyStoreType};
 use keyrum_xks::{CallError, Client, Hsm, ProxyError};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::{KEY, call};
+use crate::xks::{KEY, call};
 
 const PASSWORD: &str = "kmsPswd1";
 

@@ -285,8 +285,10 @@ for key, token in [('AKIADECLARED', None), ('ASIATEMPORARY', 'a+token/of==some l
 
 /// Catches a signature of boto3 or of the AWS CLI that does not hold, directly or behind the proxy.
 #[tokio::test]
-#[ignore = "needs python3 with boto3, and the AWS CLI"]
 async fn boto3_and_the_cli_sign_as_we_verify() {
+    if !keyrum_prerequisites::boto3() || !keyrum_prerequisites::aws_cli() {
+        return;
+    }
     let setting = setting(&World::real()).await;
     for url in setting.urls.clone() {
         let run = move || Command::new("python3").args(["-c", SCRIPT, &url]).output();

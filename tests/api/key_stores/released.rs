@@ -18,7 +18,7 @@ const DATA: &str = concat!(
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_cluster_gets_stores() {
     if !Path::new(DATA).exists() {
-        eprintln!("left out: released data, since there is no {DATA}");
+        keyrum_prerequisites::Prerequisite::Released.skip();
         return;
     }
     let folder = tempfile::tempdir().unwrap();

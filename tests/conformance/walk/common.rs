@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::kms::Kms;
-use crate::prepared::{Bench, Fresh, KINDS, Kind, Prepared, SYMMETRIC, new_key};
-use crate::seen::errors;
+use crate::conformance::kms::Kms;
+use crate::conformance::prepared::{Bench, Fresh, KINDS, Kind, Prepared, SYMMETRIC, new_key};
+use crate::conformance::seen::errors;
 
 /// A well-formed key id that no key has.
 const NOBODY: &str = "1234abcd-12ab-34cd-56ef-1234567890ab";

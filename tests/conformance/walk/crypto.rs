@@ -5,8 +5,8 @@ use keyrum_tests::wait;
 use serde_json::{Value, json};
 
 use super::CHINA;
-use crate::kms::Kms;
-use crate::prepared::{KINDS, Kind, SYMMETRIC, blob, bytes, new_key};
+use crate::conformance::kms::Kms;
+use crate::conformance::prepared::{KINDS, Kind, SYMMETRIC, blob, bytes, new_key};
 
 const CONTEXT: &str = "/EncryptionContext/purpose";
 

@@ -8,8 +8,8 @@ use keyrum_tests::{Dev, wait};
 use serde_json::json;
 
 use super::faults::requests;
-use crate::kms::Kms;
-use crate::prepared::{SYMMETRIC, new_key};
+use crate::conformance::kms::Kms;
+use crate::conformance::prepared::{SYMMETRIC, new_key};
 
 /// How large files may become, in units of 512 bytes: the requests' keys fit well.
 const LIMIT: u32 = 8192;

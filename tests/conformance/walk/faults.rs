@@ -7,9 +7,9 @@ use keyrum_tests::sdk::{HERE, THERE};
 use keyrum_tests::{Cluster, Shape, wait};
 use serde_json::{Value, json};
 
-use crate::kms::Kms;
-use crate::prepared::{Bench, Fresh, KINDS, SYMMETRIC, new_key};
-use crate::seen::{errors, operations};
+use crate::conformance::kms::Kms;
+use crate::conformance::prepared::{Bench, Fresh, KINDS, SYMMETRIC, new_key};
+use crate::conformance::seen::{errors, operations};
 
 fn only_reads(operation: &str) -> bool {
     let reads = [

@@ -6,8 +6,8 @@ use keyrum_tests::sdk;
 use serde_json::{Value, json};
 
 use super::lists::pages;
-use crate::kms::Kms;
-use crate::prepared::{KINDS, NO_GRANT, SYMMETRIC, new_key};
+use crate::conformance::kms::Kms;
+use crate::conformance::prepared::{KINDS, NO_GRANT, SYMMETRIC, new_key};
 
 /// What a symmetric encryption key can be granted for, and with it what any key can.
 const SYMMETRIC_OPERATIONS: [&str; 10] = [

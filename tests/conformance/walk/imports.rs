@@ -5,8 +5,8 @@ use keyrum_tests::import::{openssl, wrap};
 use serde_json::{Value, json};
 
 use super::{CHINA, rotation};
-use crate::kms::{Kms, Refused};
-use crate::prepared::{KINDS, Kind, SYMMETRIC, blob, bytes, import, new_key};
+use crate::conformance::kms::{Kms, Refused};
+use crate::conformance::prepared::{KINDS, Kind, SYMMETRIC, blob, bytes, import, new_key};
 
 const NEVER: &str = "KEY_MATERIAL_DOES_NOT_EXPIRE";
 

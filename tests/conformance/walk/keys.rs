@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::CHINA;
-use crate::kms::Kms;
-use crate::prepared::{SYMMETRIC, new_key};
+use crate::conformance::kms::Kms;
+use crate::conformance::prepared::{SYMMETRIC, new_key};
 
 /// A policy that lets its account do everything, told from others by its name.
 pub(super) fn policy(account: &str, name: &str) -> Value {

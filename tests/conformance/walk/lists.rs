@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::keys::policy;
-use crate::kms::Kms;
-use crate::prepared::{SYMMETRIC, new_key};
+use crate::conformance::kms::Kms;
+use crate::conformance::prepared::{SYMMETRIC, new_key};
 
 /// An operation's page limit and marker matter: pages differ in length, and in where they begin.
 pub(super) async fn pages(kms: &Kms, operation: &str, body: Value, items: &str) {

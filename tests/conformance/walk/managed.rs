@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::kms::Kms;
-use crate::prepared::{SYMMETRIC, blob, new_key};
+use crate::conformance::kms::Kms;
+use crate::conformance::prepared::{SYMMETRIC, blob, new_key};
 
 pub(super) async fn walk(kms: &Kms) {
     let own = new_key(kms, SYMMETRIC, false).await;

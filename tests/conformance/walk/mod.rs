@@ -23,8 +23,8 @@ use keyrum_tests::attestation::Hypervisor;
 use keyrum_tests::recipients::root_file;
 use keyrum_tests::sdk::{HERE, THERE, account_of};
 
-use crate::kms::Kms;
-use crate::seen::{Point, Seen, Way, all_points, operations};
+use crate::conformance::kms::Kms;
+use crate::conformance::seen::{Point, Seen, Way, all_points, operations};
 
 /// The Region of another partition, where China's algorithms are.
 const CHINA: &str = "cn-north-1";

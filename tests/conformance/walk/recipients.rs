@@ -5,8 +5,8 @@ use keyrum_tests::attestation::{Enclave, Hypervisor};
 use keyrum_tests::recipients::attested_now;
 use serde_json::{Value, json};
 
-use crate::kms::Kms;
-use crate::prepared::{KINDS, SYMMETRIC, blob, bytes, new_key};
+use crate::conformance::kms::Kms;
+use crate::conformance::prepared::{KINDS, SYMMETRIC, blob, bytes, new_key};
 
 /// Operations whose secret an enclave can have for itself, with the member that has it in the clear.
 const SECRETS: [(&str, &str); 5] = [

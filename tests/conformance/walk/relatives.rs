@@ -5,8 +5,8 @@ use keyrum_tests::wait;
 use serde_json::{Value, json};
 
 use super::keys::{locking, policy};
-use crate::kms::Kms;
-use crate::prepared::{Fresh, KINDS, SYMMETRIC, import, new_key};
+use crate::conformance::kms::Kms;
+use crate::conformance::prepared::{Fresh, KINDS, SYMMETRIC, import, new_key};
 
 async fn wait_for(kms: &Kms, id: &str, state: &str) {
     let what = format!("{state} in {}", kms.region);

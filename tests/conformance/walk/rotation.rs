@@ -4,8 +4,8 @@ use keyrum_tests::sdk::THERE;
 use keyrum_tests::{Dev, keyrum, wait};
 use serde_json::{Value, json};
 
-use crate::kms::Kms;
-use crate::prepared::{MAC, SYMMETRIC, new_key};
+use crate::conformance::kms::Kms;
+use crate::conformance::prepared::{MAC, SYMMETRIC, new_key};
 
 /// Moves the clocks of all Regions ahead.
 pub(super) fn advance(dev: &Dev, by: &str) {

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::CHINA;
-use crate::kms::Kms;
-use crate::prepared::{KINDS, Kind, MAC, blob, new_key};
+use crate::conformance::kms::Kms;
+use crate::conformance::prepared::{KINDS, Kind, MAC, blob, new_key};
 
 const ALGORITHMS: [(&str, &[&str]); 8] = [
     (

@@ -7,7 +7,7 @@ use super::*;
 /// Catches a Region that cannot fail over at 150 ms round-trip time, or loses an acknowledged write when it does.
 #[test]
 fn distant_hosts_survive_the_loss_of_their_leader() {
-    if enter("three::distant::distant_hosts_survive_the_loss_of_their_leader") {
+    if enter() {
         tokio::runtime::Runtime::new()
             .unwrap()
             .block_on(lose_the_leader());

@@ -10,7 +10,7 @@ const THIRD: &str = "ap-south-1";
 /// that cannot go on where it was stopped, and a Region that joins and is not known everywhere.
 #[test]
 fn certificates_and_regions_reach_every_host() {
-    if enter("three::grow::certificates_and_regions_reach_every_host") {
+    if enter() {
         tokio::runtime::Runtime::new().unwrap().block_on(grow());
     }
 }

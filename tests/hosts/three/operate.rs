@@ -31,7 +31,7 @@ impl Drop for Endpoint {
 /// go on, and one that comes back after it was, and takes part.
 #[test]
 fn a_host_is_replaced_from_any_other() {
-    if enter("three::operate::a_host_is_replaced_from_any_other") {
+    if enter() {
         tokio::runtime::Runtime::new()
             .unwrap()
             .block_on(replace_a_host());

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Storm;
 use super::dice::Dice;
-use crate::relatives::{REGIONS, family};
+use crate::regions::relatives::{REGIONS, family};
 
 /// For how long a call whose outcome is unknown may still come into force: a frozen node goes on
 /// where it was once it is resumed.

@@ -20,7 +20,7 @@ use self::dice::Dice;
 use self::kin::Family;
 pub(crate) use self::told::messages_were_taken_once;
 use self::troubles::{Fault, Troubles};
-use crate::relatives::{REGIONS, Relatives};
+use crate::regions::relatives::{REGIONS, Relatives};
 
 /// What a run must come to before it may end.
 struct Exercise {

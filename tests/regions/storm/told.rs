@@ -6,7 +6,7 @@ use aws_sdk_kms::types::KeyState;
 use keyrum_tests::{Cluster, wait};
 use serde_json::Value;
 
-use crate::relatives::{REGIONS, Relatives, family};
+use crate::regions::relatives::{REGIONS, Relatives, family};
 
 /// Everything that a family shares, as one member tells it.
 #[derive(Debug, Clone, PartialEq)]

@@ -8,7 +8,7 @@ use keyrum_tests::{Cluster, NodeLine, wait};
 use tokio::time::{Instant, sleep};
 
 use super::dice::Dice;
-use crate::relatives::REGIONS;
+use crate::regions::relatives::REGIONS;
 
 /// How long after a fault a Region may still be without a quorum: a node that comes back may need
 /// an election, and the machine is busy.

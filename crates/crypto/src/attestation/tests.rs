@@ -406,8 +406,10 @@ proptest! {
 
 /// Catches answers that a second implementation of CMS cannot read.
 #[test]
-#[ignore = "runs the openssl program, which is not everywhere"]
 fn openssl_reads_answers() {
+    if !keyrum_prerequisites::openssl() {
+        return;
+    }
     let folder = std::env::temp_dir().join(format!("keyrum-cms-{}", std::process::id()));
     fs::create_dir_all(&folder).unwrap();
     let attested = roots(&HYPERVISOR).verify(&document(), NOW).ok().unwrap();

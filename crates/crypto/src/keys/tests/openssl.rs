@@ -154,8 +154,10 @@ fn openssl(folder: &Path, arguments: &str) -> bool {
 
 /// Catches signatures, ciphertexts and private keys that openssl does not take.
 #[test]
-#[ignore = "runs the openssl program, which is not everywhere"]
 fn openssl_takes_what_is_made_here() {
+    if !keyrum_prerequisites::openssl() {
+        return;
+    }
     let entropy = CountingEntropy(7.into());
     let folder = std::env::temp_dir().join(format!("keyrum-openssl-{}", std::process::id()));
     fs::create_dir_all(&folder).unwrap();

@@ -1,0 +1,17 @@
+//! The end-to-end tests, one module per area. They share one binary because each binary compiles the AWS SDK's generic
+//! code and links it again.
+
+mod api;
+mod audit;
+mod authorization;
+mod cluster;
+mod conformance;
+mod console;
+mod fault;
+mod hosts;
+mod lab;
+mod monitoring;
+mod power;
+mod regions;
+mod report;
+mod xks;
