@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use keyrum_peers::{CallError, Kind};
 use keyrum_types::planted::{self, Bug};
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -15,6 +17,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::group::Inner;
+use crate::reads::{ReadAnswer, ReadQuestion};
 
 /// How often a silent leader checks for a quorum.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
@@ -24,11 +27,18 @@ pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>)
     let mut leader = inner.leader.subscribe();
     let me = inner.config.node;
     let watch = async {
+        let mut periods: u32 = 1;
         while leader.wait_for(|leader| *leader == Some(me)).await.is_ok() {
             sleep(inner.quorum_check_interval()).await;
-            if inner.is_leader_alone().await && !planted::is(Bug::LeaderStays) {
-                inner.be_silent().await;
-            }
+            let stays_alone = inner.is_leader_alone().await
+                && !planted::is(Bug::LeaderStays)
+                && inner.be_silent(periods).await;
+            // A follower with a longer election timeout withholds its vote for longer than one period.
+            periods = if stays_alone {
+                periods.saturating_mul(2)
+            } else {
+                1
+            };
         }
     };
     tokio::select! {
@@ -76,15 +86,50 @@ impl Inner {
         self.leads() && !is_recent && self.voters().len() > 1 && !is_followed.await && self.leads()
     }
 
-    async fn be_silent(&self) {
+    /// Pauses heartbeats for up to `periods` times three election timeouts, and returns whether the quorum is still
+    /// missing.
+    async fn be_silent(&self, periods: u32) -> bool {
         tracing::warn!(region = %self.config.region, node = self.config.node,
             "no majority follows this leader: it is silent for a moment, so that another can be elected");
         self.silent.store(true, Ordering::Release);
-        // Long enough for the vote hold to expire, and for two elections.
-        let until = Instant::now() + 3 * self.config.timing.election_timeout();
-        while Instant::now() < until && self.is_leader_alone().await {
-            sleep(ASK_AGAIN).await;
+        let mut is_alone = true;
+        for period in 0..periods {
+            // Only a heartbeat makes this node learn of a later vote, which may be all that keeps it from a quorum.
+            if !is_alone || period > 0 && self.is_rejected_by_a_voter().await {
+                break;
+            }
+            // Long enough for the vote hold to expire, and for two elections.
+            let until = Instant::now() + 3 * self.config.timing.election_timeout();
+            while Instant::now() < until {
+                is_alone = self.is_leader_alone().await;
+                if !is_alone {
+                    break;
+                }
+                sleep(ASK_AGAIN).await;
+            }
         }
         self.silent.store(false, Ordering::Release);
+        is_alone
+    }
+
+    /// Returns whether a voter responds without confirming that it follows this node.
+    async fn is_rejected_by_a_voter(&self) -> bool {
+        let (term, me) = (self.metrics.borrow_watched().current_term, self.config.node);
+        let others = self.voters().into_iter().filter(|node| *node != me);
+        let rejects = others.map(|node| async move {
+            let (peer, question) = (
+                self.directory.requests(node),
+                ReadQuestion::Follows(term, me),
+            );
+            let limit = self.quorum_check_interval();
+            match peer
+                .call::<_, ReadAnswer>(Kind::ReadIndex, &question, limit)
+                .await
+            {
+                Ok(response) => response != ReadAnswer::Follows(true),
+                Err(error) => matches!(error, CallError::Failed { .. }),
+            }
+        });
+        join_all(rejects).await.contains(&true)
     }
 }

@@ -24,6 +24,8 @@ mod apart;
 mod lost;
 #[path = "group/readiness.rs"]
 mod readiness;
+#[path = "group/timing.rs"]
+mod timing;
 
 const CLUSTER: &str = "test-cluster";
 
