@@ -66,9 +66,15 @@ async fn wrongly_marked_nodes_are_recovered() {
             format!("node {id} has carried out the log through 4 (term 2), and the log of node 2");
         store.put_meta("lost", marker.as_bytes()).unwrap();
     }
-    let rescue = ["rescue", "us-east-1/3", "--lost", "us-east-1/1,us-east-1/2"];
-    let advice = cluster.try_command(&rescue).await.stderr;
-    assert!(String::from_utf8_lossy(&advice).contains("keyrum cluster recover"));
+    // Neither with a marked node, nor at the expense of the marked nodes.
+    for (node, lost) in [
+        ("us-east-1/3", "us-east-1/1,us-east-1/2"),
+        ("us-east-1/2", "us-east-1/1,us-east-1/3"),
+    ] {
+        let output = cluster.try_command(&["rescue", node, "--lost", lost]).await;
+        let advice = String::from_utf8_lossy(&output.stderr);
+        assert!(advice.contains("keyrum cluster recover"), "{output:?}");
+    }
     for expected in [2, 0] {
         let output = cluster.try_command(&["recover"]).await;
         let recovered = String::from_utf8_lossy(&output.stdout)

@@ -56,7 +56,7 @@ pub use domain::is_new;
 pub use group::Group;
 pub use history::{HistoryEntry, HistoryOrigin};
 pub use identity::{check_owner, last_start, move_to_cluster};
-pub use lost::clear_unreliable_marker;
+pub use lost::{clear_unreliable_marker, has_unreliable_marker};
 pub use members::MembershipError;
 pub use propose::{Done, ProposeError};
 pub use reads::{ReadError, ReadMode};

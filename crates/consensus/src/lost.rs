@@ -58,10 +58,15 @@ pub(crate) fn check(store: &Store) -> Result<(), StartError> {
     }
 }
 
+/// Returns whether the store has a divergence marker that an earlier version may have written by mistake.
+pub fn has_unreliable_marker(store: &Store) -> Result<bool, StartError> {
+    Ok(marker(store)?.is_some_and(|reason| reason.contains(UNRELIABLE_MARKER)))
+}
+
 /// Removes a divergence marker that an earlier version may have written by mistake, and returns whether there was
 /// one. If the logs really have diverged, the nodes detect that again. Any other marker stays and is the error.
 pub fn clear_unreliable_marker(store: &Store) -> Result<bool, StartError> {
-    let unreliable = marker(store)?.is_some_and(|reason| reason.contains(UNRELIABLE_MARKER));
+    let unreliable = has_unreliable_marker(store)?;
     if unreliable {
         store.remove_meta(LOST)?;
     }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use keyrum_consensus::{Remains, begin_alone, check_owner, remains};
+use keyrum_consensus::{Remains, begin_alone, check_owner, has_unreliable_marker, remains};
 use keyrum_node::data::DataFolder;
 use keyrum_node::output;
 use keyrum_peers::NodeName;
@@ -46,6 +46,11 @@ enum Trouble {
         "nothing was changed: {node} has more, its log through entry {last}: have the Region begin again with that one"
     )]
     Newer { node: NodeName, last: LogIndex },
+    #[error(
+        "nothing was changed: {node} is not lost. An earlier version of Keyrum marked its log as diverged, which a \
+         network partition could cause by mistake. Run `keyrum cluster recover`, then start the nodes again"
+    )]
+    Recoverable { node: NodeName },
 }
 
 /// Has the Region begin again, and says what that means.
@@ -77,6 +82,13 @@ pub(crate) async fn run(args: &cli::Rescue) -> Result<(), Failure> {
     }
     let others = own.voters.iter().map(|id| name(*id));
     let others: Vec<_> = others.filter(|other| other != node).collect();
+    // Such a node cannot be read, so it would count as lost although it may have the newest log.
+    for other in others.iter().filter(|other| has_data(&folder, other)) {
+        if matches!(open(&folder, other), Ok(store) if has_unreliable_marker(&store)?) {
+            let node = other.clone();
+            return Err(Trouble::Recoverable { node }.into());
+        }
+    }
     let ends = ends(&world, &folder, &others).await?;
     if lost.contains(node) {
         let (node, why) = (node.clone(), "its data is here");
