@@ -25,6 +25,6 @@ pub use hsm::{Hsm, generate_password, serve_module};
 pub use proxy::{Credential, InvalidProxy, Proxy};
 pub use standin::{
     FIRST_PASSWORD, Faults, InvalidAnswer, KeyUse, Listening, RefusedWith, STAND_IN_CLUSTER,
-    STAND_IN_CREDENTIAL, STAND_IN_HOST, STAND_IN_PATH, StandIn, Trouble, TroubleInForce,
-    WrongAnswer,
+    STAND_IN_CREDENTIAL, STAND_IN_HOST, STAND_IN_PATH, StandIn, TEMPORARY_SUFFIX, Trouble,
+    TroubleInForce, WrongAnswer,
 };

@@ -235,7 +235,7 @@ impl Copying {
         let whole = self.whole_directories();
         for path in omitted::unexpected(&self.from.root, &self.copy.root, &whole) {
             warnings.push(format!(
-                "{} is not in the copy, since it is not cluster data: copy it manually if you need it",
+                "{} is not in the copy, since the cluster does not use it: copy it manually if you need it",
                 path.display()
             ));
         }

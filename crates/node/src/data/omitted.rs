@@ -13,6 +13,8 @@ const DISPOSABLE: &[&str] = &[
     "run.json",
     "control.sock",
     "*/*/output",
+    "*/.domain.key.lock",
+    "*/.region.key.lock",
     // A copy is another cluster, and generates its own credentials.
     "certs",
     "*/*/admin.token",
@@ -33,16 +35,17 @@ pub(super) fn is_disposable(root: &Path, path: &Path) -> bool {
                 .zip(relative)
                 .all(|(part, name)| part == "*" || part == name)
     };
-    DISPOSABLE.iter().any(matches) || is_temporary(path)
+    DISPOSABLE.iter().any(matches) || is_temporary(relative)
 }
 
-/// Returns whether this is `NAME.PID.tmp`, a file that is still being written. A mock's key may be named `NAME.tmp`.
-fn is_temporary(path: &Path) -> bool {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let parts = name
-        .strip_suffix(".tmp")
-        .and_then(|name| name.rsplit_once('.'));
-    parts.is_some_and(|(_, pid)| pid.parse::<u32>().is_ok())
+/// Returns whether this is a file that is still being written, or was left by a crash during the write.
+fn is_temporary(relative: &Path) -> bool {
+    let name = relative.file_name().unwrap_or_default().to_string_lossy();
+    match relative.starts_with("key-stores") {
+        // Users choose the names of a mock's keys.
+        true => name.ends_with(keyrum_xks::TEMPORARY_SUFFIX),
+        false => name.ends_with(".tmp") || name.ends_with(".draft"),
+    }
 }
 
 /// Returns the entries of `root` that are neither in `copy` nor disposable.
@@ -73,9 +76,17 @@ mod tests {
     fn no_key_is_disposable() {
         let root = Path::new("/data");
         let key = |name| root.join("key-stores/proxy/keys").join(name);
-        for name in ["lock", "output", "troubles", "faults.json", "a.tmp"] {
+        for name in [
+            "lock",
+            "output",
+            "troubles",
+            "faults.json",
+            "a.tmp",
+            "backup.2024.tmp",
+            "a.draft",
+        ] {
             assert!(!is_disposable(root, &key(name)), "{name}");
         }
-        assert!(is_disposable(root, &key("foo.0.4711.tmp")));
+        assert!(is_disposable(root, &key("foo.0.4711#tmp")));
     }
 }

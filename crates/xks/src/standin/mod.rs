@@ -26,6 +26,7 @@ use place::Place;
 
 pub use faults::{Faults, InvalidAnswer, WrongAnswer};
 pub use keys::KeyUse;
+pub use place::TEMPORARY_SUFFIX;
 pub use proxy::Listening;
 pub use trouble::{RefusedWith, Trouble, TroubleInForce};
 pub use user::FIRST_PASSWORD;

@@ -11,6 +11,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use keyrum_runtime::lock;
 use zeroize::Zeroizing;
 
+/// Ends the name of a file that is being written. No key's file name has it, because `#` is escaped there.
+pub const TEMPORARY_SUFFIX: &str = "#tmp";
+
 /// Small files by their names, which may have one slash. What others change there counts at once: nothing is kept
 /// beside them.
 pub(crate) enum Place {
@@ -50,7 +53,10 @@ impl Place {
                 // Several nodes of one process may replace the same file at once.
                 static WRITES: AtomicU64 = AtomicU64::new(0);
                 let number = WRITES.fetch_add(1, Ordering::Relaxed);
-                let temporary = folder.join(format!("{name}.{number}.{}.tmp", std::process::id()));
+                let temporary = folder.join(format!(
+                    "{name}.{number}.{}{TEMPORARY_SUFFIX}",
+                    std::process::id()
+                ));
                 let mut options = OpenOptions::new();
                 options.write(true).create(true).truncate(true).mode(0o600);
                 let mut file = options.open(&temporary)?;
@@ -100,7 +106,7 @@ impl Place {
                 names.extend(files.keys().filter_map(inside));
             }
         }
-        names.retain(|name| !name.ends_with(".tmp"));
+        names.retain(|name| !name.ends_with(TEMPORARY_SUFFIX));
         names.sort();
         Ok(names)
     }
