@@ -146,7 +146,7 @@ fn errors_name_file_and_line() {
         ("heartbeat = '1s'", "a third"),
         ("election_timeout = '5ms'", "100ms"),
     ] {
-        let text = complaint(&format!("credentials = 'any'\n{setting}\n{rest}"));
+        let text = complaint(&format!("port = 1\n{setting}\n{rest}"));
         assert!(
             text.starts_with("x.toml, line 2") && text.contains(cause),
             "{text}"
