@@ -42,6 +42,15 @@ pub enum Blocking {
     Slowed(&'static Slowness),
 }
 
+/// Not generic, so that tokio's task code is compiled once and not once per closure.
+fn spawn_blocking(work: Box<dyn FnOnce() + Send>) -> tokio::task::JoinHandle<()> {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this is the seam for blocking work"
+    )]
+    tokio::task::spawn_blocking(work)
+}
+
 impl Blocking {
     /// How long the disk takes now, if it is simulated and slow.
     pub fn slowness(self) -> Option<Duration> {
@@ -54,14 +63,15 @@ impl Blocking {
     /// Runs `work` to its end, without holding up other tasks unless in place.
     pub async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> T {
         match self {
-            #[expect(
-                clippy::disallowed_methods,
-                reason = "this is the seam for blocking work"
-            )]
-            Self::Threads => match tokio::task::spawn_blocking(work).await {
-                Ok(value) => value,
-                Err(failed) => std::panic::resume_unwind(failed.into_panic()),
-            },
+            Self::Threads => {
+                let (done, result) = oneshot::channel();
+                // Nobody may be waiting any more.
+                let task = spawn_blocking(Box::new(move || drop(done.send(work()))));
+                if let Err(failed) = task.await {
+                    std::panic::resume_unwind(failed.into_panic());
+                }
+                result.await.expect("the work has finished")
+            }
             Self::Inline => work(),
             Self::Slowed(slowness) => {
                 if let Some(wait) = slowness.now() {

@@ -32,8 +32,7 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    #[expect(clippy::disallowed_methods, reason = "this is the seam for tasks")]
-    tokio::spawn(future)
+    spawn_on(None, future)
 }
 
 /// Where tasks run.
@@ -150,17 +149,16 @@ impl Drop for BegunHere {
     }
 }
 
+/// Boxes the future, so that tokio's task code is compiled once per output type and not once per future.
 fn spawn_on<T: Send + 'static>(
     runtime: Option<&Handle>,
     future: impl Future<Output = T> + Send + 'static,
 ) -> JoinHandle<T> {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "this is the seam for tasks of each kind"
-    )]
+    let future: BoxFuture<'static, T> = Box::pin(future);
+    #[expect(clippy::disallowed_methods, reason = "this is the seam for tasks")]
     match runtime {
         Some(runtime) => runtime.spawn(future),
-        None => spawn(future),
+        None => tokio::spawn(future),
     }
 }
 
@@ -173,6 +171,7 @@ async fn on<T: Send + 'static>(
         return future.await;
     };
     let mut task = JoinSet::new();
+    let future: BoxFuture<'static, T> = Box::pin(future);
     task.spawn_on(future, runtime);
     match task.join_next().await {
         Some(Ok(value)) => value,
