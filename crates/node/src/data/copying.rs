@@ -233,7 +233,16 @@ impl Copying {
         }
         self.copy.save()?;
         let whole = self.whole_directories();
-        for path in omitted::unexpected(&self.from.root, &self.copy.root, &whole) {
+        let mut unexpected = omitted::unexpected(&self.from.root, &self.copy.root, &whole);
+        // A removed node's data must never be started again.
+        for region in &self.from.record.regions {
+            for &id in &region.removed {
+                let region = region.name.clone();
+                let removed = self.from.node_folder(&NodeName { region, id });
+                unexpected.retain(|path| *path != removed);
+            }
+        }
+        for path in unexpected {
             warnings.push(format!(
                 "{} is not in the copy, since the cluster does not use it: copy it manually if you need it",
                 path.display()
