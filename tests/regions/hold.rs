@@ -50,7 +50,7 @@ async fn creating_and_updating_stay_for_a_while() {
         kin.replicate(key, east, ireland).await;
     }
     let key = &keys[0];
-    let creating = shown(&kin, ireland, key, KeyState::Creating).await;
+    shown(&kin, ireland, key, KeyState::Creating).await;
     let arn = kin.arn(ireland, key);
     let call = kin.kms(ireland).disable_key().key_id(key).send();
     let message = format!("{arn} is creating.");
@@ -60,7 +60,8 @@ async fn creating_and_updating_stay_for_a_while() {
     refused(call.await, "KMSInvalidStateException", &message);
     let enabled = kin.wait_for(ireland, key, KeyState::Enabled);
     enabled.await;
-    assert!(creating.elapsed() >= HOLD, "{:?}", creating.elapsed());
+    // The hold begins with the first ReplicateKey, which may be long before this test sees the replica.
+    assert!(begun.elapsed() >= HOLD, "{:?}", begun.elapsed());
     for key in &keys {
         kin.settle(key, east, &[east, ireland]).await;
     }
