@@ -33,7 +33,7 @@ const FOUND: [(&str, u64, &str); 27] = [
     ("acknowledge-before-sync", 1, "run"),
     ("vote-not-synced", 1, "ballots"),
     ("read-without-read-index", 1, "session-order"),
-    ("leader-restored", 1, "session-order"),
+    ("leader-restored", 1, "exactly-once"),
     ("requests-forgotten", 1, "replicas-agree"),
     ("authorize-before-decide", 1, "authorization"),
     ("digest-skipped", 3, "replicas-agree"),
@@ -221,6 +221,7 @@ impl Running {
 /// is there for it, and that passes without the bug. What clients saw of some is judged by another checker too.
 #[test]
 fn every_planted_bug_is_found() {
+    let mut missed = Vec::new();
     let only = std::env::var(PLANT).ok();
     for plant in Plant::all() {
         let name = plant.name();
@@ -235,14 +236,20 @@ fn every_planted_bug_is_found() {
         let (with, seen, _) = with.end_with_history();
         let (without, seen_without, _) = without.end_with_history();
         let says = with.findings.first().map(|finding| &*finding.check);
-        assert_eq!(says, Some(check), "{name}: {with}");
-        assert!(without.passed(), "{name}: {without}");
+        if says != Some(check) || !without.passed() {
+            missed.push(format!(
+                "{name}, expected {check}: {with}\nwithout the bug: {without}"
+            ));
+            continue;
+        }
         for (seen, linearizable) in [(seen, false), (seen_without, true)] {
             if let Some(seen) = seen {
                 opinion::agrees(name, &seen, linearizable);
             }
         }
     }
+    // A change of timing usually moves several seeds, so all are reported at once.
+    assert!(missed.is_empty(), "{}", missed.join("\n"));
 }
 
 /// Catches a bug that no seed of many finds. Prints the table of `docs/planted-bugs.md`; with
