@@ -7,6 +7,7 @@ mod authorization;
 mod cluster;
 mod conformance;
 mod console;
+mod control;
 mod fault;
 mod hosts;
 mod lab;

@@ -107,10 +107,10 @@ async fn other_clusters_take_no_faults() {
     make_key(&sdk::client(cluster.endpoint(), HERE, "test"), "well").await;
 }
 
-/// Catches `keyrum dev` without faults of links, and a refusal of what it cannot do that
-/// does not say what to use.
+/// Catches `keyrum dev` without faults of links, and corruption of a running node's files that is
+/// rejected without the next step.
 #[tokio::test]
-async fn dev_has_links_but_no_files() {
+async fn dev_has_links_and_files() {
     let dev = Dev::start(&["--regions", "us-east-1", "--ephemeral"]).await;
     let data = dev.ready.data();
     let ask = async |args: &[&str]| {
@@ -127,7 +127,10 @@ async fn dev_has_links_but_no_files() {
     let (done, text) = ask(&["status"]).await;
     assert!(done && text.contains("cut from every other node"), "{text}");
     let (done, text) = ask(&["error", "us-east-1/1", "--flip"]).await;
-    assert!(!done && text.contains("`keyrum cluster up`"), "{text}");
+    assert!(
+        !done && text.contains("`keyrum fault kill us-east-1/1` first"),
+        "{text}"
+    );
     let (done, text) = ask(&["heal"]).await;
     assert!(
         done && text.contains("fault 1 on us-east-1/1 is lifted"),

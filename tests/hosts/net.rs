@@ -167,6 +167,19 @@ impl Host {
         Prerequisite::Faketime.check(Path::new(OTHER_CLOCK).exists())
     }
 
+    /// Returns the status line of the response to a GET request from this host.
+    pub(crate) fn get(&self, url: &str) -> String {
+        let (address, path) = url.trim_start_matches("http://").split_once('/').unwrap();
+        let (host, port) = address.rsplit_once(':').unwrap();
+        let host = host.trim_matches(['[', ']']);
+        let script = r#"exec 3<>"/dev/tcp/$2/$3"; printf 'GET /%s HTTP/1.0\r\nHost: %s\r\n\r\n' "$1" "$0" >&3; head -1 <&3"#;
+        let output = Command::new("nsenter")
+            .arg(format!("--net=/proc/{}/ns/net", self.keeper.id()))
+            .args(["bash", "-c", script, address, path, host, port])
+            .output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    }
+
     /// What a node has printed on this host.
     pub(crate) fn said(&self, node: &str) -> String {
         std::fs::read_to_string(self.output(node)).unwrap_or_default()

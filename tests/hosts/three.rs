@@ -275,6 +275,14 @@ async fn make_mistakes() {
     }
     site.hosts[1].clock_ahead = 0;
 
+    // The console address that a node prints works on its own host, and only there.
+    says(&site.hosts[2], "us-east-1/3", "its console is ").await;
+    let printed = site.hosts[2].said("us-east-1/3");
+    let (_, url) = printed.rsplit_once("its console is ").unwrap();
+    let (url, _) = url.split_once(';').unwrap();
+    assert!(site.hosts[2].get(url).contains(" 200 "), "{url}");
+    assert!(site.hosts[0].get(url).contains(" 403 "), "{url}");
+
     // Where another node of the host has the port.
     let ports = topology(ADDRESSES[2])
         .replace("api = 4601", "api = 4699")

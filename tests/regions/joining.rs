@@ -352,9 +352,6 @@ async fn dev_takes_another_region() {
     kin.settle(&key, east, &[east, ireland]).await;
     let sealed = kin.encrypt(east, &key, "old").await;
     advance(&dev, "40d");
-    let output = keyrum_command(&["cluster", "add-region", west, "--data", &data]);
-    let words = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(words.contains("among its --regions"), "{words}");
     drop(dev);
 
     let dev = start(&three).await;

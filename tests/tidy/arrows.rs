@@ -20,7 +20,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("server", &["service"]),
     ("lab", &["server"]),
     ("node", &["server"]),
-    ("keyrum", &["lab", "node"]),
+    ("control", &["node"]),
+    ("keyrum", &["lab", "control"]),
     ("tests", &["keyrum", "prerequisites"]),
     ("benches", &["keyrum"]),
     // The handle of other people's tests: it knows the program's commands, and nothing of its code.
@@ -44,23 +45,28 @@ const KNOWN_BY: &[(&str, &[&str])] = &[
     (
         "hyper",
         &[
-            "server", "xks", "sigv4", "lab", "keyrum", "tests", "benches",
+            "server", "xks", "sigv4", "lab", "control", "keyrum", "tests", "benches",
         ],
     ),
     (
         "hyper-util",
-        &["server", "xks", "lab", "keyrum", "tests", "benches"],
+        &[
+            "server", "xks", "lab", "control", "keyrum", "tests", "benches",
+        ],
     ),
     (
         "http-body-util",
-        &["server", "xks", "lab", "keyrum", "tests", "benches"],
+        &[
+            "server", "xks", "lab", "control", "keyrum", "tests", "benches",
+        ],
     ),
     // JSON: the wire's in the server and for external key stores, policy documents in authz; reports and files
     // in the rest.
     (
         "serde_json",
         &[
-            "server", "xks", "authz", "lab", "node", "keyrum", "cluster", "tests", "benches",
+            "server", "xks", "authz", "lab", "node", "control", "keyrum", "cluster", "tests",
+            "benches",
         ],
     ),
     // Figures have one text, and spans one seam; the program sends them.

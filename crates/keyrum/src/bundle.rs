@@ -11,8 +11,7 @@ use keyrum_types::UnixMillis;
 
 use crate::cli::{MakeBundle, UnpackBundle};
 use crate::signals::Signals;
-use crate::supervisor::data_folder;
-use crate::{Failure, cli, exposed, unlock};
+use crate::{Failure, cli, exposed, place, unlock};
 
 /// Writes a bundle, and prints its code and nothing else on standard output.
 pub(crate) fn make(args: &MakeBundle) -> Result<(), Failure> {
@@ -33,7 +32,7 @@ pub(crate) fn make(args: &MakeBundle) -> Result<(), Failure> {
     let (topology, text) = Topology::load_with_text(&config)?;
     let data = match (&args.data, &args.config) {
         (None, None) => cli::running_data(),
-        (data, _) => data_folder(data.as_deref(), &topology),
+        (data, _) => place::to_start(data.as_deref(), &topology),
     };
     let folder = DataFolder::of_several(&data, &topology, &text, &*world.entropy)?;
     let before = args.nodes.iter().filter(|node| !folder.is_own(node));

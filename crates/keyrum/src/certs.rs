@@ -17,13 +17,13 @@ use keyrum_peers::{NodeName, TlsStatus};
 use keyrum_runtime::World;
 use tokio::time::{Instant, sleep};
 
-use crate::admin::{Admin, AdminError};
 use crate::cli::{self, Certs};
-use crate::control::{Reply, Request};
-use crate::process::Condition;
-use crate::reach::Reached;
 use crate::signals::{INTERRUPTED, Signals};
-use crate::{Failure, cluster};
+use crate::{Failure, place};
+use keyrum_control::admin::{Admin, AdminError};
+use keyrum_control::host::Condition;
+use keyrum_control::leader::OrLeader;
+use keyrum_control::running::RunningCluster;
 
 mod elsewhere;
 mod status;
@@ -140,8 +140,15 @@ async fn rotate(args: &cli::RotateCerts) -> Result<(), Failure> {
     let mut site = Site::open(&args.place)?;
     let all = site.folder.nodes();
     let mut asked = Vec::new();
-    for node in args.nodes.iter().cloned() {
-        asked.push(node.now(site.folder.root()).await?);
+    for node in &args.nodes {
+        asked.push(match node {
+            OrLeader::Named(node) => node.clone(),
+            leader => {
+                leader
+                    .resolve(&RunningCluster::find(site.folder.root()).await?)
+                    .await?
+            }
+        });
     }
     if let Some(unknown) = asked.iter().find(|node| !all.contains(node)) {
         let (node, have) = (unknown.clone(), list(&all));
@@ -173,7 +180,7 @@ async fn rotate(args: &cli::RotateCerts) -> Result<(), Failure> {
 struct Site {
     world: World,
     folder: DataFolder,
-    reached: Reached,
+    reached: RunningCluster,
 }
 
 /// What can be known of a node's TLS credentials now.
@@ -188,10 +195,10 @@ enum Presence {
 
 impl Site {
     fn open(place: &cli::Place) -> Result<Self, Failure> {
-        let folder = DataFolder::look(&cluster::folder(place)?)?;
+        let folder = DataFolder::look(&place::directory(place)?)?;
         Ok(Self {
             world: World::real(),
-            reached: Reached::apart(&folder)?,
+            reached: RunningCluster::standalone(&folder)?,
             folder,
         })
     }
@@ -203,10 +210,13 @@ impl Site {
 
     /// How the nodes' processes fare, by `REGION/ID`, if there is a supervisor to tell.
     async fn conditions(&self) -> BTreeMap<String, String> {
-        match cluster::ask(self.folder.root(), &Request::Processes).await {
-            Ok(Reply::Processes(all)) => all.into_iter().map(|p| (p.node, p.condition)).collect(),
-            _ => BTreeMap::new(),
-        }
+        let Ok(cluster) = RunningCluster::supervised(self.folder.root()) else {
+            return BTreeMap::new();
+        };
+        let processes = cluster.processes().await.unwrap_or_default().into_iter();
+        processes
+            .map(|(node, process)| (node, process.condition))
+            .collect()
     }
 
     async fn presence(&self, node: &NodeName) -> Presence {

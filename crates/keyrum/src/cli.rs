@@ -24,12 +24,12 @@ mod xks;
 pub(crate) use answer::{Answer as FaultAnswer, How as AnswerHow};
 pub(crate) use bundle::{MakeBundle, UnpackBundle};
 pub(crate) use cluster::{
-    AddRegion, Certs, Cluster, CopyCluster, NewNode, OneNode, Place, Rescue, Reunite, RotateCerts,
-    Status, Up,
+    AddRegion, Certs, CertsStatus, Cluster, CopyCluster, NewNode, NodeTarget, OneNode, Place,
+    Rescue, Reunite, RotateCerts, Show, Status, Target, Up,
 };
 pub(crate) use console::Console;
 pub(crate) use dev::Dev;
-pub(crate) use fault::{Between, DiskError, DiskTrouble, Fault, Lasting, Process as FaultProcess};
+pub(crate) use fault::{DiskError, DiskTrouble, Fault, Lasting};
 pub(crate) use fault_store::{StoreFault, WhichStore};
 pub(crate) use key_files::{
     KeyFiles, KeyFilesBackup, KeyFilesLock, KeyFilesRestore, KeyFilesUnlock, LockWith, Opener,
@@ -45,10 +45,18 @@ pub(crate) const DEFAULT_DATA: &str = ".keyrum";
 /// Names the data folder of the cluster that commands are about, where `keyrum dev` started them.
 pub(crate) const DATA_VARIABLE: &str = "KEYRUM_DATA";
 
+/// The endpoint's port unless one is named.
+pub(crate) const DEFAULT_PORT: u16 = 4599;
+
+/// Returns the data directory that the environment names.
+pub(crate) fn data_variable() -> Option<PathBuf> {
+    let named = std::env::var_os(DATA_VARIABLE).filter(|folder| !folder.is_empty());
+    named.map(PathBuf::from)
+}
+
 /// The data folder of the cluster that a command is about, unless one is named.
 pub(crate) fn running_data() -> PathBuf {
-    let named = std::env::var_os(DATA_VARIABLE).filter(|folder| !folder.is_empty());
-    named.map_or_else(|| PathBuf::from(DEFAULT_DATA), PathBuf::from)
+    data_variable().unwrap_or_else(|| PathBuf::from(DEFAULT_DATA))
 }
 
 /// A key management service with the AWS KMS API, on Raft.
@@ -188,9 +196,8 @@ pub(crate) struct LogShow {
     /// Show that key as it was after this entry, as JSON
     #[arg(long, value_name = "INDEX", requires = "key_id")]
     pub(crate) at: Option<u64>,
-    /// Data folder of the running cluster
-    #[arg(long, default_value_os_t = running_data(), value_name = "DIR")]
-    pub(crate) data: PathBuf,
+    #[command(flatten)]
+    pub(crate) cluster: Place,
     /// Print one JSON object per log entry
     #[arg(long)]
     pub(crate) json: bool,
@@ -207,7 +214,7 @@ pub(crate) enum Clock {
     ///
     /// Needed after `keyrum clock advance` while a Region was down. What was due there in the time
     /// that is skipped happens then.
-    Level(ClockLevel),
+    Level(Target),
 }
 
 #[derive(Debug, Args)]
@@ -215,24 +222,15 @@ pub(crate) struct ClockAdvance {
     /// How far, such as 8d, 90s, 500ms or 1h30m
     #[arg(value_parser = whole_millis, value_name = "DURATION")]
     pub(crate) by: Duration,
-    /// Data folder of the running cluster
-    #[arg(long, default_value_os_t = running_data(), value_name = "DIR")]
-    pub(crate) data: PathBuf,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ClockLevel {
-    /// Data folder of the running cluster
-    #[arg(long, default_value_os_t = running_data(), value_name = "DIR")]
-    pub(crate) data: PathBuf,
+    #[command(flatten)]
+    pub(crate) target: Target,
 }
 
 /// Which cluster's identities, and how they are shown.
 #[derive(Debug, Args)]
 pub(crate) struct IdentityPlace {
-    /// Data folder of the running cluster
-    #[arg(long, default_value_os_t = running_data(), value_name = "DIR")]
-    pub(crate) data: PathBuf,
+    #[command(flatten)]
+    pub(crate) cluster: Place,
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
@@ -326,9 +324,8 @@ pub(crate) enum Identity {
 /// Which Region's domain key.
 #[derive(Debug, Args)]
 pub(crate) struct DomainKeyPlace {
-    /// Data folder of the running cluster
-    #[arg(long, default_value_os_t = running_data(), value_name = "DIR")]
-    pub(crate) data: PathBuf,
+    #[command(flatten)]
+    pub(crate) cluster: Place,
     /// Which Region's [default: all; `abandon` and `destroy` act on one, which is the default where
     /// there is no other]
     #[arg(long, value_name = "NAME")]

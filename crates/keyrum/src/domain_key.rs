@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::Failure;
-use crate::admin::Admin;
 use crate::cli::{DomainKeyPlace, KeyVersions};
-use crate::reach::Reached;
-use crate::run::{self, Nodes};
+use keyrum_control::admin::Admin;
+use keyrum_control::run_file::{Node, Nodes};
+use keyrum_control::running::RunningCluster;
 
 mod begun;
 
@@ -103,13 +103,11 @@ struct Asked<'r> {
 impl Asked<'_> {
     async fn ask(&self, change: Option<Value>) -> Result<Value, Trouble> {
         for node in &self.nodes.nodes {
-            let Ok(admin) = Admin::of(&self.world, node) else {
-                continue;
-            };
+            let admin = Admin::of(&self.world, node);
             if admin.status().await.is_err() {
                 continue;
             }
-            let refused = |error: crate::admin::AdminError| {
+            let refused = |error: keyrum_control::admin::AdminError| {
                 let mut cause = error.to_string();
                 // What is said here anyway.
                 if let Some(said) = cause.strip_suffix(". Nothing was changed") {
@@ -196,8 +194,8 @@ impl Asked<'_> {
         Ok(None)
     }
 
-    async fn status_of(&self, node: &run::Node) -> Option<Status> {
-        let admin = Admin::of(&self.world, node).ok()?;
+    async fn status_of(&self, node: &Node) -> Option<Status> {
+        let admin = Admin::of(&self.world, node);
         admin.status().await.ok()?;
         serde_json::from_value(admin.domain_key(None).await.ok()?).ok()
     }
@@ -277,7 +275,7 @@ pub(crate) async fn run(verb: KeyVersions) -> Result<ExitCode, Failure> {
         | KeyVersions::Abandon { place, .. }
         | KeyVersions::Destroy { place, .. } => place,
     };
-    let running = Reached::find(&place.data).await?;
+    let running = crate::place::running(&place.cluster).await?;
     let regions = chosen(&running, place)?;
     let asked = |(region, nodes)| Asked {
         world: world.clone(),
@@ -310,13 +308,13 @@ pub(crate) async fn run(verb: KeyVersions) -> Result<ExitCode, Failure> {
             if *json {
                 output::print(&format!("{}\n", serde_json::to_string_pretty(&all)?))?;
             }
-            run::conclude(failed)?;
+            crate::conclude(failed)?;
         }
         KeyVersions::Rotate { wait, .. } => {
             // One that cannot be rotated now does not hold up the others.
             let mut failed = Vec::new();
             let several = regions.len() > 1;
-            let mut begun = several.then(|| Begun::find(&place.data, world.clock.now()));
+            let mut begun = several.then(|| Begun::find(running.directory(), world.clock.now()));
             for (region, nodes) in regions {
                 let rotated = rotate(&asked((region, nodes)), *wait, begun.as_mut()).await;
                 failed.extend(rotated.err());
@@ -324,7 +322,7 @@ pub(crate) async fn run(verb: KeyVersions) -> Result<ExitCode, Failure> {
             if let Some(begun) = begun.filter(|_| failed.is_empty()) {
                 begun.end();
             }
-            run::conclude(failed)?;
+            crate::conclude(failed)?;
         }
         KeyVersions::Abandon { version, .. } => {
             let asked = only()?;
@@ -433,7 +431,7 @@ async fn rotate(
 
 /// The Regions that are meant: the one that was named, or all.
 fn chosen<'r>(
-    running: &'r Reached,
+    running: &'r RunningCluster,
     place: &DomainKeyPlace,
 ) -> Result<Vec<(&'r Region, &'r Nodes)>, Trouble> {
     let all = running.regions.iter();

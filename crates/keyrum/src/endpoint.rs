@@ -14,11 +14,13 @@ use sd_notify::NotifyState;
 
 use crate::exposed::network::Exposure;
 use crate::follow::keep_up;
-use crate::front::{Front, FrontError};
 use crate::listen::CannotListen;
 use crate::signals::{INTERRUPTED, Signals};
-use crate::supervisor::data_folder;
-use crate::{Failure, cli, reach};
+use crate::{Failure, cli, place};
+use keyrum_control::api::ControlServer;
+use keyrum_control::controller::LocalCluster;
+use keyrum_control::host::front::{Front, FrontError};
+use keyrum_control::running;
 
 /// How often the data folder is looked at for nodes that came or went.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -30,23 +32,29 @@ pub(crate) async fn run(args: cli::Endpoint) -> Result<ExitCode, Failure> {
     let mut topology = Topology::load(&args.config)?;
     topology.bind = args.bind.unwrap_or(topology.bind);
     topology.port = args.port.unwrap_or(topology.port);
-    let folder = DataFolder::look(&data_folder(args.data.as_deref(), &topology))?;
+    let folder = DataFolder::look(&place::to_start(args.data.as_deref(), &topology))?;
     // Said now, not with every call.
-    reach::operator(&folder)?;
-    let started = Front::start(&world, &topology, &folder, &args.config, None).await;
-    let (front, server) = started.map_err(|error| match error {
+    running::operator(&folder)?;
+    let front = Front::new(&world, &topology, &folder);
+    let control =
+        ControlServer::for_topology(LocalCluster::at(folder.root().to_owned()), &topology);
+    let server = front
+        .listen(&world, &topology, &args.config, None, control)
+        .await;
+    let server = server.map_err(|error| match error {
         FrontError::CannotListen { addr, cause, .. } => CannotListen { addr, cause }.into(),
         other => Failure::from(other),
     })?;
     let exposure = Exposure {
         credentials: topology.credentials,
-        reset: false,
+        control: false,
         console: false,
     };
-    exposure.warn(&[front.addr]);
+    exposure.warn(&[server.local_addr()]);
     output::say(&format!(
-        "keyrum: the endpoint takes calls at {} for {}; Ctrl-C stops it\n",
-        front.url(),
+        "keyrum: the endpoint takes calls at {}://{} for {}; Ctrl-C stops it\n",
+        topology.scheme(),
+        server.local_addr(),
         folder.record().describe_now()
     ));
     if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {

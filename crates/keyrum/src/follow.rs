@@ -9,8 +9,8 @@ use keyrum_node::output;
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
 
-use crate::admin::Admin;
-use crate::reach::Reached;
+use keyrum_control::admin::Admin;
+use keyrum_control::running::RunningCluster;
 
 /// How often another machine is asked.
 const ASK_EVERY: Duration = Duration::from_secs(5);
@@ -42,7 +42,7 @@ async fn others(world: &World, root: &Path) -> Option<Vec<Admin>> {
     }
     let mut nodes = folder.nodes();
     nodes.retain(|node| !folder.is_own(node));
-    let reached = Reached::apart(&folder).ok()?;
+    let reached = RunningCluster::standalone(&folder).ok()?;
     let admin = |node| reached.admin(world, node);
     Some(nodes.iter().filter_map(admin).collect())
 }
@@ -97,7 +97,7 @@ pub(crate) async fn follow(world: &World, root: &Path, node: &NodeName) {
         if !is_joining && known.as_ref() == Some(&others) {
             continue;
         }
-        let reached = Reached::apart(&folder).ok();
+        let reached = RunningCluster::standalone(&folder).ok();
         let Some(own) = reached.and_then(|reached| reached.admin(world, node)) else {
             continue;
         };

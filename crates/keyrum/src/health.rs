@@ -4,12 +4,10 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Empty};
 use hyper::body::Bytes;
-use hyper::{Request, StatusCode, header};
-use hyper_util::rt::TokioIo;
+use hyper::{Method, StatusCode};
+use keyrum_control::remote::EndpointUrl;
 use keyrum_node::output;
-use keyrum_runtime::World;
 use keyrum_server::health::{LIVENESS_PATH, READINESS_PATH};
 use serde_json::Value;
 
@@ -27,26 +25,18 @@ pub(crate) async fn run(args: cli::Health) -> Result<ExitCode, Failure> {
         Some(url) => url,
         None => own_url()?,
     };
-    let host = url
-        .strip_prefix("http://")
-        .map(|host| host.trim_end_matches('/'));
-    let host = host.filter(|host| !host.is_empty() && !host.contains('/'));
-    let host = host.ok_or_else(|| {
+    let endpoint: EndpointUrl = url.parse().map_err(|_| {
         format!("{url:?} is no URL to ask: write http://HOST:PORT. On the endpoint's own machine that serves for HTTPS, too")
     })?;
-    let host = match host.rsplit_once(':') {
-        Some((_, port)) if port.parse::<u16>().is_ok() => host.to_owned(),
-        _ => format!("{host}:80"),
-    };
     let path = if args.live {
         LIVENESS_PATH
     } else {
         READINESS_PATH
     };
-    let answer = tokio::time::timeout(LIMIT, ask(&host, path)).await;
-    let late = || format!("{url} does not answer within {} s", LIMIT.as_secs());
-    let answer = answer.map_err(|_| late())?;
-    let (status, body) = answer.map_err(|error| format!("{url} does not answer: {error}"))?;
+    let response = endpoint
+        .send(Method::GET, path, Bytes::new(), LIMIT)
+        .await?;
+    let (status, body) = (response.status(), response.into_body());
     let told: Value = serde_json::from_slice(&body).unwrap_or_default();
     match (status, told["regions"].as_object()) {
         (StatusCode::OK, _) if args.live && told["status"] == "alive" => {
@@ -79,18 +69,4 @@ fn own_url() -> Result<String, Failure> {
     let port = dev.ports()[0];
     let addr = callable(SocketAddr::new(dev.bind, port));
     Ok(format!("http://{addr}"))
-}
-
-async fn ask(host: &str, path: &str) -> Result<(StatusCode, Bytes), Failure> {
-    let stream = World::real().network.connect(host).await?;
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let connection = keyrum_runtime::spawn(connection);
-    let request = Request::get(path).header(header::HOST, host);
-    let answer = sender.send_request(request.body(Empty::<Bytes>::new())?);
-    let answer = answer.await?;
-    let status = answer.status();
-    let body = answer.into_body().collect().await?.to_bytes();
-    connection.abort();
-    Ok((status, body))
 }

@@ -9,11 +9,11 @@ use keyrum_node::output;
 use keyrum_runtime::World;
 use keyrum_xks::{Faults, StandIn};
 
-use crate::{Failure, cli, reach};
+use crate::{Failure, cli, place};
 
 /// Unlocks the crypto user of every mock HSM.
 pub(crate) fn unlock(place: &cli::Place) -> Result<ExitCode, Failure> {
-    let data = reach::folder(place)?;
+    let data = place::directory(place)?;
     let mut hsms = mock_hsms(&data).to_vec();
     // A directory that cannot be read is reported with its cause below.
     hsms.retain(|(_, directory)| directory.try_exists().unwrap_or(true));

@@ -17,11 +17,11 @@ use keyrum_types::{Region, text};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::admin::{Admin, AdminError};
 use crate::cli::{Identity, IdentityPlace};
 use crate::progress::Progress;
-use crate::reach::Reached;
 use crate::{Failure, exposed};
+use keyrum_control::admin::{Admin, AdminError};
+use keyrum_control::running::RunningCluster;
 
 mod founding;
 mod places;
@@ -363,14 +363,14 @@ fn words(changed: &Value) -> String {
 /// answer.
 async fn identities(place: &IdentityPlace) -> Result<Value, Failure> {
     let world = World::real();
-    let running = Reached::find(&place.data).await?;
+    let running = crate::place::running(&place.cluster).await?;
     let (_, all) = home(&world, &running).await?;
     Ok(all)
 }
 
 /// The Region where identities are changed, and what some node knows of them: one of that Region if
 /// one answers.
-async fn home(world: &World, running: &Reached) -> Result<(Region, Value), Failure> {
+async fn home(world: &World, running: &RunningCluster) -> Result<(Region, Value), Failure> {
     let mut known = None;
     let mut refused = None;
     let nodes = running.regions.iter().flat_map(|(region, nodes)| {
@@ -379,7 +379,6 @@ async fn home(world: &World, running: &Reached) -> Result<(Region, Value), Failu
     });
     // All at once: a Region whose nodes are frozen is not waited for, one after the other.
     let answering = join_all(nodes.map(async |(region, admin)| {
-        let admin = admin.ok()?;
         admin.status().await.ok()?;
         Some((region, admin))
     }));
@@ -410,11 +409,11 @@ async fn home(world: &World, running: &Reached) -> Result<(Region, Value), Failu
 /// The first node of that Region that answers at all: it passes changes on to its leader.
 async fn node_of_home(place: &IdentityPlace) -> Result<Admin, Failure> {
     let world = World::real();
-    let running = Reached::find(&place.data).await?;
+    let running = crate::place::running(&place.cluster).await?;
     let (region, _) = home(&world, &running).await?;
     let nodes = running.regions.get(&region).map(|nodes| &nodes.nodes);
     for node in nodes.into_iter().flatten() {
-        let admin = Admin::of(&world, node)?;
+        let admin = Admin::of(&world, node);
         if admin.status().await.is_ok() {
             return Ok(admin);
         }

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use futures_util::future::join_all;
 use keyrum_consensus::NodeStatus;
+use keyrum_control::clock;
 use keyrum_node::data::{DataError, DataFolder, NodePlace, TOPOLOGY};
 use keyrum_peers::{NodeName, certs};
 use keyrum_runtime::World;
@@ -15,8 +16,8 @@ use keyrum_types::Region;
 
 use crate::follow::has_begun;
 use crate::members::tell_all;
-use crate::reach::Reached;
-use crate::{Failure, cli, operate};
+use crate::{Failure, cli};
+use keyrum_control::running::RunningCluster;
 
 /// Why a Region is not added.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +59,7 @@ pub(crate) async fn add_region(root: &Path, args: &cli::AddRegion) -> Result<Str
         let places: Vec<_> = args.at.iter().map(place).collect();
         folder = DataFolder::note_region(root, region, &places, &*world.entropy)?;
     }
-    let reached = Reached::apart(&folder)?;
+    let reached = RunningCluster::standalone(&folder)?;
     let asked = reached.nodes_of(region).into_iter().map(async |node| {
         let status = match reached.admin(&world, &node) {
             Some(admin) => admin.status().await.ok(),
@@ -75,7 +76,7 @@ pub(crate) async fn add_region(root: &Path, args: &cli::AddRegion) -> Result<Str
     }
     folder = DataFolder::note_region_founded(root, region)?;
     tell_all(&reached, &folder).await;
-    let clock = level_clock(&world, &reached, region).await;
+    let clock = level_clock(&reached, region).await;
     let untold = untold(&world, &reached, region).await;
     let nodes = reached.nodes_of(region).len();
     let told = match untold.is_empty() {
@@ -121,31 +122,16 @@ fn next_steps(folder: &DataFolder, region: &Region, missing: &[NodeName]) -> Str
 }
 
 /// Moves the Region's clock to where those of a test cluster were moved by hand. Says what is left to be done.
-async fn level_clock(world: &World, reached: &Reached, region: &Region) -> String {
-    let (mut own, mut furthest) = (0, 0);
-    for (name, nodes) in &reached.regions {
-        let offset = operate::offset(world, nodes).await.ok().flatten();
-        furthest = furthest.max(offset.unwrap_or(0));
-        if name == region {
-            own = offset.unwrap_or(0);
-        }
-    }
-    if furthest <= own {
+async fn level_clock(reached: &RunningCluster, region: &Region) -> String {
+    if clock::level(reached, Some(region)).await.failed.is_empty() {
         return String::new();
-    }
-    for node in reached.nodes_of(region) {
-        if let Some(admin) = reached.admin(world, &node)
-            && admin.advance_clock(furthest - own).await.is_ok()
-        {
-            return String::new();
-        }
     }
     "\nIts clock is behind the others', which were moved by hand: `keyrum clock level` moves it"
         .to_owned()
 }
 
 /// The nodes of other Regions that do not say that they know the Region.
-async fn untold(world: &World, reached: &Reached, region: &Region) -> Vec<String> {
+async fn untold(world: &World, reached: &RunningCluster, region: &Region) -> Vec<String> {
     let others = reached.regions.keys().filter(|other| *other != region);
     let others = others.flat_map(|other| reached.nodes_of(other));
     let asked = others.map(async |node| {

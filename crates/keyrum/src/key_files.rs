@@ -22,15 +22,15 @@ use keyrum_store::{RealDisk, Store, StoreConfig};
 use keyrum_types::{Region, SealedMaterial};
 use serde_json::{Value, json};
 
-use crate::admin::Admin;
 use crate::cli::{
     KeyFiles, KeyFilesBackup, KeyFilesLock, KeyFilesRestore, KeyFilesUnlock, LockWith, ShareCounts,
 };
-use crate::reach::Reached;
-use crate::run::{self, RunFile};
 use crate::signals::Signals;
 use crate::unlock::{self, Source};
-use crate::{Failure, cluster};
+use crate::{Failure, place};
+use keyrum_control::admin::Admin;
+use keyrum_control::run_file::RunFile;
+use keyrum_control::running::RunningCluster;
 
 mod trouble;
 
@@ -99,7 +99,7 @@ async fn open(
 
 async fn lock(args: KeyFilesLock) -> Result<(), Failure> {
     let (world, mut signals) = (World::real(), Signals::catch()?);
-    let folder = DataFolder::look(&cluster::folder(&args.place)?)?;
+    let folder = DataFolder::look(&place::directory(&args.place)?)?;
     let regions = regions(&folder, args.region.as_ref())?;
     let mut files = Vec::new();
     let mut source = Source::new(&world, &args.opener, &mut signals);
@@ -138,7 +138,7 @@ async fn lock(args: KeyFilesLock) -> Result<(), Failure> {
              with --unlock",
         );
     }
-    run::conclude(failed)
+    crate::conclude(failed)
 }
 
 /// Locks one Region's files; what opens them, in words.
@@ -258,7 +258,7 @@ fn write_new(path: &Path, line: &[u8]) -> std::io::Result<()> {
 
 async fn unlock(args: KeyFilesUnlock) -> Result<(), Failure> {
     let (world, mut signals) = (World::real(), Signals::catch()?);
-    let folder = DataFolder::look(&cluster::folder(&args.place)?)?;
+    let folder = DataFolder::look(&place::directory(&args.place)?)?;
     let mut source = Source::new(&world, &args.opener, &mut signals);
     let mut files = Vec::new();
     for region in regions(&folder, args.region.as_ref())? {
@@ -279,12 +279,12 @@ async fn unlock(args: KeyFilesUnlock) -> Result<(), Failure> {
         };
         output::print(&format!("{region}: the domain key {said}\n"))?;
     }
-    run::conclude(failed)
+    crate::conclude(failed)
 }
 
 async fn back_up(args: KeyFilesBackup) -> Result<(), Failure> {
     let (world, mut signals) = (World::real(), Signals::catch()?);
-    let folder = DataFolder::look(&cluster::folder(&args.place)?)?;
+    let folder = DataFolder::look(&place::directory(&args.place)?)?;
     let regions = regions(&folder, args.region.as_ref())?;
     let [region] = &regions[..] else {
         return Err(Trouble::WhichRegion { have: regions }.into());
@@ -354,13 +354,13 @@ async fn from_memory(
     folder: &DataFolder,
     region: &Region,
 ) -> Result<Backup, Failure> {
-    let running = Reached::find(folder.root()).await?;
+    let running = RunningCluster::find(folder.root()).await?;
     // What is secret crosses wrapped for this process alone.
     let key = RegionKey::generate(&*world.entropy);
     let change = json!({ "do": "hand-out", "to": key.public().to_string() });
     let (mut found, mut refused) = (Vec::new(), None);
     for node in running.regions.get(region).iter().flat_map(|of| &of.nodes) {
-        let admin = Admin::of(world, node)?;
+        let admin = Admin::of(world, node);
         if admin.status().await.is_err() {
             continue;
         }
@@ -405,7 +405,7 @@ fn versions_in_words(versions: &BTreeSet<u32>) -> String {
 
 async fn restore(args: KeyFilesRestore) -> Result<(), Failure> {
     let (world, mut signals) = (World::real(), Signals::catch()?);
-    let folder = DataFolder::look(&cluster::folder(&args.place)?)?;
+    let folder = DataFolder::look(&place::directory(&args.place)?)?;
     let mut source = Source::new(&world, &args.opener, &mut signals);
     let by = Backup::opened_by(&args.from)?;
     let open = |unlock: &Unlock| Backup::open(&args.from, unlock);

@@ -44,7 +44,7 @@ impl Doors {
         let mut servers = Vec::new();
         for addr in addrs {
             let at = addr.to_string();
-            let server = endpoint.clone().serve(world, &at, options.clone()).await;
+            let server = Server::start(world, &at, endpoint.clone(), options.clone()).await;
             servers.push(server.map_err(|cause| CannotListen { addr, cause })?);
         }
         Ok(Self(servers))

@@ -1,24 +1,23 @@
-//! The `keyrum` binary: the command line, and the wiring of the other crates into nodes.
+//! The `keyrum` binary: the command line, and the wiring of the other crates into processes.
 //!
-//! Nothing here decides anything about keys: a node is a store, a group, a service and a server
-//! put together (`node`), in one process for all (`dev`) or one process each (`supervisor`).
+//! A node runs alone (`node`), with all others in one process (`dev`), or as a child process (`up`).
 
 // They end the process when nobody reads; `run` has what takes their place.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-mod admin;
+mod banner;
 mod bundle;
 mod certs;
 mod cli;
+mod clock;
 mod cluster;
-mod control;
+mod console;
 mod dev;
 mod domain_key;
 mod endpoint;
 mod exposed;
 mod fault;
 mod follow;
-mod front;
 mod health;
 mod hsm;
 mod identities;
@@ -26,28 +25,25 @@ mod init_scripts;
 mod joining;
 mod key_files;
 mod lab;
-mod leader;
 mod listen;
 mod localstack;
+mod log;
 mod members;
 mod node;
-mod operate;
+mod place;
 mod policy;
-mod power;
-mod process;
 mod progress;
-mod reach;
 mod recover;
 mod rescue;
 mod reunion;
-mod run;
 mod seed;
 mod signals;
-mod supervisor;
 mod traces;
 mod unlock;
+mod up;
 #[cfg(test)]
 mod user_files_tests;
+mod watch;
 mod xks;
 
 use std::io::IsTerminal;
@@ -65,8 +61,16 @@ use crate::traces::Traces;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Whatever ends a command early. Its text names what to do; nobody looks at its kind.
-pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
+pub(crate) use keyrum_control::Failure;
+
+/// Ends a command that continued after failures in some Regions, and reports each of them.
+pub(crate) fn conclude(failed: Vec<Failure>) -> Result<(), Failure> {
+    let texts: Vec<_> = failed.iter().map(ToString::to_string).collect();
+    match texts.is_empty() {
+        true => Ok(()),
+        false => Err(texts.join("\nkeyrum: ").into()),
+    }
+}
 
 fn main() -> ExitCode {
     let cli = match cli::environment::parse() {
@@ -178,9 +182,8 @@ fn start(verb: Verb) -> Result<ExitCode, Failure> {
             Verb::Node(args) => node::run(args, tasks).await,
             Verb::Endpoint(args) => endpoint::run(args).await,
             Verb::Cluster(verb) => cluster::run(verb).await,
-            Verb::Log(cli::Log::Show(args)) => operate::show_log(args).await,
-            Verb::Clock(cli::Clock::Advance(args)) => operate::advance_clock(args).await,
-            Verb::Clock(cli::Clock::Level(args)) => operate::level_clocks(args).await,
+            Verb::Log(cli::Log::Show(args)) => log::show(args).await,
+            Verb::Clock(verb) => clock::run(verb).await,
             Verb::Identity(verb) => identities::run(verb).await,
             Verb::Policy(cli::Policy::Explain(args)) => policy::explain(args).await,
             Verb::DomainKey(cli::DomainKey::Versions(verb)) => domain_key::run(verb).await,

@@ -10,10 +10,10 @@ use keyrum_node::data::{DataFolder, NodePlace};
 use keyrum_peers::{NodeName, certs};
 use keyrum_runtime::World;
 
-use crate::admin::Admin;
-use crate::reach::Reached;
-use crate::supervisor::{check_majority, has_left};
 use crate::{Failure, cli};
+use keyrum_control::admin::Admin;
+use keyrum_control::running::RunningCluster;
+use keyrum_control::supervisor::{check_majority, has_left};
 
 /// Why a cluster's nodes are as they were.
 #[derive(Debug, thiserror::Error)]
@@ -39,14 +39,14 @@ enum Trouble {
 /// A Region's nodes, and what those say that answer.
 struct Group<'r> {
     world: World,
-    reached: &'r Reached,
+    reached: &'r RunningCluster,
     of: &'r NodeName,
     statuses: Vec<NodeStatus>,
 }
 
 impl<'r> Group<'r> {
     /// Asks all nodes of the Region of `of`.
-    async fn ask(reached: &'r Reached, of: &'r NodeName) -> Self {
+    async fn ask(reached: &'r RunningCluster, of: &'r NodeName) -> Self {
         let world = World::real();
         let nodes = reached.nodes_of(&of.region);
         let asked = nodes.iter().map(async |node| {
@@ -93,7 +93,7 @@ pub(crate) async fn add(root: &Path, args: &cli::NewNode) -> Result<String, Fail
         folder.check_unused(node)?;
         let address = args.address.clone();
         let address = address.ok_or_else(|| Trouble::Where { node: node.clone() })?;
-        let reached = Reached::apart(&folder)?;
+        let reached = RunningCluster::standalone(&folder)?;
         Group::ask(&reached, node).await.leader(false)?;
         let place = NodePlace {
             address,
@@ -102,7 +102,7 @@ pub(crate) async fn add(root: &Path, args: &cli::NewNode) -> Result<String, Fail
         };
         folder = DataFolder::note_node(root, node, place)?;
     }
-    let reached = Reached::apart(&folder)?;
+    let reached = RunningCluster::standalone(&folder)?;
     tell_all(&reached, &folder).await;
     let group = Group::ask(&reached, node).await;
     let (leader, admin) = group.leader(false)?;
@@ -144,7 +144,7 @@ pub(crate) async fn remove(root: &Path, node: &NodeName) -> Result<String, Failu
         let (node, have) = (node.clone(), folder.record().describe_now());
         return Err(Trouble::NoSuchNode { node, have }.into());
     }
-    let reached = Reached::apart(&folder)?;
+    let reached = RunningCluster::standalone(&folder)?;
     if reached.nodes_of(&node.region).len() == 1 {
         return Err(Trouble::LastNode { node: node.clone() }.into());
     }
@@ -163,7 +163,7 @@ pub(crate) async fn remove(root: &Path, node: &NodeName) -> Result<String, Failu
 }
 
 /// Tells every machine that answers which nodes there are. The others ask when they are back.
-pub(crate) async fn tell_all(reached: &Reached, folder: &DataFolder) {
+pub(crate) async fn tell_all(reached: &RunningCluster, folder: &DataFolder) {
     let (world, told) = (World::real(), folder.tell());
     let nodes = folder.nodes();
     let tell = nodes.iter().map(async |node| {

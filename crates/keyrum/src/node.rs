@@ -14,17 +14,17 @@ use keyrum_node::output;
 use keyrum_node::topology::{Address, Topology};
 use keyrum_peers::NodeName;
 use keyrum_runtime::{Tasks, World};
-use keyrum_server::console::PATH as CONSOLE_PATH;
+use keyrum_server::console::{Access, PATH as CONSOLE_PATH};
 use tokio::io::AsyncReadExt;
 
-use crate::cluster::console;
 use crate::follow::{follow, keep_up};
 use crate::identities::declare_first;
-use crate::reach::Reached;
+use crate::listen::callable;
 use crate::signals::{INTERRUPTED, Signals};
-use crate::supervisor::data_folder;
 use crate::xks::no_stand_ins;
-use crate::{Failure, cli, exposed, unlock};
+use crate::{Failure, cli, console, exposed, place, unlock};
+use keyrum_control::controller::LocalCluster;
+use keyrum_control::running::RunningCluster;
 
 /// Runs the node until it is told to stop, or stops by itself.
 pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failure> {
@@ -45,7 +45,7 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
         region: args.region,
         id: args.node,
     };
-    let folder = DataFolder::of_node(&data_folder(args.data.as_deref(), &topology), &name)?;
+    let folder = DataFolder::of_node(&place::to_start(args.data.as_deref(), &topology), &name)?;
     let folder = match args.supervised {
         // The supervisor has seen to that, and holds the folder.
         true => folder,
@@ -73,10 +73,20 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
             .await
             .map_err(|error| no_stand_ins(folder.root(), &error))?;
     }
+    let record = folder.node(&name).ok_or("the node was removed")?;
+    let listens_at = record.listens_at(record.api);
     // Under a supervisor, the endpoint in front of all nodes has it.
     if !args.supervised {
-        let looks = !args.console_acts;
-        topology.console = console::of(&args.console, looks, &world, &topology, &folder, &name)?;
+        let cluster = LocalCluster::at(folder.root().to_owned());
+        topology.console =
+            console::access(&args.console, &topology, &folder, &name)?.map(|access| {
+                let access = Access {
+                    only_shows: !args.console_acts,
+                    own_address: Some(listens_at.ip()),
+                    ..access
+                };
+                console::create(&world, &topology, &cluster, access)
+            });
     }
     let node = Running::start(&world, &folder, &topology, &name, &unlock).await?;
     let is_spread = folder.record().is_spread();
@@ -85,7 +95,7 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
     }
     let home = folder.record().regions.first();
     let is_home = !args.supervised && home.is_some_and(|home| home.name == name.region);
-    let own = Reached::apart(&folder).ok();
+    let own = RunningCluster::standalone(&folder).ok();
     let own = own.and_then(|reached| reached.admin(&world, &name));
     let declaring = async {
         let file = topology.identities.clone().filter(|_| is_home);
@@ -96,11 +106,17 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
     };
     if !args.supervised {
         // One that listens on every address is not reached by that.
-        let at = folder.node(&name).map(|record| record.api_at());
-        let api = format!("{}://{}", topology.scheme(), at.unwrap_or_default());
-        let console = match topology.console {
-            Some(_) => format!("; its console is {api}{CONSOLE_PATH}"),
-            None => String::new(),
+        let (scheme, local) = (topology.scheme(), callable(listens_at));
+        let api = format!("{scheme}://{}", record.api_at());
+        // By IP address, because the console rejects most host names.
+        let console = match (&topology.console, args.console.share_console) {
+            (None, _) => String::new(),
+            (Some(_), false) => {
+                format!("; on this machine its console is {scheme}://{local}{CONSOLE_PATH}")
+            }
+            (Some(_), true) => format!(
+                "; its console is {scheme}://{local}{CONSOLE_PATH}, and open to other machines"
+            ),
         };
         output::say(&format!(
             "keyrum: node {name} takes calls at {api}{console}; Ctrl-C stops it\n"

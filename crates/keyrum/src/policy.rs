@@ -9,9 +9,9 @@ use keyrum_types::{Arn, Region, visible};
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::admin::{Admin, AdminError};
 use crate::cli::Explain;
-use crate::reach::Reached;
+use keyrum_control::admin::{Admin, AdminError};
+use keyrum_control::running::RunningCluster;
 
 /// Why nobody was asked.
 #[derive(Debug, thiserror::Error)]
@@ -26,7 +26,7 @@ enum Trouble {
 
 /// Asks a node of the Region.
 pub(crate) async fn explain(args: Explain) -> Result<ExitCode, Failure> {
-    let running = Reached::find(&args.data).await?;
+    let running = crate::place::running(&args.cluster).await?;
     let region = region(&args, &running)?;
     let nodes = running
         .regions
@@ -50,7 +50,7 @@ pub(crate) async fn explain(args: Explain) -> Result<ExitCode, Failure> {
     });
     let world = World::real();
     for node in &nodes.nodes {
-        let told = match Admin::of(&world, node)?.explain(&question).await {
+        let told = match Admin::of(&world, node).explain(&question).await {
             Err(AdminError::NoAnswer { .. }) => continue,
             told => told?,
         };
@@ -64,7 +64,7 @@ pub(crate) async fn explain(args: Explain) -> Result<ExitCode, Failure> {
     Err(Trouble::NobodyAnswers { region }.into())
 }
 
-fn region(args: &Explain, running: &Reached) -> Result<Region, Trouble> {
+fn region(args: &Explain, running: &RunningCluster) -> Result<Region, Trouble> {
     let of_key = args.key.as_deref().and_then(Arn::parse);
     let of_key = of_key.and_then(|arn| arn.region.parse().ok());
     let named = args.region.clone().or(of_key);

@@ -4,7 +4,7 @@ use keyrum_consensus::clear_unreliable_marker;
 use keyrum_node::data::DataFolder;
 use keyrum_node::output;
 
-use crate::{Failure, cli, reach, rescue};
+use crate::{Failure, cli, place, rescue};
 
 #[derive(Debug, thiserror::Error)]
 enum RecoverError {
@@ -16,7 +16,7 @@ enum RecoverError {
 
 /// Clears the unreliable divergence marker of every node whose data is on this host.
 pub(crate) fn run(place: &cli::Place) -> Result<(), Failure> {
-    let directory = DataFolder::look(&reach::folder(place)?)?;
+    let directory = DataFolder::look(&place::directory(place)?)?;
     let mut nodes = directory.nodes();
     nodes.retain(|node| rescue::has_data(&directory, node));
     if nodes.is_empty() {

@@ -14,8 +14,9 @@ use keyrum_runtime::World;
 use keyrum_store::{RealDisk, Store, StoreConfig, StoreError};
 use keyrum_types::{LogIndex, NodeId};
 
-use crate::reach::{self, Reached};
+use crate::place;
 use crate::{Failure, cli};
+use keyrum_control::running::RunningCluster;
 
 /// Why the Region is left as it is.
 #[derive(Debug, thiserror::Error)]
@@ -55,8 +56,8 @@ enum Trouble {
 
 /// Has the Region begin again, and says what that means.
 pub(crate) async fn run(args: &cli::Rescue) -> Result<(), Failure> {
-    let root = reach::folder(&args.place)?;
-    if Reached::beside(&root).is_ok() {
+    let root = place::directory(&args.place)?;
+    if RunningCluster::supervised(&root).is_ok() {
         return Err(Trouble::ClusterRuns.into());
     }
     let (node, world) = (&args.node, World::real());
@@ -163,7 +164,7 @@ async fn ends(
     folder: &DataFolder,
     nodes: &[NodeName],
 ) -> Result<BTreeMap<NodeName, LogEnd>, Failure> {
-    let reached = Reached::apart(folder)?;
+    let reached = RunningCluster::standalone(folder)?;
     let asked = nodes.iter().map(async |node| {
         let admin = reached.admin(world, node)?;
         let status = admin.status().await.ok();

@@ -4,9 +4,10 @@ use keyrum_node::output;
 use keyrum_runtime::World;
 use keyrum_types::Region;
 
-use crate::admin::Admin;
-use crate::reach::{self, Reached};
+use crate::place;
 use crate::{Failure, cli};
+use keyrum_control::admin::Admin;
+use keyrum_control::running::RunningCluster;
 
 /// Why nothing was done, or not all.
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +26,7 @@ enum Trouble {
 
 /// Does so with each of the other Regions.
 pub(crate) async fn run(args: &cli::Reunite) -> Result<(), Failure> {
-    let reached = Reached::find(&reach::folder(&args.place)?).await?;
+    let reached = place::running(&args.place).await?;
     let (region, world) = (&args.region, World::real());
     if !reached.regions.contains_key(region) {
         let (region, have) = (region.clone(), reached.names());
@@ -35,7 +36,7 @@ pub(crate) async fn run(args: &cli::Reunite) -> Result<(), Failure> {
         let reunited = async {
             let own = any_node(&world, &reached, region).await?;
             let theirs = any_node(&world, &reached, other).await?;
-            let failed = |error: crate::admin::AdminError| error.to_string();
+            let failed = |error: keyrum_control::admin::AdminError| error.to_string();
             own.reunite(other, false).await.map_err(failed)?;
             theirs.reunite(region, false).await.map_err(failed)?;
             theirs.reunite(region, true).await.map_err(failed)
@@ -57,7 +58,11 @@ pub(crate) async fn run(args: &cli::Reunite) -> Result<(), Failure> {
 }
 
 /// A node of a Region that answers: it passes on what only the leader can do.
-async fn any_node(world: &World, reached: &Reached, region: &Region) -> Result<Admin, String> {
+async fn any_node(
+    world: &World,
+    reached: &RunningCluster,
+    region: &Region,
+) -> Result<Admin, String> {
     for node in reached.nodes_of(region) {
         if let Some(admin) = reached.admin(world, &node)
             && admin.status().await.is_ok()

@@ -8,9 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{Uri, header};
-use hyper_util::rt::TokioIo;
+use keyrum_control::http;
 use keyrum_node::output;
 use keyrum_runtime::{World, send_spans};
 use opentelemetry::{KeyValue, global};
@@ -121,14 +120,8 @@ impl Client {
         let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
         parts.uri = path.parse::<Uri>()?;
         parts.headers.insert(header::HOST, host.parse()?);
-        let stream = TokioIo::new(self.world.network.connect(&at).await?);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
-        let connection = keyrum_runtime::spawn(connection);
-        let request = Request::from_parts(parts, Full::new(body));
-        let (parts, body) = sender.send_request(request).await?.into_parts();
-        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await?;
-        connection.abort();
-        Ok(Response::from_parts(parts, body.to_bytes()))
+        let stream = self.world.network.connect(&at).await?;
+        http::exchange(stream, Request::from_parts(parts, body), ANSWER_BYTES_MAX).await
     }
 
     /// Says it once when a collector does not take spans, and is ready to say it again after it did.

@@ -12,7 +12,7 @@ use keyrum_peers::{DomainKeyName, NodeName};
 use keyrum_runtime::{BoxFuture, World};
 use keyrum_server::http::{Limits, Options, ProxyToken, Server, Tls, TlsError};
 use keyrum_server::{
-    AcceptedCredentials, Admin, Audit, Audited, Endpoint, EndpointSettings, Feed, Regions,
+    AcceptedCredentials, Admin, Audit, Endpoint, EndpointSettings, Feed, Regions, ServedNode,
 };
 use keyrum_service::{AttestationRoots, Found, Neighbourhood, RequestQuotas, Service, Settings};
 use keyrum_store::{Disk, Store, StoreConfig, StoreError};
@@ -223,7 +223,9 @@ impl Running {
             listen: record.listens_at(record.peer).to_string(),
             peers: folder.peers(&name.region),
             neighbours: folder.neighbours(&name.region),
-            bootstrap: !region.founded && region.founders.contains(&name.id),
+            // After a reset, the nodes that were added later bootstrap too. Only clusters on one host are reset.
+            bootstrap: !region.founded
+                && (region.founders.contains(&name.id) || !folder.record().is_spread()),
             snapshot_every: topology.snapshot_entries,
             timing: topology.timing(),
             history_rows_max: match topology.history {
@@ -296,8 +298,13 @@ impl Running {
 
         let reads = topology.reads_at(&name.region, name.id);
         let regions = Regions::default();
-        let served = vec![(service.clone(), audit.clone())];
-        regions.set_audited(vec![(name.region.clone(), served)]);
+        let served = ServedNode {
+            service: service.clone(),
+            audit: audit.clone(),
+            // Its listener applies them.
+            client_faults: None,
+        };
+        regions.set_served(vec![(name.region.clone(), vec![served])]);
         let figures = Figures {
             service: service.clone(),
             storage: storage.clone(),
@@ -362,11 +369,6 @@ impl Running {
             admin,
             tasks: vec![clock, courier, domain_key, key_stores, space],
         })
-    }
-
-    /// What an endpoint of its Region serves.
-    pub fn to_serve(&self) -> Audited {
-        (self.service.clone(), self.audit.clone())
     }
 
     /// What it tells of itself in figures.

@@ -9,6 +9,7 @@
 //! need not know. It is not kept anywhere: a node that is started again has none.
 
 mod bandwidth;
+mod client_link;
 mod condition;
 mod gate;
 mod kinds;
@@ -17,7 +18,7 @@ mod shape;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -33,7 +34,6 @@ pub use bandwidth::{InvalidRate, LinkLimit, Rate, Throttle};
 use condition::{Condition, Counts, Other};
 pub(crate) use gate::Gate;
 use gate::Gated;
-use kinds::check;
 pub use kinds::{
     DELAY_MAX, Direction, Effects, Fault, InForce, NoParty, Order, Party, Unfit, With,
 };
@@ -75,6 +75,9 @@ pub struct Faults {
     /// Goes up with every change; what it was is what a connection compares.
     version: AtomicU64,
     changed: watch::Sender<u64>,
+    /// Whether any fault affects clients, and whether one cuts them off. They are read for every request.
+    affects_clients: AtomicBool,
+    cuts_clients: AtomicBool,
     table: Mutex<Table>,
 }
 
@@ -88,6 +91,8 @@ impl Faults {
             disk: Arc::default(),
             version: AtomicU64::new(0),
             changed: watch::Sender::new(0),
+            affects_clients: AtomicBool::new(false),
+            cuts_clients: AtomicBool::new(false),
             table: Mutex::default(),
         })
     }
@@ -104,7 +109,7 @@ impl Faults {
             fault,
             for_ms,
         } = order;
-        check(&fault)?;
+        fault.check()?;
         let now = Instant::now();
         let mut table = lock(&self.table);
         let greatest = table.entries.iter().map(|entry| entry.number).max();
@@ -194,6 +199,11 @@ impl Faults {
         let version = self.version.fetch_add(1, Ordering::AcqRel) + 1;
         let gates = {
             let mut table = lock(&self.table);
+            let clients = self.conditions_in(&table, &Other::Clients);
+            let affects = !clients.iter().all(Condition::is_clear);
+            self.affects_clients.store(affects, Ordering::Relaxed);
+            let cuts = clients.iter().any(Condition::is_cut);
+            self.cuts_clients.store(cuts, Ordering::Relaxed);
             let gates: Vec<_> = table.gates.iter().filter_map(Weak::upgrade).collect();
             table.gates = gates.iter().map(Arc::downgrade).collect();
             table.gates_seen = table.gates.len();
@@ -207,7 +217,10 @@ impl Faults {
 
     /// What the ways of a connection are like now: inward, outward.
     pub(crate) fn conditions(&self, other: &Other) -> [Condition; 2] {
-        let table = lock(&self.table);
+        self.conditions_in(&lock(&self.table), other)
+    }
+
+    fn conditions_in(&self, table: &Table, other: &Other) -> [Condition; 2] {
         [Direction::In, Direction::Out].map(|way| {
             let mut condition = Condition::default();
             for entry in &table.entries {

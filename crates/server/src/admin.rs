@@ -282,22 +282,24 @@ impl Admin {
 }
 
 impl Handler for Admin {
-    async fn handle(&self, request: Incoming) -> Response<Full<Bytes>> {
-        let opens = |token: &Token| token.opens(&request.parts);
-        let answered = if self.token.as_ref().is_none_or(opens) {
-            self.act(&request).await
-        } else {
-            Err(Refused(
-                401,
-                "the header Authorization must be Bearer and the node's token".to_owned(),
-            ))
-        };
-        let (status, value) = match answered {
-            Ok(value) => (200, value),
-            Err(Refused(status, error)) => (status, json!({ "error": error })),
-        };
-        let kind = HeaderValue::from_static("application/json");
-        plain_answer(status, kind, value.to_string().into_bytes())
+    fn handle(&self, request: Incoming) -> BoxFuture<'_, Response<Full<Bytes>>> {
+        Box::pin(async move {
+            let opens = |token: &Token| token.opens(&request.parts);
+            let answered = if self.token.as_ref().is_none_or(opens) {
+                self.act(&request).await
+            } else {
+                Err(Refused(
+                    401,
+                    "the header Authorization must be Bearer and the node's token".to_owned(),
+                ))
+            };
+            let (status, value) = match answered {
+                Ok(value) => (200, value),
+                Err(Refused(status, error)) => (status, json!({ "error": error })),
+            };
+            let kind = HeaderValue::from_static("application/json");
+            plain_answer(status, kind, value.to_string().into_bytes())
+        })
     }
 }
 

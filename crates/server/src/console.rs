@@ -10,6 +10,7 @@ mod minutes;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
 
@@ -111,6 +112,8 @@ pub trait Cluster: Send + Sync + 'static {
 pub struct Access {
     /// Whether other machines may use it.
     pub shared: bool,
+    /// The address of its listener. Connections from this machine to that address come from it, not from loopback.
+    pub own_address: Option<IpAddr>,
     /// Whether it only shows.
     pub only_shows: bool,
     /// Where the token is, and the token itself, for all that no signature guards: the table of all keys, the log,
@@ -125,6 +128,7 @@ pub struct Console {
     token: String,
     secret: Secret,
     shared: bool,
+    own_address: Option<IpAddr>,
     /// The calls of the endpoint, if they come by here.
     calls: OnceLock<Feed>,
     only_shows: bool,
@@ -161,6 +165,7 @@ impl Console {
             secret: Secret::new(&token),
             token,
             shared: access.shared,
+            own_address: access.own_address,
             only_shows: access.only_shows,
             operator: operator.map(|(place, token)| (place, Secret::new(&token))),
             calls: OnceLock::new(),
@@ -196,9 +201,12 @@ impl Console {
 
     pub(crate) async fn take(&self, request: &Incoming) -> Turn {
         let parts = &request.parts;
-        let here = request.from.is_here();
+        let here = request.from.is_here()
+            || self
+                .own_address
+                .is_some_and(|own| request.from.is_from(own));
         if !here && !self.shared {
-            let words = "The console is for the machine that Keyrum runs on. `keyrum dev --share-console` lets \
+            let words = "The console is for the machine that Keyrum runs on. `--share-console` lets \
                          others use it, too; for a container that is KEYRUM_SHARE_CONSOLE=1.\n";
             return Turn::Answered(text(403, words));
         }

@@ -3,16 +3,15 @@
 //! The order of checks is the real service's: target, signature, JSON, constraints of the model;
 //! everything after that is the service's.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{HeaderName, HeaderValue};
-use hyper::{HeaderMap, Response};
+use hyper::{HeaderMap, Method, Response};
 use keyrum_consensus::ReadMode;
-use keyrum_runtime::{BoxFuture, Span, World, answer_by};
+use keyrum_runtime::{BoxFuture, Span, answer_by};
 use keyrum_service::{RequestContext, Trace};
 use keyrum_types::AccountId;
 use tokio::time::Instant;
@@ -23,9 +22,7 @@ use crate::elsewhere;
 use crate::error::ApiError;
 use crate::feed::Feed;
 use crate::health;
-use crate::http::{
-    Handler, Incoming, Live, Options, RequestFacts, Server, error_answer, json_answer, plain_answer,
-};
+use crate::http::{Handler, Incoming, Live, RequestFacts, error_answer, json_answer, plain_answer};
 use crate::identity;
 use crate::metrics::{self, Call, Calls, Measured};
 use crate::model::Operation;
@@ -68,11 +65,35 @@ pub trait Hooks: Send + Sync + 'static {
     /// `GET /_keyrum/health`.
     fn health(&self) -> BoxFuture<'_, HookAnswer>;
 
-    /// `POST /_keyrum/reset`.
-    fn reset(&self) -> BoxFuture<'_, HookAnswer>;
-
     /// A page that LocalStack has too, under `/_localstack/`.
     fn localstack(&self, page: LocalStackPage) -> BoxFuture<'_, HookAnswer>;
+}
+
+/// Serves the paths below `/_keyrum/` other than health, liveness and the console.
+pub trait ControlApi: Send + Sync + 'static {
+    /// Responds to one request. `path` is the part after `/_keyrum/`.
+    fn handle(
+        self: Arc<Self>,
+        method: Method,
+        path: String,
+        body: Bytes,
+    ) -> BoxFuture<'static, HookAnswer>;
+}
+
+/// Passes a request to the control API, if the listener has one.
+pub(crate) async fn control(
+    api: Option<&Arc<dyn ControlApi>>,
+    path: String,
+    request: Incoming,
+) -> Response<Full<Bytes>> {
+    match api {
+        Some(api) => hook_answer(
+            api.clone()
+                .handle(request.parts.method, path, request.body)
+                .await,
+        ),
+        None => error_answer(&no_hooks()),
+    }
 }
 
 /// Answers the KMS API and a part of STS's for the nodes of this process.
@@ -80,6 +101,7 @@ pub struct Endpoint {
     regions: Regions,
     settings: EndpointSettings,
     hooks: Option<Arc<dyn Hooks>>,
+    control: Option<Arc<dyn ControlApi>>,
     console: Option<Arc<Console>>,
     signatures: Verifier,
     /// Whether each Region's leader gets all its requests.
@@ -101,6 +123,7 @@ impl Endpoint {
             regions,
             settings,
             hooks,
+            control: None,
             console: None,
             signatures: Verifier::default(),
             leaders_only: false,
@@ -114,6 +137,12 @@ impl Endpoint {
     /// Tells of these nodes at `/metrics`, beside the calls that the endpoint answers.
     pub fn measuring(mut self, nodes: Arc<dyn Measured>) -> Self {
         self.measured = Some(nodes);
+        self
+    }
+
+    /// Serves the control API too.
+    pub fn with_control(mut self, control: Arc<dyn ControlApi>) -> Self {
+        self.control = Some(control);
         self
     }
 
@@ -162,6 +191,7 @@ impl Endpoint {
         if let Some(watched) = watched {
             watched.is_for(&chosen.region);
         }
+        chosen.receive(request).await?;
         let mut context = self.context(request, claim.as_ref(), &chosen, mode).await?;
         let left = time_left(&request.parts.headers)?;
         let audit = chosen.audit.as_ref();
@@ -195,6 +225,8 @@ impl Endpoint {
         if let Some(watched) = watched {
             watched.is_from(context.caller);
         }
+        let length = result.as_ref().map_or(0, Vec::len);
+        chosen.respond(request, length, !operation.reads).await?;
         result
     }
 
@@ -246,6 +278,7 @@ impl Endpoint {
         let mode = self.settings.consistency;
         let chosen = self.choose(claim.as_ref(), "sts", mode > ReadMode::Lease)?;
         counted.is_for(&chosen.region);
+        chosen.receive(request).await?;
         let context = self.context(request, claim.as_ref(), &chosen, mode).await?;
         let node = &chosen.node;
         let asked = action.told();
@@ -276,6 +309,7 @@ impl Endpoint {
                 .sts(done, request, &context, texts, result.as_ref().err())
                 .await?;
         }
+        chosen.respond(request, 0, false).await?;
         result
     }
 
@@ -340,95 +374,95 @@ impl Endpoint {
             only_asks: false,
         })
     }
-
-    /// Listens on an address. In a box, so that connections, which are on every call's way, are compiled here and not
-    /// where somebody waits for this.
-    pub fn serve<'a>(
-        self: Arc<Self>,
-        world: &'a World,
-        addr: &'a str,
-        options: Options,
-    ) -> BoxFuture<'a, io::Result<Server>> {
-        Box::pin(Server::start(world, addr, self, options))
-    }
 }
 
 impl Handler for Endpoint {
-    async fn handle(&self, request: Incoming) -> Response<Full<Bytes>> {
-        // Who looks at the cluster there sees it as it is.
-        let by_console = self.console.is_some() && Console::is_meant(&request.parts);
-        let route = match &self.console {
-            Some(console) if by_console => match console.take(&request).await {
-                Turn::Answered(answer) => return answer,
-                Turn::Calls => Route::of_call(&request.parts),
-            },
-            _ => Route::of(&request.parts),
-        };
-        match (route, &self.hooks) {
-            (Ok(Route::Kms(operation)), _) if request.parts.headers.contains_key(ASKS_NAMES) => {
-                match self.names(operation, &request).await {
-                    Ok(names) => json_answer(names.write()),
-                    Err(error) => error_answer(&error),
-                }
-            }
-            (Ok(Route::Kms(operation)), _) => {
-                let answers = self.answers.as_ref();
-                let Some(answers) = answers.filter(|answers| answers.any() && !by_console) else {
-                    return self.kms_answer(operation, &request).await;
-                };
-                let claim = Claim::of(&request.parts).ok().flatten();
-                let region = self.regions.named(claim.as_ref().map(Claim::region));
-                let names = async { self.names(operation, &request).await.unwrap_or_default() };
-                let pass = self.kms_answer(operation, &request);
-                answers::meet(answers, (operation, region), &self.calls, names, pass).await
-            }
-            (Ok(Route::Sts), _) => {
-                let format = sts::Format::asked(&request.parts.headers);
-                let mut call = Call::unknown();
-                let result = self.sts(&request, &mut call).await;
-                self.calls
-                    .end(&call, result.as_ref().err().map(|error| error.code));
-                match result {
-                    Ok(answer) => sts::answer(&answer, request.id, format),
-                    Err(error) => {
-                        let error = elsewhere::explain(&request.parts, error);
-                        sts::error(&error, request.id, format)
+    fn handle(&self, request: Incoming) -> BoxFuture<'_, Response<Full<Bytes>>> {
+        Box::pin(async move {
+            // Who looks at the cluster there sees it as it is.
+            let by_console = self.console.is_some() && Console::is_meant(&request.parts);
+            let route = match &self.console {
+                Some(console) if by_console => match console.take(&request).await {
+                    Turn::Answered(answer) => return answer,
+                    Turn::Calls => Route::of_call(&request.parts),
+                },
+                _ => Route::of(&request.parts),
+            };
+            match (route, &self.hooks) {
+                (Ok(Route::Kms(operation)), _)
+                    if request.parts.headers.contains_key(ASKS_NAMES) =>
+                {
+                    match self.names(operation, &request).await {
+                        Ok(names) => json_answer(names.write()),
+                        Err(error) => error_answer(&error),
                     }
                 }
-            }
-            (Ok(Route::Metrics), _) => {
-                let mut nodes = match &self.measured {
-                    Some(measured) => measured.nodes().await,
-                    None => Vec::new(),
-                };
-                for node in &mut nodes {
-                    node.status.machine_clock = Some(request.at);
+                (Ok(Route::Kms(operation)), _) => {
+                    let answers = self.answers.as_ref();
+                    let Some(answers) = answers.filter(|answers| answers.any() && !by_console)
+                    else {
+                        return self.kms_answer(operation, &request).await;
+                    };
+                    let claim = Claim::of(&request.parts).ok().flatten();
+                    let region = self.regions.named(claim.as_ref().map(Claim::region));
+                    let names = async { self.names(operation, &request).await.unwrap_or_default() };
+                    let pass = self.kms_answer(operation, &request);
+                    answers::meet(answers, (operation, region), &self.calls, names, pass).await
                 }
-                metrics::answer(metrics::page(
-                    &self.calls,
-                    &self.regions.names(),
-                    &nodes,
-                    None,
-                ))
+                (Ok(Route::Sts), _) => {
+                    let format = sts::Format::asked(&request.parts.headers);
+                    let mut call = Call::unknown();
+                    let result = self.sts(&request, &mut call).await;
+                    self.calls
+                        .end(&call, result.as_ref().err().map(|error| error.code));
+                    match result {
+                        Ok(answer) => sts::answer(&answer, request.id, format),
+                        Err(error) => {
+                            let error = elsewhere::explain(&request.parts, error);
+                            sts::error(&error, request.id, format)
+                        }
+                    }
+                }
+                (Ok(Route::Metrics), _) => {
+                    let mut nodes = match &self.measured {
+                        Some(measured) => measured.nodes().await,
+                        None => Vec::new(),
+                    };
+                    for node in &mut nodes {
+                        node.status.machine_clock = Some(request.at);
+                    }
+                    metrics::answer(metrics::page(
+                        &self.calls,
+                        &self.regions.names(),
+                        &nodes,
+                        None,
+                    ))
+                }
+                (Ok(Route::Liveness), _) => hook_answer(health::liveness()),
+                (Ok(Route::Health), Some(hooks)) => hook_answer(hooks.health().await),
+                (Ok(Route::Control(path)), _) => {
+                    control(self.control.as_ref(), path, request).await
+                }
+                (Ok(Route::LocalStack(page)), Some(hooks)) => {
+                    hook_answer(hooks.localstack(page).await)
+                }
+                (Ok(Route::Health), None) => {
+                    match self.measured.as_ref().and_then(|node| node.own()) {
+                        Some(status) => hook_answer(health::of_node(&status)),
+                        None => error_answer(&no_hooks()),
+                    }
+                }
+                (Ok(Route::LocalStack(_)), None) => error_answer(&no_hooks()),
+                (Err(error), _) => {
+                    self.calls.end(&Call::unknown(), Some(error.code));
+                    elsewhere::answer(&request, &error)
+                }
             }
-            (Ok(Route::Liveness), _) => hook_answer(health::liveness()),
-            (Ok(Route::Health), Some(hooks)) => hook_answer(hooks.health().await),
-            (Ok(Route::Reset), Some(hooks)) => hook_answer(hooks.reset().await),
-            (Ok(Route::LocalStack(page)), Some(hooks)) => hook_answer(hooks.localstack(page).await),
-            (Ok(Route::Health), None) => match self.measured.as_ref().and_then(|node| node.own()) {
-                Some(status) => hook_answer(health::of_node(&status)),
-                None => error_answer(&no_hooks()),
-            },
-            (Ok(Route::Reset | Route::LocalStack(_)), None) => error_answer(&no_hooks()),
-            (Err(error), _) => {
-                self.calls.end(&Call::unknown(), Some(error.code));
-                elsewhere::answer(&request, &error)
-            }
-        }
+        })
     }
 
-    async fn follow(&self, request: &Incoming) -> Option<Live> {
-        self.console.as_ref()?.follow(request).await
+    fn follow<'a>(&'a self, request: &'a Incoming) -> BoxFuture<'a, Option<Live>> {
+        Box::pin(async move { self.console.as_ref()?.follow(request).await })
     }
 }
 
@@ -464,7 +498,7 @@ pub(crate) fn no_hooks() -> ApiError {
         status: 404,
         ..ApiError::client(
             "UnknownOperationException",
-            "This endpoint has /_keyrum/health and /_keyrum/live, and no other path that begins with /_keyrum/ or /_localstack/.",
+            "This path is not served here. A node's own port has only /_keyrum/health and /_keyrum/live; the control API is at the cluster's endpoint, and /_localstack/ at that of `keyrum dev`.",
         )
     }
 }

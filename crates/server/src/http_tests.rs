@@ -47,7 +47,8 @@ async fn start(world: &World, limits: Limits) -> (Server, Vec<Arc<Fake>>) {
         weakest: ReadMode::Eventual,
         credentials: AcceptedCredentials::Any,
     };
-    let endpoint = Endpoint::new(regions, settings, Some(Arc::new(Well)));
+    let endpoint =
+        Endpoint::new(regions, settings, Some(Arc::new(Well))).with_control(Arc::new(Well));
     (
         Server::start(world, ADDR, endpoint, limits).await.unwrap(),
         nodes,
@@ -56,21 +57,28 @@ async fn start(world: &World, limits: Limits) -> (Server, Vec<Arc<Fake>>) {
 
 struct Well;
 
+impl crate::ControlApi for Well {
+    fn handle(
+        self: Arc<Self>,
+        _: hyper::Method,
+        _: String,
+        _: Bytes,
+    ) -> BoxFuture<'static, HookAnswer> {
+        Box::pin(async {
+            HookAnswer {
+                status: 409,
+                json: "{}".to_owned(),
+            }
+        })
+    }
+}
+
 impl Hooks for Well {
     fn health(&self) -> BoxFuture<'_, HookAnswer> {
         Box::pin(async {
             HookAnswer {
                 status: 200,
                 json: "{\"status\":\"ok\"}".to_owned(),
-            }
-        })
-    }
-
-    fn reset(&self) -> BoxFuture<'_, HookAnswer> {
-        Box::pin(async {
-            HookAnswer {
-                status: 409,
-                json: "{}".to_owned(),
             }
         })
     }

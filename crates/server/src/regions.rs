@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use arc_swap::ArcSwap;
 use hyper::body::Bytes;
 use keyrum_consensus::ReadMode;
+use keyrum_peers::faults::Faults;
 use keyrum_runtime::BoxFuture;
 use keyrum_service::{
     AssumeRoleInput, AssumeRoleOutput, RequestContext, Service, TemporaryCredentials,
@@ -108,16 +109,42 @@ struct Entry {
 struct Node {
     backend: Arc<dyn Backend>,
     audit: Option<Audit>,
+    client_faults: Option<Arc<Faults>>,
 }
 
 impl Node {
+    fn is_reachable(&self) -> bool {
+        !is_cut_off(self.client_faults.as_ref())
+    }
+
     fn is_ready(&self) -> bool {
-        self.backend.is_ready() && self.audit.as_ref().and_then(Audit::trouble).is_none()
+        self.backend.is_ready()
+            && self.is_reachable()
+            && self.audit.as_ref().and_then(Audit::trouble).is_none()
     }
 }
 
-/// A node's operations and, if it keeps one, its audit trail.
-pub type Audited = (Service, Option<Audit>);
+/// A node of this process, as an endpoint serves it.
+#[derive(Clone)]
+pub struct ServedNode {
+    /// Its operations.
+    pub service: Service,
+    /// Its audit trail, if it keeps one.
+    pub audit: Option<Audit>,
+    /// Its faults, if the endpoint must apply those on clients itself because it bypasses the node's listener.
+    pub client_faults: Option<Arc<Faults>>,
+}
+
+impl ServedNode {
+    /// Returns whether a fault partitions the node from its clients.
+    pub fn is_cut_off(&self) -> bool {
+        is_cut_off(self.client_faults.as_ref())
+    }
+}
+
+fn is_cut_off(faults: Option<&Arc<Faults>>) -> bool {
+    faults.is_some_and(|faults| faults.cuts_clients())
+}
 
 /// A Region that was found, and the node chosen in it.
 pub(crate) struct Chosen {
@@ -125,23 +152,30 @@ pub(crate) struct Chosen {
     pub(crate) node: Arc<dyn Backend>,
     /// The node's audit trail, if it keeps one.
     pub(crate) audit: Option<Audit>,
+    /// The node's faults, while one affects its clients and the endpoint must apply it.
+    pub(crate) client_faults: Option<Arc<Faults>>,
 }
 
 impl Regions {
     /// Puts these Regions and nodes in place of the former ones. The first Region takes unsigned
     /// requests. A Region may be without nodes for a while: its requests are refused, not lost.
     pub fn set(&self, regions: Vec<(Region, Vec<Service>)>) {
-        let alone = |(region, nodes): (Region, Vec<Service>)| {
-            (region, nodes.into_iter().map(|node| (node, None)).collect())
+        let plain = |service| ServedNode {
+            service,
+            audit: None,
+            client_faults: None,
         };
-        self.set_audited(regions.into_iter().map(alone).collect());
+        let region =
+            |(region, nodes): (Region, Vec<_>)| (region, nodes.into_iter().map(plain).collect());
+        self.set_served(regions.into_iter().map(region).collect());
     }
 
-    /// Sets the nodes of each Region, of which some keep audit trails.
-    pub fn set_audited(&self, regions: Vec<(Region, Vec<Audited>)>) {
-        let node = |(service, audit)| Node {
-            backend: Arc::new(service),
-            audit,
+    /// Sets the nodes of each Region, with their audit trails and faults.
+    pub fn set_served(&self, regions: Vec<(Region, Vec<ServedNode>)>) {
+        let node = |node: ServedNode| Node {
+            backend: Arc::new(node.service),
+            audit: node.audit,
+            client_faults: node.client_faults,
         };
         let region =
             |(region, nodes): (Region, Vec<_>)| (region, nodes.into_iter().map(node).collect());
@@ -153,6 +187,7 @@ impl Regions {
         let node = |backend| Node {
             backend,
             audit: None,
+            client_faults: None,
         };
         let region =
             |(region, nodes): (Region, Vec<_>)| (region, nodes.into_iter().map(node).collect());
@@ -229,13 +264,19 @@ impl Entry {
             region: self.region.clone(),
             node: node.backend.clone(),
             audit: node.audit.clone(),
+            client_faults: node
+                .client_faults
+                .as_ref()
+                .filter(|faults| faults.affects_clients())
+                .cloned(),
         };
         if let [only] = &self.nodes[..] {
             return Ok(chosen(only));
         }
         let node = self.pick(any_node, Node::is_ready);
         // Without a ready node, a live one can still serve weak reads.
-        let node = node.or_else(|| self.pick(any_node, |node| node.backend.runs()));
+        let node =
+            node.or_else(|| self.pick(any_node, |node| node.backend.runs() && node.is_reachable()));
         // One that has stopped tells why.
         let node = node.or(self.nodes.first());
         node.map(chosen).ok_or_else(|| {

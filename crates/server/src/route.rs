@@ -33,8 +33,8 @@ pub(crate) enum Route {
     Liveness,
     /// Figures for Prometheus and its like.
     Metrics,
-    /// Back to an empty cluster; for tests of programs that use one.
-    Reset,
+    /// The control API, with the path below `/_keyrum/`.
+    Control(String),
     /// What programs ask that expect LocalStack.
     LocalStack(LocalStackPage),
 }
@@ -71,7 +71,10 @@ impl Route {
             (READINESS_PATH, &Method::GET) => return Ok(Self::Health),
             (LIVENESS_PATH, &Method::GET) => return Ok(Self::Liveness),
             (METRICS, &Method::GET | &Method::HEAD) => return Ok(Self::Metrics),
-            ("/_keyrum/reset" | LOCALSTACK_RESET, &Method::POST) => return Ok(Self::Reset),
+            (LOCALSTACK_RESET, &Method::POST) => return Ok(Self::Control("reset".to_owned())),
+            (path, _) if let Some(below) = path.strip_prefix("/_keyrum/") => {
+                return Ok(Self::Control(below.to_owned()));
+            }
             (path, &Method::GET | &Method::HEAD) if let Some(page) = LocalStackPage::at(path) => {
                 return Ok(Self::LocalStack(page));
             }
@@ -164,7 +167,7 @@ mod tests {
             Ok(Route::Health) => Ok("health"),
             Ok(Route::Liveness) => Ok("live"),
             Ok(Route::Metrics) => Ok("metrics"),
-            Ok(Route::Reset) => Ok("reset"),
+            Ok(Route::Control(path)) => Ok(if path == "reset" { "reset" } else { "control" }),
             Ok(Route::LocalStack(_)) => Ok("localstack"),
             Err(error) => Err((error.status, error.code)),
         }
@@ -193,7 +196,7 @@ mod tests {
         assert_eq!(route("GET", "/metrics", &[]), Ok("metrics"));
         assert_eq!(route("POST", "/metrics", &[]), unknown(404));
         assert_eq!(route("POST", "/_keyrum/reset", &[]), Ok("reset"));
-        assert_eq!(route("GET", "/_keyrum/reset", &[]), unknown(404));
+        assert_eq!(route("GET", "/_keyrum/faults", &[]), Ok("control"));
         assert_eq!(route("POST", LOCALSTACK_RESET, &[]), Ok("reset"));
         for path in ["health", "info", "init", "init/ready"] {
             let path = format!("/_localstack/{path}");

@@ -364,10 +364,12 @@ async fn signatures_survive_the_proxy() {
 struct Telling;
 
 impl Handler for Telling {
-    async fn handle(&self, request: Incoming) -> Response<Full<Bytes>> {
-        let claim = Claim::of(&request.parts).unwrap();
-        let facts = RequestFacts::of(&request, claim.as_ref().map(Claim::access_key));
-        json_answer(format!("{facts:?}").into_bytes())
+    fn handle(&self, request: Incoming) -> BoxFuture<'_, Response<Full<Bytes>>> {
+        Box::pin(async move {
+            let claim = Claim::of(&request.parts).unwrap();
+            let facts = RequestFacts::of(&request, claim.as_ref().map(Claim::access_key));
+            json_answer(format!("{facts:?}").into_bytes())
+        })
     }
 }
 

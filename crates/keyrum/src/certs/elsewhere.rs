@@ -6,8 +6,8 @@ use keyrum_peers::certs::{self, Certificate, Changes, Errand, Outcome, Whose};
 
 use super::{Site, Trouble};
 use crate::Failure;
-use crate::admin::AdminError;
-use crate::reach::Reached;
+use keyrum_control::admin::AdminError;
+use keyrum_control::running::RunningCluster;
 
 impl Site {
     /// Refuses a machine that cannot sign what the others would believe.
@@ -47,7 +47,7 @@ impl Site {
                 .await?;
         }
         changes.renew_operator_by_next()?;
-        self.reached = Reached::apart(&self.folder)?;
+        self.reached = RunningCluster::standalone(&self.folder)?;
         Ok(())
     }
 
@@ -58,7 +58,7 @@ impl Site {
             self.send(&node, &errand).await?;
         }
         // This command trusts them, too.
-        self.reached = Reached::apart(&self.folder)?;
+        self.reached = RunningCluster::standalone(&self.folder)?;
         Ok(())
     }
 

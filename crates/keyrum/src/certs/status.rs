@@ -12,8 +12,8 @@ use serde::Serialize;
 
 use super::{DAY, Site};
 use crate::Failure;
-use crate::cli;
-use crate::process::Condition;
+use crate::{cli, watch};
+use keyrum_control::host::Condition;
 
 /// From so many days before its end on, a certificate is warned about.
 const WARN_DAYS: i64 = 30;
@@ -53,7 +53,12 @@ struct Report {
 }
 
 /// Shows what lies there, and what is in use.
-pub(super) async fn show(args: &cli::Status) -> Result<ExitCode, Failure> {
+pub(super) async fn show(args: &cli::CertsStatus) -> Result<ExitCode, Failure> {
+    watch::show(args.show.watch, async || render(args).await).await?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn render(args: &cli::CertsStatus) -> Result<String, Failure> {
     let site = Site::open(&args.place)?;
     let now = site.world.clock.now();
     let mut report = Report {
@@ -98,12 +103,10 @@ pub(super) async fn show(args: &cli::Status) -> Result<ExitCode, Failure> {
                 .to_owned(),
         );
     }
-    if args.json {
-        output::print(&format!("{}\n", serde_json::to_string_pretty(&report)?))?;
-    } else {
-        output::print(&table(&report))?;
-    }
-    Ok(ExitCode::SUCCESS)
+    Ok(match args.show.json {
+        true => format!("{}\n", serde_json::to_string_pretty(&report)?),
+        false => table(&report),
+    })
 }
 
 impl Site {

@@ -9,7 +9,8 @@ use keyrum_peers::NodeName;
 use keyrum_types::Region;
 
 use super::{Console, MakeBundle, Opener, UnpackBundle};
-use crate::leader::OrLeader;
+use keyrum_control::leader::OrLeader;
+use keyrum_control::remote::EndpointUrl;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cluster {
@@ -17,16 +18,16 @@ pub(crate) enum Cluster {
     Up(Up),
     /// Show every node: process, role, term, log, digest, readiness
     Status(ClusterStatus),
-    /// Stop a running `up` from another terminal
+    /// Stop a running `cluster up` or `dev` from another terminal
     Stop(Place),
     /// End a node's process at once, as a crash would
-    Kill(OneNode),
+    Kill(NodeTarget),
     /// Start a node's process again, ending a running one first
-    Restart(OneNode),
+    Restart(NodeTarget),
     /// Freeze a node's process
-    Pause(OneNode),
+    Pause(NodeTarget),
     /// Let a frozen process go on
-    Resume(OneNode),
+    Resume(NodeTarget),
     /// Start a new node and make it a voter once it has caught up
     Add(NewNode),
     /// Take a node out of its group and stop it
@@ -75,7 +76,7 @@ pub(crate) enum Cluster {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Certs {
     /// Show the certificates that lie there, and which ones running nodes use
-    Status(Status),
+    Status(CertsStatus),
     /// Give nodes new keys and certificates, without a stop
     ///
     /// Running nodes take theirs up and make their links anew, one node after the other; the command
@@ -105,9 +106,19 @@ pub(crate) struct Place {
     /// Topology file; needed only to find the data folder it names
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Data folder; else the topology file's, else .keyrum
+    /// Data folder; else the topology file's, else $KEYRUM_DATA, else .keyrum
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
+}
+
+/// Which running cluster, for operations that the control API has too.
+#[derive(Debug, Args)]
+pub(crate) struct Target {
+    #[command(flatten)]
+    pub(crate) place: Place,
+    /// Use the control API of this endpoint instead of a data directory, such as http://127.0.0.1:4599
+    #[arg(long, value_name = "URL", conflicts_with_all = ["config", "data"])]
+    pub(crate) endpoint: Option<EndpointUrl>,
 }
 
 #[derive(Debug, Args)]
@@ -139,7 +150,22 @@ pub(crate) struct Up {
 #[derive(Debug, Args)]
 pub(crate) struct Status {
     #[command(flatten)]
+    pub(crate) target: Target,
+    #[command(flatten)]
+    pub(crate) show: Show,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CertsStatus {
+    #[command(flatten)]
     pub(crate) place: Place,
+    #[command(flatten)]
+    pub(crate) show: Show,
+}
+
+/// How a status is shown.
+#[derive(Debug, Args)]
+pub(crate) struct Show {
     /// Print JSON instead of a table
     #[arg(long)]
     pub(crate) json: bool,
@@ -151,7 +177,7 @@ pub(crate) struct Status {
 #[derive(Debug, Args)]
 pub(crate) struct ClusterStatus {
     #[command(flatten)]
-    pub(crate) show: Status,
+    pub(crate) status: Status,
     /// Exit with status 1 unless every node is ready
     #[arg(long, conflicts_with = "watch")]
     pub(crate) check: bool,
@@ -164,6 +190,15 @@ pub(crate) struct CopyCluster {
     /// The copy's data folder
     #[arg(long, value_name = "DIR")]
     pub(crate) to: PathBuf,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NodeTarget {
+    #[command(flatten)]
+    pub(crate) target: Target,
+    /// Such as us-east-1/2, or us-east-1/leader for the one that leads now
+    #[arg(value_name = "REGION/ID")]
+    pub(crate) node: OrLeader<NodeName>,
 }
 
 #[derive(Debug, Args)]

@@ -7,8 +7,8 @@ use clap::{Args, Subcommand};
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::{DELAY_MAX, Direction, Party, Rate, Shape};
 
-use super::{FaultAnswer, Place, Status, StoreFault};
-use crate::leader::OrLeader;
+use super::{FaultAnswer, Status, StoreFault, Target};
+use keyrum_control::leader::OrLeader;
 
 /// What is done to a running cluster. A PARTY is a node, such as us-east-1/2, or a Region; us-east-1/leader is the
 /// node that leads now.
@@ -66,7 +66,7 @@ pub(crate) struct Lasting {
     #[arg(long = "for", value_parser = millis, value_name = "DURATION")]
     pub(crate) lasts: Option<Duration>,
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) target: Target,
 }
 
 #[derive(Debug, Args)]
@@ -165,7 +165,7 @@ pub(crate) struct Heal {
     #[arg(value_name = "NUMBER")]
     pub(crate) number: Option<u64>,
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) target: Target,
 }
 
 fn direction() -> impl TypedValueParser<Value = Direction> {

@@ -1,12 +1,10 @@
 //! Questions about policies.
 
-use std::path::PathBuf;
-
 use clap::{Args, Subcommand};
 use keyrum_types::Region;
 use serde_json::{Map, Value};
 
-use super::running_data;
+use super::Place;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Policy {
@@ -37,9 +35,8 @@ pub(crate) struct Explain {
     /// Members of the request as JSON, such as '{"GrantTokens": ["..."]}'
     #[arg(long, value_name = "JSON", value_parser = object)]
     pub(crate) request: Option<Map<String, Value>>,
-    /// Data folder of the running cluster
-    #[arg(long, default_value_os_t = running_data(), value_name = "DIR")]
-    pub(crate) data: PathBuf,
+    #[command(flatten)]
+    pub(crate) cluster: Place,
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,

@@ -1,114 +1,36 @@
 //! `keyrum cluster status --watch`: how the cluster is, drawn anew once a second.
 
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal};
-use std::path::Path;
-use std::time::Duration;
 
 use keyrum_consensus::{NodeStatus, Role};
+use keyrum_control::controller::Controller;
+use keyrum_control::status::NodeReport;
 use keyrum_node::output;
 use keyrum_runtime::World;
-use rustix::termios::tcgetwinsize;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
-use super::{Line, look, verdicts};
-use crate::Failure;
-use crate::signals::Signals;
-
-/// How often it is drawn.
-const EVERY: Duration = Duration::from_secs(1);
+use super::findings::findings;
+use crate::{Failure, watch};
 
 /// What fits everywhere.
 const COLUMNS: usize = 80;
-
-/// A screen of its own, without a cursor; and back to what was there before.
-/// Source: xterm's control sequences, private modes 1049 and 25.
-const ENTER: &str = "\x1b[?1049h\x1b[?25l";
-const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
-/// To the first line, the rest of a line, and all below.
-const HOME: &str = "\x1b[H";
-const REST_OF_LINE: &str = "\x1b[K";
-const BELOW: &str = "\x1b[J";
 
 const HEADINGS: [&str; 8] = [
     "NODE", "ROLE", "TERM", "APPLIED", "BEHIND", "PER S", "PENDING", "KEYS",
 ];
 
-/// A terminal that is given back as it was, however this ends.
-struct Screen;
-
-impl Screen {
-    fn enter() -> Self {
-        output::say_styled(ENTER, "");
-        Self
-    }
-
-    fn draw(&self, text: &str) {
-        // A window that is too low keeps the beginning.
-        let rows = tcgetwinsize(io::stdout()).map_or(24, |size| usize::from(size.ws_row));
-        output::say_styled(HOME, "");
-        let lines: Vec<_> = text.lines().take(rows.max(2) - 1).collect();
-        for line in lines {
-            output::say(line);
-            output::say_styled(REST_OF_LINE, "\n");
-        }
-        output::say_styled(BELOW, "");
-    }
-}
-
-impl Drop for Screen {
-    fn drop(&mut self) {
-        output::say_styled(LEAVE, "");
-    }
-}
-
-/// Shows the cluster until it is told to stop, or nobody reads any more.
-pub(super) async fn watch(folder: &Path) -> Result<(), Failure> {
-    let mut signals = Signals::catch()?;
-    // Who is wrong about the folder is told so at once, and as by any other command.
-    let mut looked = look(folder).await;
-    if let Err(failure) = looked {
-        return Err(failure);
-    }
-    let screen = io::stdout().is_terminal().then(Screen::enter);
+/// Shows the cluster until an interrupt, or until the output is closed.
+pub(super) async fn watch(controller: &Controller) -> Result<(), Failure> {
     let mut former = Seen::default();
-    loop {
-        let next = Instant::now() + EVERY;
-        let text = match &looked {
-            Ok((running, lines)) => {
-                let now = World::real().clock.now();
-                let words = verdicts(lines, running.regions.keys(), now);
-                let seen = Seen::of(lines);
-                let text = format!("{}{}", table(lines, &former, &seen), wrapped(&words));
-                former = seen;
-                text
-            }
-            // It may come back, and then this goes on.
-            Err(failure) => wrapped(&format!("{failure}\n")),
-        };
-        match &screen {
-            Some(screen) => screen.draw(&format!("{text}\nCtrl-C ends this.\n")),
-            None if !print(&text)? => return Ok(()),
-            None => {}
-        }
-        tokio::select! {
-            () = signals.next() => return Ok(()),
-            () = sleep_until(next) => {}
-        }
-        looked = tokio::select! {
-            () = signals.next() => return Ok(()),
-            looked = look(folder) => looked,
-        };
-    }
-}
-
-/// Prints a part, with an empty line behind it; false if nobody reads.
-fn print(text: &str) -> io::Result<bool> {
-    use std::io::Write;
-    let mut out = output::UntilClosed::new(io::stdout().lock());
-    let text = keyrum_types::visible(text).into_owned();
-    writeln!(out, "{text}").and_then(|()| out.flush())?;
-    Ok(!out.is_closed())
+    let render = async || {
+        let lines = controller.status().await?.nodes;
+        let words = findings(&lines, World::real().clock.now());
+        let seen = Seen::of(&lines);
+        let text = format!("{}{}", table(&lines, &former, &seen), wrapped(&words));
+        former = seen;
+        Ok(text)
+    };
+    watch::show(true, render).await
 }
 
 /// What is remembered until the next look: how far each node had come, and when.
@@ -119,7 +41,7 @@ struct Seen {
 }
 
 impl Seen {
-    fn of(lines: &[Line]) -> Self {
+    fn of(lines: &[NodeReport]) -> Self {
         let applied = lines.iter().filter_map(|line| {
             let applied = line.status.as_ref()?.applied?;
             Some((line.node.clone(), applied))
@@ -141,7 +63,7 @@ impl Seen {
     }
 }
 
-fn table(lines: &[Line], former: &Seen, seen: &Seen) -> String {
+fn table(lines: &[NodeReport], former: &Seen, seen: &Seen) -> String {
     let mut rows = vec![HEADINGS.map(str::to_owned)];
     for line in lines {
         let Some(status) = &line.status else {
@@ -210,7 +132,7 @@ mod tests {
 
     use super::*;
 
-    fn line(node: u64, applied: u64) -> Line {
+    fn line(node: u64, applied: u64) -> NodeReport {
         let role = if node == 1 { "leader" } else { "follower" };
         let status = json!({
             "region": "ap-southeast-2", "node": node, "role": role, "term": 1234, "leader": 1,
@@ -218,7 +140,7 @@ mod tests {
             "digest_index": 0, "snapshot": null, "purged": null, "voters": [1, 2], "learners": [],
             "keys": 1_000_000, "region_clock": 0, "stopped": null, "mutations_stopped": null,
         });
-        Line {
+        NodeReport {
             node: format!("ap-southeast-2/{node}"),
             process: "running".to_owned(),
             said: None,

@@ -4,26 +4,19 @@ use std::collections::BTreeSet;
 
 use keyrum_consensus::NodeStatus;
 
-use super::Line;
+use keyrum_control::status::NodeReport;
 
-impl Line {
-    /// Returns the name of the cause if the node is not ready.
-    fn cause(&self) -> Option<&'static str> {
-        match &self.status {
-            Some(status) => status.why_not_ready().map(|why| why.cause.name()),
-            None => Some("down"),
-        }
-    }
-
-    fn region(&self) -> &str {
-        self.node.split('/').next().unwrap_or_default()
+/// Returns the name of the cause if the node is not ready.
+fn cause(line: &NodeReport) -> Option<&'static str> {
+    match &line.status {
+        Some(status) => status.why_not_ready().map(|why| why.cause.name()),
+        None => Some("down"),
     }
 }
 
 /// Returns a node's cell in the READY column.
-pub(super) fn cell(line: &Line) -> String {
-    line.cause()
-        .map_or_else(|| "yes".to_owned(), |cause| format!("no:{cause}"))
+pub(super) fn cell(line: &NodeReport) -> String {
+    cause(line).map_or_else(|| "yes".to_owned(), |cause| format!("no:{cause}"))
 }
 
 /// Returns everything that keeps a node from serving, each reason once.
@@ -44,14 +37,14 @@ pub(super) fn reasons(status: &NodeStatus) -> Vec<String> {
 }
 
 /// Fails unless every node is ready. The error names the other nodes, and the Regions that have no ready node.
-pub(super) fn check(lines: &[Line]) -> Result<(), String> {
-    let describe = |line: &Line| Some(format!("{} ({})", line.node, line.cause()?));
+pub(super) fn check(lines: &[NodeReport]) -> Result<(), String> {
+    let describe = |line: &NodeReport| Some(format!("{} ({})", line.node, cause(line)?));
     let nodes: Vec<_> = lines.iter().filter_map(describe).collect();
     if nodes.is_empty() {
         return Ok(());
     }
-    let mut unavailable: BTreeSet<_> = lines.iter().map(Line::region).collect();
-    for line in lines.iter().filter(|line| line.cause().is_none()) {
+    let mut unavailable: BTreeSet<_> = lines.iter().map(NodeReport::region).collect();
+    for line in lines.iter().filter(|line| cause(line).is_none()) {
         unavailable.remove(line.region());
     }
     let impact = match Vec::from_iter(unavailable).as_slice() {

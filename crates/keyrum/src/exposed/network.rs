@@ -8,8 +8,8 @@ use keyrum_node::topology::Credentials;
 /// What an endpoint offers to any client that can connect.
 pub(crate) struct Exposure {
     pub(crate) credentials: Credentials,
-    /// Whether it serves `POST /_keyrum/reset`.
-    pub(crate) reset: bool,
+    /// Whether it serves the control API.
+    pub(crate) control: bool,
     /// Whether it serves the console to other machines.
     pub(crate) console: bool,
 }
@@ -43,7 +43,10 @@ impl Exposure {
                 unchecked,
                 "use, change and delete every key, with any credentials",
             ),
-            (self.reset, "erase all keys with POST /_keyrum/reset"),
+            (
+                self.control,
+                "inject faults, move the clock, and erase all keys with POST /_keyrum/reset",
+            ),
             (
                 unchecked && self.console,
                 "control the cluster from the console",
@@ -74,7 +77,7 @@ mod tests {
         let warning = |addr: &str, credentials| {
             let exposure = Exposure {
                 credentials,
-                reset: false,
+                control: false,
                 console: true,
             };
             exposure.warning(&[addr.parse().unwrap()])

@@ -8,7 +8,7 @@ use keyrum_node::output;
 use tokio::time::{Instant, sleep};
 
 use super::IdentitiesFile;
-use crate::admin::Admin;
+use keyrum_control::admin::Admin;
 
 /// How often the Region is asked whether anybody is declared.
 const ASK_EVERY: Duration = Duration::from_secs(1);

@@ -10,7 +10,7 @@ use hyper::http::request::Parts;
 use keyrum_lab::experiment::Outcome;
 use keyrum_lab::workload::api::outcome_of;
 use keyrum_lab::workload::recorder::{Asked, Recorder};
-use keyrum_runtime::lock;
+use keyrum_runtime::{BoxFuture, lock};
 use keyrum_server::Proxy;
 use keyrum_server::answers::FAULT;
 use keyrum_server::http::{Handler, Incoming};
@@ -106,52 +106,54 @@ fn account(key: &str) -> Option<&str> {
 }
 
 impl Handler for Noting {
-    async fn handle(&self, request: Incoming) -> Response<Full<Bytes>> {
-        let Some(operation) = operation(&request.parts) else {
-            return self.proxy.handle(request).await;
-        };
-        let (lane, client) = self.take_lane();
-        let mut under_way = {
-            let (caller, region) = match credentials(&request.parts) {
-                Some((key, region)) => (account(key), region),
-                None => (None, self.first.as_str()),
+    fn handle(&self, request: Incoming) -> BoxFuture<'_, Response<Full<Bytes>>> {
+        Box::pin(async move {
+            let Some(operation) = operation(&request.parts) else {
+                return self.proxy.handle(request).await;
             };
-            let reads = request.parts.headers.get("x-keyrum-consistency");
-            let reads = reads.and_then(|mode| Some(mode.to_str().ok()?.to_owned().into()));
-            let input = serde_json::from_slice(&request.body).unwrap_or(Value::Null);
-            let number = self.recorder.begins(Asked {
-                client,
-                region,
-                node: None,
-                operation: &operation,
-                caller,
-                reads,
-                input: &input,
-            });
-            UnderWay {
-                noting: self,
-                lane,
-                number,
-                outcome: None,
-            }
-        };
-        let answer = self.proxy.handle(request).await;
-        let (parts, body) = answer.into_parts();
-        let body = match body.collect().await {
-            Ok(body) => body.to_bytes(),
-            Err(never) => match never {},
-        };
-        let unknown = parts
-            .headers
-            .get("x-keyrum-outcome")
-            .is_some_and(|outcome| outcome == "unknown");
-        let value = serde_json::from_slice(&body).unwrap_or(Value::Null);
-        let outcome = match parts.headers.contains_key(FAULT) && !unknown {
-            // It says nothing about the cluster.
-            true => Outcome::NotDone("answered by a fault".to_owned()),
-            false => outcome_of(parts.status.as_u16(), unknown, value),
-        };
-        under_way.outcome = Some(outcome);
-        Response::from_parts(parts, Full::new(body))
+            let (lane, client) = self.take_lane();
+            let mut under_way = {
+                let (caller, region) = match credentials(&request.parts) {
+                    Some((key, region)) => (account(key), region),
+                    None => (None, self.first.as_str()),
+                };
+                let reads = request.parts.headers.get("x-keyrum-consistency");
+                let reads = reads.and_then(|mode| Some(mode.to_str().ok()?.to_owned().into()));
+                let input = serde_json::from_slice(&request.body).unwrap_or(Value::Null);
+                let number = self.recorder.begins(Asked {
+                    client,
+                    region,
+                    node: None,
+                    operation: &operation,
+                    caller,
+                    reads,
+                    input: &input,
+                });
+                UnderWay {
+                    noting: self,
+                    lane,
+                    number,
+                    outcome: None,
+                }
+            };
+            let answer = self.proxy.handle(request).await;
+            let (parts, body) = answer.into_parts();
+            let body = match body.collect().await {
+                Ok(body) => body.to_bytes(),
+                Err(never) => match never {},
+            };
+            let unknown = parts
+                .headers
+                .get("x-keyrum-outcome")
+                .is_some_and(|outcome| outcome == "unknown");
+            let value = serde_json::from_slice(&body).unwrap_or(Value::Null);
+            let outcome = match parts.headers.contains_key(FAULT) && !unknown {
+                // It says nothing about the cluster.
+                true => Outcome::NotDone("answered by a fault".to_owned()),
+                false => outcome_of(parts.status.as_u16(), unknown, value),
+            };
+            under_way.outcome = Some(outcome);
+            Response::from_parts(parts, Full::new(body))
+        })
     }
 }

@@ -12,7 +12,7 @@ use keyrum_lab::scenario::{FaultKind, FaultPlan, NamedFault, Unsynced};
 use keyrum_lab::workload::recorder::Recorder;
 use keyrum_node::output;
 use keyrum_peers::NodeName;
-use keyrum_peers::faults::{Effects, Fault, Party, Shape, With};
+use keyrum_peers::faults::{Fault, Party, Shape, With};
 use keyrum_server::answers::{AnswerOrder, Answers};
 use keyrum_types::{Region, UnixMillis};
 use tokio::time::{Instant, sleep};
@@ -20,12 +20,12 @@ use tokio::time::{Instant, sleep};
 use super::agenda::{Agenda, Turn};
 use super::noticed::{Down, Noticed};
 use super::packets::{self, Addresses, Packets};
+use super::processes;
 use super::target::{Target, next_node};
 use super::watch::Seen;
-use crate::control::{Harm, Reply, Request};
-use crate::fault::{Steer, StoreInForce, cuts};
-use crate::power::Loss;
-use crate::{Failure, cluster};
+use crate::Failure;
+use keyrum_control::faults::{self, FaultInjector, StoreFault, cuts, effect_count};
+use keyrum_control::protocol::{Corruption, PowerLoss, Reply, Request};
 
 /// How long a fault that cannot begin is tried again: a Region that has no leader soon gets one, and a node that
 /// another fault has stopped comes back.
@@ -64,7 +64,7 @@ enum Undo {
 /// Nodes whose power is cut.
 struct Dark {
     nodes: Vec<NodeName>,
-    loss: Loss,
+    loss: PowerLoss,
     /// How many changes they lost; `None` if their power goes at a sync that may not have come.
     undone: Option<u64>,
 }
@@ -182,13 +182,9 @@ impl Inflict {
     /// Lifts what others have left in force, and starts and resumes what they have stopped. Whether there was
     /// anything.
     pub(super) async fn heal_what_is_left(&mut self) -> Result<bool, Failure> {
-        let told = Steer::find(&self.data)?.lift(None).await;
-        let mut had = told.values().flatten().flatten().next().is_some();
-        if let Reply::Healed { done, failed } = cluster::ask(&self.data, &Request::Heal).await? {
-            had |= !done.is_empty();
-            self.broken.extend(failed);
-        }
-        Ok(had)
+        let healed = faults::heal(&processes::injector(&self.data)?, None).await?;
+        self.broken.extend(healed.failed);
+        Ok(!healed.done.is_empty())
     }
 
     /// Ends all that are in force.
@@ -219,8 +215,8 @@ impl Inflict {
             may_wait,
         }: Begins,
     ) -> Result<bool, Failure> {
-        let steer = Steer::find(&self.data)?;
-        let target = Target::of(&steer, fault, &self.first, &self.seen)?;
+        let injector = processes::injector(&self.data)?;
+        let target = Target::of(&injector, fault, &self.first, &self.seen)?;
         let mut window = FaultWindow {
             kind: fault.kind.name().into(),
             what: target.in_words(fault),
@@ -230,7 +226,7 @@ impl Inflict {
             until_us: None,
             effects: None,
         };
-        match self.inflict(number, &steer, &target, fault).await {
+        match self.inflict(number, &injector, &target, fault).await {
             Ok(Some(undo)) => {
                 if matches!(undo, Undo::Restart(_) | Undo::Resume(_) | Undo::Replace(_)) {
                     window.effects = Some(1);
@@ -263,17 +259,18 @@ impl Inflict {
     async fn inflict(
         &mut self,
         number: usize,
-        steer: &Steer,
+        injector: &FaultInjector,
         target: &Target,
         fault: &FaultPlan,
     ) -> Result<Option<Undo>, Failure> {
-        if let Some(dark) = self.cut_power(steer, target, fault).await? {
+        if let Some(dark) = self.cut_power(injector, target, fault).await? {
             return Ok(Some(Undo::Power(dark)));
         }
         if let FaultKind::Store(what) = fault.kind {
-            let held = steer.number_for(&[]).await?;
+            let held = injector.number_for(&[]).await?;
+            self.noticed.lab_puts(held);
             let trouble = what.trouble(fault.latency.unwrap_or_default());
-            steer.outside.put(held, &trouble, None, None)?;
+            injector.stores.put(held, &trouble, None, None)?;
             return Ok(Some(Undo::Outside(held)));
         }
         let node = || target.node.clone().ok_or("the Region has no leader now");
@@ -291,7 +288,7 @@ impl Inflict {
         let share = fault.percent.unwrap_or(0) as f64 / 100.0;
         let cut = |with| Fault::Cut { with, direction };
         let everywhere = |fault: Fault| -> Vec<_> {
-            let nodes = steer.of(&target.region).into_iter();
+            let nodes = injector.of(&target.region).into_iter();
             nodes.map(|node| (node, fault.clone())).collect()
         };
         let faults = match fault.kind {
@@ -302,7 +299,7 @@ impl Inflict {
                 return Ok(Some(Undo::Restart(vec![node])));
             }
             FaultKind::Blackout => {
-                let nodes = steer.of(&target.region);
+                let nodes = injector.of(&target.region);
                 for (nth, node) in nodes.iter().enumerate() {
                     let kill = |node| Request::Kill { node, for_ms: None };
                     if let Err(failure) = self.ask(kill, node).await {
@@ -327,7 +324,7 @@ impl Inflict {
                     .await?;
                 let flip = |node| Request::Damage {
                     node,
-                    harm: Harm::Flip,
+                    harm: Corruption::Flip,
                     file: "journal".to_owned(),
                 };
                 if let Err(failure) = self.ask(flip, &node).await {
@@ -337,7 +334,7 @@ impl Inflict {
                 return Ok(Some(Undo::Replace(node)));
             }
             FaultKind::MemberAdded => {
-                let node = target.next_node(steer);
+                let node = target.next_node(injector);
                 self.ask(|node| Request::Add { node }, &node).await?;
                 return Ok(None);
             }
@@ -348,7 +345,7 @@ impl Inflict {
             FaultKind::TimePasses => {
                 let by_ms = fault.days.unwrap_or(0) * UnixMillis::DAY_MS;
                 self.noticed.lab_moves_clock(target.region.as_str(), by_ms);
-                steer.nodes[&target.leader(&self.seen)?]
+                injector.nodes[&target.leader(&self.seen)?]
                     .advance_clock(by_ms)
                     .await?;
                 return Ok(None);
@@ -370,20 +367,20 @@ impl Inflict {
                 }
                 faults
             }
-            FaultKind::Halves => cuts(steer.of(&target.region), Shape::Halves)?,
-            FaultKind::Ring => cuts(steer.of(&target.region), Shape::Ring)?,
+            FaultKind::Halves => cuts(injector.of(&target.region), Shape::Halves)?,
+            FaultKind::Ring => cuts(injector.of(&target.region), Shape::Ring)?,
             FaultKind::Minority => {
-                let nodes = target.first(steer, &node()?);
+                let nodes = target.first(injector, &node()?);
                 let fewer = &nodes[..(nodes.len() - 1) / 2];
                 let clients = fewer.iter().filter(|_| fault.clients == Some(true));
                 let clients = clients.map(|node| (node.clone(), cut(With::Clients)));
                 let clients: Vec<_> = clients.collect();
                 [cuts(nodes, Shape::Minority)?, clients].concat()
             }
-            FaultKind::Bridge => cuts(target.in_the_middle(steer, &node()?), Shape::Bridge)?,
+            FaultKind::Bridge => cuts(target.in_the_middle(injector, &node()?), Shape::Bridge)?,
             FaultKind::CutPair => {
                 let node = node()?;
-                let next = target.after(steer, &node);
+                let next = target.after(injector, &node);
                 let party = Party {
                     region: next.region,
                     node: Some(next.id),
@@ -430,17 +427,19 @@ impl Inflict {
             }),
             FaultKind::Named(NamedFault::Answer) => {
                 let order = AnswerOrder {
-                    number: 1,
+                    number: injector.number_for(&[]).await?,
                     fault: fault.answers(target.region.as_str(), self.seed)?,
                     times: None,
                     for_ms: None,
                 };
-                return Ok(Some(Undo::Answers(self.answers.put(order)?)));
+                let number = self.answers.put(order)?;
+                self.noticed.lab_puts(number);
+                return Ok(Some(Undo::Answers(number)));
             }
             other => return Err(format!("processes know no fault {other}").into()),
         };
         let stops = matches!(fault.kind, FaultKind::SyncFails | FaultKind::DiskFull);
-        let (drops, held) = self.put(number, faults, steer).await?;
+        let (drops, held) = self.put(number, faults, injector).await?;
         let restart = match stops {
             true => vec![node()?],
             false => Vec::new(),
@@ -458,7 +457,7 @@ impl Inflict {
         &self,
         number: usize,
         faults: Vec<(NodeName, Fault)>,
-        steer: &Steer,
+        injector: &FaultInjector,
     ) -> Result<(bool, Vec<u64>), Failure> {
         let (dropping, holding): (Vec<_>, Vec<_>) = faults
             .into_iter()
@@ -466,15 +465,15 @@ impl Inflict {
         let mut held = Vec::new();
         for part in one_a_node(holding) {
             let put = async {
-                let number = steer.number_for(&part).await?;
+                let number = injector.number_for(&part).await?;
                 self.noticed.lab_puts(number);
-                steer.put(number, &part, None).await?;
+                injector.put(number, &part, None).await?;
                 Ok::<_, Failure>(number)
             };
             match put.await {
                 Ok(number) => held.push(number),
                 Err(trouble) => {
-                    lift(steer, &held).await;
+                    lift(injector, &held).await;
                     return Err(trouble);
                 }
             }
@@ -484,7 +483,7 @@ impl Inflict {
         };
         let nodes = Addresses::find(&self.data)?;
         if let Err(failure) = packets.begin(number, &dropping, &nodes).await {
-            lift(steer, &held).await;
+            lift(injector, &held).await;
             return Err(failure);
         }
         Ok((true, held))
@@ -493,7 +492,7 @@ impl Inflict {
     /// Takes power away, if the fault is one that loses what was not synced.
     async fn cut_power(
         &mut self,
-        steer: &Steer,
+        injector: &FaultInjector,
         target: &Target,
         fault: &FaultPlan,
     ) -> Result<Option<Dark>, Failure> {
@@ -503,11 +502,11 @@ impl Inflict {
             _ => return Ok(None),
         };
         let nodes = match fault.kind {
-            FaultKind::Blackout => steer.of(&target.region),
+            FaultKind::Blackout => injector.of(&target.region),
             _ => vec![target.node.clone().ok_or("the Region has no leader now")?],
         };
         let at_sync = matches!(fault.kind, FaultKind::LostWrites | FaultKind::TornWrites);
-        let loss = Loss {
+        let loss = PowerLoss {
             torn_by: torn.then(|| self.dice.between(1, u64::from(u32::MAX)) as u32),
             after_syncs: at_sync.then(|| fault.after_syncs.unwrap_or(0)),
         };
@@ -520,12 +519,12 @@ impl Inflict {
     }
 
     /// Has nodes lose their power. How many changes they lost, once they have ended.
-    async fn dark(&self, nodes: &[NodeName], loss: Loss) -> Result<Option<u64>, Failure> {
+    async fn dark(&self, nodes: &[NodeName], loss: PowerLoss) -> Result<Option<u64>, Failure> {
         let nodes: BTreeSet<String> = nodes.iter().map(NodeName::to_string).collect();
         for node in &nodes {
             self.noticed.lab_stops(node, Down::Killed);
         }
-        match cluster::ask(&self.data, &Request::CutPower { nodes, loss }).await? {
+        match processes::request(&self.data, Request::CutPower { nodes, loss }).await? {
             Reply::Dark { undone } => Ok(Some(undone)),
             Reply::Failed(why) => Err(why.into()),
             _ => Ok(None),
@@ -537,6 +536,11 @@ impl Inflict {
             return Ok(());
         };
         let again = |node| Request::Restart { node };
+        let numbers = match &undo {
+            Undo::Lift { held, .. } => held.clone(),
+            Undo::Answers(number) | Undo::Outside(number) => vec![*number],
+            _ => Vec::new(),
+        };
         match undo {
             Undo::Lift {
                 held,
@@ -548,7 +552,7 @@ impl Inflict {
                     sum += packets.lift(number).await?;
                 }
                 if !held.is_empty() {
-                    sum += lift(&Steer::find(&self.data)?, &held).await;
+                    sum += lift(&processes::injector(&self.data)?, &held).await;
                 }
                 let stopped = !restart.is_empty();
                 // A node that stopped for a fault cannot tell how often it took effect.
@@ -571,7 +575,7 @@ impl Inflict {
                 dark.nodes = self.left_of(dark.nodes)?;
                 if dark.undone.is_none() {
                     // A sync that never came takes no power: it goes now.
-                    let now = Loss {
+                    let now = PowerLoss {
                         after_syncs: None,
                         ..dark.loss
                     };
@@ -591,19 +595,20 @@ impl Inflict {
             }
             Undo::Replace(node) => self.replace(&node).await?,
             Undo::Outside(held) => {
-                let lifted = Steer::find(&self.data)?.outside.lift(Some(held))?;
-                let calls = lifted.iter().map(StoreInForce::calls).sum();
+                let lifted = processes::injector(&self.data)?.stores.clear(Some(held))?;
+                let calls = lifted.iter().map(StoreFault::calls).sum();
                 self.windows[place].effects = Some(calls);
             }
         }
+        self.noticed.lab_cleared(&numbers);
         self.windows[place].until_us = Some(self.recorder.now_us());
         Ok(())
     }
 
     /// Those of these nodes that no other fault has taken out of their group meanwhile.
     fn left_of(&self, mut nodes: Vec<NodeName>) -> Result<Vec<NodeName>, Failure> {
-        let steer = Steer::find(&self.data)?;
-        nodes.retain(|node| steer.nodes.contains_key(node));
+        let injector = processes::injector(&self.data)?;
+        nodes.retain(|node| injector.nodes.contains_key(node));
         Ok(nodes)
     }
 
@@ -612,10 +617,10 @@ impl Inflict {
         let again = self.ask(|node| Request::Restart { node }, node).await;
         let Err(refused) = again else { return Ok(()) };
         output::remark(&format!("{node} is replaced: {refused}"));
-        let steer = Steer::find(&self.data)?;
+        let injector = processes::injector(&self.data)?;
         self.ask_patiently(|node| Request::Remove { node }, node)
             .await?;
-        let next = next_node(&steer, &node.region);
+        let next = next_node(&injector, &node.region);
         self.ask_patiently(|node| Request::Add { node }, &next)
             .await
     }
@@ -646,10 +651,10 @@ impl Inflict {
             Request::Pause { node, .. } => self.noticed.lab_stops(node, Down::Paused),
             _ => {}
         }
-        match cluster::ask(&self.data, &request).await? {
-            Reply::Failed(why) => Err(why.into()),
-            _ => Ok(()),
-        }
+        processes::request(&self.data, request)
+            .await?
+            .into_message()?;
+        Ok(())
     }
 }
 
@@ -667,20 +672,14 @@ fn one_a_node(faults: Vec<(NodeName, Fault)>) -> Vec<Vec<(NodeName, Fault)>> {
 }
 
 /// Lifts faults by their numbers, and tells how often they took effect.
-async fn lift(steer: &Steer, numbers: &[u64]) -> u64 {
+async fn lift(injector: &FaultInjector, numbers: &[u64]) -> u64 {
     let mut sum = 0;
     for number in numbers {
-        let told = steer.lift(Some(*number)).await;
+        let told = injector.clear(Some(*number)).await;
         let effects = told.values().flatten().flatten();
-        sum += effects.map(|fault| count(&fault.effects)).sum::<u64>();
+        sum += effects
+            .map(|fault| effect_count(&fault.effects))
+            .sum::<u64>();
     }
     sum
-}
-
-pub(super) fn count(effects: &Effects) -> u64 {
-    effects.connects_held
-        + effects.bytes_held
-        + effects.bytes_delayed
-        + effects.segments_lost
-        + effects.disk_operations
 }

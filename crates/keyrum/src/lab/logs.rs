@@ -6,28 +6,28 @@ use keyrum_lab::experiment::{LogStep, Logged, RegionLog};
 use keyrum_types::LogIndex;
 use serde_json::Value;
 
-use crate::admin::{Admin, AdminError};
-use crate::fault::Steer;
+use super::processes;
+use keyrum_control::admin::{Admin, AdminError};
 
 /// The log of each Region, from a node that has most of it. A Region of which no node answers, and a
 /// run of one Region, have none.
 pub(super) async fn read(data: &Path) -> Vec<RegionLog> {
-    let Ok(steer) = Steer::find(data) else {
+    let Ok(injector) = processes::injector(data) else {
         return Vec::new();
     };
-    let regions = steer.regions();
+    let regions = injector.regions();
     if regions.len() < 2 {
         return Vec::new();
     }
     let mut logs = Vec::new();
     for region in regions {
         let mut most: Option<RegionLog> = None;
-        for name in steer.of(region) {
+        for name in injector.of(region) {
             if most.as_ref().is_some_and(|log| log.begins <= 1) {
                 break;
             }
             // A node that does not answer is why others are asked.
-            let Ok(log) = of_node(&steer.nodes[&name], region.as_str()).await else {
+            let Ok(log) = of_node(&injector.nodes[&name], region.as_str()).await else {
                 continue;
             };
             if most.as_ref().is_none_or(|most| log.begins < most.begins) {

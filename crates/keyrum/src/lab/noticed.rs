@@ -3,18 +3,14 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
+use keyrum_control::faults::{self, ActiveFault, FaultInjector, FaultReport};
+use keyrum_control::protocol::Process;
 use keyrum_lab::experiment::FaultWindow;
 use keyrum_lab::scenario::FaultKind;
 use keyrum_peers::NodeName;
-use keyrum_peers::faults::{Fault, InForce};
-
-use crate::cluster;
-use crate::control::{Process, Reply, Request};
-use crate::fault::{self, Steer};
 
 /// What has been noticed. Clones notice the same.
 #[derive(Clone, Default)]
@@ -28,7 +24,7 @@ struct Inner {
     own_clocks_ms: BTreeMap<String, u64>,
     windows: Vec<FaultWindow>,
     /// The places of those that go on.
-    links: BTreeMap<(u64, NodeName), usize>,
+    faults: BTreeMap<(u64, String), usize>,
     downs: BTreeMap<(String, Down), usize>,
     /// How many have been seen, and how far clocks were moved.
     seen_downs: BTreeMap<(String, Down), u64>,
@@ -42,17 +38,12 @@ pub(super) enum Down {
     Paused,
 }
 
-/// The name under which a fault is counted that a node has.
-fn kind(fault: &Fault) -> &'static str {
-    match fault {
-        Fault::Cut { .. } => "cut",
-        Fault::Delay { .. } => FaultKind::Slow.name(),
-        Fault::Bandwidth { .. } => FaultKind::Bandwidth.name(),
-        Fault::Lose { .. } => FaultKind::Lose.name(),
-        Fault::SyncFails { .. } => FaultKind::SyncFails.name(),
-        Fault::DiskFull { .. } => FaultKind::DiskFull.name(),
-        Fault::SlowDisk { .. } => FaultKind::SlowDisk.name(),
-        Fault::ReadFails { .. } => "read-fails",
+/// Returns the name under which scenarios count a fault.
+fn kind(fault: &ActiveFault) -> String {
+    match &*fault.fault {
+        // In a scenario, `delay` holds messages between Regions.
+        "delay" => FaultKind::Slow.name().to_owned(),
+        same => same.to_owned(),
     }
 }
 
@@ -60,6 +51,12 @@ impl Noticed {
     /// The lab is about to put a fault in force under this number.
     pub(super) fn lab_puts(&self, number: u64) {
         self.0.borrow_mut().own.insert(number);
+    }
+
+    /// The lab has cleared its faults with these numbers, so the program may use them.
+    pub(super) fn lab_cleared(&self, numbers: &[u64]) {
+        let mut inner = self.0.borrow_mut();
+        inner.own.retain(|number| !numbers.contains(number));
     }
 
     /// The lab is about to stop a node.
@@ -75,18 +72,24 @@ impl Noticed {
     }
 
     /// Asks what is in force. Gives whether anything is over that was.
-    pub(super) async fn look(&self, data: &Path, steer: &Steer, now_us: impl Fn() -> u64) -> bool {
+    pub(super) async fn look(&self, injector: &FaultInjector, now_us: impl Fn() -> u64) -> bool {
         let before = self.0.borrow().in_force();
-        for (node, told) in steer.list().await {
-            if let Ok(faults) = told {
-                self.0.borrow_mut().links(&node, &faults, now_us());
-            }
+        // The lab may clear a fault of its own while the list is being made.
+        let own_before = self.0.borrow().own.clone();
+        if let Ok(mut report) = faults::list(injector).await {
+            report
+                .faults
+                .retain(|fault| !own_before.contains(&fault.number));
+            self.0.borrow_mut().faults(&report, now_us());
         }
-        if let Ok(Reply::Processes(all)) = cluster::ask(data, &Request::Processes).await {
-            let mut inner = self.0.borrow_mut();
-            for process in &all {
-                inner.process(process, now_us());
-            }
+        for process in injector
+            .cluster
+            .processes()
+            .await
+            .unwrap_or_default()
+            .values()
+        {
+            self.0.borrow_mut().process(process, now_us());
         }
         !before.is_subset(&self.0.borrow().in_force())
     }
@@ -127,39 +130,46 @@ impl Noticed {
 impl Inner {
     /// The places of what goes on.
     fn in_force(&self) -> BTreeSet<usize> {
-        let places = self.links.values().chain(self.downs.values());
+        let places = self.faults.values().chain(self.downs.values());
         places.copied().collect()
     }
 
-    fn links(&mut self, node: &NodeName, faults: &[InForce], now_us: u64) {
-        for told in faults
+    fn faults(&mut self, report: &FaultReport, now_us: u64) {
+        let windows = &mut self.windows;
+        for fault in report
+            .faults
             .iter()
-            .filter(|told| !self.own.contains(&told.number))
+            .filter(|fault| !self.own.contains(&fault.number))
         {
-            let windows = &mut self.windows;
-            let place = *(self.links.entry((told.number, node.clone()))).or_insert_with(|| {
+            let entry = self.faults.entry((fault.number, fault.holder.clone()));
+            let place = *entry.or_insert_with(|| {
+                let node = fault.holder.parse::<NodeName>().ok();
                 windows.push(FaultWindow {
-                    kind: kind(&told.fault).into(),
-                    what: format!("by the program, {node}: {}", fault::what(&told.fault)),
-                    region: Some(node.region.to_string()),
-                    nodes: vec![node.id],
-                    from_us: now_us.saturating_sub(told.since_ms * 1_000),
+                    kind: kind(fault).into(),
+                    what: format!("by the program, {}: {}", fault.holder, fault.description),
+                    region: node.as_ref().map(|node| node.region.to_string()),
+                    nodes: node.iter().map(|node| node.id).collect(),
+                    from_us: now_us.saturating_sub(fault.since_ms * 1_000),
                     until_us: None,
                     effects: None,
                 });
                 windows.len() - 1
             });
             // What it does after the last look is not known: none seen is not none.
-            let effects = super::inflict::count(&told.effects);
-            self.windows[place].effects = Some(effects).filter(|effects| *effects > 0);
+            windows[place].effects = Some(fault.effect_count).filter(|effects| *effects > 0);
         }
-        let windows = &mut self.windows;
-        self.links.retain(|(number, of), place| {
-            let goes_on = of != node || faults.iter().any(|told| told.number == *number);
-            if !goes_on {
+        self.faults.retain(|(number, holder), place| {
+            let is_silent = report
+                .nodes
+                .iter()
+                .any(|node| node.node == *holder && !node.responds);
+            let mut active = report.faults.iter();
+            let continues =
+                is_silent || active.any(|fault| fault.number == *number && fault.holder == *holder);
+            if !continues {
                 windows[*place].until_us = Some(now_us);
             }
-            goes_on
+            continues
         });
     }
 
@@ -208,6 +218,7 @@ mod tests {
             said: None,
             kills,
             pauses: 0,
+            status: None,
         }
     }
 

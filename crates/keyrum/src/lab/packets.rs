@@ -17,7 +17,7 @@ use tokio::process::Command;
 use super::hosts::{self, Hosts};
 use super::namespace;
 use crate::Failure;
-use crate::run::RunFile;
+use keyrum_control::run_file::RunFile;
 
 /// The name of the table that has all rules.
 pub(super) const TABLE: &str = "keyrum";

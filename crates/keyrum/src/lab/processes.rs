@@ -6,13 +6,16 @@ use std::process::Stdio;
 use std::rc::Rc;
 use std::time::Duration;
 
+use keyrum_control::faults::FaultInjector;
+use keyrum_control::protocol::{Reply, Request};
+use keyrum_control::running::RunningCluster;
 use keyrum_lab::workload::api::{Directory, Place};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
 use crate::Failure;
-use crate::run::RunFile;
+use keyrum_control::run_file::RunFile;
 
 /// How long a cluster may take until each Region has a leader.
 const START_LIMIT: Duration = Duration::from_secs(60);
@@ -32,6 +35,16 @@ enum Trouble {
     },
     #[error("the experiment's cluster is not up after {} s; {} says more", START_LIMIT.as_secs(), output.display())]
     Late { output: PathBuf },
+}
+
+/// Returns the fault holders of an experiment's cluster, with the nodes that it has now.
+pub(super) fn injector(data: &Path) -> Result<FaultInjector, Failure> {
+    Ok(FaultInjector::new(RunningCluster::supervised(data)?)?)
+}
+
+/// Sends a request to the supervisor of an experiment's cluster.
+pub(super) async fn request(data: &Path, request: Request) -> Result<Reply, Failure> {
+    RunningCluster::supervised(data)?.request(request).await
 }
 
 /// A running cluster. Dropped, it is killed.

@@ -4,18 +4,21 @@
 use std::ffi::OsString;
 use std::future::pending;
 use std::io;
+use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyrum_control::host::front::routes;
 use keyrum_lab::checks::Finding;
 use keyrum_lab::experiment::{Experiment, Holds, Judgement, Printed};
 use keyrum_lab::workload::recorder::Recorder;
+use keyrum_node::data::DataFolder;
 use keyrum_node::output;
 use keyrum_runtime::World;
 use keyrum_server::answers::Answers;
 use keyrum_server::http::{Options, Server};
-use keyrum_server::{NodeAt, Nodes, Proxy, ProxyWaits};
+use keyrum_server::{Nodes, Proxy, ProxyWaits};
 use keyrum_types::Region;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
@@ -24,15 +27,22 @@ use tokio::time::{sleep, timeout};
 use super::endpoint::Noting;
 use super::namespace;
 use super::printed::Ears;
-use super::processes::Cluster;
+use super::processes::{self, Cluster};
 use crate::Failure;
 use crate::dev::Surroundings;
+use keyrum_control::api::ControlServer;
+use keyrum_control::controller::LocalCluster;
+use keyrum_control::protocol::{Request, Socket};
+use tokio::task::JoinSet;
 
 /// How long a program that is told to end may take.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// How often it is asked whether it has ended.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// How often the routes are updated.
+const ROUTES_EVERY: Duration = Duration::from_millis(250);
 
 /// A running program, and the endpoint it calls.
 pub(super) struct Program {
@@ -41,6 +51,8 @@ pub(super) struct Program {
     recorder: Recorder,
     url: String,
     _server: Server,
+    /// Serves the socket for API faults and updates the routes, until it is dropped.
+    _tasks: JoinSet<()>,
 }
 
 /// How a program ended.
@@ -64,23 +76,22 @@ impl Program {
         answers: &Arc<Answers>,
     ) -> Result<Self, Failure> {
         let nodes = Nodes::new(world);
-        let directory = cluster.directory(regions);
+        nodes.set(routes(&DataFolder::look(&cluster.data)?, None));
+        let following = follow_members(nodes.clone(), cluster.data.clone());
         let names: Vec<Region> = regions
             .iter()
             .map(|name| name.parse())
             .collect::<Result<_, _>>()?;
-        let region = |(number, name): (usize, &Region)| {
-            let here = directory.nodes.iter();
-            let here = here.filter(|(place, _)| place.region == number);
-            let nodes = here.map(|(_, addr)| NodeAt {
-                addr: addr.clone(),
-                token: None,
-                protected: None,
-            });
-            (name.clone(), nodes.collect())
-        };
-        nodes.set(names.iter().enumerate().map(region).collect());
         let proxy = Proxy::new(nodes, ProxyWaits::default(), None).with_answers(answers.clone());
+        let proxy = proxy.with_control(ControlServer::open(LocalCluster::at(cluster.data.clone())));
+        // The program calls this endpoint, so `keyrum fault answer` must act here.
+        let socket = Socket::bind(cluster.data.parent().unwrap_or(&cluster.data), "lab")?;
+        let forward = Request::AttachLab {
+            socket: socket.path().to_owned(),
+        };
+        processes::request(&cluster.data, forward)
+            .await?
+            .into_message()?;
         let noting = Noting::new(proxy, recorder.clone(), regions[0].clone());
         let options = Options {
             // What its client gives up on has an unknown outcome.
@@ -120,7 +131,11 @@ impl Program {
         if let Some(err) = child.stderr.take() {
             ears.listen(err, true, recorder.clone());
         }
+        let (mut tasks, answers) = (JoinSet::new(), answers.clone());
+        tasks.spawn(following);
+        tasks.spawn(async move { socket.serve(answers).await });
         Ok(Self {
+            _tasks: tasks,
             child,
             ears,
             recorder: recorder.clone(),
@@ -165,6 +180,16 @@ impl Program {
         match pid.and_then(Pid::from_raw) {
             Some(pid) => Ok(kill_process_group(pid, signal)?),
             None => Ok(()),
+        }
+    }
+}
+
+/// Keeps the endpoint's routes up to date with membership changes.
+async fn follow_members(nodes: Nodes, data: PathBuf) {
+    loop {
+        sleep(ROUTES_EVERY).await;
+        if let Ok(folder) = DataFolder::look(&data) {
+            nodes.set(routes(&folder, None));
         }
     }
 }

@@ -6,11 +6,11 @@ use keyrum_types::{NodeId, Region};
 
 use super::watch::Seen;
 use crate::Failure;
-use crate::fault::Steer;
+use keyrum_control::faults::FaultInjector;
 
 /// A Region's node with the id after the greatest.
-pub(super) fn next_node(steer: &Steer, region: &Region) -> NodeName {
-    let ids = steer.of(region).into_iter().map(|node| node.id);
+pub(super) fn next_node(injector: &FaultInjector, region: &Region) -> NodeName {
+    let ids = injector.of(region).into_iter().map(|node| node.id);
     NodeName {
         region: region.clone(),
         id: ids.max().unwrap_or(0) + 1,
@@ -26,7 +26,7 @@ pub(super) struct Target {
 
 impl Target {
     pub(super) fn of(
-        steer: &Steer,
+        injector: &FaultInjector,
         fault: &FaultPlan,
         first: &Region,
         seen: &Seen,
@@ -50,7 +50,7 @@ impl Target {
                     region: region.clone(),
                     node: None,
                 };
-                leader.map(|leader| target.after(steer, &leader))
+                leader.map(|leader| target.after(injector, &leader))
             }
         };
         Ok(Self { region, node })
@@ -76,27 +76,27 @@ impl Target {
         })
     }
 
-    pub(super) fn next_node(&self, steer: &Steer) -> NodeName {
-        next_node(steer, &self.region)
+    pub(super) fn next_node(&self, injector: &FaultInjector) -> NodeName {
+        next_node(injector, &self.region)
     }
 
     /// The Region's nodes with this one first, and with it in the middle.
-    pub(super) fn first(&self, steer: &Steer, node: &NodeName) -> Vec<NodeName> {
-        let mut nodes = steer.of(&self.region);
+    pub(super) fn first(&self, injector: &FaultInjector, node: &NodeName) -> Vec<NodeName> {
+        let mut nodes = injector.of(&self.region);
         nodes.retain(|other| other != node);
         nodes.insert(0, node.clone());
         nodes
     }
 
-    pub(super) fn in_the_middle(&self, steer: &Steer, node: &NodeName) -> Vec<NodeName> {
-        let mut nodes = steer.of(&self.region);
+    pub(super) fn in_the_middle(&self, injector: &FaultInjector, node: &NodeName) -> Vec<NodeName> {
+        let mut nodes = injector.of(&self.region);
         nodes.retain(|other| other != node);
         nodes.insert(nodes.len().div_ceil(2), node.clone());
         nodes
     }
 
-    pub(super) fn after(&self, steer: &Steer, node: &NodeName) -> NodeName {
-        let nodes = steer.of(&self.region);
+    pub(super) fn after(&self, injector: &FaultInjector, node: &NodeName) -> NodeName {
+        let nodes = injector.of(&self.region);
         let place = nodes.iter().position(|other| other == node).unwrap_or(0);
         nodes[(place + 1) % nodes.len()].clone()
     }

@@ -18,8 +18,8 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::noticed::Noticed;
-use crate::admin::Admin;
-use crate::fault::Steer;
+use super::processes;
+use keyrum_control::admin::Admin;
 
 /// How often it looks.
 const EVERY: Duration = Duration::from_millis(200);
@@ -237,11 +237,11 @@ pub(super) async fn watch(
 ) {
     loop {
         // Changes of members replace the file that names them.
-        let Ok(steer) = Steer::find(&data) else {
+        let Ok(injector) = processes::injector(&data) else {
             sleep(EVERY).await;
             continue;
         };
-        let admins = &steer.nodes;
+        let admins = &injector.nodes;
         seen.keep(admins);
         let begun_us = recorder.now_us();
         let asked = admins.values().map(Admin::status);
@@ -254,7 +254,7 @@ pub(super) async fn watch(
             seen.look_whether_healed(recorder.now_us());
         }
         if let Some(noticed) = &noticed {
-            if noticed.look(&data, &steer, || recorder.now_us()).await {
+            if noticed.look(&injector, || recorder.now_us()).await {
                 seen.lifted(recorder.now_us());
             }
             for (region, ahead_ms) in seen.clocks_ahead_ms() {

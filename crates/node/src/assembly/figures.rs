@@ -6,7 +6,7 @@ use std::sync::Arc;
 use keyrum_consensus::NodeStatus;
 use keyrum_runtime::BoxFuture;
 use keyrum_server::http::Tls;
-use keyrum_server::{Audit, DiskFigures, Measured, NodeFigures};
+use keyrum_server::{Audit, DiskFigures, Measured, NodeFigures, ServedNode};
 use keyrum_service::Service;
 
 use super::storage::Storage;
@@ -32,7 +32,17 @@ impl Figures {
         }
     }
 
-    pub(super) fn status(&self) -> NodeStatus {
+    /// Returns the node as an endpoint in its process serves it.
+    pub fn served(&self) -> ServedNode {
+        ServedNode {
+            service: self.service.clone(),
+            audit: self.audit.clone(),
+            client_faults: self.storage.faults.clone(),
+        }
+    }
+
+    /// Returns the node's status, including its readiness.
+    pub fn status(&self) -> NodeStatus {
         let audit_error = self.audit.as_ref().and_then(Audit::trouble);
         self.service.status().with_audit_error(audit_error)
     }

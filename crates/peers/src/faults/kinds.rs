@@ -241,30 +241,32 @@ pub enum Unfit {
     Senseless(String),
 }
 
-/// Whether a fault means anything.
-pub(super) fn check(fault: &Fault) -> Result<(), Unfit> {
-    let no = |text: &str| Err(Unfit::Senseless(text.to_owned()));
-    let most = u64::try_from(DELAY_MAX.as_millis()).unwrap_or(u64::MAX);
-    match fault {
-        Fault::Cut { with, .. }
-        | Fault::Delay { with, .. }
-        | Fault::Lose { with, .. }
-        | Fault::Bandwidth { with, .. }
-            if *with == With::These(BTreeSet::new()) =>
-        {
-            no("a fault on links names nodes or Regions, and this one names none")
+impl Fault {
+    /// Fails if a setting is out of range.
+    pub fn check(&self) -> Result<(), Unfit> {
+        let no = |text: &str| Err(Unfit::Senseless(text.to_owned()));
+        let most = u64::try_from(DELAY_MAX.as_millis()).unwrap_or(u64::MAX);
+        match self {
+            Fault::Cut { with, .. }
+            | Fault::Delay { with, .. }
+            | Fault::Lose { with, .. }
+            | Fault::Bandwidth { with, .. }
+                if *with == With::These(BTreeSet::new()) =>
+            {
+                no("a fault on links names nodes or Regions, and this one names none")
+            }
+            Fault::Lose { share, .. } if !(*share > 0.0 && *share <= 1.0) => {
+                no("the share of segments that get lost is above 0 and at most 1")
+            }
+            Fault::Delay {
+                by_ms, jitter_ms, ..
+            } if *by_ms > most || *jitter_ms > most || by_ms + jitter_ms == 0 => {
+                no("a delay is above 0 and at most 5 minutes")
+            }
+            Fault::SlowDisk { by_ms } if *by_ms > most || *by_ms == 0 => {
+                no("a slow sync takes above 0 and at most 5 minutes longer")
+            }
+            _ => Ok(()),
         }
-        Fault::Lose { share, .. } if !(*share > 0.0 && *share <= 1.0) => {
-            no("the share of segments that get lost is above 0 and at most 1")
-        }
-        Fault::Delay {
-            by_ms, jitter_ms, ..
-        } if *by_ms > most || *jitter_ms > most || by_ms + jitter_ms == 0 => {
-            no("a delay is above 0 and at most 5 minutes")
-        }
-        Fault::SlowDisk { by_ms } if *by_ms > most || *by_ms == 0 => {
-            no("a slow sync takes above 0 and at most 5 minutes longer")
-        }
-        _ => Ok(()),
     }
 }

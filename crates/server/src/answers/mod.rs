@@ -64,10 +64,7 @@ pub struct Answered {
 impl Answers {
     /// Puts a fault in force under the number that is asked for, or the next that is free, and gives that.
     pub fn put(self: &Arc<Self>, order: AnswerOrder) -> Result<u64, UnfitAnswer> {
-        let operations = order.fault.check()?;
-        if order.times == Some(0) {
-            return Err(UnfitAnswer("a fault is for one call at least".to_owned()));
-        }
+        let operations = order.check()?;
         let now = Instant::now();
         let taken = self.0.load().iter().map(|entry| entry.number).max();
         let number = order.number.max(taken.map_or(1, |number| number + 1));

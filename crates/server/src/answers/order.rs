@@ -132,6 +132,16 @@ fn status(operation: &Operation, error: &str) -> Option<u16> {
     common.map(|(_, status)| *status).or_else(modelled)
 }
 
+impl AnswerOrder {
+    /// Returns the operations that the fault applies to, or why it is invalid.
+    pub fn check(&self) -> Result<Vec<&'static str>, UnfitAnswer> {
+        match self.times {
+            Some(0) => no("a fault is for one call at least"),
+            _ => self.fault.check(),
+        }
+    }
+}
+
 impl AnswerFault {
     /// Gives the operations that it is for, if it means anything.
     pub fn check(&self) -> Result<Vec<&'static str>, UnfitAnswer> {

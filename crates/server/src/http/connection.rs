@@ -28,7 +28,7 @@ use tokio_rustls::LazyConfigAcceptor;
 use super::body::{self, Lacking};
 use super::facts::{self, Origin, TlsFacts};
 use super::request_uid::{RequestUid, UidSource};
-use super::{Handler, Incoming, Shared, Stage, error_answer, live, web};
+use super::{Incoming, Shared, Stage, error_answer, live, web};
 use crate::answers::ASKS_NAMES;
 use crate::error::ApiError;
 use crate::health::{LIVENESS_PATH, READINESS_PATH};
@@ -65,8 +65,8 @@ struct Activity {
 }
 
 /// Serves one connection to its end.
-pub(super) async fn serve<H: Handler>(
-    shared: &Arc<Shared<H>>,
+pub(super) async fn serve(
+    shared: &Arc<Shared>,
     stream: BoxStream,
     from: &str,
     mut stages: watch::Receiver<Stage>,
@@ -175,11 +175,7 @@ struct Door {
 
 /// Does the TLS handshake, where there is TLS. Who begins with anything else than one is let in
 /// unprotected, to be told.
-async fn open<H: Handler>(
-    shared: &Shared<H>,
-    mut stream: BoxStream,
-    from: &str,
-) -> io::Result<(BoxStream, Door)> {
+async fn open(shared: &Shared, mut stream: BoxStream, from: &str) -> io::Result<(BoxStream, Door)> {
     let plain = |shut| Door {
         origin: Origin::new(from, None),
         shut,
@@ -236,8 +232,8 @@ fn https_only() -> ApiError {
     )
 }
 
-async fn answer<H: Handler>(
-    shared: &Shared<H>,
+async fn answer(
+    shared: &Shared,
     activity: Arc<Activity>,
     door: Door,
     request: Request<hyper::body::Incoming>,
@@ -284,8 +280,8 @@ async fn answer<H: Handler>(
 }
 
 /// Reads the rest of a request and has it answered.
-async fn handle<H: Handler>(
-    shared: &Shared<H>,
+async fn handle(
+    shared: &Shared,
     running: Running,
     id: RequestUid,
     from: Origin,
@@ -301,14 +297,12 @@ async fn handle<H: Handler>(
                 at: shared.clock.now(),
                 from,
             };
-            // In boxes: an idle connection keeps room for what is awaited here.
-            if live::is_wanted(&incoming.parts) {
-                let events = Box::pin(shared.handler.follow(&incoming));
-                if let Some(events) = events.await {
-                    return live::answer(events, running);
-                }
+            if live::is_wanted(&incoming.parts)
+                && let Some(events) = shared.handler.follow(&incoming).await
+            {
+                return live::answer(events, running);
             }
-            Box::pin(shared.handler.handle(incoming)).await
+            shared.handler.handle(incoming).await
         }
         Err(Lacking::TooLong) => {
             body::throw_away(body, &parts.headers, &shared.limits, running);

@@ -53,6 +53,7 @@ mod tests {
     use hyper::Request;
     use hyper::client::conn::http1::handshake;
     use hyper_util::rt::TokioIo;
+    use keyrum_runtime::BoxFuture;
     use tokio::time::{Instant, sleep};
 
     use super::*;
@@ -64,16 +65,18 @@ mod tests {
     struct Ticking;
 
     impl Handler for Ticking {
-        async fn handle(&self, _: Incoming) -> Response<Full<Bytes>> {
-            plain_answer(200, HeaderValue::from_static("text/plain"), b"once".into())
+        fn handle(&self, _: Incoming) -> BoxFuture<'_, Response<Full<Bytes>>> {
+            Box::pin(async {
+                plain_answer(200, HeaderValue::from_static("text/plain"), b"once".into())
+            })
         }
 
-        async fn follow(&self, _: &Incoming) -> Option<Live> {
+        fn follow<'a>(&'a self, _: &'a Incoming) -> BoxFuture<'a, Option<Live>> {
             let ticks = stream::unfold(0, async |tick| {
                 sleep(Duration::from_secs(20)).await;
                 Some((tick.to_string(), tick + 1))
             });
-            Some(ticks.boxed())
+            Box::pin(async { Some(ticks.boxed()) })
         }
     }
 

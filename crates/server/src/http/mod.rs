@@ -18,7 +18,6 @@ mod web;
 #[cfg(test)]
 mod web_tests;
 
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,7 +29,7 @@ use hyper::Response;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use keyrum_peers::TlsCredentials;
-use keyrum_runtime::{Listener, World, spawn};
+use keyrum_runtime::{BoxFuture, Listener, World, spawn};
 use keyrum_types::{Clock, Entropy, UnixMillis};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -56,24 +55,24 @@ pub struct Incoming {
     pub from: Origin,
 }
 
-/// Answers requests.
+/// Answers requests. Its futures are boxed, so that hyper's connection code is compiled once for all handlers.
 pub trait Handler: Send + Sync + 'static {
     /// Answers one request. Ids and dates are added where the answer lacks them.
-    fn handle(&self, request: Incoming) -> impl Future<Output = Response<Full<Bytes>>> + Send;
+    fn handle(&self, request: Incoming) -> BoxFuture<'_, Response<Full<Bytes>>>;
 
     /// Goes on telling whoever asks for server-sent events, if this is something to hear more of.
-    fn follow(&self, _: &Incoming) -> impl Future<Output = Option<Live>> + Send {
-        std::future::ready(None)
+    fn follow<'a>(&'a self, _: &'a Incoming) -> BoxFuture<'a, Option<Live>> {
+        Box::pin(std::future::ready(None))
     }
 }
 
 impl<H: Handler> Handler for Arc<H> {
-    async fn handle(&self, request: Incoming) -> Response<Full<Bytes>> {
-        H::handle(self, request).await
+    fn handle(&self, request: Incoming) -> BoxFuture<'_, Response<Full<Bytes>>> {
+        H::handle(self, request)
     }
 
-    async fn follow(&self, request: &Incoming) -> Option<Live> {
-        H::follow(self, request).await
+    fn follow<'a>(&'a self, request: &'a Incoming) -> BoxFuture<'a, Option<Live>> {
+        H::follow(self, request)
     }
 }
 
@@ -162,8 +161,8 @@ enum Stage {
 }
 
 /// What all connections of a server share.
-struct Shared<H> {
-    handler: H,
+struct Shared {
+    handler: Box<dyn Handler>,
     limits: Limits,
     tls: Option<Tls>,
     proxy: Option<ProxyToken>,
@@ -189,11 +188,30 @@ pub struct Server {
 
 impl Server {
     /// Listens on `addr` (`HOST:PORT`; port 0 takes a free one) and answers from then on.
-    pub async fn start<H: Handler>(
+    pub fn start<'a>(
+        world: &'a World,
+        addr: &'a str,
+        handler: impl Handler,
+        options: impl Into<Options>,
+    ) -> BoxFuture<'a, io::Result<Self>> {
+        Self::start_boxed(world, addr, Box::new(handler), options.into())
+    }
+
+    /// Not generic, so that connections are compiled in this crate alone.
+    fn start_boxed<'a>(
+        world: &'a World,
+        addr: &'a str,
+        handler: Box<dyn Handler>,
+        options: Options,
+    ) -> BoxFuture<'a, io::Result<Self>> {
+        Box::pin(Self::listen(world, addr, handler, options))
+    }
+
+    async fn listen(
         world: &World,
         addr: &str,
-        handler: H,
-        options: impl Into<Options>,
+        handler: Box<dyn Handler>,
+        options: Options,
     ) -> io::Result<Self> {
         let Options {
             limits,
@@ -203,7 +221,7 @@ impl Server {
             origins,
             for_operators,
             drops_abandoned,
-        } = options.into();
+        } = options;
         let listener = world.network.listen(addr).await?;
         let local = listener.local_addr()?;
         let stop_wait = limits.stop_wait;
@@ -261,17 +279,17 @@ impl Drop for Server {
 }
 
 /// Counts a connection for as long as it lives.
-struct Counted<H>(Arc<Shared<H>>);
+struct Counted(Arc<Shared>);
 
-impl<H> Drop for Counted<H> {
+impl Drop for Counted {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-async fn accept<H: Handler>(
+async fn accept(
     mut listener: Box<dyn Listener>,
-    shared: Arc<Shared<H>>,
+    shared: Arc<Shared>,
     mut stages: watch::Receiver<Stage>,
     alive: mpsc::Sender<()>,
 ) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use http_body_util::Full;
 use hyper::Response;
 use hyper::body::Bytes;
-use keyrum_runtime::World;
+use keyrum_runtime::{BoxFuture, World};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 use tempfile::TempDir;
@@ -60,9 +60,11 @@ impl Files {
 struct Telling;
 
 impl Handler for Telling {
-    async fn handle(&self, request: Incoming) -> Response<Full<Bytes>> {
-        let facts = RequestFacts::of(&request, None);
-        json_answer(format!("{:?} {}", facts.tls, request.body.len()).into_bytes())
+    fn handle(&self, request: Incoming) -> BoxFuture<'_, Response<Full<Bytes>>> {
+        Box::pin(async move {
+            let facts = RequestFacts::of(&request, None);
+            json_answer(format!("{:?} {}", facts.tls, request.body.len()).into_bytes())
+        })
     }
 }
 

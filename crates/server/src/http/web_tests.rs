@@ -4,7 +4,7 @@ use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{HeaderMap, HeaderValue};
 use hyper::{Request, Response};
-use keyrum_runtime::World;
+use keyrum_runtime::{BoxFuture, World};
 
 use super::{Handler, Incoming, Options, Server, WebOrigin, plain_answer};
 use crate::testing::{Answer, Client, world};
@@ -15,9 +15,11 @@ const OURS: &str = "http://localhost:3000";
 struct Telling;
 
 impl Handler for Telling {
-    async fn handle(&self, request: Incoming) -> Response<Full<Bytes>> {
-        let path = request.parts.uri.path().as_bytes().to_vec();
-        plain_answer(200, HeaderValue::from_static("text/plain"), path)
+    fn handle(&self, request: Incoming) -> BoxFuture<'_, Response<Full<Bytes>>> {
+        Box::pin(async move {
+            let path = request.parts.uri.path().as_bytes().to_vec();
+            plain_answer(200, HeaderValue::from_static("text/plain"), path)
+        })
     }
 }
 

@@ -12,7 +12,6 @@
 mod node;
 mod polling;
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -35,12 +34,12 @@ use tokio::time::{Instant, sleep_until};
 use crate::answers::{self, ASKS_NAMES, Answers, Names};
 use crate::console::{self, Console, Turn};
 use crate::elsewhere;
-use crate::endpoint::{HookAnswer, Hooks, hook_answer, no_hooks, span_of, time_left};
+use crate::endpoint::{
+    ControlApi, HookAnswer, Hooks, control, hook_answer, no_hooks, span_of, time_left,
+};
 use crate::error::ApiError;
 use crate::health;
-use crate::http::{
-    Handler, Incoming, Live, Options, Origin, ProxyToken, Server, Tls, error_answer,
-};
+use crate::http::{Handler, Incoming, Live, Origin, ProxyToken, Tls, error_answer};
 use crate::identity;
 use crate::metrics::{self, Call, Calls};
 use crate::model::Operation;
@@ -216,6 +215,7 @@ pub struct Proxy {
     nodes: Nodes,
     waits: ProxyWaits,
     hooks: Option<Arc<dyn Hooks>>,
+    control: Option<Arc<dyn ControlApi>>,
     console: Option<Arc<Console>>,
     /// How requests read that do not say; `None` leaves it to the node.
     consistency: Option<ReadMode>,
@@ -236,6 +236,7 @@ impl Proxy {
             nodes,
             waits,
             hooks,
+            control: None,
             console: None,
             consistency: None,
             one_node: false,
@@ -244,6 +245,12 @@ impl Proxy {
             tls: None,
             looking_after,
         }
+    }
+
+    /// Serves the control API too.
+    pub fn with_control(mut self, control: Arc<dyn ControlApi>) -> Self {
+        self.control = Some(control);
+        self
     }
 
     /// Has a page for people, too.
@@ -378,10 +385,7 @@ impl Proxy {
                 Err(failure) => {
                     node.mark_down();
                     if failure == Failure::Unanswered {
-                        return Err(ApiError::outcome_unknown(format!(
-                            "The request was sent to a node of the Region {region} and no answer \
-                             came. It may still take effect."
-                        )));
+                        return Err(unanswered(region));
                     }
                 }
             }
@@ -463,17 +467,6 @@ impl Proxy {
         };
         health::of_regions(regions, |node: Arc<Node>| async move { node.poll().await }).await
     }
-
-    /// Listens on an address. In a box, so that connections, which are on every call's way, are compiled here and not
-    /// where somebody waits for this.
-    pub fn serve<'a>(
-        self: Arc<Self>,
-        world: &'a World,
-        addr: &'a str,
-        options: Options,
-    ) -> BoxFuture<'a, io::Result<Server>> {
-        Box::pin(Server::start(world, addr, self, options))
-    }
 }
 
 impl Drop for Proxy {
@@ -483,76 +476,89 @@ impl Drop for Proxy {
 }
 
 impl Handler for Proxy {
-    async fn handle(&self, mut request: Incoming) -> Response<Full<Bytes>> {
-        // Who looks at the cluster there sees it as it is.
-        let by_console = self.console.is_some() && Console::is_meant(&request.parts);
-        let route = match &self.console {
-            Some(console) if by_console => match console.take(&request).await {
-                Turn::Answered(answer) => return answer,
-                Turn::Calls => {
-                    let route = Route::of_call(&request.parts);
-                    console::lead_to_apis(&mut request.parts);
-                    route
+    fn handle(&self, mut request: Incoming) -> BoxFuture<'_, Response<Full<Bytes>>> {
+        Box::pin(async move {
+            // Who looks at the cluster there sees it as it is.
+            let by_console = self.console.is_some() && Console::is_meant(&request.parts);
+            let route = match &self.console {
+                Some(console) if by_console => match console.take(&request).await {
+                    Turn::Answered(answer) => return answer,
+                    Turn::Calls => {
+                        let route = Route::of_call(&request.parts);
+                        console::lead_to_apis(&mut request.parts);
+                        route
+                    }
+                },
+                _ => Route::of(&request.parts),
+            };
+            match (route, &self.hooks) {
+                (Ok(Route::Kms(operation)), _) => {
+                    let answers = self.answers.as_ref();
+                    let Some(answers) = answers.filter(|answers| answers.any() && !by_console)
+                    else {
+                        return self.kms(operation, &request).await;
+                    };
+                    let region = self.region_of(&request);
+                    let names = async { self.names(&request).await.unwrap_or_default() };
+                    let pass = self.kms(operation, &request);
+                    answers::meet(answers, (operation, region), &self.calls, names, pass).await
                 }
-            },
-            _ => Route::of(&request.parts),
-        };
-        match (route, &self.hooks) {
-            (Ok(Route::Kms(operation)), _) => {
-                let answers = self.answers.as_ref();
-                let Some(answers) = answers.filter(|answers| answers.any() && !by_console) else {
-                    return self.kms(operation, &request).await;
-                };
-                let region = self.region_of(&request);
-                let names = async { self.names(&request).await.unwrap_or_default() };
-                let pass = self.kms(operation, &request);
-                answers::meet(answers, (operation, region), &self.calls, names, pass).await
-            }
-            (Ok(Route::Sts), _) => {
-                let mut call = Call::unknown();
-                if let Ok(action) = sts::parse(&request.parts, &request.body) {
-                    call.is(action.name());
+                (Ok(Route::Sts), _) => {
+                    let mut call = Call::unknown();
+                    if let Ok(action) = sts::parse(&request.parts, &request.body) {
+                        call.is(action.name());
+                    }
+                    let no_span = Span::default();
+                    let answer = self
+                        .pass_on(&request, (true, false), &mut call, &no_span)
+                        .await;
+                    let answer = answer.unwrap_or_else(|error| {
+                        let format = sts::Format::asked(&request.parts.headers);
+                        sts::error(&error, request.id, format)
+                    });
+                    self.calls.end_with(&call, &answer);
+                    answer
                 }
-                let no_span = Span::default();
-                let answer = self
-                    .pass_on(&request, (true, false), &mut call, &no_span)
-                    .await;
-                let answer = answer.unwrap_or_else(|error| {
-                    let format = sts::Format::asked(&request.parts.headers);
-                    sts::error(&error, request.id, format)
-                });
-                self.calls.end_with(&call, &answer);
-                answer
+                (Ok(Route::Metrics), _) => {
+                    let nodes = self.measure(&request.from).await;
+                    let own = metrics::page(
+                        &self.calls,
+                        &self.nodes.region_names(),
+                        &[],
+                        self.tls.as_ref().and_then(Tls::ends),
+                    );
+                    metrics::answer(metrics::together(own, &nodes))
+                }
+                (Ok(Route::Liveness), _) => hook_answer(health::liveness()),
+                (Ok(Route::Health), Some(hooks)) => hook_answer(hooks.health().await),
+                (Ok(Route::Control(path)), _) => {
+                    control(self.control.as_ref(), path, request).await
+                }
+                (Ok(Route::LocalStack(page)), Some(hooks)) => {
+                    hook_answer(hooks.localstack(page).await)
+                }
+                (Ok(Route::Health), None) => hook_answer(self.health().await),
+                (Ok(Route::LocalStack(_)), None) => error_answer(&no_hooks()),
+                (Err(error), _) => {
+                    self.calls.end(&Call::unknown(), Some(error.code));
+                    elsewhere::answer(&request, &error)
+                }
             }
-            (Ok(Route::Metrics), _) => {
-                let nodes = self.measure(&request.from).await;
-                let own = metrics::page(
-                    &self.calls,
-                    &self.nodes.region_names(),
-                    &[],
-                    self.tls.as_ref().and_then(Tls::ends),
-                );
-                metrics::answer(metrics::together(own, &nodes))
-            }
-            (Ok(Route::Liveness), _) => hook_answer(health::liveness()),
-            (Ok(Route::Health), Some(hooks)) => hook_answer(hooks.health().await),
-            (Ok(Route::Reset), Some(hooks)) => hook_answer(hooks.reset().await),
-            (Ok(Route::LocalStack(page)), Some(hooks)) => hook_answer(hooks.localstack(page).await),
-            (Ok(Route::Health), None) => hook_answer(self.health().await),
-            (Ok(Route::Reset | Route::LocalStack(_)), None) => error_answer(&no_hooks()),
-            (Err(error), _) => {
-                self.calls.end(&Call::unknown(), Some(error.code));
-                elsewhere::answer(&request, &error)
-            }
-        }
+        })
     }
 
-    async fn follow(&self, request: &Incoming) -> Option<Live> {
-        self.console.as_ref()?.follow(request).await
+    fn follow<'a>(&'a self, request: &'a Incoming) -> BoxFuture<'a, Option<Live>> {
+        Box::pin(async move { self.console.as_ref()?.follow(request).await })
     }
 }
 
-fn nobody(region: &Region) -> ApiError {
+pub(crate) fn unanswered(region: &Region) -> ApiError {
+    ApiError::outcome_unknown(format!(
+        "The request was sent to a node of the Region {region} and no answer came. It may still take effect."
+    ))
+}
+
+pub(crate) fn nobody(region: &Region) -> ApiError {
     ApiError::dependency_timeout(format!(
         "No node of the Region {region} answered in time. Nothing was changed."
     ))

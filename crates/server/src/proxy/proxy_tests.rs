@@ -59,45 +59,47 @@ impl FakeNode {
 }
 
 impl Handler for FakeNode {
-    async fn handle(&self, request: Incoming) -> Response<Full<Bytes>> {
-        let manner = *self.manner.lock().unwrap();
-        if matches!(Route::of(&request.parts), Ok(Route::Kms(_) | Route::Sts)) {
-            self.asked.fetch_add(1, Ordering::Relaxed);
-            let left = time_left(&request.parts.headers).unwrap().unwrap();
-            let left = u64::try_from(left.as_millis()).unwrap();
-            self.left.store(left, Ordering::Relaxed);
-        }
-        let operation = matches!(Route::of(&request.parts), Ok(Route::Kms(_)));
-        let status = match manner {
-            Manner::NotReady if !operation => 503,
-            Manner::Answers | Manner::NotReady => 200,
-            Manner::Searches => {
-                if operation {
-                    tokio::time::sleep(Duration::from_secs(20)).await;
-                }
-                200
+    fn handle(&self, request: Incoming) -> BoxFuture<'_, Response<Full<Bytes>>> {
+        Box::pin(async move {
+            let manner = *self.manner.lock().unwrap();
+            if matches!(Route::of(&request.parts), Ok(Route::Kms(_) | Route::Sts)) {
+                self.asked.fetch_add(1, Ordering::Relaxed);
+                let left = time_left(&request.parts.headers).unwrap().unwrap();
+                let left = u64::try_from(left.as_millis()).unwrap();
+                self.left.store(left, Ordering::Relaxed);
             }
-            Manner::Fails => 500,
-            Manner::Hangs => std::future::pending().await,
-            // Nothing that a handler may do closes a connection but this.
-            Manner::Breaks => panic!("a node that ends in the middle of a request"),
-        };
-        let host = request
-            .parts
-            .headers
-            .get("host")
-            .map(|host| host.to_str().unwrap());
-        let body = format!(
-            "{} {} {}",
-            self.number,
-            host.unwrap_or("-"),
-            request.body.len()
-        );
-        plain_answer(
-            status,
-            HeaderValue::from_static("x/node"),
-            body.into_bytes(),
-        )
+            let operation = matches!(Route::of(&request.parts), Ok(Route::Kms(_)));
+            let status = match manner {
+                Manner::NotReady if !operation => 503,
+                Manner::Answers | Manner::NotReady => 200,
+                Manner::Searches => {
+                    if operation {
+                        tokio::time::sleep(Duration::from_secs(20)).await;
+                    }
+                    200
+                }
+                Manner::Fails => 500,
+                Manner::Hangs => std::future::pending().await,
+                // Nothing that a handler may do closes a connection but this.
+                Manner::Breaks => panic!("a node that ends in the middle of a request"),
+            };
+            let host = request
+                .parts
+                .headers
+                .get("host")
+                .map(|host| host.to_str().unwrap());
+            let body = format!(
+                "{} {} {}",
+                self.number,
+                host.unwrap_or("-"),
+                request.body.len()
+            );
+            plain_answer(
+                status,
+                HeaderValue::from_static("x/node"),
+                body.into_bytes(),
+            )
+        })
     }
 }
 

@@ -1,0 +1,171 @@
+//! The control API: faults, nodes, clocks and reset over HTTP, at the endpoint and without a token.
+//!
+//! `openapi.json` is its reference. The HTTP server keeps web pages away from everything below `/_keyrum/`.
+
+use std::num::NonZeroU64;
+use std::sync::Arc;
+
+use hyper::Method;
+use hyper::body::Bytes;
+use keyrum_node::topology::{Credentials, Topology};
+use keyrum_runtime::BoxFuture;
+use keyrum_server::HookAnswer;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::Failure;
+use crate::controller::{Controller, LocalCluster};
+use crate::faults::{FaultError, FaultRequest};
+use crate::http::{HttpError, invalid_body, parse_body, respond, respond_detached};
+use crate::protocol::{BUSY, Reply, Request};
+use crate::run_file::NotRunning;
+
+const OPENAPI: &str = include_str!("../openapi.json");
+
+/// The methods of each path, for the response to a wrong one.
+const PATHS: &str = "GET health, GET live, GET openapi.json, GET and POST nodes, GET, POST and DELETE faults, DELETE \
+                     faults/NUMBER, POST clock/advance, POST clock/level and POST reset";
+
+/// Serves the control API of one cluster.
+pub struct ControlServer {
+    cluster: LocalCluster,
+    /// Why the API is disabled, if it is.
+    disabled: Option<&'static str>,
+    /// Concurrent injections would choose the same number.
+    injecting: tokio::sync::Mutex<()>,
+}
+
+/// The body of `POST /_keyrum/clock/advance`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ClockAdvance {
+    pub(crate) by_ms: NonZeroU64,
+}
+
+impl ControlServer {
+    /// Serves the API to everyone who reaches the endpoint, as `keyrum dev` does.
+    pub fn open(cluster: LocalCluster) -> Arc<Self> {
+        Self::new(cluster, None)
+    }
+
+    /// Serves the API only if the topology is a test cluster that this machine alone can reach.
+    pub fn for_topology(cluster: LocalCluster, topology: &Topology) -> Arc<Self> {
+        let disabled = if !topology.test_clock {
+            Some("this is not a test cluster (`test_clock = true` in the topology file)")
+        } else if topology.credentials != Credentials::Any {
+            Some("this cluster has declared credentials")
+        } else if !topology.bind.to_canonical().is_loopback() || topology.is_spread() {
+            Some("this cluster is reachable from other machines")
+        } else {
+            None
+        };
+        Self::new(cluster, disabled)
+    }
+
+    fn new(cluster: LocalCluster, disabled: Option<&'static str>) -> Arc<Self> {
+        Arc::new(Self {
+            cluster,
+            disabled,
+            injecting: tokio::sync::Mutex::new(()),
+        })
+    }
+
+    async fn execute(
+        &self,
+        method: &str,
+        path: &str,
+        body: &[u8],
+    ) -> Result<HookAnswer, HttpError> {
+        if let Some(cause) = self.disabled {
+            return Err(HttpError(
+                403,
+                format!(
+                    "nothing was changed: the control API is disabled because {cause}; use the `keyrum` command with --data"
+                ),
+            ));
+        }
+        let controller = Controller::Local(self.cluster.clone());
+        let fault_number = path.strip_prefix("faults/").and_then(|n| n.parse().ok());
+        Ok(match (method, path) {
+            ("GET", "openapi.json") => HookAnswer {
+                status: 200,
+                json: OPENAPI.to_owned(),
+            },
+            ("GET", "nodes") => report(&controller.status().await?, None),
+            ("POST", "nodes") => report(&controller.act(parse_body(body)?).await?, None),
+            ("GET", "faults") => report(&controller.faults().await?, None),
+            ("POST", "faults") => {
+                let request = FaultRequest::from_json(parse_body(body)?).map_err(invalid_body)?;
+                let _one_at_a_time = self.injecting.lock().await;
+                report(&controller.inject(request).await?, None)
+            }
+            ("DELETE", _) if path == "faults" || fault_number.is_some() => {
+                let healed = controller.heal(fault_number).await?;
+                let error = (!healed.failed.is_empty()).then(|| healed.failed.join("; "));
+                report(&healed, error)
+            }
+            ("POST", "clock/advance") => {
+                let ClockAdvance { by_ms } = parse_body(body)?;
+                let moved = controller.advance_clock(by_ms.get()).await?;
+                report(&moved, moved.error())
+            }
+            ("POST", "clock/level") => {
+                let moved = controller.level_clocks().await?;
+                report(&moved, moved.error())
+            }
+            ("POST", "reset") => match self.cluster.request(Request::Reset).await? {
+                Reply::Busy => return Err(HttpError(409, BUSY.to_owned())),
+                Reply::Failed(cause) => return Err(HttpError(500, cause)),
+                _ => report(&json!({ "status": "ok" }), None),
+            },
+            _ => {
+                let message =
+                    format!("there is no such operation; below /_keyrum/ there are {PATHS}");
+                return Err(HttpError(404, message));
+            }
+        })
+    }
+}
+
+impl keyrum_server::ControlApi for ControlServer {
+    fn handle(
+        self: Arc<Self>,
+        method: Method,
+        path: String,
+        body: Bytes,
+    ) -> BoxFuture<'static, HookAnswer> {
+        respond_detached(async move {
+            let executed = self.execute(method.as_str(), &path, &body).await;
+            executed.unwrap_or_else(|error| respond(Err(error)))
+        })
+    }
+}
+
+/// Returns a report. After a partial failure it has status 409 and an `error` field.
+fn report(report: &impl Serialize, error: Option<String>) -> HookAnswer {
+    let mut body = json!(report);
+    let status = if error.is_some() { 409 } else { 200 };
+    if let Some(error) = error {
+        body["error"] = error.into();
+    }
+    HookAnswer {
+        status,
+        ..respond(Ok(body))
+    }
+}
+
+impl From<Failure> for HttpError {
+    fn from(failure: Failure) -> Self {
+        let status = match failure.downcast_ref() {
+            Some(FaultError::Invalid(_) | FaultError::NoSuchTarget { .. }) => 400,
+            Some(FaultError::NoSuchFault { .. }) => 404,
+            _ if failure.is::<NotRunning>() => 503,
+            _ => 409,
+        };
+        Self(status, failure.to_string())
+    }
+}
+
+#[cfg(test)]
+#[path = "api_tests.rs"]
+mod tests;

@@ -1,0 +1,52 @@
+//! Tests that the OpenAPI file and the fault model agree.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::*;
+
+/// Returns the kinds that serde lists when it meets an unknown one.
+fn kinds_like(unknown: &str) -> Vec<String> {
+    let request = serde_json::from_value(json!({ "fault": unknown })).unwrap();
+    let error = FaultRequest::from_json(request).unwrap_err().to_string();
+    let (_, known) = error.split_once("expected one of").unwrap();
+    known
+        .split('`')
+        .skip(1)
+        .step_by(2)
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Catches a kind or a field of a fault that is not documented, and a documented example that is rejected.
+#[test]
+fn every_fault_is_documented_with_its_fields() {
+    let api: Value = serde_json::from_str(OPENAPI).unwrap();
+    let mut documented = BTreeSet::new();
+    for variant in api["components"]["schemas"]["Fault"]["oneOf"]
+        .as_array()
+        .unwrap()
+    {
+        let schema = api
+            .pointer(&variant["$ref"].as_str().unwrap()[1..])
+            .unwrap();
+        for kind in schema["properties"]["fault"]["enum"].as_array().unwrap() {
+            let mut example = schema["example"].as_object().unwrap().clone();
+            example.insert("fault".to_owned(), kind.clone());
+            let request = FaultRequest::from_json(example).unwrap();
+            let written = request.to_json();
+            let written = written.as_object().unwrap();
+            assert_eq!(FaultRequest::from_json(written.clone()).unwrap(), request);
+            let fields = schema["properties"].as_object().unwrap().keys();
+            let optional = |name: &&String| *name != "for_ms";
+            assert!(
+                written.keys().filter(optional).eq(fields.filter(optional)),
+                "{kind}"
+            );
+            documented.insert(kind.as_str().unwrap().to_owned());
+        }
+    }
+    let implemented = [kinds_like("unknown"), kinds_like("store-unknown")].concat();
+    assert_eq!(documented, implemented.into_iter().collect());
+}

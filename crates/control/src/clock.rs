@@ -1,0 +1,102 @@
+//! Moves the Regions' clocks ahead. Only test clusters allow it.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use keyrum_runtime::World;
+use keyrum_types::Region;
+use serde::{Deserialize, Serialize};
+
+use crate::admin::{Admin, ClockMoved};
+use crate::running::RunningCluster;
+use crate::status;
+
+/// The outcome for each Region. A Region that fails does not hold up the others.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct ClockReport {
+    /// The Regions whose clock was moved.
+    pub moved: BTreeMap<Region, ClockMoved>,
+    /// The other Regions, each with the cause.
+    pub failed: BTreeMap<Region, String>,
+}
+
+impl ClockReport {
+    /// Returns the error message, if any Region failed.
+    pub fn error(&self) -> Option<String> {
+        let describe = |(region, cause)| format!("the clock of {region} was not moved: {cause}");
+        let mut lines: Vec<String> = self.failed.iter().map(describe).collect();
+        if !self.moved.is_empty() {
+            lines.push(
+                "The other Regions' clocks were moved. When the Region is back, `keyrum clock level` moves its clock \
+                 to theirs"
+                    .to_owned(),
+            );
+        }
+        (!self.failed.is_empty()).then(|| lines.join("\n"))
+    }
+}
+
+/// Moves every Region's clock ahead by `by_ms` milliseconds.
+pub async fn advance(cluster: &RunningCluster, by_ms: u64) -> ClockReport {
+    let moves = cluster.regions.keys().map(|region| (region, by_ms));
+    apply(cluster, moves.collect()).await
+}
+
+/// Moves the clocks that stayed behind to the one furthest ahead: those of all Regions, or of `only` one.
+pub async fn level(cluster: &RunningCluster, only: Option<&Region>) -> ClockReport {
+    let admins = cluster.admins(&World::real());
+    let statuses = join_all(admins.values().map(Admin::status)).await;
+    let mut offsets = BTreeMap::new();
+    for (node, status) in admins.keys().zip(statuses) {
+        let offset: &mut Option<u64> = offsets.entry(&node.region).or_default();
+        *offset = status
+            .ok()
+            .map(|status| status.clock_offset_ms)
+            .max(*offset);
+    }
+    let furthest = offsets.values().flatten().copied().max().unwrap_or(0);
+    offsets.retain(|region, _| only.is_none_or(|only| only == *region));
+    let (mut moves, mut unknown) = (Vec::new(), Vec::new());
+    for (region, offset) in offsets {
+        match offset {
+            Some(offset) if offset < furthest => moves.push((region, furthest - offset)),
+            Some(_) => {}
+            None => unknown.push((region.clone(), unreachable(region))),
+        }
+    }
+    let mut report = apply(cluster, moves).await;
+    report.failed.extend(unknown);
+    report
+}
+
+async fn apply(cluster: &RunningCluster, moves: Vec<(&Region, u64)>) -> ClockReport {
+    let outcomes = moves
+        .iter()
+        .map(|(region, by_ms)| move_one(cluster, region, *by_ms));
+    let outcomes = join_all(outcomes).await;
+    let mut report = ClockReport::default();
+    for ((region, _), outcome) in moves.into_iter().zip(outcomes) {
+        match outcome {
+            Ok(clock) => drop(report.moved.insert(region.clone(), clock)),
+            Err(cause) => drop(report.failed.insert(region.clone(), cause)),
+        }
+    }
+    report
+}
+
+/// Sends the request to one node only, because a node that fails may still have moved the clock.
+async fn move_one(
+    cluster: &RunningCluster,
+    region: &Region,
+    by_ms: u64,
+) -> Result<ClockMoved, String> {
+    let node = status::best_node(cluster, region).await;
+    let admin = node.and_then(|(node, _)| cluster.admin(&World::real(), &node));
+    let admin = admin.ok_or_else(|| unreachable(region))?;
+    let moved = admin.advance_clock(by_ms).await;
+    moved.map_err(|error| error.to_string())
+}
+
+fn unreachable(region: &Region) -> String {
+    format!("no node of {region} answers; `keyrum cluster status` shows them")
+}

@@ -1,0 +1,261 @@
+//! The console's backend, for every run mode. Its page is in `keyrum-server`.
+//!
+//! It shows all keys of all accounts, as the logs have them. Changes to keys are KMS requests and do not pass through
+//! here. Changes to nodes, links and clocks are the same operations that the command line uses.
+
+mod decisions;
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use keyrum_peers::faults::{Direction, Party};
+use keyrum_runtime::{BoxFuture, World};
+use keyrum_server::HookAnswer;
+use keyrum_server::console::{Access, Cluster, Console};
+use keyrum_types::{KeyId, LogIndex, Region};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::admin::{Admin, AdminError};
+use crate::api::ClockAdvance;
+use crate::controller::{Controller, LocalCluster};
+use crate::faults::{FaultRequest, FaultSpec};
+use crate::http::{HttpError, JsonResult, parse_body, respond, respond_detached};
+use crate::leader::OrLeader;
+use crate::status::{self, NodeReport};
+
+/// A request's query parameters.
+type Query = BTreeMap<String, String>;
+
+/// Creates a cluster's console. `mock_stores` describes how custom key stores reach the mocks.
+pub fn new(
+    world: &World,
+    cluster: LocalCluster,
+    mock_stores: Value,
+    access: Access,
+) -> Arc<Console> {
+    let backend = Backend {
+        world: world.clone(),
+        controller: Controller::Local(cluster.clone()),
+        cluster,
+        mock_stores,
+    };
+    Arc::new(Console::new(world, Arc::new(backend), access))
+}
+
+#[derive(Clone)]
+struct Backend {
+    world: World,
+    cluster: LocalCluster,
+    controller: Controller,
+    mock_stores: Value,
+}
+
+/// A partition, or with `later_by_ms` a delay.
+#[derive(Deserialize)]
+struct LinkFault {
+    party: Party,
+    later_by_ms: Option<u64>,
+}
+
+impl Cluster for Backend {
+    fn show<'a>(&'a self, view: &'a str, query: Query) -> BoxFuture<'a, HookAnswer> {
+        Box::pin(async move { respond(self.view(view, &query).await) })
+    }
+
+    fn act<'a>(&'a self, action: &'a str, body: &'a [u8]) -> BoxFuture<'a, HookAnswer> {
+        let (backend, action, body) = (self.clone(), action.to_owned(), body.to_vec());
+        respond_detached(async move { respond(backend.execute(&action, &body).await) })
+    }
+}
+
+impl Backend {
+    async fn view(&self, view: &str, query: &Query) -> JsonResult {
+        match view {
+            "cluster" => self.regions().await,
+            "faults" => {
+                let faults = self.controller.faults().await?.faults.into_iter();
+                let faults = faults.map(|fault| {
+                    json!({ "node": fault.holder, "what": fault.description, "number": fault.number })
+                });
+                Ok(json!({ "faults": faults.collect::<Vec<_>>() }))
+            }
+            "keys" => Ok(self.best_node(&region(query)?).await?.keys(query).await?),
+            "history" => {
+                let from: Option<LogIndex> = parameter(query, "from")?;
+                let key = parameter::<KeyId>(query, "key_id")?.map(|key| key.to_string());
+                let admin = self.best_node(&region(query)?).await?;
+                let page = admin.log(from.unwrap_or(0), key.as_deref()).await?;
+                Ok(json!({ "begins": page.begins, "entries": page.entries, "next": page.next }))
+            }
+            "past" => decisions::past(&self.best_node(&region(query)?).await?, query).await,
+            "calls" => decisions::calls(self.nodes().await?, query).await,
+            "people" => self.principals().await,
+            "stand-ins" => Ok(self.mock_stores.clone()),
+            _ => Err(not_found(view)),
+        }
+    }
+
+    async fn execute(&self, action: &str, body: &[u8]) -> JsonResult {
+        match action {
+            "nodes" if parse_body::<Value>(body)?["do"] == "heal" => {
+                let healed = self.controller.heal(None).await?;
+                match healed.failed.is_empty() {
+                    true => Ok(json!({ "done": healed.done })),
+                    false => Err(HttpError(409, healed.failed.join("; "))),
+                }
+            }
+            "nodes" => {
+                let done = self.controller.act(parse_body(body)?).await?;
+                Ok(json!({ "done": [done.message] }))
+            }
+            "clock" => self.advance_clocks(parse_body(body)?).await,
+            "links" => self.break_links(parse_body(body)?).await,
+            "explain" => {
+                let question: decisions::Question = parse_body(body)?;
+                question.ask(&self.best_node(&question.region).await?).await
+            }
+            _ => Err(not_found(action)),
+        }
+    }
+
+    async fn regions(&self) -> JsonResult {
+        let cluster = self.cluster.find().await?;
+        let reports = status::report(&cluster).await?;
+        let regions = cluster.order.iter().map(|region| {
+            let nodes = reports
+                .iter()
+                .filter(|report| report.region() == region.as_str());
+            let nodes: Vec<_> = nodes
+                .map(|report| show_node(report, cluster.running()))
+                .collect();
+            json!({ "name": region, "nodes": nodes })
+        });
+        Ok(json!({ "regions": regions.collect::<Vec<_>>() }))
+    }
+
+    async fn best_node(&self, region: &Region) -> Result<Admin, HttpError> {
+        let cluster = self.cluster.find().await?;
+        let node = status::best_node(&cluster, region).await;
+        let admin = node.and_then(|(node, _)| cluster.admin(&self.world, &node));
+        admin.ok_or_else(|| {
+            HttpError(
+                503,
+                format!("no node of {region} answers: restart one first"),
+            )
+        })
+    }
+
+    async fn nodes(&self) -> Result<Vec<Admin>, HttpError> {
+        let admins = self.cluster.find().await?.admins(&self.world);
+        Ok(admins.into_values().collect())
+    }
+
+    /// Returns the declared users and roles, which a policy can name. The first Region has the newest ones.
+    async fn principals(&self) -> JsonResult {
+        for region in self.cluster.find().await?.order {
+            let Ok(admin) = self.best_node(&region).await else {
+                continue;
+            };
+            let Ok(declared) = admin.identities().await else {
+                continue;
+            };
+            let accounts = declared["accounts"].as_array().into_iter().flatten();
+            let principals = accounts.flat_map(|account| {
+                let kinds = ["users", "roles"].into_iter();
+                kinds.flat_map(|kind| account[kind].as_array().into_iter().flatten())
+            });
+            let arns: Vec<_> = principals.map(|principal| &principal["arn"]).collect();
+            return Ok(json!({ "people": arns }));
+        }
+        let message = "no node answers that knows the identities";
+        Err(HttpError(503, message.to_owned()))
+    }
+
+    async fn advance_clocks(&self, request: ClockAdvance) -> JsonResult {
+        let report = self.controller.advance_clock(request.by_ms.get()).await?;
+        if let Some(error) = report.error() {
+            return Err(HttpError(503, error));
+        }
+        let moved = report.moved.iter().map(|(region, clock)| {
+            json!({
+                "region": region,
+                "now_ms": clock.region_clock_ms,
+                "keys_deleted": clock.keys_deleted,
+                "keys_rotated": clock.keys_rotated,
+            })
+        });
+        Ok(json!({ "moved": moved.collect::<Vec<_>>() }))
+    }
+
+    async fn break_links(&self, fault: LinkFault) -> JsonResult {
+        let (targets, direction) = (vec![OrLeader::Named(fault.party)], Direction::Both);
+        let spec = match fault.later_by_ms {
+            None => FaultSpec::Cut {
+                targets,
+                direction,
+                clients: false,
+                shape: None,
+            },
+            Some(by_ms) => FaultSpec::Delay {
+                targets,
+                direction,
+                clients: false,
+                by_ms,
+                jitter_ms: 0,
+            },
+        };
+        let request = FaultRequest { spec, for_ms: None };
+        Ok(json!({ "number": self.controller.inject(request).await?.number }))
+    }
+}
+
+/// `running` is how the report describes a running process.
+fn show_node(report: &NodeReport, running: &str) -> Value {
+    let is_running = [running, status::SILENT].contains(&&*report.process);
+    let is_silent = is_running && report.status.is_none();
+    let id = report
+        .node
+        .rsplit('/')
+        .next()
+        .and_then(|id| id.parse::<u64>().ok());
+    json!({
+        "id": id,
+        "condition": if is_running { "running" } else { &report.process },
+        "trouble": report.said.as_deref().or(is_silent.then_some("it does not answer")),
+        "status": report.status,
+    })
+}
+
+/// Parses an optional query parameter.
+fn parameter<T: FromStr>(query: &Query, name: &str) -> Result<Option<T>, HttpError> {
+    let parse = |text: &String| {
+        let invalid = |_| HttpError(400, format!("the parameter {name}={text} is invalid"));
+        text.parse().map_err(invalid)
+    };
+    query.get(name).map(parse).transpose()
+}
+
+fn required<T: FromStr>(query: &Query, name: &str) -> Result<T, HttpError> {
+    parameter(query, name)?
+        .ok_or_else(|| HttpError(400, format!("the parameter {name} is missing")))
+}
+
+fn region(query: &Query) -> Result<Region, HttpError> {
+    required(query, "region")
+}
+
+fn not_found(name: &str) -> HttpError {
+    HttpError(404, format!("the console has no {name}"))
+}
+
+impl From<AdminError> for HttpError {
+    fn from(error: AdminError) -> Self {
+        let status = match error {
+            AdminError::Refused { .. } => 400,
+            _ => 503,
+        };
+        Self(status, error.to_string())
+    }
+}

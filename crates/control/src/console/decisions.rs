@@ -1,0 +1,73 @@
+//! What a console asks nodes about calls: the latest ones, who may do what, and keys as they were.
+
+use futures_util::future::join_all;
+use keyrum_types::{KeyId, Region};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{Query, parameter, required};
+use crate::admin::Admin;
+use crate::http::JsonResult;
+
+/// Most calls of one answer.
+const CALLS_MAX: usize = 100;
+
+/// A question, and the Region where it is query.
+#[derive(Deserialize)]
+pub(super) struct Question {
+    pub(super) region: Region,
+    question: Value,
+}
+
+impl Question {
+    /// Whether somebody may do something.
+    pub(super) async fn ask(&self, admin: &Admin) -> JsonResult {
+        Ok(admin.explain(&self.question).await?)
+    }
+}
+
+/// A key as it was after an entry of the log.
+pub(super) async fn past(admin: &Admin, query: &Query) -> JsonResult {
+    let key: KeyId = required(query, "key_id")?;
+    let (at, from) = (parameter(query, "at")?, parameter(query, "from")?);
+    let key = key.to_string();
+    Ok(admin.past(&key, at.unwrap_or(0), from.unwrap_or(0)).await?)
+}
+
+/// The latest calls that nodes have answered, each of which counts its own: so `after` and `last` have a number for each.
+pub(super) async fn calls(nodes: Vec<Admin>, query: &Query) -> JsonResult {
+    let text = |name: &str| query.get(name).map_or("", String::as_str);
+    let after: Vec<_> = text("after").split('.').collect();
+    let after = |nth: usize| after.get(nth).copied().filter(|text| !text.is_empty());
+    let one = text("number").split_once('.');
+    let looks = nodes.iter().enumerate().map(async |(nth, admin)| {
+        let mut own = query.clone();
+        own.insert("after".to_owned(), after(nth).unwrap_or("0").to_owned());
+        if let Some((node, number)) = one {
+            let number = if node == nth.to_string() { number } else { "0" };
+            own.insert("number".to_owned(), number.to_owned());
+        }
+        admin.calls(&own).await
+    });
+    let (mut last, mut calls) = (Vec::new(), Vec::new());
+    let mut sums = [("all", 0), ("found", 0), ("gone", 0)];
+    for (nth, page) in join_all(looks).await.into_iter().enumerate() {
+        // One that is gone for a while is asked again from the same place on.
+        let Ok(mut page) = page else {
+            last.push(after(nth).unwrap_or("0").to_owned());
+            continue;
+        };
+        last.push(page["last"].to_string());
+        for (name, sum) in &mut sums {
+            *sum += page[*name].as_u64().unwrap_or(0);
+        }
+        for call in page["calls"].as_array_mut().into_iter().flatten() {
+            call["number"] = format!("{nth}.{}", call["number"]).into();
+            calls.push(call.take());
+        }
+    }
+    calls.sort_by_key(|call| call["at_ms"].as_u64());
+    let newest = calls.split_off(calls.len().saturating_sub(CALLS_MAX));
+    let [all, found, gone] = sums.map(|(_, sum)| sum);
+    Ok(json!({ "last": last.join("."), "calls": newest, "all": all, "found": found, "gone": gone }))
+}

@@ -1,0 +1,187 @@
+//! The operations on a running cluster, through its data directory or through its endpoint.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use hyper::Method;
+use keyrum_peers::NodeName;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::Failure;
+use crate::clock::{self, ClockReport};
+use crate::faults::{self, FaultInjector, FaultReport, FaultRequest, Injected};
+use crate::leader::OrLeader;
+use crate::protocol::{HealReport, Reply, Request, RequestHandler};
+use crate::remote::EndpointUrl;
+use crate::running::RunningCluster;
+use crate::status::{self, NodeReport};
+
+/// A cluster's data directory, and its supervisor if that runs in this process.
+#[derive(Clone)]
+pub struct LocalCluster {
+    /// The data directory.
+    pub directory: PathBuf,
+    /// The supervisor. Without it, requests use the control socket.
+    pub supervisor: Option<Arc<dyn RequestHandler>>,
+}
+
+impl LocalCluster {
+    /// Refers to the cluster of a data directory.
+    pub fn at(directory: PathBuf) -> Self {
+        Self {
+            directory,
+            supervisor: None,
+        }
+    }
+
+    /// Finds the cluster's current nodes.
+    pub async fn find(&self) -> Result<RunningCluster, Failure> {
+        let cluster = RunningCluster::find(&self.directory).await?;
+        Ok(match &self.supervisor {
+            Some(supervisor) => cluster.with_supervisor(supervisor.clone()),
+            None => cluster,
+        })
+    }
+
+    /// Sends a request to the supervisor.
+    pub async fn request(&self, request: Request) -> Result<Reply, Failure> {
+        match &self.supervisor {
+            // This works before the cluster can be found, too.
+            Some(supervisor) => Ok(supervisor.clone().handle(request, Arc::default()).await),
+            None => self.find().await?.request(request).await,
+        }
+    }
+
+    async fn injector(&self) -> Result<FaultInjector, Failure> {
+        Ok(FaultInjector::new(self.find().await?)?)
+    }
+}
+
+/// What to do to a node's process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum NodeAction {
+    /// End it at once, as a crash would.
+    Kill,
+    /// Start it, after shutting it down gracefully if it is running.
+    Restart,
+    /// Make it hang.
+    Pause,
+    /// Resume it.
+    Resume,
+}
+
+/// The body of `POST /_keyrum/nodes`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NodeRequest {
+    /// The action.
+    #[serde(rename = "do")]
+    pub action: NodeAction,
+    /// The node.
+    pub node: OrLeader<NodeName>,
+}
+
+/// The response to a request whose only result is a message.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Done {
+    /// What was done, for people.
+    pub message: String,
+}
+
+/// The response to `GET /_keyrum/nodes`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ClusterReport {
+    /// Every node, ordered by Region.
+    pub nodes: Vec<NodeReport>,
+}
+
+/// Controls one cluster.
+#[derive(Clone)]
+pub enum Controller {
+    /// Executes operations here, with access to the data directory.
+    Local(LocalCluster),
+    /// Sends operations to an endpoint's control API, which executes them the same way.
+    Remote(EndpointUrl),
+}
+
+impl Controller {
+    /// Returns the status of every node.
+    pub async fn status(&self) -> Result<ClusterReport, Failure> {
+        match self {
+            Self::Local(local) => Ok(ClusterReport {
+                nodes: status::report(&local.find().await?).await?,
+            }),
+            Self::Remote(url) => url.call(Method::GET, "nodes", None).await,
+        }
+    }
+
+    /// Kills, restarts, pauses or resumes a node.
+    pub async fn act(&self, request: NodeRequest) -> Result<Done, Failure> {
+        let cluster = match self {
+            Self::Local(local) => local.find().await?,
+            Self::Remote(url) => {
+                return url.call(Method::POST, "nodes", Some(json!(request))).await;
+            }
+        };
+        let node = request.node.resolve(&cluster).await?.to_string();
+        let request = match request.action {
+            NodeAction::Kill => Request::Kill { node, for_ms: None },
+            NodeAction::Restart => Request::Restart { node },
+            NodeAction::Pause => Request::Pause { node, for_ms: None },
+            NodeAction::Resume => Request::Resume { node },
+        };
+        let message = cluster.execute(request).await?;
+        Ok(Done { message })
+    }
+
+    /// Returns the active faults.
+    pub async fn faults(&self) -> Result<FaultReport, Failure> {
+        match self {
+            Self::Local(local) => faults::list(&local.injector().await?).await,
+            Self::Remote(url) => url.call(Method::GET, "faults", None).await,
+        }
+    }
+
+    /// Injects a fault.
+    pub async fn inject(&self, request: FaultRequest) -> Result<Injected, Failure> {
+        match self {
+            Self::Local(local) => faults::inject(&local.injector().await?, request).await,
+            Self::Remote(url) => {
+                url.call(Method::POST, "faults", Some(request.to_json()))
+                    .await
+            }
+        }
+    }
+
+    /// Clears one fault. Without a number it clears all, and also starts and resumes nodes.
+    pub async fn heal(&self, number: Option<u64>) -> Result<HealReport, Failure> {
+        match self {
+            Self::Local(local) => faults::heal(&local.injector().await?, number).await,
+            Self::Remote(url) => {
+                let path = number.map_or_else(|| "faults".to_owned(), |n| format!("faults/{n}"));
+                url.call(Method::DELETE, &path, None).await
+            }
+        }
+    }
+
+    /// Moves every Region's clock ahead.
+    pub async fn advance_clock(&self, by_ms: u64) -> Result<ClockReport, Failure> {
+        match self {
+            Self::Local(local) => Ok(clock::advance(&local.find().await?, by_ms).await),
+            Self::Remote(url) => {
+                let body = json!({ "by_ms": by_ms });
+                url.call(Method::POST, "clock/advance", Some(body)).await
+            }
+        }
+    }
+
+    /// Moves the clocks that stayed behind to the one furthest ahead.
+    pub async fn level_clocks(&self) -> Result<ClockReport, Failure> {
+        match self {
+            Self::Local(local) => Ok(clock::level(&local.find().await?, None).await),
+            Self::Remote(url) => url.call(Method::POST, "clock/level", None).await,
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Which node gets which fault.
+
+use std::collections::BTreeSet;
+
+use keyrum_peers::NodeName;
+use keyrum_peers::faults::{Direction, Fault, Party, Shape, With};
+use keyrum_types::Region;
+
+use super::error::FaultError;
+use super::injector::FaultInjector;
+use crate::leader::leader;
+
+type Faults = Vec<(NodeName, Fault)>;
+
+/// The connections that a network fault affects.
+pub(super) struct Links {
+    pub(super) parties: Vec<Party>,
+    pub(super) direction: Direction,
+    pub(super) clients: bool,
+}
+
+/// Fails unless the cluster has the node.
+pub(super) fn check_node(injector: &FaultInjector, node: &NodeName) -> Result<(), FaultError> {
+    if injector.nodes.contains_key(node) {
+        return Ok(());
+    }
+    let have: Vec<_> = injector.nodes.keys().map(NodeName::to_string).collect();
+    Err(FaultError::NoSuchTarget {
+        what: format!("node {node}"),
+        have: have.join(", "),
+    })
+}
+
+/// The nodes that a party is, all of which the cluster has.
+fn members(injector: &FaultInjector, party: &Party) -> Result<Vec<NodeName>, FaultError> {
+    let region = party.region.clone();
+    if let Some(id) = party.node {
+        let node = NodeName { region, id };
+        return check_node(injector, &node).map(|()| vec![node]);
+    }
+    region_nodes(injector, &region)
+}
+
+/// Returns a Region's nodes, and fails unless the cluster has the Region.
+pub(super) fn region_nodes(
+    injector: &FaultInjector,
+    region: &Region,
+) -> Result<Vec<NodeName>, FaultError> {
+    let nodes = injector.of(region);
+    if nodes.is_empty() {
+        let have: Vec<_> = injector.regions().into_iter().map(Region::as_str).collect();
+        return Err(FaultError::NoSuchTarget {
+            what: format!("Region {region}"),
+            have: have.join(", "),
+        });
+    }
+    Ok(nodes)
+}
+
+fn invalid<T>(why: impl Into<String>) -> Result<T, FaultError> {
+    Err(FaultError::Invalid(why.into()))
+}
+
+/// Faults on the connections between parties, or between one and its clients.
+pub(super) fn between(
+    injector: &FaultInjector,
+    links: &Links,
+    fault: &dyn Fn(With, Direction) -> Fault,
+) -> Result<Faults, FaultError> {
+    let mut direction = links.direction;
+    let (mut first, mut second) = match &links.parties[..] {
+        [first] => (first, None),
+        [first, second] => (first, Some(second)),
+        _ => return invalid("name one or two nodes or Regions"),
+    };
+    if let Some(other) = second {
+        members(injector, other)?;
+        if links.clients {
+            return invalid("--clients is about one node's or Region's clients: name one");
+        }
+        // A node is steered rather than each of a Region, and a Region never from its own nodes.
+        if first.node.is_none() && other.node.is_some() {
+            (first, second) = (other, Some(first));
+            direction = match direction {
+                Direction::Both => Direction::Both,
+                Direction::In => Direction::Out,
+                Direction::Out => Direction::In,
+            };
+        }
+    }
+    let nodes = members(injector, first)?;
+    let with = match second {
+        Some(other) if other == first => {
+            return invalid(format!("{first} has no connections with itself"));
+        }
+        Some(other) => With::These(BTreeSet::from([other.clone()])),
+        None if links.clients => With::Clients,
+        None if first.node.is_some() => With::Nodes,
+        None if injector.regions().len() == 1 => {
+            return invalid(format!(
+                "{first} is the only Region; name a node, or --shape halves {first}"
+            ));
+        }
+        None => With::OtherRegions,
+    };
+    if injector.nodes.len() == 1 && !links.clients {
+        return invalid("the cluster has one node, and no connections between nodes");
+    }
+    let fault = |node: NodeName| (node, fault(with.clone(), direction));
+    Ok(nodes.into_iter().map(fault).collect())
+}
+
+/// Cuts a Region's nodes from each other.
+pub(super) async fn shaped(
+    injector: &FaultInjector,
+    links: &Links,
+    shape: Shape,
+) -> Result<Faults, FaultError> {
+    let [party] = &links.parties[..] else {
+        return invalid("a shape is one Region's: name one");
+    };
+    if party.node.is_some() {
+        return invalid(format!("a shape is a Region's: name {}", party.region));
+    }
+    let mut nodes = members(injector, party)?;
+    if shape == Shape::Minority {
+        let Ok(leader) = leader(&injector.cluster, &party.region).await else {
+            return invalid(format!(
+                "{party} has no leader that a minority could be with"
+            ));
+        };
+        nodes.retain(|node| *node != leader);
+        nodes.insert(0, leader);
+    }
+    cuts(nodes, shape)
+}
+
+/// Cuts nodes of a Region from each other, in the order given.
+pub fn cuts(nodes: Vec<NodeName>, shape: Shape) -> Result<Faults, FaultError> {
+    let cuts = shape.apart(nodes.len()).map_err(|needs| {
+        let have = nodes.len();
+        FaultError::Invalid(format!(
+            "that takes {needs} nodes, and the Region has {have}"
+        ))
+    })?;
+    Ok(cuts
+        .into_iter()
+        .map(|(node, others)| {
+            let others = others.into_iter().map(|other| {
+                let NodeName { region, id } = nodes[other].clone();
+                Party {
+                    region,
+                    node: Some(id),
+                }
+            });
+            let cut = Fault::Cut {
+                with: With::These(others.collect()),
+                direction: Direction::Both,
+            };
+            (nodes[node].clone(), cut)
+        })
+        .collect())
+}

@@ -1,0 +1,215 @@
+//! Lists and clears the faults of all holders alike.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyrum_peers::NodeName;
+use keyrum_peers::faults::{Effects, InForce};
+use keyrum_server::answers::AnswerInForce;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::describe;
+use super::error::FaultError;
+use super::injector::{FaultInjector, rejection};
+use super::stores::StoreFault;
+use crate::Failure;
+use crate::protocol::{ApiFaultRequest, HealReport, Reply, Request};
+
+/// The active faults, and the state of each node.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct FaultReport {
+    /// One entry for each holder of each fault.
+    pub faults: Vec<ActiveFault>,
+    /// Every node.
+    pub nodes: Vec<NodeFaults>,
+}
+
+/// What was done to a node's process.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct NodeFaults {
+    /// `REGION/ID`.
+    pub node: String,
+    /// The condition of its process.
+    pub process: String,
+    /// Whether it is neither paused nor down.
+    pub running: bool,
+    /// Whether it reported its faults.
+    pub responds: bool,
+    /// How often it was killed.
+    pub kills: u64,
+    /// How often it was paused.
+    pub pauses: u64,
+}
+
+/// The part of an active fault that one holder has.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ActiveFault {
+    /// The number by which it is healed.
+    pub number: u64,
+    /// Its kind, as in a request.
+    pub fault: String,
+    /// A node, `endpoint`, or a mock key store.
+    pub holder: String,
+    /// The fault, for people.
+    pub description: String,
+    /// Its age in milliseconds.
+    pub since_ms: u64,
+    /// The milliseconds until it is cleared automatically.
+    pub left_ms: Option<u64>,
+    /// How many requests, connections, bytes or disk operations it has affected.
+    pub effect_count: u64,
+    /// Its effects, for people.
+    pub effects: String,
+    /// Its settings and counters, as `keyrum fault status --json` prints them.
+    pub details: Value,
+}
+
+impl ActiveFault {
+    /// The holder of API faults.
+    pub const ENDPOINT: &str = "endpoint";
+
+    fn of_node(node: &NodeName, active: &InForce) -> Self {
+        let details = json!(active);
+        Self {
+            number: active.number,
+            fault: kind(&details),
+            holder: node.to_string(),
+            description: describe::node_fault(&active.fault),
+            since_ms: active.since_ms,
+            left_ms: active.left_ms,
+            effect_count: effect_count(&active.effects),
+            effects: describe::node_effects(&active.effects),
+            details,
+        }
+    }
+
+    fn of_api(active: &AnswerInForce) -> Self {
+        Self {
+            number: active.number,
+            fault: "answer".to_owned(),
+            holder: Self::ENDPOINT.to_owned(),
+            description: describe::api_fault(active),
+            since_ms: active.since_ms,
+            left_ms: active.left_ms,
+            effect_count: active.answered,
+            effects: describe::api_effects(active),
+            details: json!(active),
+        }
+    }
+
+    fn of_store(active: &StoreFault) -> Self {
+        let mut details = json!(active.kind());
+        details["number"] = json!(active.number());
+        details["since_ms"] = json!(active.since_ms());
+        details["left_ms"] = json!(active.left_ms());
+        details["effects"] = json!({ "calls": active.calls() });
+        Self {
+            number: active.number(),
+            fault: kind(&details),
+            holder: active.store.name().to_owned(),
+            description: describe::store_fault(active.kind()),
+            since_ms: active.since_ms(),
+            left_ms: active.left_ms(),
+            effect_count: active.calls(),
+            effects: describe::store_effects(active.calls()),
+            details,
+        }
+    }
+}
+
+fn kind(details: &Value) -> String {
+    details["fault"].as_str().unwrap_or_default().to_owned()
+}
+
+/// Returns the sum of a fault's counters.
+pub fn effect_count(effects: &Effects) -> u64 {
+    effects.connects_held
+        + effects.bytes_held
+        + effects.bytes_delayed
+        + effects.segments_lost
+        + effects.disk_operations
+}
+
+/// Returns the active faults of nodes, the endpoint and the mock key stores.
+pub async fn list(injector: &FaultInjector) -> Result<FaultReport, Failure> {
+    let processes = injector.cluster.processes().await?;
+    let (mut faults, mut nodes) = (Vec::new(), Vec::new());
+    for (node, listed) in injector.list().await {
+        if let Some(error) = rejection(&listed) {
+            return Err(error.to_string().into());
+        }
+        let process = processes.get(&node.to_string());
+        let down = process.filter(|process| !process.is_running());
+        nodes.push(NodeFaults {
+            node: node.to_string(),
+            process: down
+                .map_or(injector.cluster.running(), |p| &p.condition)
+                .to_owned(),
+            running: down.is_none(),
+            responds: listed.is_ok(),
+            kills: process.map_or(0, |process| process.kills),
+            pauses: process.map_or(0, |process| process.pauses),
+        });
+        let active = listed.iter().flatten();
+        faults.extend(active.map(|active| ActiveFault::of_node(&node, active)));
+    }
+    let of_api = injector.api_faults(ApiFaultRequest::List).await?;
+    faults.extend(of_api.iter().map(ActiveFault::of_api));
+    faults.extend(injector.stores.active()?.iter().map(ActiveFault::of_store));
+    Ok(FaultReport { faults, nodes })
+}
+
+/// Clears one fault. Without a number it clears all, and also starts and resumes nodes.
+pub async fn heal(injector: &FaultInjector, number: Option<u64>) -> Result<HealReport, Failure> {
+    let mut report = HealReport::default();
+    if number.is_none() && injector.cluster.has_control() {
+        match injector.cluster.request(Request::Heal).await? {
+            Reply::Healed(healed) => report = healed,
+            other => report.done.push(other.into_message()?),
+        }
+    }
+    let mut of_nodes: BTreeMap<u64, Vec<(NodeName, InForce)>> = BTreeMap::new();
+    let mut silent = Vec::new();
+    for (node, cleared) in injector.clear(number).await {
+        match cleared {
+            Ok(faults) => {
+                for fault in faults {
+                    let parts = of_nodes.entry(fault.number).or_default();
+                    parts.push((node.clone(), fault));
+                }
+            }
+            Err(error) => silent.push(format!("{node}: {error}")),
+        }
+    }
+    let done = &mut report.done;
+    done.extend(
+        of_nodes
+            .iter()
+            .map(|(number, parts)| describe::cleared_on_nodes(*number, parts)),
+    );
+    let of_api = injector.api_faults(ApiFaultRequest::Lift(number)).await?;
+    done.extend(of_api.iter().map(describe::cleared_in_api));
+    done.extend(
+        injector
+            .stores
+            .clear(number)?
+            .iter()
+            .map(describe::cleared_in_store),
+    );
+    if let Some(number) = number.filter(|_| done.is_empty()) {
+        let active = list(injector).await?.faults;
+        let numbers: BTreeSet<_> = active.iter().map(|fault| fault.number).collect();
+        let numbers: Vec<_> = numbers.iter().map(u64::to_string).collect();
+        let have = match numbers.is_empty() {
+            true => "none is in force".to_owned(),
+            false => format!("in force are {}", numbers.join(", ")),
+        };
+        let have = [vec![have], silent].concat().join("; ");
+        return Err(FaultError::NoSuchFault { number, have }.into());
+    }
+    // The supervisor has already given the cause for a node that it could not start.
+    if report.failed.is_empty() {
+        report.failed = silent;
+    }
+    Ok(report)
+}

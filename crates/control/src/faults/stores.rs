@@ -1,0 +1,139 @@
+//! Faults of the mock XKS proxy and the mock HSM.
+//!
+//! They are files in the data directory, so no node is involved and all nodes meet the same faults.
+
+use std::io;
+use std::time::Duration;
+
+use keyrum_node::key_stores::StandIns;
+use keyrum_runtime::World;
+use keyrum_types::UnixMillis;
+use keyrum_xks::{StandIn, Trouble, TroubleInForce};
+use serde::{Deserialize, Serialize};
+
+use super::error::FaultError;
+use crate::running::RunningCluster;
+
+/// One of the mock key stores.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MockStore {
+    /// The mock XKS proxy.
+    Proxy,
+    /// The mock HSM.
+    Hsm,
+}
+
+impl MockStore {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Proxy => "key store proxy",
+            Self::Hsm => "key store HSM",
+        }
+    }
+}
+
+/// A cluster's mock key stores, if it has any.
+pub struct MockStores {
+    mocks: Vec<(MockStore, StandIn)>,
+    now: UnixMillis,
+}
+
+/// An active fault of a mock key store.
+pub struct StoreFault {
+    pub(super) store: MockStore,
+    active: TroubleInForce,
+    now: UnixMillis,
+}
+
+impl MockStores {
+    pub(super) fn find(world: &World, cluster: &RunningCluster) -> Result<Self, FaultError> {
+        // Standalone nodes do not run the mocks, even if an earlier `cluster up` left their files.
+        let found = match cluster.is_standalone() {
+            true => None,
+            false => StandIns::find(world, cluster.directory())?,
+        };
+        let mocks = [MockStore::Proxy, MockStore::Hsm].into_iter();
+        Ok(Self {
+            mocks: mocks.zip(found.into_iter().flatten()).collect(),
+            now: world.clock.now(),
+        })
+    }
+
+    /// Injects a fault into each store to which it applies, and returns those stores.
+    pub fn put(
+        &self,
+        number: u64,
+        fault: &Trouble,
+        only: Option<MockStore>,
+        for_ms: Option<u64>,
+    ) -> Result<Vec<MockStore>, FaultError> {
+        if self.mocks.is_empty() {
+            return Err(FaultError::NoMockStores);
+        }
+        let mut affected = Vec::new();
+        for (store, mock) in &self.mocks {
+            if fault.befalls(*store == MockStore::Hsm) && only.is_none_or(|only| only == *store) {
+                if let Err(error) =
+                    mock.put_trouble(number, fault, for_ms.map(Duration::from_millis))
+                {
+                    self.clear(Some(number))?;
+                    return Err(error.into());
+                }
+                affected.push(*store);
+            }
+        }
+        match affected.is_empty() {
+            true => Err(FaultError::Invalid(
+                "only an HSM has a crypto user to lock out, and only a proxy's keys are rotated by others"
+                    .to_owned(),
+            )),
+            false => Ok(affected),
+        }
+    }
+
+    pub(super) fn active(&self) -> Result<Vec<StoreFault>, FaultError> {
+        self.collect(StandIn::troubles)
+    }
+
+    /// Clears one fault, or all, and returns them.
+    pub fn clear(&self, number: Option<u64>) -> Result<Vec<StoreFault>, FaultError> {
+        self.collect(|mock| mock.lift_troubles(number))
+    }
+
+    fn collect(
+        &self,
+        faults_of: impl Fn(&StandIn) -> io::Result<Vec<TroubleInForce>>,
+    ) -> Result<Vec<StoreFault>, FaultError> {
+        let mut all = Vec::new();
+        for (store, mock) in &self.mocks {
+            let (store, now) = (*store, self.now);
+            let found = faults_of(mock)?.into_iter();
+            all.extend(found.map(|active| StoreFault { store, active, now }));
+        }
+        Ok(all)
+    }
+}
+
+impl StoreFault {
+    /// Returns how many calls it has affected.
+    pub fn calls(&self) -> u64 {
+        self.active.calls
+    }
+
+    pub(super) fn number(&self) -> u64 {
+        self.active.number
+    }
+
+    pub(super) fn kind(&self) -> &Trouble {
+        &self.active.trouble
+    }
+
+    pub(super) fn since_ms(&self) -> u64 {
+        self.now.0.saturating_sub(self.active.since.0)
+    }
+
+    pub(super) fn left_ms(&self) -> Option<u64> {
+        Some(self.active.until?.0.saturating_sub(self.now.0))
+    }
+}

@@ -1,0 +1,138 @@
+//! Where nodes run: as child processes ([`child`]) or as tasks of this process ([`in_process`]).
+//!
+//! A host only starts, stops, pauses and routes to nodes. The supervisor decides when, the same way for both.
+
+pub mod child;
+mod freezer;
+pub mod front;
+pub mod in_process;
+mod power;
+
+use std::fmt;
+use std::io;
+use std::process::ExitStatus;
+use std::sync::Arc;
+
+use keyrum_consensus::NodeStatus;
+use keyrum_crypto::Unlock;
+use keyrum_node::data::DataFolder;
+use keyrum_node::topology::Topology;
+use keyrum_peers::NodeName;
+use keyrum_runtime::BoxFuture;
+
+use crate::Failure;
+use crate::admin::Admin;
+
+/// The state of a node's process.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Condition {
+    /// It is running.
+    Running,
+    /// It is paused.
+    Paused,
+    /// It was killed.
+    Killed,
+    /// It was shut down gracefully, or has not been started.
+    Stopped,
+    /// It exited by itself.
+    Ended(ExitStatus),
+}
+
+impl Condition {
+    /// Returns whether the node is running or paused.
+    pub fn is_up(&self) -> bool {
+        matches!(self, Self::Running | Self::Paused)
+    }
+}
+
+impl fmt::Display for Condition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Running => f.write_str("running"),
+            Self::Paused => f.write_str("paused"),
+            Self::Killed => f.write_str("killed"),
+            Self::Stopped => f.write_str("stopped"),
+            Self::Ended(status) => write!(f, "ended ({status})"),
+        }
+    }
+}
+
+/// Runs a cluster's nodes, and routes the endpoint's requests to them.
+pub trait NodeHost: Send + Sync + 'static {
+    /// Returns a node that is not started yet.
+    fn create(self: Arc<Self>, folder: &DataFolder, node: &NodeName) -> Box<dyn HostedNode>;
+
+    /// Updates routing with the Regions and nodes that the data directory records.
+    fn route(&self, folder: &DataFolder);
+
+    /// Waits until freshly started nodes can serve, if the host can observe that without polling them.
+    fn settle(&self) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Makes the endpoint route to every ready node.
+    fn open(&self) -> BoxFuture<'_, ()>;
+
+    /// Makes the endpoint reject requests until the next [`open`](Self::open), if the host can.
+    fn close(&self) {}
+
+    /// Returns the configuration with which a node would start now. It may read files.
+    fn start_inputs(&self) -> Result<(Topology, Arc<Unlock>), Failure>;
+
+    /// Returns whether the nodes share this process.
+    fn is_in_process(&self) -> bool {
+        false
+    }
+
+    /// Returns whether nodes and Regions can be neither added nor removed.
+    fn has_fixed_nodes(&self) -> bool {
+        false
+    }
+}
+
+/// One node on its host.
+pub trait HostedNode: Send + Sync {
+    /// Starts the node, which is down. It may not respond yet when this returns.
+    fn start(&mut self) -> BoxFuture<'_, Result<(), Failure>>;
+
+    /// Finishes the work that needs a quorum, because all nodes are about to stop.
+    fn drain(&mut self, admin: Admin) -> BoxFuture<'_, ()>;
+
+    /// Shuts the node down gracefully, if it is up.
+    fn stop(&mut self) -> BoxFuture<'_, io::Result<()>>;
+
+    /// Ends the node at once, as a crash would.
+    fn kill(&mut self) -> BoxFuture<'_, io::Result<()>>;
+
+    /// Makes the node hang, with its connections open.
+    fn pause(&mut self) -> BoxFuture<'_, io::Result<()>>;
+
+    /// Resumes a paused node.
+    fn resume(&self) -> io::Result<()>;
+
+    /// Returns the id of the node's process, while it has one.
+    fn pid(&self) -> Option<u32>;
+
+    /// Returns the exit status, once, after the node's process has ended by itself.
+    fn poll_exit(&mut self) -> Option<ExitStatus> {
+        None
+    }
+
+    /// Returns the error with which the node exited or failed to start.
+    fn last_error(&self) -> Option<String>;
+
+    /// Returns the node's status, if that takes no request.
+    fn status(&self) -> Option<NodeStatus> {
+        None
+    }
+
+    /// Returns whether the node has stopped serving, although its process runs.
+    fn has_failed(&self) -> bool {
+        false
+    }
+
+    /// Returns the node if it is a child process, which alone can lose power.
+    fn as_child(&mut self) -> Option<&mut child::ChildNode> {
+        None
+    }
+}

@@ -1,0 +1,155 @@
+//! Holds a node's connections still, as the system does with those of a frozen process: nothing is closed,
+//! nothing is read, and what was sent to it waits.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker, ready};
+
+use keyrum_runtime::{BoxFuture, BoxStream, Listener, Network, World, lock};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// Whether a node is frozen, and who waits until it is not.
+#[derive(Default)]
+pub(super) struct Freezer {
+    is_frozen: AtomicBool,
+    waiting: Mutex<Vec<Waker>>,
+}
+
+impl Freezer {
+    /// Freezes the node's connections, or lets them go on.
+    pub(super) fn set(&self, is_frozen: bool) {
+        self.is_frozen.store(is_frozen, Ordering::SeqCst);
+        if !is_frozen {
+            let waiting = std::mem::take(&mut *lock(&self.waiting));
+            waiting.into_iter().for_each(Waker::wake);
+        }
+    }
+
+    pub(super) fn is_frozen(&self) -> bool {
+        self.is_frozen.load(Ordering::SeqCst)
+    }
+
+    /// The world with a network that this one holds still.
+    pub(super) fn around(self: &Arc<Self>, world: &World) -> World {
+        World {
+            network: Arc::new(Held {
+                inner: world.network.clone(),
+                freezer: self.clone(),
+            }),
+            ..world.clone()
+        }
+    }
+
+    fn poll_passes(&self, cx: &Context<'_>) -> Poll<()> {
+        if !self.is_frozen.load(Ordering::SeqCst) {
+            return Poll::Ready(());
+        }
+        let mut waiting = lock(&self.waiting);
+        if !waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
+            waiting.push(cx.waker().clone());
+        }
+        drop(waiting);
+        // It may have gone on before this one was among those that are woken.
+        match self.is_frozen.load(Ordering::SeqCst) {
+            true => Poll::Pending,
+            false => Poll::Ready(()),
+        }
+    }
+
+    async fn passes(&self) {
+        std::future::poll_fn(|cx| self.poll_passes(cx)).await;
+    }
+}
+
+/// A network, a listener or a connection of the node.
+struct Held<T> {
+    inner: T,
+    freezer: Arc<Freezer>,
+}
+
+impl<T> Held<T> {
+    fn stream(&self, inner: BoxStream) -> BoxStream {
+        let freezer = self.freezer.clone();
+        Box::new(Held { inner, freezer })
+    }
+}
+
+impl Network for Held<Arc<dyn Network>> {
+    fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        Box::pin(async move {
+            let inner = self.inner.listen(addr).await?;
+            let freezer = self.freezer.clone();
+            Ok(Box::new(Held { inner, freezer }) as Box<dyn Listener>)
+        })
+    }
+
+    fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
+        Box::pin(async move {
+            self.freezer.passes().await;
+            Ok(self.stream(self.inner.connect(addr).await?))
+        })
+    }
+}
+
+impl Listener for Held<Box<dyn Listener>> {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxStream, String)>> {
+        Box::pin(async move {
+            // A connection that is not taken waits with the system.
+            self.freezer.passes().await;
+            let (stream, from) = self.inner.accept().await?;
+            Ok((self.stream(stream), from))
+        })
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.inner.local_addr()
+    }
+}
+
+impl AsyncRead for Held<BoxStream> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        ready!(self.freezer.poll_passes(cx));
+        Pin::new(&mut self.inner).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for Held<BoxStream> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.freezer.poll_passes(cx));
+        Pin::new(&mut self.inner).poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.freezer.poll_passes(cx));
+        Pin::new(&mut self.inner).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.freezer.poll_passes(cx));
+        Pin::new(&mut self.inner).poll_shutdown(cx)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.freezer.poll_passes(cx));
+        Pin::new(&mut self.inner).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.inner.is_write_vectored()
+    }
+}

@@ -1,0 +1,409 @@
+//! The host of `keyrum dev`: every node runs as tasks of this process.
+//!
+//! To its peers such a node behaves like a process. It has its own store and listeners. A killed node closes its
+//! connections, hands nothing over and restarts from its disk; a paused one keeps them open and is silent.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use futures_util::future::{join_all, try_join_all};
+use keyrum_consensus::NodeStatus;
+use keyrum_crypto::Unlock;
+use keyrum_node::assembly::{Figures, Quiet, Running, Storage};
+use keyrum_node::data::DataFolder;
+use keyrum_node::output;
+use keyrum_node::topology::Topology;
+use keyrum_peers::NodeName;
+use keyrum_runtime::{BoxFuture, World, lock, spawn};
+use keyrum_server::{Measured, NodeFigures, Regions, ServedNode, health};
+use keyrum_service::Service;
+use keyrum_types::Region;
+use serde_json::{Map, Value};
+
+use super::freezer::Freezer;
+use super::{Condition, HostedNode, NodeHost};
+use crate::Failure;
+use crate::admin::Admin;
+
+/// Runs every node in this process.
+pub struct InProcessHost {
+    world: World,
+    topology: Topology,
+    unlock: Arc<Unlock>,
+    routes: Regions,
+    table: Mutex<Table>,
+}
+
+/// The nodes as the endpoint sees them.
+#[derive(Default)]
+struct Table {
+    /// Whether the endpoint routes to them.
+    is_open: bool,
+    /// In the order of the data directory.
+    regions: Vec<Region>,
+    nodes: BTreeMap<NodeName, Presence>,
+}
+
+enum Presence {
+    Up { node: Figures, is_paused: bool },
+    Down(Condition),
+    FailedToStart(String),
+}
+
+impl Table {
+    /// Returns the nodes that are neither down nor paused.
+    fn running(&self) -> impl Iterator<Item = (&NodeName, &Figures)> {
+        self.nodes
+            .iter()
+            .filter_map(|(name, presence)| match presence {
+                Presence::Up { node, is_paused } if !is_paused => Some((name, node)),
+                _ => None,
+            })
+    }
+}
+
+impl InProcessHost {
+    /// Creates a host without nodes. `unlock` opens locked domain keys.
+    pub fn new(world: &World, topology: Topology, unlock: Unlock) -> Arc<Self> {
+        Arc::new(Self {
+            world: world.clone(),
+            topology,
+            unlock: Arc::new(unlock),
+            routes: Regions::default(),
+            table: Mutex::default(),
+        })
+    }
+
+    /// Returns the routes for the endpoint, which the host keeps up to date.
+    pub fn routes(&self) -> Regions {
+        self.routes.clone()
+    }
+
+    /// Returns the service of every running node, with its Region.
+    pub fn services(&self) -> Vec<(Region, Service)> {
+        let table = lock(&self.table);
+        let nodes = table.running();
+        nodes
+            .map(|(name, node)| (name.region.clone(), node.served().service))
+            .collect()
+    }
+
+    /// Returns whether the cluster is healthy, and the report of each Region.
+    pub fn health(&self) -> (bool, Map<String, Value>) {
+        let table = lock(&self.table);
+        let (mut is_healthy, mut reports) = (table.is_open, Map::new());
+        for region in &table.regions {
+            let (mut statuses, mut down, mut can_serve) = (Vec::new(), BTreeMap::new(), false);
+            let nodes = table.nodes.iter();
+            for (name, presence) in nodes.filter(|(name, _)| name.region == *region) {
+                let reason = match presence {
+                    Presence::Up { node, is_paused } if !is_paused => {
+                        let status = node.status();
+                        can_serve |= status.not_ready.is_none() && !node.served().is_cut_off();
+                        // This process is every node, so it also reports the failure of any one of them.
+                        is_healthy &= status.stopped.is_none() && status.audit_trouble.is_none();
+                        statuses.push(status);
+                        continue;
+                    }
+                    Presence::Up { .. } => Condition::Paused.to_string(),
+                    Presence::Down(condition) => condition.to_string(),
+                    Presence::FailedToStart(error) => error.clone(),
+                };
+                down.insert(name.id, reason);
+            }
+            is_healthy &= can_serve && down.is_empty();
+            let leaders = statuses.iter().filter(|status| status.leads_quorum());
+            let leader = leaders.max_by_key(|status| (status.term, status.node));
+            let (leader, count) = (leader.map(|s| s.node), statuses.len() + down.len());
+            let report = health::region_report(leader, count, &statuses, down);
+            reports.insert(region.to_string(), report);
+        }
+        (is_healthy, reports)
+    }
+
+    /// Changes the table, and updates the routes to match.
+    fn update(&self, change: impl FnOnce(&mut Table)) {
+        let mut table = lock(&self.table);
+        change(&mut table);
+        let routes = table.regions.iter().map(|region| {
+            let nodes = table.running();
+            let nodes = nodes.filter(|(name, _)| table.is_open && name.region == *region);
+            let nodes: Vec<ServedNode> = nodes.map(|(_, node)| node.served()).collect();
+            (region.clone(), nodes)
+        });
+        self.routes.set_served(routes.collect());
+    }
+}
+
+impl NodeHost for InProcessHost {
+    fn create(self: Arc<Self>, folder: &DataFolder, node: &NodeName) -> Box<dyn HostedNode> {
+        Box::new(InProcessNode(Arc::new(Instance {
+            host: self,
+            root: folder.root().to_owned(),
+            name: node.clone(),
+            freezer: Arc::default(),
+            state: tokio::sync::Mutex::new(State::Down),
+        })))
+    }
+
+    fn route(&self, folder: &DataFolder) {
+        let regions = folder.record().regions.iter();
+        self.update(|table| table.regions = regions.map(|region| region.name.clone()).collect());
+    }
+
+    fn settle(&self) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async {
+            let services = self.services();
+            let ready = services.iter().map(|(_, service)| async move {
+                service.group().wait_for_quorum_contact().await;
+                service.group().ready().await
+            });
+            try_join_all(ready).await?;
+            join_all(services.iter().map(|(_, service)| service.rules_are_new())).await;
+            Ok(())
+        })
+    }
+
+    fn open(&self) -> BoxFuture<'_, ()> {
+        self.update(|table| table.is_open = true);
+        Box::pin(std::future::ready(()))
+    }
+
+    fn close(&self) {
+        self.update(|table| table.is_open = false);
+    }
+
+    fn start_inputs(&self) -> Result<(Topology, Arc<Unlock>), Failure> {
+        Ok((self.topology.clone(), self.unlock.clone()))
+    }
+
+    fn is_in_process(&self) -> bool {
+        true
+    }
+}
+
+impl Measured for InProcessHost {
+    fn nodes(&self) -> BoxFuture<'_, Vec<NodeFigures>> {
+        let table = lock(&self.table);
+        let nodes: Vec<_> = table.running().map(|(_, node)| node.clone()).collect();
+        Box::pin(async move { join_all(nodes.iter().map(Figures::now)).await })
+    }
+}
+
+struct InProcessNode(Arc<Instance>);
+
+/// The part of a node that the task which restarts it after a full disk shares.
+struct Instance {
+    host: Arc<InProcessHost>,
+    root: PathBuf,
+    name: NodeName,
+    freezer: Arc<Freezer>,
+    state: tokio::sync::Mutex<State>,
+}
+
+enum State {
+    Down,
+    Running(Box<Running>),
+    /// It accepts no more requests, and all nodes are about to stop.
+    Drained(Quiet),
+    /// It could not restart because this disk was full again.
+    WaitingForSpace(Arc<Storage>),
+}
+
+impl Instance {
+    fn show(&self, presence: Presence) {
+        self.host.update(|table| {
+            table.nodes.insert(self.name.clone(), presence);
+        });
+    }
+
+    fn set_paused(&self, paused: bool) {
+        self.freezer.set(paused);
+        self.host.update(|table| {
+            if let Some(Presence::Up { is_paused, .. }) = table.nodes.get_mut(&self.name) {
+                *is_paused = paused;
+            }
+        });
+    }
+
+    /// Starts the node. After a full disk it keeps its `storage`, and with it its injected faults.
+    async fn start(self: &Arc<Self>, storage: Option<&Arc<Storage>>) -> Result<State, Failure> {
+        let started = async {
+            let folder = DataFolder::of_node(&self.root, &self.name)?;
+            let world = self.freezer.around(&self.host.world);
+            let (topology, name, unlock) = (&self.host.topology, &self.name, &*self.host.unlock);
+            let starting = match storage {
+                None => Running::start(&world, &folder, topology, name, unlock),
+                Some(kept) => Running::start_again(kept, &world, &folder, topology, name, unlock),
+            };
+            Ok::<_, Failure>(starting.await?)
+        };
+        let started = started.await;
+        let mut node =
+            started.inspect_err(|error| self.show(Presence::FailedToStart(error.to_string())))?;
+        self.watch(&mut node);
+        self.show(Presence::Up {
+            node: node.figures(),
+            is_paused: self.freezer.is_frozen(),
+        });
+        Ok(State::Running(Box::new(node)))
+    }
+
+    /// Reports when the node stops itself. If its disk is full, restarts it once there is free space.
+    fn watch(self: &Arc<Self>, node: &mut Running) {
+        let (name, storage) = (self.name.clone(), node.storage.clone());
+        let (group, instance) = (node.service.group().clone(), Arc::downgrade(self));
+        node.end_with_it(spawn(async move {
+            let reason = group.stopped().await;
+            let Some(once) = group.goes_on_once() else {
+                return output::remark(&format!("keyrum: node {name} stopped: {reason}"));
+            };
+            output::remark(&format!(
+                "keyrum: node {name} stopped: {reason}; it goes on by itself once {once}"
+            ));
+            // In a task of its own, because stopping the node aborts this one.
+            spawn(async move {
+                loop {
+                    storage.room().await;
+                    match instance.upgrade() {
+                        Some(instance) if instance.recover(&storage).await => {}
+                        _ => return,
+                    }
+                }
+            });
+        }));
+    }
+
+    /// Restarts the node after its disk was full. Returns whether to try again later.
+    async fn recover(self: &Arc<Self>, storage: &Arc<Storage>) -> bool {
+        let mut state = self.state.lock().await;
+        match std::mem::replace(&mut *state, State::Down) {
+            State::Running(node) if Arc::ptr_eq(&node.storage, storage) => {
+                self.show(Presence::Down(Condition::Stopped));
+                node.stop().await;
+            }
+            State::WaitingForSpace(waiting) if Arc::ptr_eq(&waiting, storage) => {}
+            // It was stopped or restarted meanwhile.
+            other => {
+                *state = other;
+                return false;
+            }
+        }
+        let name = &self.name;
+        let error = match self.start(Some(storage)).await {
+            Ok(running) => {
+                output::remark(&format!("keyrum: node {name} goes on"));
+                *state = running;
+                return false;
+            }
+            Err(error) => error,
+        };
+        output::remark(&format!("keyrum: node {name} cannot go on: {error}"));
+        let is_full = match error.downcast_ref() {
+            Some(error) => storage.is_full_again(error).await,
+            None => false,
+        };
+        if is_full {
+            *state = State::WaitingForSpace(storage.clone());
+        }
+        is_full
+    }
+
+    /// Takes the node out of routing and returns its state.
+    async fn take(&self, condition: Condition) -> State {
+        let mut state = self.state.lock().await;
+        self.show(Presence::Down(condition));
+        std::mem::replace(&mut *state, State::Down)
+    }
+}
+
+impl HostedNode for InProcessNode {
+    fn start(&mut self) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async {
+            let mut state = self.0.state.lock().await;
+            *state = self.0.start(None).await?;
+            Ok(())
+        })
+    }
+
+    fn drain(&mut self, _: Admin) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            if let State::Running(node) = self.0.take(Condition::Stopped).await {
+                let drained = node.finish_calls().await;
+                *self.0.state.lock().await = State::Drained(drained);
+            }
+        })
+    }
+
+    fn stop(&mut self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async {
+            // A paused node could not finish its requests.
+            self.0.freezer.set(false);
+            match self.0.take(Condition::Stopped).await {
+                State::Running(node) => node.stop().await,
+                State::Drained(node) => node.stop_with_all().await,
+                State::Down | State::WaitingForSpace(_) => {}
+            }
+            Ok(())
+        })
+    }
+
+    fn kill(&mut self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(async {
+            if let State::Running(node) = self.0.take(Condition::Killed).await {
+                node.kill().await;
+            }
+            // Lets its remaining connections close.
+            self.0.freezer.set(false);
+            Ok(())
+        })
+    }
+
+    fn pause(&mut self) -> BoxFuture<'_, io::Result<()>> {
+        self.0.set_paused(true);
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    fn resume(&self) -> io::Result<()> {
+        self.0.set_paused(false);
+        Ok(())
+    }
+
+    fn pid(&self) -> Option<u32> {
+        let table = lock(&self.0.host.table);
+        let is_up = matches!(table.nodes.get(&self.0.name), Some(Presence::Up { .. }));
+        is_up.then(std::process::id)
+    }
+
+    fn last_error(&self) -> Option<String> {
+        match lock(&self.0.host.table).nodes.get(&self.0.name)? {
+            Presence::FailedToStart(error) => Some(error.clone()),
+            Presence::Up { .. } | Presence::Down(_) => None,
+        }
+    }
+
+    fn status(&self) -> Option<NodeStatus> {
+        match lock(&self.0.host.table).nodes.get(&self.0.name)? {
+            Presence::Up { node, .. } => Some(NodeStatus {
+                process: Some(std::process::id()),
+                machine_clock: Some(self.0.host.world.clock.now()),
+                ..node.status()
+            }),
+            Presence::Down(_) | Presence::FailedToStart(_) => None,
+        }
+    }
+
+    fn has_failed(&self) -> bool {
+        self.status().is_none_or(|status| status.stopped.is_some())
+    }
+}
+
+impl Drop for InProcessNode {
+    fn drop(&mut self) {
+        self.0.host.update(|table| {
+            table.nodes.remove(&self.0.name);
+        });
+    }
+}

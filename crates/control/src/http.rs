@@ -1,0 +1,75 @@
+//! HTTP for control requests: the client, and JSON responses.
+
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Bytes;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use keyrum_runtime::{BoxFuture, BoxStream};
+use keyrum_server::HookAnswer;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::Failure;
+
+/// Sends a request over a new connection and returns the whole response, of at most `limit` bytes.
+///
+/// The future is boxed so that hyper's connection code is compiled only here.
+pub fn exchange(
+    stream: BoxStream,
+    request: Request<Bytes>,
+    limit: usize,
+) -> BoxFuture<'static, Result<Response<Bytes>, Failure>> {
+    Box::pin(async move {
+        let (mut sender, connection) =
+            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        // It ends when the sender is dropped.
+        keyrum_runtime::spawn(connection);
+        let response = sender.send_request(request.map(Full::new)).await?;
+        let (parts, body) = response.into_parts();
+        let body = Limited::new(body, limit).collect().await?;
+        Ok(Response::from_parts(parts, body.to_bytes()))
+    })
+}
+
+/// An error response: its status and its message.
+pub(crate) struct HttpError(pub(crate) u16, pub(crate) String);
+
+pub(crate) type JsonResult = Result<Value, HttpError>;
+
+/// Returns the response for a result. An error becomes `{"error": MESSAGE}`.
+pub(crate) fn respond(result: JsonResult) -> HookAnswer {
+    let (status, body) = match result {
+        Ok(value) => (200, value),
+        Err(HttpError(status, error)) => (status, json!({ "error": error })),
+    };
+    HookAnswer {
+        status,
+        json: format!("{body}\n"),
+    }
+}
+
+/// Responds from a task of its own, so that a client that hangs up cannot leave an operation half done.
+pub(crate) fn respond_detached(
+    work: impl Future<Output = HookAnswer> + Send + 'static,
+) -> BoxFuture<'static, HookAnswer> {
+    let task = keyrum_runtime::spawn(work);
+    Box::pin(async move {
+        let aborted = |error| {
+            respond(Err(HttpError(
+                500,
+                format!("the request was aborted: {error}"),
+            )))
+        };
+        task.await.unwrap_or_else(aborted)
+    })
+}
+
+/// Parses a request's JSON body. A byte order mark is ignored.
+pub(crate) fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpError> {
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    serde_json::from_slice(body).map_err(invalid_body)
+}
+
+pub(crate) fn invalid_body(error: serde_json::Error) -> HttpError {
+    HttpError(400, format!("the request body is invalid: {error}"))
+}

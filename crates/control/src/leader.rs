@@ -1,0 +1,112 @@
+//! `us-east-1/leader`: in place of a node's id, the node that leads its Region at that moment.
+
+use std::fmt;
+use std::str::FromStr;
+
+use keyrum_consensus::Role;
+use keyrum_peers::NodeName;
+use keyrum_types::Region;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::running::RunningCluster;
+use crate::{Failure, status};
+
+/// What stands in place of the id.
+const LEADER: &str = "/leader";
+
+/// What a command is about: a node or whatever else `T` names, or the leader of a Region.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum OrLeader<T> {
+    /// Named explicitly.
+    Named(T),
+    /// The node that leads this Region when the request is executed.
+    LeaderOf(Region),
+}
+
+impl<T: FromStr> FromStr for OrLeader<T> {
+    type Err = T::Err;
+
+    fn from_str(text: &str) -> Result<Self, T::Err> {
+        let region = text.strip_suffix(LEADER).map(str::parse);
+        match region {
+            Some(Ok(region)) => Ok(Self::LeaderOf(region)),
+            _ => text.parse().map(Self::Named),
+        }
+    }
+}
+
+impl<T: fmt::Display> fmt::Display for OrLeader<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Named(named) => named.fmt(f),
+            Self::LeaderOf(region) => write!(f, "{region}{LEADER}"),
+        }
+    }
+}
+
+impl<T: fmt::Display> Serialize for OrLeader<T> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(self)
+    }
+}
+
+impl<'de, T: FromStr<Err: fmt::Display>> Deserialize<'de> for OrLeader<T> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(from)?;
+        text.parse().map_err(serde::de::Error::custom)
+    }
+}
+
+/// Why a Region's leader could not be determined.
+#[derive(Debug, thiserror::Error)]
+enum LeaderError {
+    #[error("nothing was changed: there is no Region {region}; the cluster has {have}")]
+    NoSuchRegion { region: Region, have: String },
+    #[error(
+        "nothing was changed: {region} has no leader now; a majority of its nodes that reach each other elects one within some seconds, and `keyrum cluster status` shows them"
+    )]
+    NobodyLeads { region: Region },
+}
+
+impl<T: From<NodeName> + Clone> OrLeader<T> {
+    /// Returns the named value, or the Region's current leader.
+    pub async fn resolve(&self, cluster: &RunningCluster) -> Result<T, Failure> {
+        match self {
+            Self::Named(named) => Ok(named.clone()),
+            Self::LeaderOf(region) => Ok(leader(cluster, region).await?.into()),
+        }
+    }
+}
+
+/// Returns a Region's current leader.
+pub async fn leader(cluster: &RunningCluster, region: &Region) -> Result<NodeName, Failure> {
+    if !cluster.regions.contains_key(region) {
+        let (region, have) = (region.clone(), cluster.names());
+        return Err(LeaderError::NoSuchRegion { region, have }.into());
+    }
+    match status::best_node(cluster, region).await {
+        Some((name, Role::Leader)) => Ok(name),
+        _ => {
+            let region = region.clone();
+            Err(LeaderError::NobodyLeads { region }.into())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keyrum_peers::faults::Party;
+
+    use super::*;
+
+    /// Catches a leader that is taken for a node's id, and a Region that is none.
+    #[test]
+    fn a_leader_stands_where_a_node_does() {
+        let leads = |text: &str| matches!(text.parse(), Ok(OrLeader::<Party>::LeaderOf(region)) if region.as_str() == "us-east-1");
+        assert!(leads("us-east-1/leader"));
+        assert!(!leads("us-east-1/1") && !leads("us-east-1"));
+        for bad in ["nowhere/leader", "/leader", "leader", "us-east-1/Leader"] {
+            assert!(bad.parse::<OrLeader<NodeName>>().is_err(), "{bad}");
+        }
+    }
+}

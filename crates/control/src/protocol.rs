@@ -1,0 +1,369 @@
+//! Requests to the supervisor of `keyrum dev` or `keyrum cluster up`.
+//!
+//! A request and its reply are one line of JSON each, over a Unix socket that only this user may open.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use keyrum_consensus::NodeStatus;
+use keyrum_node::data::Stop;
+use keyrum_runtime::BoxFuture;
+use keyrum_server::answers::{AnswerInForce, AnswerOrder, Answers};
+use keyrum_types::hex;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+
+/// A Unix socket's path has at most 107 bytes on Linux and 103 on macOS.
+const SOCKET_PATH_BYTES_MAX: usize = 100;
+
+/// How long to wait after a connection could not be accepted, usually for lack of file descriptors.
+const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+
+/// A request to the supervisor. Nodes are named `REGION/ID`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(tag = "do", rename_all = "kebab-case")]
+#[expect(missing_docs, reason = "each variant describes its fields")]
+pub enum Request {
+    /// List every node's process.
+    Processes,
+    /// Stop the cluster.
+    Stop,
+    /// Erase all keys and history, clear all faults, and start again.
+    Reset,
+    /// Kill a node, and restart it after `for_ms` milliseconds if that is set.
+    Kill {
+        node: String,
+        #[serde(default)]
+        for_ms: Option<u64>,
+    },
+    /// Cut the power of several nodes at once. They must have been started with the power-loss library.
+    CutPower {
+        nodes: BTreeSet<String>,
+        loss: PowerLoss,
+    },
+    /// Start a node, after shutting it down gracefully if it is running.
+    Restart { node: String },
+    /// Pause a node, and resume it after `for_ms` milliseconds if that is set.
+    Pause {
+        node: String,
+        #[serde(default)]
+        for_ms: Option<u64>,
+    },
+    /// Resume a paused node.
+    Resume { node: String },
+    /// Start a new node and make it a voter.
+    Add { node: String },
+    /// Remove a node from its Raft group and stop it.
+    Remove { node: String },
+    /// Create a Region with nodes 1 to `nodes`, and introduce it to the others.
+    AddRegion { region: String, nodes: u64 },
+    /// Copy a consistent cut of the cluster to a new directory.
+    Copy { to: PathBuf },
+    /// Start every node that is down, and resume every paused one.
+    Heal,
+    /// Inject, clear or list the endpoint's API faults.
+    Answers { asked: ApiFaultRequest },
+    /// Hand the cluster to `keyrum lab run`. Clients use the lab's endpoint, so `Answers` requests are forwarded to its
+    /// socket, and requests that would invalidate the recorded history are rejected.
+    AttachLab { socket: PathBuf },
+    /// Corrupt a file of a node that is down.
+    Damage {
+        node: String,
+        harm: Corruption,
+        file: String,
+    },
+}
+
+/// How a file is corrupted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Corruption {
+    /// One bit is flipped.
+    Flip,
+    /// The last bytes written are lost.
+    Tear,
+}
+
+/// How a node loses power.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PowerLoss {
+    /// Seeds how unsynced writes are torn. If absent or 0, they are lost entirely.
+    #[serde(default)]
+    pub torn_by: Option<u32>,
+    /// Delays the loss until the sync that follows this many more.
+    #[serde(default)]
+    pub after_syncs: Option<u64>,
+}
+
+/// A request about an endpoint's API faults.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ApiFaultRequest {
+    /// Inject one.
+    Put(AnswerOrder),
+    /// Clear one, or all.
+    Lift(Option<u64>),
+    /// List the active ones.
+    List,
+}
+
+impl ApiFaultRequest {
+    /// Executes the request. Only the endpoint of a test cluster has `faults`.
+    pub fn execute(self, faults: Option<&Arc<Answers>>) -> Reply {
+        match (self, faults) {
+            (Self::Put(_), None) => Reply::Failed(
+                "nothing was changed: faults can be put into test clusters only: those whose topology file says \
+                 `test_clock = true`, and `keyrum dev`"
+                    .to_owned(),
+            ),
+            (_, None) => Reply::Answers(Vec::new()),
+            (Self::Put(order), Some(faults)) => match faults.put(order) {
+                Ok(number) => {
+                    let mut active = faults.in_force();
+                    active.retain(|fault| fault.number == number);
+                    Reply::Answers(active)
+                }
+                Err(invalid) => Reply::Failed(format!("nothing was changed: {invalid}")),
+            },
+            (Self::Lift(number), Some(faults)) => Reply::Answers(faults.lift(number)),
+            (Self::List, Some(faults)) => Reply::Answers(faults.in_force()),
+        }
+    }
+}
+
+/// The supervisor's reply.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Reply {
+    /// The request succeeded, with a message for the user.
+    Done(String),
+    /// The request failed, with the cause.
+    Failed(String),
+    /// The cluster is starting or being reset, so the request may succeed later.
+    Busy,
+    /// Every node's process.
+    Processes(Vec<Process>),
+    /// The nodes have lost power.
+    Dark {
+        /// The number of unsynced changes that were undone, in whole or in part.
+        undone: u64,
+    },
+    /// API faults.
+    Answers(Vec<AnswerInForce>),
+    /// The outcome of [`Request::Heal`].
+    Healed(HealReport),
+}
+
+/// The message for [`Reply::Busy`].
+pub const BUSY: &str =
+    "nothing was changed: the cluster is starting or being reset; try again when it is ready";
+
+impl Reply {
+    /// Returns the message for the user, or the cause of the failure.
+    pub fn into_message(self) -> Result<String, String> {
+        match self {
+            Self::Failed(cause) => Err(cause),
+            Self::Busy => Err(BUSY.to_owned()),
+            Self::Done(message) => Ok(message),
+            Self::Processes(_) | Self::Healed(_) | Self::Dark { .. } | Self::Answers(_) => {
+                Ok("done".to_owned())
+            }
+        }
+    }
+}
+
+/// The outcome of healing a cluster.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct HealReport {
+    /// One message for each node that was started or resumed, and for each cleared fault.
+    pub done: Vec<String>,
+    /// One message for each thing that could not be healed.
+    pub failed: Vec<String>,
+}
+
+/// A node's process as the supervisor sees it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Process {
+    /// `REGION/ID`.
+    pub node: String,
+    /// `None` while the node is down.
+    pub pid: Option<u32>,
+    /// `running`, `paused`, `killed`, `stopped`, or how it ended.
+    pub condition: String,
+    /// The error with which it exited or failed to start.
+    #[serde(default)]
+    pub said: Option<String>,
+    /// How often it was killed since the supervisor started.
+    #[serde(default)]
+    pub kills: u64,
+    /// How often it was paused since the supervisor started.
+    #[serde(default)]
+    pub pauses: u64,
+    /// The node's status, if it is known without a request to the node.
+    #[serde(skip)]
+    pub status: Option<NodeStatus>,
+}
+
+impl Process {
+    /// Returns whether the node is neither paused nor down.
+    pub fn is_running(&self) -> bool {
+        self.condition == "running"
+    }
+}
+
+/// Executes requests.
+pub trait RequestHandler: Send + Sync + 'static {
+    /// Executes one request. `abandoned` is set once the caller has stopped waiting for it.
+    fn handle(self: Arc<Self>, request: Request, abandoned: Stop) -> BoxFuture<'static, Reply>;
+}
+
+/// An endpoint's faults are the target of [`Request::AttachLab`].
+impl RequestHandler for Answers {
+    fn handle(self: Arc<Self>, request: Request, _: Stop) -> BoxFuture<'static, Reply> {
+        Box::pin(std::future::ready(match request {
+            Request::Answers { asked } => asked.execute(Some(&self)),
+            _ => Reply::Failed("this socket accepts only API faults".to_owned()),
+        }))
+    }
+}
+
+/// A listening control socket. Dropping it removes its file.
+pub struct Socket {
+    path: PathBuf,
+    listener: UnixListener,
+}
+
+impl Socket {
+    /// Listens in `directory`, or in the temporary directory if that path is too long for a socket.
+    pub fn bind(directory: &Path, cluster_id: &str) -> io::Result<Self> {
+        let mut path = directory.join("control.sock");
+        if path.as_os_str().as_bytes().len() > SOCKET_PATH_BYTES_MAX {
+            let suffix = hex(&std::process::id().to_le_bytes());
+            path = std::env::temp_dir().join(format!("keyrum-{cluster_id}-{suffix}.sock"));
+        }
+        match listen(&path) {
+            Ok(listener) => Ok(Self { path, listener }),
+            Err(error) => {
+                let message = format!("cannot listen on {} ({error})", path.display());
+                Err(io::Error::new(error.kind(), message))
+            }
+        }
+    }
+
+    /// Returns the socket's path.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Serves requests until the future is dropped.
+    pub async fn serve(&self, handler: Arc<dyn RequestHandler>) {
+        loop {
+            let Ok((stream, _)) = self.listener.accept().await else {
+                tokio::time::sleep(ACCEPT_RETRY).await;
+                continue;
+            };
+            let handler = handler.clone();
+            // A caller that hangs up early is no error.
+            keyrum_runtime::spawn(async move { respond(stream, handler).await.ok() });
+        }
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.path);
+    }
+}
+
+/// Listens at a path, replacing a socket left over from a crash.
+fn listen(path: &Path) -> io::Result<UnixListener> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let listener = UnixListener::bind(path)?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
+    Ok(listener)
+}
+
+async fn respond(stream: UnixStream, handler: Arc<dyn RequestHandler>) -> io::Result<()> {
+    let mut stream = BufReader::new(stream);
+    let Some(request) = read_line::<Request>(&mut stream).await? else {
+        return Ok(());
+    };
+    let abandoned = Stop::default();
+    let mut work = handler.handle(request, abandoned.clone());
+    let reply = tokio::select! {
+        reply = &mut work => reply,
+        // The caller sends nothing more, so it has hung up. The work is finished unless it can be rolled back.
+        _ = stream.fill_buf() => {
+            abandoned.store(true, Ordering::Relaxed);
+            work.await
+        }
+    };
+    write_line(&mut stream, &reply).await
+}
+
+/// Sends a request to the socket at `path`.
+pub async fn send(path: &Path, request: &Request) -> io::Result<Reply> {
+    let mut stream = BufReader::new(UnixStream::connect(path).await?);
+    write_line(&mut stream, request).await?;
+    let reply = read_line(&mut stream).await?;
+    reply.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+}
+
+/// Sends a request that the user can interrupt. The first interrupt abandons it and waits for the outcome; the second
+/// stops waiting.
+pub async fn send_interruptibly(
+    path: &Path,
+    request: &Request,
+    mut interrupted: impl AsyncFnMut(),
+) -> io::Result<Reply> {
+    let mut stream = BufReader::new(UnixStream::connect(path).await?);
+    write_line(&mut stream, request).await?;
+    let (reader, writer) = stream.into_inner().into_split();
+    let mut reader = BufReader::new(reader);
+    let mut pending = pin!(read_line(&mut reader));
+    let first = tokio::select! {
+        reply = &mut pending => Some(reply),
+        () = interrupted() => None,
+    };
+    // The other end takes the end of the stream as the interrupt.
+    drop(writer);
+    let reply = match first {
+        Some(reply) => reply,
+        None => tokio::select! {
+            reply = &mut pending => reply,
+            () = interrupted() => Err(io::ErrorKind::Interrupted.into()),
+        },
+    };
+    reply?.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+}
+
+async fn write_line<T: Serialize>(
+    stream: &mut BufReader<UnixStream>,
+    message: &T,
+) -> io::Result<()> {
+    let mut line = serde_json::to_vec(message)?;
+    line.push(b'\n');
+    stream.write_all(&line).await
+}
+
+/// Reads one message; returns `None` at the end of the stream.
+async fn read_line<T: for<'de> Deserialize<'de>>(
+    stream: &mut (impl AsyncBufRead + Unpin),
+) -> io::Result<Option<T>> {
+    let mut line = String::new();
+    if stream.read_line(&mut line).await? == 0 {
+        return Ok(None);
+    }
+    Ok(Some(serde_json::from_str(&line)?))
+}

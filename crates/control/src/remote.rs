@@ -1,0 +1,140 @@
+//! The client of an endpoint's control API.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use hyper::body::Bytes;
+use hyper::{Method, Request, Response, Uri, header};
+use keyrum_runtime::World;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::time::timeout;
+
+use crate::{Failure, http};
+
+/// How long connecting may take.
+const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+
+/// How long an operation may take. It exceeds every limit of the server.
+const RESPONSE_LIMIT: Duration = Duration::from_secs(180);
+
+/// The longest response, in bytes.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+
+/// The URL of an endpoint: `http://HOST:PORT`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EndpointUrl {
+    /// `HOST:PORT`.
+    address: String,
+}
+
+impl FromStr for EndpointUrl {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let uri: Uri = text.parse().unwrap_or_default();
+        let is_plain = matches!(uri.path(), "" | "/") && !text.contains(['@', '?', '#']);
+        let authority = uri.authority().filter(|_| is_plain);
+        let address = authority.and_then(|authority| match authority.port() {
+            Some(_) => Some(authority.to_string()),
+            // Not if the port is merely invalid.
+            None => (authority.as_str() == authority.host()).then(|| format!("{authority}:80")),
+        });
+        match (uri.scheme_str(), address) {
+            (Some("http"), Some(address)) if !address.starts_with(':') => Ok(Self { address }),
+            (Some("https"), _) => {
+                Err("HTTPS is not supported here; use http://HOST:PORT, or --data".to_owned())
+            }
+            _ => Err("expected http://HOST:PORT, such as http://127.0.0.1:4599".to_owned()),
+        }
+    }
+}
+
+impl fmt::Display for EndpointUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "http://{}", self.address)
+    }
+}
+
+impl EndpointUrl {
+    /// Sends a request for a path and returns the response, whatever its status.
+    pub async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        limit: Duration,
+    ) -> Result<Response<Bytes>, Failure> {
+        let network = World::real().network;
+        let stream = timeout(CONNECT_LIMIT.min(limit), network.connect(&self.address)).await;
+        let stream = stream.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        let stream = stream.map_err(|error| {
+            format!("{self} does not answer: {error}; check the URL, and that Keyrum is running")
+        })?;
+        let outcome = match method {
+            Method::GET => "",
+            _ => "; the outcome is unknown",
+        };
+        let request = Request::builder().method(method).uri(path);
+        let request = request.header(header::HOST, &self.address).body(body)?;
+        match timeout(limit, http::exchange(stream, request, RESPONSE_BYTES_MAX)).await {
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(error)) => Err(format!("{self} does not answer: {error}{outcome}").into()),
+            Err(_) => {
+                let limit = limit.as_secs();
+                Err(format!("{self} does not answer within {limit} s{outcome}").into())
+            }
+        }
+    }
+
+    /// Calls an operation below `/_keyrum/`. A partial failure is returned as its report.
+    pub(crate) async fn call<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        operation: &str,
+        body: Option<Value>,
+    ) -> Result<T, Failure> {
+        let body = body.map_or_else(Bytes::new, |body| body.to_string().into());
+        let path = format!("/_keyrum/{operation}");
+        let response = self.send(method, &path, body, RESPONSE_LIMIT).await?;
+        let status = response.status();
+        let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        if (status.is_success() || body.get("failed").is_some())
+            && let Ok(report) = T::deserialize(&body)
+        {
+            return Ok(report);
+        }
+        // The guards in front of the control API respond in the format of KMS errors.
+        let message = body["error"].as_str().or(body["message"].as_str());
+        Err(match message.filter(|_| !status.is_success()) {
+            Some(message) => message.into(),
+            None => format!(
+                "{self} is not a Keyrum endpoint: {path} returned {status} with an unexpected body"
+            )
+            .into(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a mistyped URL that reaches another port, and a usual one that is rejected.
+    #[test]
+    fn urls_are_plain_http() {
+        for (text, address) in [
+            ("http://127.0.0.1:4599/", "127.0.0.1:4599"),
+            ("http://keyrum", "keyrum:80"),
+            ("http://[::1]:1", "[::1]:1"),
+        ] {
+            assert_eq!(text.parse::<EndpointUrl>().unwrap().address, address);
+        }
+        for text in
+            "a:1 https://a:1 http://a:99999 http://a:1/b http://u@a:1 http://:1 http://".split(' ')
+        {
+            assert!(text.parse::<EndpointUrl>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! Finds a running cluster by its data directory.
+//!
+//! `keyrum dev` and `keyrum cluster up` write `run.json` there. Standalone nodes are found through `cluster.json`; on
+//! several hosts they are reached with the operator certificate, which every host has.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use keyrum_node::data::{DataFolder, Stop};
+use keyrum_peers::{LinksError, NodeName, Operator};
+use keyrum_runtime::World;
+use keyrum_server::Protected;
+use keyrum_types::Region;
+
+use crate::Failure;
+use crate::admin::Admin;
+use crate::protocol::{self, Process, Reply, Request, RequestHandler};
+use crate::run_file::{Addresses, Node, Nodes, NotRunning, RunFile};
+
+/// Why a request did not reach the cluster.
+#[derive(Debug, thiserror::Error)]
+enum ConnectError {
+    #[error(
+        "nothing was changed: this `keyrum dev` has no control socket, and printed the cause when it started; use \
+         --endpoint"
+    )]
+    NoSocket,
+    #[error(
+        "nothing was changed: this needs `keyrum dev` or `keyrum cluster up`, but each node of this cluster is run by \
+         itself (`keyrum node`), and is stopped and started on its host"
+    )]
+    NoSupervisor,
+    #[error("the cluster on {} does not answer ({cause}): it has ended without tidying up; start it again with `keyrum cluster up`", directory.display())]
+    Gone {
+        directory: PathBuf,
+        cause: std::io::Error,
+    },
+    #[error(
+        "{cause}: without the operators' certificate this machine cannot speak to the cluster's nodes. A bundle brings \
+         it (`keyrum cluster bundle`), or copy operator.pem and operator.key from `certs` on another machine of the cluster"
+    )]
+    NoOperator { cause: LinksError },
+}
+
+/// Returns the error for a supervisor that does not respond.
+pub fn supervisor_gone(directory: &Path, cause: std::io::Error) -> Failure {
+    let directory = directory.to_owned();
+    ConnectError::Gone { directory, cause }.into()
+}
+
+/// A running cluster: its nodes at the time it was found, and its supervisor.
+pub struct RunningCluster {
+    /// The nodes of each Region.
+    pub regions: BTreeMap<Region, Nodes>,
+    /// The Regions in the order of the topology.
+    pub order: Vec<Region>,
+    directory: PathBuf,
+    /// `None` for standalone nodes.
+    supervisor: Option<SupervisorLink>,
+    is_one_process: bool,
+}
+
+enum SupervisorLink {
+    /// It runs in this process.
+    Local(Arc<dyn RequestHandler>),
+    Socket(PathBuf),
+    /// It could not create its socket.
+    Unreachable,
+}
+
+impl RunningCluster {
+    /// Finds the cluster that `keyrum dev` or `keyrum cluster up` runs on a data directory.
+    pub fn supervised(directory: &Path) -> Result<Self, NotRunning> {
+        let run = RunFile::find(directory)?;
+        let is_one_process = run.is_one_process();
+        let order = run.regions.iter().map(|(name, _)| name.clone()).collect();
+        let mut regions = run.regions.into_iter().collect();
+        // The lab can run a supervised cluster on hosts of its own.
+        if !is_one_process
+            && let Ok(data) = DataFolder::look(directory)
+            && let Ok(Some(operator)) = operator(&data)
+        {
+            protect(&mut regions, &operator);
+        }
+        let link = run
+            .control
+            .map_or(SupervisorLink::Unreachable, SupervisorLink::Socket);
+        Ok(Self {
+            regions,
+            order,
+            directory: directory.to_owned(),
+            supervisor: Some(link),
+            is_one_process,
+        })
+    }
+
+    /// Sends requests directly to a supervisor in this process.
+    pub fn with_supervisor(mut self, supervisor: Arc<dyn RequestHandler>) -> Self {
+        self.supervisor = Some(SupervisorLink::Local(supervisor));
+        self
+    }
+
+    /// Finds the cluster of a data directory, in any run mode.
+    pub async fn find(directory: &Path) -> Result<Self, Failure> {
+        let not_running = match Self::supervised(directory) {
+            Ok(found) => return Ok(found),
+            Err(error @ NotRunning::Unreadable { .. }) => return Err(error.into()),
+            Err(error) => error,
+        };
+        let Ok(data) = DataFolder::look(directory) else {
+            return Err(not_running.into());
+        };
+        let found = Self::standalone(&data)?;
+        // One host of several may have no running node.
+        match data.record().is_spread() || found.any_listens().await {
+            true => Ok(found),
+            false => Err(not_running.into()),
+        }
+    }
+
+    /// Returns the standalone nodes that a data directory records, whether or not they run.
+    pub fn standalone(data: &DataFolder) -> Result<Self, Failure> {
+        let addresses = Addresses::of(data, String::new(), "http", |_| None);
+        let order = addresses
+            .regions
+            .iter()
+            .map(|(name, _)| name.clone())
+            .collect();
+        let mut regions: BTreeMap<_, _> = addresses.regions.into_iter().collect();
+        if let Some(operator) = operator(data)? {
+            protect(&mut regions, &operator);
+            for node in regions.values_mut().flat_map(|region| &mut region.nodes) {
+                node.admin = node.admin.replacen("http://", "https://", 1);
+            }
+        }
+        Ok(Self {
+            regions,
+            order,
+            directory: data.root().to_owned(),
+            supervisor: None,
+            is_one_process: false,
+        })
+    }
+
+    /// Returns the data directory.
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// Returns every node with its name.
+    pub fn nodes(&self) -> Vec<(NodeName, &Node)> {
+        let mut all = Vec::new();
+        for (region, nodes) in &self.regions {
+            all.extend(nodes.nodes.iter().map(|node| (node.name(region), node)));
+        }
+        all
+    }
+
+    /// Returns the names of a Region's nodes.
+    pub fn nodes_of(&self, region: &Region) -> Vec<NodeName> {
+        let nodes = self.regions.get(region).into_iter();
+        let nodes = nodes.flat_map(|region| &region.nodes);
+        nodes.map(|node| node.name(region)).collect()
+    }
+
+    /// Returns a client for a node's admin API, if the node exists.
+    pub fn admin(&self, world: &World, node: &NodeName) -> Option<Admin> {
+        let nodes = &self.regions.get(&node.region)?.nodes;
+        let found = nodes.iter().find(|found| found.id == node.id)?;
+        Some(Admin::of(world, found))
+    }
+
+    /// Returns a client for every node's admin API.
+    pub fn admins(&self, world: &World) -> BTreeMap<NodeName, Admin> {
+        let nodes = self.nodes().into_iter();
+        nodes
+            .map(|(name, node)| (name, Admin::of(world, node)))
+            .collect()
+    }
+
+    async fn any_listens(&self) -> bool {
+        let admins = self.admins(&World::real());
+        let listening = join_all(admins.values().map(Admin::listens)).await;
+        listening.contains(&true)
+    }
+
+    /// Returns whether a supervisor accepts requests about the nodes.
+    pub fn has_control(&self) -> bool {
+        !matches!(self.supervisor, None | Some(SupervisorLink::Unreachable))
+    }
+
+    /// Returns whether all nodes share one process.
+    pub fn is_one_process(&self) -> bool {
+        self.is_one_process
+    }
+
+    /// Returns how status reports describe the process of a running node.
+    pub fn running(&self) -> &'static str {
+        match self.is_one_process {
+            true => "in one process",
+            false => "running",
+        }
+    }
+
+    /// Returns whether the nodes run without a supervisor, on this host or on others.
+    pub fn is_standalone(&self) -> bool {
+        self.supervisor.is_none()
+    }
+
+    /// Returns whether the nodes are standalone and on several hosts.
+    pub fn is_spread(&self) -> bool {
+        let mut nodes = self.regions.values().flat_map(|region| &region.nodes);
+        self.is_standalone() && nodes.any(|node| node.protected.is_some())
+    }
+
+    /// Returns the names of the Regions, separated by commas.
+    pub fn names(&self) -> String {
+        let names: Vec<_> = self.regions.keys().map(Region::as_str).collect();
+        names.join(", ")
+    }
+
+    /// Sends a request to the supervisor.
+    pub async fn request(&self, request: Request) -> Result<Reply, Failure> {
+        match self.supervisor.as_ref().ok_or(ConnectError::NoSupervisor)? {
+            SupervisorLink::Local(handler) => {
+                Ok(handler.clone().handle(request, Stop::default()).await)
+            }
+            SupervisorLink::Socket(socket) => {
+                let reply = protocol::send(socket, &request).await;
+                reply.map_err(|cause| supervisor_gone(&self.directory, cause))
+            }
+            SupervisorLink::Unreachable => Err(ConnectError::NoSocket.into()),
+        }
+    }
+
+    /// Sends a request to the supervisor and returns its message for the user.
+    pub async fn execute(&self, request: Request) -> Result<String, Failure> {
+        Ok(self.request(request).await?.into_message()?)
+    }
+
+    /// Returns the nodes' processes by `REGION/ID`. Without a supervisor there are none.
+    pub async fn processes(&self) -> Result<BTreeMap<String, Process>, Failure> {
+        if self.has_control()
+            && let Reply::Processes(all) = self.request(Request::Processes).await?
+        {
+            let by_node = all.into_iter().map(|one| (one.node.clone(), one));
+            return Ok(by_node.collect());
+        }
+        Ok(BTreeMap::new())
+    }
+}
+
+/// Makes admin clients authenticate to these nodes with the operator certificate.
+fn protect(regions: &mut BTreeMap<Region, Nodes>, operator: &Arc<Operator>) {
+    for (region, nodes) in regions {
+        for node in &mut nodes.nodes {
+            node.protected = Some(Protected {
+                by: operator.clone(),
+                node: node.name(region),
+            });
+        }
+    }
+}
+
+/// Reads the operator certificate of a cluster on several hosts. A cluster on one host needs none.
+pub fn operator(data: &DataFolder) -> Result<Option<Arc<Operator>>, Failure> {
+    if !data.record().is_spread() {
+        return Ok(None);
+    }
+    let read = Operator::read(&data.certs(), &data.record().cluster_id);
+    let operator = read.map_err(|cause| ConnectError::NoOperator { cause })?;
+    Ok(Some(Arc::new(operator)))
+}

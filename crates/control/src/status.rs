@@ -1,0 +1,183 @@
+//! The status of every node, for `keyrum cluster status`, the console and the control API.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use keyrum_consensus::readiness::CLOCK_SKEW_MAX_MS;
+use keyrum_consensus::{NodeStatus, Role};
+use keyrum_peers::NodeName;
+use keyrum_runtime::World;
+use keyrum_types::{Region, UnixMillis};
+use serde::{Deserialize, Serialize};
+
+use crate::Failure;
+use crate::admin::Admin;
+use crate::protocol::Process;
+use crate::run_file::Node;
+use crate::running::RunningCluster;
+
+/// The largest difference between two machines' clocks that is not reported.
+const CLOCKS_APART_MAX: Duration = Duration::from_millis(CLOCK_SKEW_MAX_MS);
+
+/// The `process` of a standalone node that does not respond.
+pub const SILENT: &str = "silent";
+
+/// One node's process and status.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct NodeReport {
+    /// `REGION/ID`.
+    pub node: String,
+    /// The condition of its process.
+    pub process: String,
+    /// What is wrong with it, such as the error with which it exited.
+    pub said: Option<String>,
+    /// The id of its process.
+    pub pid: Option<u32>,
+    /// The URL of its KMS API.
+    pub api: String,
+    /// Its address for peers.
+    pub peer: String,
+    /// The URL of its admin API.
+    pub admin: String,
+    /// Its own directory.
+    pub data: PathBuf,
+    /// `None` if it does not respond.
+    pub status: Option<NodeStatus>,
+}
+
+impl NodeReport {
+    /// Returns the name of the node's Region.
+    pub fn region(&self) -> &str {
+        self.node.split('/').next().unwrap_or_default()
+    }
+}
+
+/// Returns the report of every node, ordered by Region.
+pub async fn report(cluster: &RunningCluster) -> Result<Vec<NodeReport>, Failure> {
+    let (processes, world) = (cluster.processes().await?, World::real());
+    // Concurrently, so that the timeouts of dead hosts do not add up.
+    let reports = cluster.nodes().into_iter().map(|(name, node)| {
+        let process = processes.get(&name.to_string());
+        report_node(&world, cluster, name, node, process)
+    });
+    Ok(join_all(reports).await)
+}
+
+/// Returns the node that best represents a Region, and its role: the newest leader, or else any node that responds.
+pub async fn best_node(cluster: &RunningCluster, region: &Region) -> Option<(NodeName, Role)> {
+    let (processes, world) = (cluster.processes().await, World::real());
+    let processes = processes.unwrap_or_default();
+    let mut nodes = cluster.nodes_of(region);
+    // A paused node would only time out.
+    nodes.retain(|node| {
+        processes
+            .get(&node.to_string())
+            .is_none_or(Process::is_running)
+    });
+    let world = &world;
+    let ranked = nodes.into_iter().map(|name| async move {
+        let status = cluster.admin(world, &name)?.status().await.ok()?;
+        // A partitioned leader does not know that it was replaced.
+        let leads = status.role == Role::Leader;
+        let rank = (status.stopped.is_none(), leads, status.term, status.node);
+        Some((rank, name, status.role))
+    });
+    let ranked = join_all(ranked).await.into_iter().flatten();
+    let (_, name, role) = ranked.max_by_key(|(rank, ..)| *rank)?;
+    Some((name, role))
+}
+
+async fn report_node(
+    world: &World,
+    cluster: &RunningCluster,
+    name: NodeName,
+    node: &Node,
+    process: Option<&Process>,
+) -> NodeReport {
+    let is_running = process.is_none_or(Process::is_running);
+    let condition = process.filter(|_| !is_running).map(|p| &*p.condition);
+    let mut condition = condition.unwrap_or(cluster.running());
+    let mut pid = process.map_or(Some(node.pid), |p| p.pid);
+    let mut said = process.and_then(|process| process.said.clone());
+    let mut status = process
+        .filter(|_| is_running)
+        .and_then(|p| p.status.clone());
+    if is_running && status.is_none() {
+        match Admin::of(world, node).status().await {
+            Ok(reported) => status = Some(reported),
+            Err(error) if cluster.is_standalone() => {
+                condition = SILENT;
+                said = Some(error.to_string());
+            }
+            Err(_) => {}
+        }
+    }
+    if cluster.is_standalone() {
+        pid = status.as_ref().and_then(|status| status.process);
+    }
+    // Such as a node of a copy that was started by itself.
+    let other = status.as_ref().and_then(|status| status.process);
+    if let Some(other) = other.filter(|other| pid.is_some_and(|own| own != *other)) {
+        status = None;
+        said = Some(format!(
+            "process {other} answers on its ports, and is not its own"
+        ));
+    }
+    if is_running && status.is_none() && !cluster.is_spread() && !node.data.is_dir() {
+        said = Some(format!(
+            "its folder {} is gone: `keyrum cluster remove {name}`, then add a node with another id",
+            node.data.display()
+        ));
+    }
+    let clock = status.as_ref().and_then(|status| status.machine_clock);
+    if let Some(apart) = clock.and_then(|theirs| clocks_apart(theirs, world.clock.now())) {
+        said = Some(apart);
+    }
+    NodeReport {
+        node: name.to_string(),
+        process: condition.to_owned(),
+        said,
+        pid,
+        api: node.api.clone(),
+        peer: node.peer.clone(),
+        admin: node.admin.clone(),
+        data: node.data.clone(),
+        status,
+    }
+}
+
+/// What to say of a machine's clock that differs from this one's by more than a minute.
+fn clocks_apart(theirs: UnixMillis, ours: UnixMillis) -> Option<String> {
+    let by = Duration::from_secs(theirs.0.abs_diff(ours.0) / 1000);
+    let side = if theirs.0 > ours.0 {
+        "ahead of"
+    } else {
+        "behind"
+    };
+    (by > CLOCKS_APART_MAX).then(|| {
+        format!(
+            "its machine's clock is {} {side} this one's; set the wrong one, best by NTP: nodes refuse callers whose \
+             signatures are five minutes off",
+            humantime::format_duration(by)
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a clock that refuses callers and is not told of, and a difference that a slow answer makes.
+    #[test]
+    fn clocks_far_apart_are_told_of() {
+        let now = UnixMillis(1_700_000_000_000);
+        let apart = |by_s: i64| {
+            let theirs = now.0.checked_add_signed(by_s * 1000).unwrap();
+            clocks_apart(UnixMillis(theirs), now)
+        };
+        assert_eq!([apart(0), apart(60), apart(-60)], [None, None, None]);
+        assert!(apart(600).unwrap().contains("10m ahead of this one's"));
+        assert!(apart(-600).unwrap().contains("10m behind this one's"));
+    }
+}

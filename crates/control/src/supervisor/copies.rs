@@ -1,0 +1,110 @@
+//! A copy of the running cluster, as all of it was at one moment.
+//!
+//! The nodes are frozen one after the other, and copied once the last one stands still. So the copy has no effect
+//! without its cause: a node that was frozen earlier knows nothing of what others did later. Every Region is as
+//! after a loss of power, which it survives whole, and no message between Regions is lost or taken twice.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyrum_node::data::{Copying, Stop};
+use keyrum_node::output;
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::Instant;
+
+use super::Supervisor;
+use super::error::SupervisorError;
+use super::slot::Slot;
+use crate::host::Condition;
+
+impl Supervisor {
+    /// Copies the cluster to a folder that is not there yet, and says what came of it.
+    pub(super) async fn copy(&self, to: &Path, unwanted: &Stop) -> Result<String, SupervisorError> {
+        // Pausing such a node freezes only its connections, not its disk.
+        if self.host.is_in_process() {
+            return Err(SupervisorError::CopyInProcess);
+        }
+        // No Region joins meanwhile.
+        let _one_at_a_time = self.joining.lock().await;
+        let (copying, stood_still) = self.take_frozen(to, unwanted).await?;
+        let finishing = copying.clone();
+        let finished = self.world.blocking.run(move || finishing.finish()).await;
+        let warnings = finished.inspect_err(|_| copying.give_up())?;
+        Ok(describe_copy(&copying, stood_still, &warnings))
+    }
+
+    /// Copies the files while no node runs; for how long none did.
+    async fn take_frozen(
+        &self,
+        to: &Path,
+        unwanted: &Stop,
+    ) -> Result<(Arc<Copying>, Duration), SupervisorError> {
+        // So that the copy has all keys.
+        self.keys_at_risk(None).await;
+        let all = self.slots().clone();
+        let mut held = Vec::new();
+        for (node, process) in all {
+            // Nobody starts, ends or resumes one meanwhile.
+            held.push((node, process.lock_owned().await));
+        }
+        let begun = Instant::now();
+        let mut frozen = Frozen(Vec::new());
+        for (node, mut process) in held {
+            process.poll_exit();
+            let runs = process.condition == Condition::Running;
+            frozen.0.push(process);
+            if runs && let Some(last) = frozen.0.last_mut() {
+                let still = last.node.pause().await;
+                still.map_err(|error| SupervisorError::NotStill { node, error })?;
+            }
+        }
+        // Only now: until then nodes may have joined and left.
+        let (entropy, unwanted) = (&*self.world.entropy, unwanted.clone());
+        let copying = self.folder().begin_copy(to, entropy, unwanted)?;
+        let copying = Arc::new(copying);
+        let taking = copying.clone();
+        let taken = self.world.blocking.run(move || taking.take()).await;
+        drop(frozen);
+        taken.inspect_err(|_| copying.give_up())?;
+        Ok((copying, begun.elapsed()))
+    }
+}
+
+/// Processes that go on when this is dropped, whatever happened meanwhile.
+struct Frozen(Vec<OwnedMutexGuard<Slot>>);
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        for process in &self.0 {
+            if process.condition == Condition::Running
+                && let Err(error) = process.node.resume()
+            {
+                output::remark(&format!("keyrum: a node's process does not go on: {error}"));
+            }
+        }
+    }
+}
+
+/// What was copied, and what to do with it.
+pub fn describe_copy(copying: &Copying, stood_still: Duration, warnings: &[String]) -> String {
+    let to = copying.to().display();
+    let stood_still = match stood_still.as_millis() {
+        0 => String::new(),
+        ms => format!(" The nodes stood still for {ms} ms."),
+    };
+    // `keyrum dev` goes by its flags instead.
+    let start = match copying.to().join("topology.toml").exists() {
+        true => format!("`keyrum cluster up --config {to}/topology.toml --data {to}`"),
+        false => format!("`keyrum dev --data {to}`, with the flags that this one was started with"),
+    };
+    let mut text = format!(
+        "{to} has the whole cluster as it was at one moment, with all that was acknowledged before this command \
+         began, and its keys.{stood_still} It starts as a cluster of its own: {start}"
+    );
+    for warning in warnings {
+        text.push('\n');
+        text.push_str(warning);
+    }
+    text
+}

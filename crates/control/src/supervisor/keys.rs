@@ -1,0 +1,128 @@
+//! What must not end with the nodes, or with the supervisor: keys and records that no file has any more.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use keyrum_node::assembly::Needed;
+use keyrum_node::data::DataFolder;
+use keyrum_node::output;
+use keyrum_peers::NodeName;
+use keyrum_types::Region;
+use tokio::time::timeout;
+
+use super::Supervisor;
+use super::error::SupervisorError;
+use crate::Failure;
+
+/// How long nodes may take to see that their Region's keys are in its files.
+const KEYS_LIMIT: Duration = Duration::from_millis(250);
+
+/// Says what is to be done while a Region's keys are in no file that can be used.
+pub fn in_memory_only(region: &str, reason: &str) -> String {
+    format!(
+        "the keys of {region} are in the memory of its running nodes alone, and lost when these end: {reason}. \
+         `keyrum domain-key backup --running --region {region} --to FILE` writes them to a backup. Then move a \
+         file that cannot be used away: these nodes write it again, or `keyrum domain-key restore --from FILE` does"
+    )
+}
+
+/// How often the files are looked at that say what the cluster is.
+const LOOK_AT_FILES_EVERY: Duration = Duration::from_secs(1);
+
+impl Supervisor {
+    /// Rewrites `cluster.json` and `run.json` when they are lost, corrupted or replaced by an older copy.
+    pub(super) async fn keep_files(&self) {
+        let mut is_failing = false;
+        loop {
+            tokio::time::sleep(LOOK_AT_FILES_EVERY).await;
+            let kept = self.folder().keep_record();
+            match &kept {
+                Ok(true) => output::remark(
+                    "keyrum: cluster.json was gone, or was not this cluster's present one; it is written again",
+                ),
+                Err(error) if !is_failing => output::remark(&format!(
+                    "keyrum: cluster.json cannot be written again: {error}"
+                )),
+                _ => {}
+            }
+            is_failing = kept.is_err();
+            let is_lost =
+                self.has_run_file.load(Ordering::SeqCst) && !self.folder().run_file().exists();
+            if is_lost && self.write_run_file().is_ok() {
+                output::remark("keyrum: run.json was gone, and is written again");
+            }
+        }
+    }
+
+    /// Refuses to end a node that could not start again, as far as that can be told while it runs.
+    pub(super) async fn check_start(&self, node: &NodeName) -> Result<(), SupervisorError> {
+        let (world, host, name) = (self.world.clone(), self.host.clone(), node.clone());
+        let root = self.folder().root().to_owned();
+        let check = move || -> Result<(), Failure> {
+            let (topology, unlock) = host.start_inputs()?;
+            let folder = DataFolder::of_node(&root, &name)?;
+            if folder.is_gone(&name) {
+                return Err(format!(
+                    "its data in {} is gone; `keyrum cluster remove {name}`, then `keyrum cluster add` a node with \
+                     another id",
+                    folder.store(&name).display()
+                )
+                .into());
+            }
+            Needed::read(&world, &folder, &topology, &name, &unlock)?;
+            Ok(())
+        };
+        let checked = self.world.blocking.run(check).await;
+        checked.map_err(|error| SupervisorError::WouldNotStart {
+            node: node.clone(),
+            error: error.to_string(),
+        })
+    }
+
+    /// Waits for an interrupt. If stopping would lose keys, reports that and waits for a second one.
+    pub async fn wait_for_interrupt(&self, mut interrupted: impl AsyncFnMut()) {
+        interrupted().await;
+        if let Some(words) = self.keys_at_risk(None).await {
+            output::remark(&format!(
+                "keyrum: nothing was stopped: {words}. Asked again, it stops all the same"
+            ));
+            interrupted().await;
+            // What was in the way may just have been moved away.
+            self.keys_at_risk(None).await;
+        }
+    }
+
+    /// Whether a command may end nodes, of one Region or any: not while what they have in memory is in no file.
+    /// `anyway` says what ends them all the same.
+    pub(super) async fn check_keys(
+        &self,
+        region: Option<&Region>,
+        anyway: &'static str,
+    ) -> Result<(), SupervisorError> {
+        match self.keys_at_risk(region).await {
+            None => Ok(()),
+            Some(words) => Err(SupervisorError::KeysInMemory { words, anyway }),
+        }
+    }
+
+    /// Has nodes write to the key files what these lack. What would be lost all the same if they ended now.
+    pub(super) async fn keys_at_risk(&self, region: Option<&Region>) -> Option<String> {
+        if let Some(words) = self.folder().record_at_risk() {
+            return Some(words);
+        }
+        let nodes = self.node_names();
+        let ours = |node: &NodeName| region.is_none_or(|region| node.region == *region);
+        let ask = |node: NodeName| async move {
+            // A node that is starting holds its slot, so the limit covers that too.
+            let keep = async {
+                self.is_running(&node).await.then_some(())?;
+                self.admin(&node).keep_keys().await.ok()?
+            };
+            let trouble = timeout(KEYS_LIMIT, keep).await.ok()??;
+            Some(in_memory_only(node.region.as_str(), &trouble.reason))
+        };
+        let asked = join_all(nodes.into_iter().filter(ours).map(ask)).await;
+        asked.into_iter().flatten().next()
+    }
+}

@@ -1,0 +1,237 @@
+//! Serves control requests, and watches the nodes.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyrum_node::data::Stop;
+use keyrum_node::output;
+use keyrum_runtime::{BoxFuture, lock};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::error::SupervisorError;
+use super::{SharedSlot, Supervisor};
+use crate::host::Condition;
+use crate::protocol::{self, ApiFaultRequest, HealReport, Reply, Request, RequestHandler, Socket};
+
+impl RequestHandler for Supervisor {
+    fn handle(self: Arc<Self>, request: Request, abandoned: Stop) -> BoxFuture<'static, Reply> {
+        Box::pin(async move {
+            match self.execute(request, &abandoned).await {
+                Ok(reply) => reply,
+                Err(SupervisorError::Busy) => Reply::Busy,
+                Err(error) => Reply::Failed(error.to_string()),
+            }
+        })
+    }
+}
+
+impl Supervisor {
+    /// Serves the control socket, reports nodes that exit, and restores lost files, until a request stops the cluster.
+    pub async fn serve(self: &Arc<Self>, socket: Option<&Socket>) -> io::Result<()> {
+        let serving = async {
+            match socket {
+                Some(socket) => socket.serve(self.clone()).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            result = self.report_exits() => result,
+            () = serving => Ok(()),
+            () = self.keep_files() => Ok(()),
+            () = self.stop_requested.notified() => Ok(()),
+        }
+    }
+
+    async fn report_exits(&self) -> io::Result<()> {
+        let mut exited = signal(SignalKind::child())?;
+        loop {
+            for slot in self.all_slots() {
+                let mut slot = slot.lock().await;
+                if let Some(status) = slot.poll_exit() {
+                    let (node, message) = (&slot.name, slot.exit_message());
+                    output::remark(&format!(
+                        "keyrum: node {node} ended by itself ({status}){message}"
+                    ));
+                }
+            }
+            exited.recv().await;
+        }
+    }
+
+    async fn execute(
+        self: &Arc<Self>,
+        request: Request,
+        abandoned: &Stop,
+    ) -> Result<Reply, SupervisorError> {
+        let _no_reset = match request {
+            Request::Reset | Request::Processes | Request::Stop => None,
+            _ => Some(self.resetting.read().await),
+        };
+        let message = match request {
+            Request::Add { .. } | Request::Remove { .. } | Request::AddRegion { .. }
+                if self.host.has_fixed_nodes() =>
+            {
+                return Err(SupervisorError::HostsStay);
+            }
+            Request::Processes => {
+                let mut processes = Vec::new();
+                for slot in self.all_slots() {
+                    processes.push(slot.lock().await.describe());
+                }
+                return Ok(Reply::Processes(processes));
+            }
+            Request::Heal => return Ok(Reply::Healed(self.heal().await)),
+            Request::Answers { asked } => return self.api_faults(asked).await,
+            Request::CutPower { nodes, loss } => return self.cut_power(&nodes, loss).await,
+            Request::AddRegion { .. } | Request::Reset | Request::Stop
+                if lock(&self.lab_socket).is_some() =>
+            {
+                return Err(SupervisorError::InLab);
+            }
+            Request::AttachLab { socket } => {
+                *lock(&self.lab_socket) = Some(socket);
+                "the lab is attached".to_owned()
+            }
+            Request::Stop if self.settings.runs_command => {
+                return Err(SupervisorError::RunsCommand);
+            }
+            Request::Stop => {
+                let anyway = "Ctrl-C twice where the cluster runs stops it";
+                self.check_keys(None, anyway).await?;
+                self.stop_requested.notify_one();
+                "stopping".to_owned()
+            }
+            Request::Reset => {
+                self.reset().await?;
+                "the cluster is reset".to_owned()
+            }
+            Request::Kill { node, for_ms } => {
+                let slot = self.slot(&self.parse(&node)?)?;
+                let generation = {
+                    let mut slot = slot.lock().await;
+                    slot.kill().await?;
+                    slot.generation
+                };
+                self.undo_later(slot, generation, for_ms);
+                self.write_run_file()?;
+                format!("{node} is killed")
+            }
+            Request::Restart { node } => {
+                let name = self.parse(&node)?;
+                // A node that is down has nothing in memory.
+                if self.check_process(&name).await.is_ok() {
+                    let anyway = "`keyrum cluster kill` ends a node";
+                    self.check_keys(Some(&name.region), anyway).await?;
+                    self.check_start(&name).await?;
+                }
+                self.slot(&name)?.lock().await.restart().await?;
+                self.write_run_file()?;
+                self.wait_until_up(&name).await?;
+                format!("{name} runs again")
+            }
+            Request::Pause { node, for_ms } => {
+                let slot = self.slot(&self.parse(&node)?)?;
+                let mut locked = slot.lock().await;
+                locked.pause().await?;
+                self.undo_later(slot.clone(), locked.generation, for_ms);
+                format!("{node} is paused")
+            }
+            Request::Resume { node } => {
+                self.slot(&self.parse(&node)?)?.lock().await.resume()?;
+                format!("{node} goes on")
+            }
+            Request::Add { node } => {
+                self.add(&self.parse(&node)?).await?;
+                format!("{node} is a voter of its Region's group")
+            }
+            Request::Remove { node } => {
+                let name = self.parse(&node)?;
+                self.slot(&name)?;
+                self.remove(&name).await?;
+                let data = self.folder().node_folder(&name);
+                format!("{name} is removed; its data is left in {}", data.display())
+            }
+            Request::AddRegion { region, nodes } => self.add_region(&region, nodes).await?,
+            Request::Copy { to } => self.copy(&to, abandoned).await?,
+            Request::Damage { node, harm, file } => {
+                self.damage(&self.parse(&node)?, harm, &file).await?
+            }
+        };
+        Ok(Reply::Done(message))
+    }
+
+    /// Executes a request on the API faults of the endpoint that clients use.
+    pub(super) async fn api_faults(
+        &self,
+        asked: ApiFaultRequest,
+    ) -> Result<Reply, SupervisorError> {
+        let Some(socket) = lock(&self.lab_socket).clone() else {
+            return Ok(asked.execute(self.settings.api_faults.as_ref()));
+        };
+        let reply = protocol::send(&socket, &Request::Answers { asked }).await;
+        reply.map_err(SupervisorError::Forward)
+    }
+
+    /// Restarts a killed node or resumes a paused one after `for_ms` milliseconds, unless it was handled meanwhile.
+    fn undo_later(self: &Arc<Self>, slot: SharedSlot, generation: u64, for_ms: Option<u64>) {
+        let Some(for_ms) = for_ms else { return };
+        let (supervisor, slot) = (Arc::downgrade(self), Arc::downgrade(&slot));
+        keyrum_runtime::spawn(async move {
+            tokio::time::sleep(Duration::from_millis(for_ms)).await;
+            let (Some(supervisor), Some(slot)) = (supervisor.upgrade(), slot.upgrade()) else {
+                return;
+            };
+            let mut slot = slot.lock().await;
+            if slot.generation != generation {
+                return;
+            }
+            let undone = match slot.condition {
+                Condition::Paused => slot.resume(),
+                _ => slot.restart().await,
+            };
+            let node = slot.name.clone();
+            drop(slot);
+            if let Err(error) = undone.and_then(|()| Ok(supervisor.write_run_file()?)) {
+                output::remark(&format!("keyrum: node {node} could not be healed: {error}"));
+            }
+        });
+    }
+
+    /// Starts every node that is down or has failed, and resumes every paused one.
+    async fn heal(&self) -> HealReport {
+        let mut report = HealReport::default();
+        let mut started = Vec::new();
+        for slot in self.all_slots() {
+            let mut slot = slot.lock().await;
+            slot.poll_exit();
+            let was = match slot.condition.clone() {
+                Condition::Running if slot.node.has_failed() => Condition::Stopped,
+                condition => condition,
+            };
+            let healed = match was {
+                Condition::Running => continue,
+                Condition::Paused => slot.resume(),
+                Condition::Killed | Condition::Stopped | Condition::Ended(_) => {
+                    slot.restart().await
+                }
+            };
+            let node = slot.name.clone();
+            match healed {
+                Ok(()) if was == Condition::Paused => report.done.push(format!("{node} goes on")),
+                Ok(()) => started.push((node, was)),
+                Err(error) => report.failed.push(error.to_string()),
+            }
+        }
+        if let Err(error) = self.write_run_file() {
+            report.failed.push(error.to_string());
+        }
+        for (node, was) in started {
+            match self.wait_until_up(&node).await {
+                Ok(()) => report.done.push(format!("{node} runs again; it was {was}")),
+                Err(error) => report.failed.push(error.to_string()),
+            }
+        }
+        report
+    }
+}

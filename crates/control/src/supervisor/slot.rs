@@ -1,0 +1,147 @@
+//! The lifecycle of one node, on any host.
+
+use std::io;
+use std::process::ExitStatus;
+
+use keyrum_peers::NodeName;
+
+use super::error::SupervisorError;
+use crate::host::child::no_power;
+use crate::host::{Condition, HostedNode};
+use crate::protocol::{PowerLoss, Process};
+
+/// A node and its condition.
+pub(super) struct Slot {
+    pub(super) name: NodeName,
+    pub(super) node: Box<dyn HostedNode>,
+    pub(super) condition: Condition,
+    kills: u64,
+    pauses: u64,
+    /// Increases with every operation, so that a timer can tell whether the node was handled meanwhile.
+    pub(super) generation: u64,
+}
+
+impl Slot {
+    pub(super) fn new(name: NodeName, node: Box<dyn HostedNode>) -> Self {
+        Self {
+            name,
+            node,
+            condition: Condition::Stopped,
+            kills: 0,
+            pauses: 0,
+            generation: 0,
+        }
+    }
+
+    /// Returns the exit status, once, after the node has ended by itself.
+    pub(super) fn poll_exit(&mut self) -> Option<ExitStatus> {
+        let status = self.node.poll_exit()?;
+        self.condition = Condition::Ended(status);
+        Some(status)
+    }
+
+    /// Returns the node's last error, formatted to follow its exit status.
+    pub(super) fn exit_message(&self) -> String {
+        let error = self.node.last_error();
+        error.map_or_else(String::new, |error| format!(": {error}"))
+    }
+
+    pub(super) fn describe(&mut self) -> Process {
+        self.poll_exit();
+        Process {
+            node: self.name.to_string(),
+            pid: self.node.pid(),
+            condition: self.condition.to_string(),
+            said: self.node.last_error(),
+            kills: self.kills,
+            pauses: self.pauses,
+            status: self.node.status(),
+        }
+    }
+
+    /// Shuts the node down gracefully if it is up, then starts it.
+    pub(super) async fn restart(&mut self) -> Result<(), SupervisorError> {
+        self.stop().await?;
+        if let Err(error) = self.node.start().await {
+            let node = self.name.clone();
+            return Err(SupervisorError::NotStarted { node, error });
+        }
+        self.condition = Condition::Running;
+        Ok(())
+    }
+
+    pub(super) async fn stop(&mut self) -> io::Result<()> {
+        self.generation += 1;
+        if self.condition.is_up() {
+            self.node.stop().await?;
+            self.condition = Condition::Stopped;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn kill(&mut self) -> io::Result<()> {
+        self.generation += 1;
+        self.poll_exit();
+        self.node.kill().await?;
+        self.kills += u64::from(self.condition.is_up());
+        self.condition = Condition::Killed;
+        Ok(())
+    }
+
+    pub(super) async fn pause(&mut self) -> Result<(), SupervisorError> {
+        self.check_up()?;
+        self.generation += 1;
+        if self.condition == Condition::Running {
+            self.node.pause().await?;
+            self.condition = Condition::Paused;
+            self.pauses += 1;
+        }
+        Ok(())
+    }
+
+    pub(super) fn resume(&mut self) -> Result<(), SupervisorError> {
+        self.check_up()?;
+        self.generation += 1;
+        self.node.resume()?;
+        self.condition = Condition::Running;
+        Ok(())
+    }
+
+    fn check_up(&mut self) -> Result<(), SupervisorError> {
+        self.poll_exit();
+        match self.condition.is_up() {
+            true => Ok(()),
+            false => Err(SupervisorError::NoProcess {
+                node: self.name.clone(),
+                condition: self.condition.clone(),
+            }),
+        }
+    }
+
+    /// Cuts the node's power, now or at a later sync.
+    pub(super) fn cut_power(&mut self, loss: PowerLoss) -> Result<(), SupervisorError> {
+        self.generation += 1;
+        self.node.as_child().ok_or_else(no_power)?.cut_power(loss)?;
+        // Only a running process can undo its writes.
+        if self.condition == Condition::Paused {
+            self.resume()?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn lost_power(&mut self) -> bool {
+        self.node.as_child().is_some_and(|child| child.lost_power())
+    }
+
+    /// Waits until the node has ended for lack of power, and returns how many of its changes were undone.
+    pub(super) async fn wait_for_power_loss(&mut self) -> io::Result<u64> {
+        if matches!(self.condition, Condition::Killed | Condition::Stopped) {
+            return Ok(0);
+        }
+        let child = self.node.as_child().ok_or_else(no_power)?;
+        let undone = child.wait_for_power_loss().await;
+        self.condition = Condition::Killed;
+        self.kills += u64::from(undone.is_ok());
+        undone
+    }
+}

@@ -1,0 +1,282 @@
+//! Starts, resets and stops the whole cluster, and waits for nodes.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use keyrum_consensus::readiness::Cause;
+use keyrum_node::key_stores::StandIns;
+use keyrum_node::output;
+use keyrum_peers::NodeName;
+use keyrum_types::Region;
+use tokio::time::{Instant, sleep};
+
+use super::error::{START_LIMIT, SupervisorError};
+use super::slot::Slot;
+use super::{Listeners, POLL_INTERVAL, QUORUM_LIMIT, Supervisor};
+use crate::Failure;
+use crate::host::Condition;
+use crate::protocol::ApiFaultRequest;
+use crate::run_file::{Addresses, remove_ready_file};
+
+/// How long a Region may have no leader at the start before that is reported.
+const LEADER_WAIT: Duration = Duration::from_secs(10);
+
+impl Supervisor {
+    /// Starts every node, waits until each Region has a leader, and provisions the cluster.
+    pub async fn start(self: &Arc<Self>, listeners: Listeners) -> Result<Addresses, Failure> {
+        self.listeners.get_or_init(|| listeners);
+        let nodes = self.folder().nodes();
+        self.start_nodes(&nodes).await?;
+        self.become_ready().await?;
+        self.ready.store(true, Ordering::SeqCst);
+        Ok(self.write_run_file()?)
+    }
+
+    /// Stops every node gracefully, and removes the files that locate the cluster.
+    pub async fn stop(&self) {
+        let _no_reset = self.resetting.read().await;
+        self.stop_nodes().await;
+        let _ = std::fs::remove_file(self.folder().run_file());
+    }
+
+    /// Begins the shutdown: cancels a reset, and removes the ready file, on which scripts rely while it exists.
+    pub fn withdraw(&self) {
+        self.closing.send_replace(true);
+        self.has_ready_file.store(false, Ordering::SeqCst);
+        let _ = remove_ready_file(self.settings.ready_file.as_deref());
+    }
+
+    /// Erases all keys and history, clears all faults, and starts the cluster again.
+    pub(super) async fn reset(self: &Arc<Self>) -> Result<(), SupervisorError> {
+        if !self.ready.swap(false, Ordering::SeqCst) {
+            return Err(SupervisorError::Busy);
+        }
+        let outcome = self.erase_and_start().await;
+        // A failed reset can be retried.
+        self.ready.store(true, Ordering::SeqCst);
+        outcome.map_err(SupervisorError::Reset)
+    }
+
+    async fn erase_and_start(self: &Arc<Self>) -> Result<(), Failure> {
+        let _exclusive = self.unless_closing(self.resetting.write()).await?;
+        self.host.close();
+        // Requests that a fault held back find no node any more.
+        self.api_faults(ApiFaultRequest::Lift(None)).await?;
+        self.stop_nodes().await;
+        let nodes = {
+            let mut folder = self.folder();
+            folder.reset(&*self.world.entropy)?;
+            StandIns::furnish(&self.world, folder.root())?;
+            folder.nodes()
+        };
+        self.start_nodes(&nodes).await?;
+        self.unless_closing(self.become_ready()).await??;
+        self.write_ready_file()?;
+        Ok(())
+    }
+
+    async fn unless_closing<T>(&self, work: impl Future<Output = T>) -> Result<T, Failure> {
+        let mut closing = self.closing.subscribe();
+        tokio::select! {
+            biased;
+            _ = closing.wait_for(|closing| *closing) => Err("the cluster is being stopped".into()),
+            done = work => Ok(done),
+        }
+    }
+
+    /// Starts nodes of the data directory concurrently. They may not respond yet when this returns.
+    pub(super) async fn start_nodes(&self, nodes: &[NodeName]) -> Result<(), SupervisorError> {
+        let mut starts = Vec::new();
+        for node in nodes {
+            let mut slots = self.slots();
+            let slot = slots.entry(node.clone()).or_insert_with(|| {
+                let hosted = self.host.clone().create(&self.folder(), node);
+                Arc::new(tokio::sync::Mutex::new(Slot::new(node.clone(), hosted)))
+            });
+            let slot = slot.clone();
+            starts.push(async move { slot.lock().await.restart().await });
+        }
+        join_all(starts)
+            .await
+            .into_iter()
+            .collect::<Result<(), _>>()?;
+        self.write_run_file()?;
+        Ok(())
+    }
+
+    async fn stop_nodes(&self) {
+        let slots = self.all_slots();
+        // No node stops before all have drained, because draining needs a quorum.
+        let drains = slots.iter().map(|slot| async move {
+            let mut slot = slot.lock().await;
+            let _ = slot.resume();
+            if slot.condition == Condition::Running {
+                let admin = self.admin(&slot.name);
+                slot.node.drain(admin).await;
+            }
+        });
+        join_all(drains).await;
+        let stops = slots.iter().map(|slot| async move {
+            if let Err(error) = slot.lock().await.stop().await {
+                output::remark(&format!(
+                    "keyrum: a node's process could not be stopped: {error}"
+                ));
+            }
+        });
+        join_all(stops).await;
+    }
+
+    async fn become_ready(self: &Arc<Self>) -> Result<(), Failure> {
+        self.host.settle().await?;
+        let regions: Vec<Region> = {
+            let folder = self.folder();
+            let regions = folder.record().regions.iter();
+            regions.map(|region| region.name.clone()).collect()
+        };
+        self.wait_for_leaders(&regions).await?;
+        self.finish_joining().await?;
+        let home = regions.first().map(|home| self.nodes_of(home));
+        let home = home.iter().flatten().map(|node| self.admin(node));
+        (self.settings.provision)(home.collect()).await?;
+        self.wait_for_readiness(self.node_names()).await;
+        Ok(())
+    }
+
+    async fn wait_for_leaders(&self, regions: &[Region]) -> Result<(), SupervisorError> {
+        let mut report_at = Some(Instant::now() + LEADER_WAIT);
+        for region in regions {
+            while !self.has_leader(region).await {
+                self.check_quorum(region).await?;
+                if report_at.take_if(|at| Instant::now() > *at).is_some() {
+                    output::remark(&format!(
+                        "keyrum: {region} has no leader yet, for want of a majority of its voters; `keyrum \
+                         cluster status` shows its nodes"
+                    ));
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until the running nodes are ready, then opens the endpoint. A node that stays silent or unready is
+    /// reported, and delays this only briefly.
+    pub(super) async fn wait_for_readiness(&self, nodes: Vec<NodeName>) {
+        join_all(nodes.iter().map(|node| self.wait_until_ready(node))).await;
+        self.host.open().await;
+    }
+
+    async fn wait_until_ready(&self, node: &NodeName) {
+        let respond_by = Instant::now() + START_LIMIT;
+        let mut ready_by = None;
+        while self.is_running(node).await {
+            match self
+                .admin(node)
+                .status()
+                .await
+                .map(|status| status.not_ready)
+            {
+                Ok(None) => return,
+                Ok(Some(why)) => {
+                    let by = *ready_by.get_or_insert_with(|| Instant::now() + QUORUM_LIMIT);
+                    if Instant::now() > by || !matches!(why.cause, Cause::Quorum | Cause::Lag) {
+                        let reason = why.reason;
+                        return output::remark(&format!(
+                            "keyrum: node {node} is not ready: {reason}"
+                        ));
+                    }
+                }
+                Err(_) if Instant::now() > respond_by => {
+                    let silent = self.silent(node);
+                    return output::remark(&format!(
+                        "keyrum: {silent}; others of its Region answer"
+                    ));
+                }
+                Err(_) => {}
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    pub(super) async fn has_leader(&self, region: &Region) -> bool {
+        for node in self.nodes_of(region) {
+            let status = self.admin(&node).status().await;
+            if status.is_ok_and(|status| status.leads_quorum()) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Fails if so many of a Region's nodes have exited that it can never elect a leader.
+    pub(super) async fn check_quorum(&self, region: &Region) -> Result<(), SupervisorError> {
+        let nodes = self.nodes_of(region);
+        let mut ended = 0;
+        for node in &nodes {
+            let slot = self.slot(node)?.lock_owned().await;
+            ended += usize::from(matches!(slot.condition, Condition::Ended(_)));
+        }
+        if ended * 2 < nodes.len() {
+            return Ok(());
+        }
+        Err(SupervisorError::NoQuorum {
+            region: region.clone(),
+            ended,
+            nodes: nodes.len(),
+            folder: self.folder().root().join(region.as_str()),
+        })
+    }
+
+    /// Waits until a node's own process responds, and not another one on its ports.
+    pub(super) async fn wait_until_up(&self, node: &NodeName) -> Result<(), SupervisorError> {
+        let deadline = Instant::now() + START_LIMIT;
+        loop {
+            if let Ok(status) = self.admin(node).status().await {
+                let own = self.slot(node)?.lock().await.node.pid();
+                if own.is_some() && own == status.process {
+                    return Ok(());
+                }
+            }
+            self.check_process(node).await?;
+            if Instant::now() > deadline {
+                return Err(self.silent(node));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn silent(&self, node: &NodeName) -> SupervisorError {
+        SupervisorError::Silent {
+            node: node.clone(),
+            output: self.output(node),
+        }
+    }
+
+    /// Waits until a node is down, and returns the cause.
+    pub(super) async fn gone(&self, node: &NodeName) -> SupervisorError {
+        loop {
+            if let Err(error) = self.check_process(node).await {
+                return error;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Fails unless a node is running or paused.
+    pub(super) async fn check_process(&self, node: &NodeName) -> Result<(), SupervisorError> {
+        let mut slot = self.slot(node)?.lock_owned().await;
+        slot.poll_exit();
+        let node = node.clone();
+        match slot.condition.clone() {
+            Condition::Running | Condition::Paused => Ok(()),
+            Condition::Ended(status) => Err(SupervisorError::Ended {
+                node,
+                status,
+                words: slot.exit_message(),
+            }),
+            condition => Err(SupervisorError::WrongCondition { node, condition }),
+        }
+    }
+}

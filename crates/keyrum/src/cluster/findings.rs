@@ -1,0 +1,104 @@
+//! The problems that `keyrum cluster status` lists below its table.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use keyrum_consensus::{ChannelStatus, NodeStatus};
+use keyrum_control::status::NodeReport;
+use keyrum_control::supervisor;
+use keyrum_peers::NodeName;
+use keyrum_types::{Region, UnixMillis};
+
+use super::readiness;
+use crate::certs;
+
+/// What waits for another Region, in words.
+fn waiting(region: &Region, channel: &ChannelStatus) -> String {
+    let (to, waiting) = (&channel.to, channel.waiting);
+    let mut text = format!("{region} -> {to}: {waiting} waiting");
+    if let Some(ms) = channel.oldest_ms {
+        let age = humantime::format_duration(Duration::from_secs(ms / 1000));
+        text.push_str(&format!(", the oldest for {age}"));
+    }
+    if let Some(error) = &channel.last_error {
+        text.push_str(&format!(": {error}"));
+    }
+    text + "\n"
+}
+
+/// What the table does not show: why a node stopped or ended, what is wrong with its certificate, members
+/// that are no voters, and messages for other Regions that wait.
+pub(super) fn findings(lines: &[NodeReport], now: UnixMillis) -> String {
+    let (mut text, mut keys, mut broken) = (String::new(), BTreeSet::new(), BTreeSet::new());
+    for line in lines {
+        if let Some(said) = &line.said {
+            text.push_str(&format!("{}: {said}\n", line.node));
+        }
+        let Some(status) = &line.status else { continue };
+        for reason in readiness::reasons(status) {
+            text.push_str(&format!("{}: {reason}\n", line.node));
+        }
+        // Nodes that share a file say the same of it.
+        if let Some(trouble) = &status.keys_trouble
+            && keys.insert((&status.region, &trouble.reason))
+        {
+            text.push_str(&match trouble.in_memory_only {
+                true => supervisor::in_memory_only(&status.region, &trouble.reason),
+                false => format!("{}: {}", status.region, trouble.reason),
+            });
+            text.push('\n');
+        }
+        for warning in status.tls.iter().flat_map(|p| certs::warnings(p, now)) {
+            text.push_str(&format!("{}: {warning}\n", line.node));
+        }
+    }
+    let regions: BTreeSet<Region> = lines
+        .iter()
+        .filter_map(|line| line.region().parse().ok())
+        .collect();
+    for region in &regions {
+        let in_region = |s: &&NodeStatus| s.region == region.as_str();
+        let leader = lines
+            .iter()
+            .filter_map(|line| line.status.as_ref())
+            .filter(in_region)
+            .max_by_key(|status| (status.term, status.leader == Some(status.node), status.node));
+        let channels = leader.map_or(&[][..], |status| &status.channels);
+        for channel in channels {
+            if channel.waiting > 0 {
+                text.push_str(&waiting(region, channel));
+            }
+            // Both say the same of it.
+            if let Some(reason) = channel.broken.as_ref().filter(|why| broken.insert(*why)) {
+                text.push_str(&format!("{region} and {}: {reason}\n", channel.to));
+            }
+        }
+        let Some(leader) = leader else {
+            text.push_str(&format!("{region}: no node answers\n"));
+            continue;
+        };
+        // Nobody knows who votes before there is a leader.
+        let nodes = lines.iter().filter_map(|line| line.node.parse().ok());
+        for node in nodes.filter(|node: &NodeName| node.region == *region) {
+            if leader.leader.is_none() || leader.voters.contains(&node.id) {
+                continue;
+            }
+            let mut own = lines.iter().filter(|line| line.node == node.to_string());
+            let has_left = own.any(|line| {
+                let status = line.status.as_ref();
+                status.is_some_and(|status| supervisor::has_left(status, leader))
+            });
+            text.push_str(&match has_left {
+                true => format!(
+                    "{node}: has left its Region's group; `keyrum cluster remove {node}` takes it out of the \
+                     cluster\n"
+                ),
+                false => format!(
+                    "{node}: has no vote in its Region's group; `keyrum cluster add {node}` finishes its \
+                     addition, `keyrum cluster remove {node}` takes it out\n"
+                ),
+            });
+        }
+    }
+    text
+}

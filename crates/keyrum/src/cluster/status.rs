@@ -1,0 +1,83 @@
+//! `keyrum cluster status`.
+
+use keyrum_consensus::NodeStatus;
+use keyrum_control::controller::Controller;
+use keyrum_control::status::NodeReport;
+use keyrum_node::output;
+use keyrum_runtime::World;
+
+use super::findings::findings;
+use super::{glance, readiness};
+use crate::{Failure, cli, place};
+
+/// Prints the status. With `check`, fails unless every node is ready.
+pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> {
+    let controller = place::controller(&args.target).await?;
+    if args.show.watch {
+        return glance::watch(&controller).await;
+    }
+    let lines = controller.status().await?.nodes;
+    if args.show.json {
+        output::print(&format!("{}\n", serde_json::to_string_pretty(&lines)?))?;
+    } else {
+        let mut findings = findings(&lines, World::real().clock.now());
+        if matches!(&controller, Controller::Local(local) if !local.directory.join("cluster.json").exists())
+        {
+            findings.push_str(
+                "cluster.json is gone: the cluster writes it again within a second, or its output says why it \
+                 cannot, and it does not stop before\n",
+            );
+        }
+        output::print(&format!("{}{findings}", table(&lines)))?;
+    }
+    if check {
+        readiness::check(&lines)?;
+    }
+    Ok(())
+}
+
+const HEADINGS: [&str; 12] = [
+    "NODE",
+    "PROCESS",
+    "ROLE",
+    "TERM",
+    "LEADER",
+    "LOG",
+    "COMMITTED",
+    "APPLIED",
+    "SNAPSHOT",
+    "KEYS",
+    "DIGEST",
+    "READY",
+];
+
+fn table(lines: &[NodeReport]) -> String {
+    let number = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |n| n.to_string());
+    let mut rows = vec![HEADINGS.map(str::to_owned)];
+    for line in lines {
+        let of = |get: &dyn Fn(&NodeStatus) -> String| {
+            line.status.as_ref().map_or_else(|| "-".to_owned(), get)
+        };
+        rows.push([
+            line.node.clone(),
+            line.process.clone(),
+            of(&|s| format!("{:?}", s.role).to_lowercase()),
+            of(&|s| s.term.to_string()),
+            of(&|s| number(s.leader)),
+            of(&|s| number(s.last_log)),
+            of(&|s| number(s.committed)),
+            of(&|s| number(s.applied)),
+            of(&|s| number(s.snapshot)),
+            of(&|s| s.keys.to_string()),
+            of(&|s| {
+                format!(
+                    "{}@{}",
+                    s.digest.get(..12).unwrap_or(&s.digest),
+                    s.digest_index
+                )
+            }),
+            readiness::cell(line),
+        ]);
+    }
+    output::columns(&rows)
+}

@@ -1,0 +1,51 @@
+//! Creates the console that the flags request.
+
+use std::sync::Arc;
+
+use keyrum_control::console;
+use keyrum_control::controller::LocalCluster;
+use keyrum_node::data::DataFolder;
+use keyrum_node::topology::{Credentials, Topology};
+use keyrum_peers::NodeName;
+use keyrum_runtime::World;
+use keyrum_server::console::{Access, Console};
+
+use crate::{Failure, cli};
+
+/// Returns who may use the console, or `None` if there is none. With declared credentials, it requires the admin token
+/// of `node`.
+pub(crate) fn access(
+    flags: &cli::Console,
+    topology: &Topology,
+    folder: &DataFolder,
+    node: &NodeName,
+) -> Result<Option<Access>, Failure> {
+    if flags.no_console {
+        return Ok(None);
+    }
+    let operator = match topology.credentials {
+        Credentials::Any => None,
+        Credentials::Declared => {
+            let file = std::path::absolute(folder.admin_token(node))?;
+            let token = std::fs::read_to_string(&file)
+                .map_err(|error| format!("{}: {error}", file.display()))?;
+            Some((file.display().to_string(), token))
+        }
+    };
+    Ok(Some(Access {
+        shared: flags.share_console,
+        operator,
+        ..Access::default()
+    }))
+}
+
+/// Creates the console of a cluster.
+pub(crate) fn create(
+    world: &World,
+    topology: &Topology,
+    cluster: &LocalCluster,
+    access: Access,
+) -> Arc<Console> {
+    let mock_stores = topology.key_stores.stand_ins.told();
+    console::new(world, cluster.clone(), mock_stores, access)
+}

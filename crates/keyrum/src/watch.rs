@@ -1,0 +1,88 @@
+//! `--watch`: redraws a status once a second.
+
+use std::io::{self, IsTerminal};
+use std::time::Duration;
+
+use keyrum_node::output;
+use rustix::termios::tcgetwinsize;
+use tokio::time::{Instant, sleep_until};
+
+use crate::Failure;
+use crate::signals::Signals;
+
+/// How often it is drawn.
+const EVERY: Duration = Duration::from_secs(1);
+
+/// A screen of its own, without a cursor; and back to what was there before.
+/// Source: xterm's control sequences, private modes 1049 and 25.
+const ENTER: &str = "\x1b[?1049h\x1b[?25l";
+const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
+/// To the first line, the rest of a line, and all below.
+const HOME: &str = "\x1b[H";
+const REST_OF_LINE: &str = "\x1b[K";
+const BELOW: &str = "\x1b[J";
+
+/// A terminal that is given back as it was, however this ends.
+struct Screen;
+
+impl Screen {
+    fn enter() -> Self {
+        output::say_styled(ENTER, "");
+        Self
+    }
+
+    fn draw(&self, text: &str) {
+        // A window that is too low keeps the beginning.
+        let rows = tcgetwinsize(io::stdout()).map_or(24, |size| usize::from(size.ws_row));
+        output::say_styled(HOME, "");
+        let lines: Vec<_> = text.lines().take(rows.max(2) - 1).collect();
+        for line in lines {
+            output::say(line);
+            output::say_styled(REST_OF_LINE, "\n");
+        }
+        output::say_styled(BELOW, "");
+    }
+}
+
+impl Drop for Screen {
+    fn drop(&mut self) {
+        output::say_styled(LEAVE, "");
+    }
+}
+
+/// Prints a status once. With `watch`, repeats that until an interrupt, or until the output is closed.
+pub(crate) async fn show(
+    watch: bool,
+    mut render: impl AsyncFnMut() -> Result<String, Failure>,
+) -> Result<(), Failure> {
+    if !watch {
+        return Ok(output::print(&render().await?)?);
+    }
+    let mut signals = Signals::catch()?;
+    // A wrong data directory fails at once, as it does without `--watch`.
+    let mut text = render().await?;
+    let screen = io::stdout().is_terminal().then(Screen::enter);
+    loop {
+        let next = Instant::now() + EVERY;
+        match &screen {
+            Some(screen) => screen.draw(&format!("{text}\nCtrl-C ends this.\n")),
+            None if !print(&text)? => return Ok(()),
+            None => {}
+        }
+        let rendered = tokio::select! {
+            () = signals.next() => return Ok(()),
+            rendered = async { sleep_until(next).await; render().await } => rendered,
+        };
+        // The cluster may come back.
+        text = rendered.unwrap_or_else(|failure| format!("{failure}\n"));
+    }
+}
+
+/// Prints a part, with an empty line behind it; false if nobody reads.
+fn print(text: &str) -> io::Result<bool> {
+    use std::io::Write;
+    let mut out = output::UntilClosed::new(io::stdout().lock());
+    let text = keyrum_types::visible(text).into_owned();
+    writeln!(out, "{text}").and_then(|()| out.flush())?;
+    Ok(!out.is_closed())
+}

@@ -1,0 +1,49 @@
+//! Client faults for requests that reach a node without a socket.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use keyrum_runtime::{BoxFuture, BoxStream};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+
+use super::condition::Other;
+use super::{Direction, Faults};
+
+/// The size assumed for the head of an HTTP message, in bytes.
+const HEAD_BYTES: usize = 400;
+
+const BUFFER_BYTES: usize = 64 << 10;
+
+impl Faults {
+    /// Returns whether any fault affects the node's clients.
+    pub fn affects_clients(&self) -> bool {
+        self.affects_clients.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether a fault partitions the node from its clients, in either direction.
+    pub fn cuts_clients(&self) -> bool {
+        self.cuts_clients.load(Ordering::Relaxed)
+    }
+
+    /// Waits until a request (`In`) or a response with a body of this length has crossed a client's connection. The
+    /// connection is in memory, and faults act on it as they do on a socket.
+    pub fn cross_client_link(
+        self: &Arc<Self>,
+        way: Direction,
+        length: usize,
+    ) -> BoxFuture<'static, ()> {
+        let (client, node) = duplex(BUFFER_BYTES);
+        let client: BoxStream = Box::new(client);
+        let (node, _) = self.wrap(Box::new(node), Some(Other::Clients));
+        let (mut from, mut to) = match way {
+            Direction::In => (client, node),
+            Direction::Out | Direction::Both => (node, client),
+        };
+        Box::pin(async move {
+            let sent = vec![0; HEAD_BYTES + length];
+            let mut received = sent.clone();
+            // Neither end closes meanwhile, so neither fails.
+            let _ = tokio::join!(from.write_all(&sent), to.read_exact(&mut received));
+        })
+    }
+}

@@ -1,0 +1,351 @@
+//! Every control operation and fault in every run mode. Each either has its effect on a client, or is rejected with
+//! the cause.
+
+use std::time::Duration;
+
+use keyrum_tests::http::Raw;
+use keyrum_tests::sdk::{HERE, THERE};
+use keyrum_tests::wait;
+use serde_json::{Value, json};
+
+use super::site::{Mode, Site};
+
+const NEEDS_SUPERVISOR: &str = "needs `keyrum dev` or `keyrum cluster up`";
+const IN_LAB: &str = "`keyrum lab run` checks one history";
+
+/// Catches an operation that `keyrum dev` accepts without an effect.
+#[tokio::test(flavor = "multi_thread")]
+async fn dev_keeps_the_contract() {
+    contract(Mode::Dev).await;
+}
+
+/// Catches an operation that `keyrum cluster up` accepts without an effect.
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_up_keeps_the_contract() {
+    contract(Mode::ClusterUp).await;
+}
+
+/// Catches an operation that standalone nodes accept without an effect.
+#[tokio::test(flavor = "multi_thread")]
+async fn standalone_nodes_keep_the_contract() {
+    contract(Mode::Standalone).await;
+}
+
+/// Catches an operation of a program under `keyrum lab run` that does not affect that program.
+#[tokio::test(flavor = "multi_thread")]
+async fn lab_run_keeps_the_contract() {
+    contract(Mode::Lab).await;
+}
+
+async fn contract(mode: Mode) {
+    let mut site = Site::start(mode).await;
+    // The quick operations run both ways. Both end in the same code, so one way is enough for the slow ones.
+    for over_http in [false, true] {
+        site.over_http = over_http;
+        api_faults(&site).await;
+        key_store_faults(&site).await;
+        clock(&site).await;
+    }
+    client_faults(&site).await;
+    partitions(&site).await;
+    processes(&site).await;
+    disks(&site).await;
+    site.over_http = false;
+    console_heals_all(&site).await;
+    corruption_and_membership(&site).await;
+    regions(&site).await;
+    copy(&site).await;
+    reset(&site).await;
+    stop(&site).await;
+}
+
+async fn error_of(site: &Site, operation: &str, body: &Value) -> Value {
+    site.call(operation, body).await.json()["__type"].take()
+}
+
+async fn api_faults(site: &Site) {
+    if site.mode == Mode::Standalone {
+        return site
+            .rejects("fault answer ThrottlingException", NEEDS_SUPERVISOR)
+            .await;
+    }
+    let mut keys = Vec::new();
+    for _ in 0..2 {
+        let key = site.succeeds("CreateKey", &json!({})).await;
+        keys.push(json!({ "KeyId": key["KeyMetadata"]["KeyId"] }));
+    }
+    let id = keys[0]["KeyId"].as_str().unwrap();
+    let injected = site
+        .run(&format!(
+            "fault answer ThrottlingException DescribeKey --key {id}"
+        ))
+        .await;
+    assert!(injected.starts_with("fault 1:"), "{injected}");
+    wait::until_true("throttling", wait::LONG, async || {
+        error_of(site, "DescribeKey", &keys[0]).await == "ThrottlingException"
+    })
+    .await;
+    site.succeeds("DescribeKey", &keys[1]).await;
+    assert!(
+        site.run("fault status")
+            .await
+            .contains("ThrottlingException")
+    );
+    site.run("fault heal 1").await;
+    site.succeeds("DescribeKey", &keys[0]).await;
+    site.rejects("fault heal 1", "there is no fault 1").await;
+}
+
+async fn key_store_faults(site: &Site) {
+    if site.mode == Mode::Standalone {
+        return site.rejects("fault store garbage", "no stand-ins").await;
+    }
+    let way = if site.over_http { "http" } else { "data" };
+    let store = json!({
+        "CustomKeyStoreName": way, "CustomKeyStoreType": "EXTERNAL_KEY_STORE",
+        "XksProxyConnectivity": "PUBLIC_ENDPOINT",
+        "XksProxyUriEndpoint": "https://xks.keyrum.internal", "XksProxyUriPath": format!("/{way}/kms/xks/v1"),
+        "XksProxyAuthenticationCredential": {
+            "AccessKeyId": "KEYRUMSTANDINPROXY22",
+            "RawSecretAccessKey": "TheStandInProxyOfKeyrumTakesThisSecretFromEverybody",
+        },
+    });
+    site.run("fault store refuses=AccessDeniedException").await;
+    let error = error_of(site, "CreateCustomKeyStore", &store).await;
+    assert!(error.as_str().unwrap().starts_with("XksProxy"), "{error}");
+    site.heal().await;
+    site.succeeds("CreateCustomKeyStore", &store).await;
+}
+
+async fn clock(site: &Site) {
+    let key = site.succeeds("CreateKey", &json!({})).await;
+    let key = json!({ "KeyId": key["KeyMetadata"]["KeyId"] });
+    site.succeeds("ScheduleKeyDeletion", &key).await;
+    assert!(
+        site.run("clock advance 31d")
+            .await
+            .contains("1 key deleted")
+    );
+    assert_eq!(
+        error_of(site, "DescribeKey", &key).await,
+        "NotFoundException"
+    );
+    assert_eq!(site.run("clock level").await, "no clock is behind\n");
+}
+
+async fn client_faults(site: &Site) {
+    // Each slows a request by at least 200 ms.
+    for fault in ["delay 200ms", "bandwidth 8kbit", "lose 100%"] {
+        site.run(&format!("fault {fault} {HERE} --clients")).await;
+        let latency = site.latency("ListKeys").await;
+        assert!(
+            latency >= Duration::from_millis(200),
+            "{fault}: {latency:?}"
+        );
+        site.heal().await;
+    }
+    site.run("fault cut us-east-1/1 --clients").await;
+    site.accepts_writes().await;
+    site.run(&format!("fault cut {HERE} --clients")).await;
+    site.rejects_writes("the Region is cut from its clients")
+        .await;
+    assert_eq!(site.health().await, 503);
+    site.heal().await;
+}
+
+async fn partitions(site: &Site) {
+    site.run("fault cut us-east-1/1").await;
+    site.run("fault cut us-east-1/2 us-east-1/3").await;
+    site.rejects_writes("no two nodes are connected").await;
+    site.heal().await;
+}
+
+async fn processes(site: &Site) {
+    if site.mode == Mode::Standalone {
+        for line in [
+            "fault kill",
+            "fault pause",
+            "cluster restart",
+            "cluster resume",
+        ] {
+            site.rejects(&format!("{line} us-east-1/1"), NEEDS_SUPERVISOR)
+                .await;
+        }
+        return;
+    }
+    site.run("fault kill us-east-1/1").await;
+    site.run("cluster pause us-east-1/2").await;
+    site.rejects_writes("one node is left").await;
+    site.run("cluster resume us-east-1/2").await;
+    site.accepts_writes().await;
+    site.run("cluster restart us-east-1/1").await;
+    site.run("fault pause us-east-1/3 --for 300ms").await;
+    site.is_ready().await;
+}
+
+async fn disks(site: &Site) {
+    for id in 1..=3 {
+        site.run(&format!("fault error us-east-1/{id} slow=300ms"))
+            .await;
+    }
+    assert!(site.latency("CreateKey").await >= Duration::from_millis(300));
+    site.heal().await;
+    for id in [1, 2] {
+        site.run(&format!("fault error us-east-1/{id} full")).await;
+    }
+    // The log's file has some space allocated in advance.
+    let large = json!({ "Description": "x".repeat(8000) });
+    wait::until_true("a failed write", wait::LONG, async || {
+        site.call("CreateKey", &large)
+            .await
+            .status
+            .is_server_error()
+    })
+    .await;
+    site.heal().await;
+    // A failed sync ends a node's process, which only a supervisor starts again.
+    if site.mode == Mode::Standalone {
+        return;
+    }
+    for id in [1, 2] {
+        site.run(&format!("fault error us-east-1/{id} sync")).await;
+    }
+    site.rejects_writes("two disks fail").await;
+    wait::until_true("the end of both nodes", wait::LONG, async || {
+        let status = site.run("cluster status").await;
+        site.mode == Mode::Dev || status.matches(" ended (").count() == 2
+    })
+    .await;
+    site.heal().await;
+}
+
+async fn console_heals_all(site: &Site) {
+    if !matches!(site.mode, Mode::Dev | Mode::ClusterUp) {
+        return;
+    }
+    for fault in [
+        "answer ThrottlingException",
+        "store garbage",
+        "cut us-east-1/1",
+        "kill us-east-1/2",
+    ] {
+        site.run(&format!("fault {fault}")).await;
+    }
+    let page = Raw::beside("GET", "console/")
+        .send(&site.endpoint)
+        .await
+        .unwrap();
+    let page = page.text();
+    let (_, token) = page.split_once(r#"name="keyrum-token" content=""#).unwrap();
+    let mut heal = Raw::beside("POST", "console/nodes").header("x-keyrum-console", &token[..64]);
+    heal.body = br#"{"do":"heal"}"#.into();
+    let healed = heal.send(&site.endpoint).await.unwrap();
+    assert_eq!(healed.status, 200, "{}", healed.text());
+    assert_eq!(site.run("fault status").await, "no fault is in force\n");
+    site.is_ready().await;
+}
+
+async fn corruption_and_membership(site: &Site) {
+    if site.mode == Mode::Standalone {
+        for line in [
+            "cluster add us-east-1/4",
+            "cluster remove us-east-1/3",
+            "fault error us-east-1/3 --flip",
+        ] {
+            site.rejects(line, NEEDS_SUPERVISOR).await;
+        }
+        return;
+    }
+    site.rejects("fault error us-east-1/3 --flip", "nothing was damaged")
+        .await;
+    site.run("fault kill us-east-1/3").await;
+    let mark = site.data.join(HERE).join("node-3/store/mark");
+    for corruption in ["flip", "tear"] {
+        let before = std::fs::read(&mark).unwrap();
+        site.run(&format!("fault error us-east-1/3 --{corruption}=mark"))
+            .await;
+        assert_ne!(std::fs::read(&mark).unwrap(), before, "{corruption}");
+    }
+    site.accepts_writes().await;
+    site.run("cluster remove us-east-1/3").await;
+    site.run("cluster add us-east-1/4").await;
+    // Only the new node can complete the quorum.
+    site.run("fault kill us-east-1/1").await;
+    site.accepts_writes().await;
+    site.heal().await;
+}
+
+async fn regions(site: &Site) {
+    let add = format!("cluster add-region {THERE} --nodes 1");
+    match site.mode {
+        Mode::Standalone => site.rejects(&add, NEEDS_SUPERVISOR).await,
+        Mode::Lab => site.rejects(&add, IN_LAB).await,
+        Mode::Dev | Mode::ClusterUp => {
+            site.run(&add).await;
+            assert_eq!(
+                site.call_in(THERE, "CreateKey", &json!({})).await.status,
+                200
+            );
+            // The new Region has the clock that was moved before.
+            assert_eq!(site.run("clock level").await, "no clock is behind\n");
+        }
+    }
+}
+
+async fn copy(site: &Site) {
+    let to = site.cluster.folder().join("copy");
+    let copy = format!("cluster copy --to {}", to.display());
+    match site.mode {
+        Mode::Dev => site.rejects(&copy, "runs in one process").await,
+        Mode::Standalone => site.rejects(&copy, "stop").await,
+        Mode::ClusterUp | Mode::Lab => {
+            site.run(&copy).await;
+            assert!(to.join(HERE).join("node-4/store").is_dir());
+        }
+    }
+}
+
+async fn reset(site: &Site) {
+    let supported = matches!(site.mode, Mode::Dev | Mode::ClusterUp);
+    if supported {
+        for fault in [
+            "answer ThrottlingException",
+            "store garbage",
+            "kill us-east-1/2",
+        ] {
+            site.run(&format!("fault {fault}")).await;
+        }
+    }
+    let response = Raw::beside("POST", "reset")
+        .send(&site.endpoint)
+        .await
+        .unwrap();
+    let text = response.text();
+    assert_eq!(response.status == 200, supported, "{text}");
+    if !supported {
+        assert!(
+            text.contains(NEEDS_SUPERVISOR) || text.contains(IN_LAB),
+            "{text}"
+        );
+        return;
+    }
+    for region in [HERE, THERE] {
+        let keys = site.call_in(region, "ListKeys", &json!({})).await;
+        assert_eq!(keys.json()["Keys"], json!([]), "{}", keys.text());
+    }
+    assert_eq!(site.run("fault status").await, "no fault is in force\n");
+    // The node that was added is a member again.
+    site.is_ready().await;
+}
+
+async fn stop(site: &Site) {
+    match site.mode {
+        Mode::Standalone => site.rejects("cluster stop", NEEDS_SUPERVISOR).await,
+        Mode::Lab => site.rejects("cluster stop", IN_LAB).await,
+        Mode::Dev | Mode::ClusterUp => {
+            site.run("cluster stop").await;
+            let request = Raw::beside("GET", "live");
+            assert!(request.send(&site.endpoint).await.is_err());
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! The control API as a test in another language uses it, and who may not use it.
+
+use keyrum_tests::http::Raw;
+use keyrum_tests::sdk::HERE;
+use keyrum_tests::{Cluster, Dev, Shape};
+use serde_json::{Value, json};
+
+const IDENTITIES: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../cluster-config/identities.toml"
+);
+
+async fn send(endpoint: &str, method: &'static str, path: &str, body: &str) -> (u16, Value) {
+    let mut request = Raw::beside(method, path);
+    request.body = body.into();
+    let response = request.send(endpoint).await.unwrap();
+    (response.status.as_u16(), response.json())
+}
+
+/// Fails unless a value has exactly the fields that its schema lists, at every depth that the schema describes.
+fn conforms(value: &Value, schema: &Value, api: &Value) {
+    if let Some(reference) = schema["$ref"].as_str() {
+        return conforms(value, api.pointer(&reference[1..]).unwrap(), api);
+    }
+    for item in value.as_array().into_iter().flatten() {
+        conforms(item, &schema["items"], api);
+    }
+    for (name, field) in value.as_object().into_iter().flatten() {
+        match schema.get("properties") {
+            Some(known) => conforms(field, known.get(name).expect(name), api),
+            None => conforms(field, &schema["additionalProperties"], api),
+        }
+    }
+    for name in schema["required"].as_array().into_iter().flatten() {
+        assert!(
+            value.get(name.as_str().unwrap()).is_some(),
+            "{name} in {value}"
+        );
+    }
+}
+
+/// Catches a documented operation that does not exist, and a response that differs from the OpenAPI file.
+#[tokio::test(flavor = "multi_thread")]
+async fn every_documented_operation_responds_as_documented() {
+    let dev = Dev::start(&["--ephemeral", "--regions", HERE]).await;
+    let endpoint = &dev.ready.endpoint;
+    let (_, api) = send(endpoint, "GET", "openapi.json", "").await;
+    let steps = [
+        (
+            "POST",
+            "faults",
+            r#"{"fault":"delay","targets":["us-east-1/leader"],"by_ms":1}"#,
+        ),
+        (
+            "POST",
+            "faults",
+            r#"{"fault":"answer","answer":{"error":"ThrottlingException"}}"#,
+        ),
+        (
+            "POST",
+            "faults",
+            "\u{feff}{\"fault\":\"store-slow\",\"by_ms\":5,\"for_ms\":600000}\r\n",
+        ),
+        ("GET", "faults", ""),
+        ("DELETE", "faults/{number}", ""),
+        ("DELETE", "faults", ""),
+        ("POST", "clock/advance", r#"{"by_ms":1000}"#),
+        ("POST", "clock/level", ""),
+        ("POST", "nodes", r#"{"do":"kill","node":"us-east-1/1"}"#),
+        ("GET", "nodes", ""),
+        ("POST", "reset", ""),
+        ("GET", "health", ""),
+        ("GET", "live", ""),
+        ("GET", "openapi.json", ""),
+    ];
+    for (method, path, body) in steps {
+        let (status, response) = send(endpoint, method, &path.replace("{number}", "2"), body).await;
+        assert_eq!(status, 200, "{method} {path}: {response}");
+        let operation = &api["paths"][format!("/_keyrum/{path}")][method.to_lowercase()];
+        let schema = &operation["responses"]["200"]["content"]["application/json"]["schema"];
+        assert!(schema.is_object(), "{method} {path} is not documented");
+        conforms(&response, schema, &api);
+    }
+    for (path, operations) in api["paths"].as_object().unwrap() {
+        for method in operations.as_object().unwrap().keys() {
+            let is_step = |step: &(&str, &str, &str)| {
+                step.0.eq_ignore_ascii_case(method) && path.ends_with(step.1)
+            };
+            assert!(steps.iter().any(is_step), "{method} {path} is not tested");
+        }
+    }
+}
+
+/// Catches a mistaken request that injects something else, and an error that does not name the mistake.
+#[tokio::test(flavor = "multi_thread")]
+async fn mistakes_are_named_and_inject_nothing() {
+    let dev = Dev::start(&["--ephemeral", "--regions", HERE]).await;
+    let endpoint = &dev.ready.endpoint;
+    let one = "us-east-1/1";
+    for (body, cause) in [
+        (json!([]), "invalid"),
+        (json!({ "fault": "melt" }), "melt"),
+        (
+            json!({ "fault": "kill", "node": one, "for": "1s" }),
+            "`for`",
+        ),
+        (json!({ "fault": "kill", "node": one, "for_ms": 0 }), "1 ms"),
+        (
+            json!({ "fault": "kill", "node": one, "for_ms": u64::MAX }),
+            "100 years",
+        ),
+        (
+            json!({ "fault": "kill", "node": "us-east-1/9" }),
+            "no node us-east-1/9",
+        ),
+        (json!({ "fault": "cut", "targets": [] }), "one or two"),
+        (
+            json!({ "fault": "cut", "targets": [one, one, one] }),
+            "one or two",
+        ),
+        (
+            json!({ "fault": "cut", "targets": [HERE], "shape": "halves", "clients": true }),
+            "omit",
+        ),
+        (
+            json!({ "fault": "lose", "targets": [one], "share": 5 }),
+            "at most 1",
+        ),
+        (
+            json!({ "fault": "answer", "answer": { "error": "Oops" } }),
+            "Oops",
+        ),
+        (
+            json!({ "fault": "answer", "answer": "silence", "region": "eu-west-1" }),
+            "no Region",
+        ),
+        (json!({ "fault": "store-garbage", "by_ms": 1 }), "`by_ms`"),
+        (
+            json!({ "fault": "store-slow", "by_ms": u64::MAX }),
+            "5 minutes",
+        ),
+    ] {
+        let (status, response) = send(endpoint, "POST", "faults", &body.to_string()).await;
+        let error = response["error"].as_str().unwrap_or_default();
+        assert!(
+            status == 400 && error.contains(cause),
+            "{body}: {status} {response}"
+        );
+    }
+    for path in ["faults/1", "faults/x", "faults/", "reset"] {
+        assert_eq!(send(endpoint, "DELETE", path, "").await.0, 404, "{path}");
+    }
+    assert_eq!(
+        send(endpoint, "POST", "clock/advance", r#"{"by_ms":0}"#)
+            .await
+            .0,
+        400
+    );
+    assert_eq!(
+        send(endpoint, "GET", "faults", "").await.1["faults"],
+        json!([])
+    );
+    assert_eq!(dev.health().await["status"], "ok");
+}
+
+/// Catches a web page that can inject faults, and a cluster beyond a loopback test cluster that needs no token.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_programs_reach_it_and_only_on_test_clusters() {
+    let dev = Dev::start(&["--ephemeral", "--regions", HERE, "--nodes", "1"]).await;
+    for (name, value) in [
+        ("origin", "http://pages.example"),
+        ("sec-fetch-site", "cross-site"),
+    ] {
+        let request = Raw::beside("DELETE", "faults").header(name, value);
+        assert_eq!(request.send(&dev.ready.endpoint).await.unwrap().status, 403);
+    }
+    let node = dev.ready.nodes().next().unwrap();
+    assert_eq!(send(&node.api, "POST", "reset", "").await.0, 404);
+
+    let plain = Shape::one_region(1);
+    let arguments = ["--bind", "0.0.0.0"].map(str::to_owned).into();
+    for (shape, cause) in [
+        (
+            Shape {
+                test_cluster: false,
+                ..plain.clone()
+            },
+            "not a test cluster",
+        ),
+        (
+            Shape {
+                credentials: "declared",
+                lines: format!("identities = {IDENTITIES:?}"),
+                ..plain.clone()
+            },
+            "declared credentials",
+        ),
+        (
+            Shape {
+                arguments,
+                ..plain.clone()
+            },
+            "other machines",
+        ),
+    ] {
+        let cluster = Cluster::up(&shape).await;
+        let endpoint = cluster.endpoint().replace("0.0.0.0", "127.0.0.1");
+        for (method, path) in [("POST", "reset"), ("GET", "nodes"), ("DELETE", "faults")] {
+            let (status, response) = send(&endpoint, method, path, "").await;
+            let error = response["error"].as_str().unwrap_or_default();
+            assert!(status == 403 && error.contains(cause), "{path}: {response}");
+        }
+        let mut reset = Raw::beside("POST", "");
+        reset.path = "/_localstack/state/reset".to_owned();
+        assert_eq!(reset.send(&endpoint).await.unwrap().status, 403);
+    }
+}

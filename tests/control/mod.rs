@@ -1,0 +1,6 @@
+//! The control plane: one contract for every run mode, and the HTTP API's guards.
+
+mod contract;
+mod discovery;
+mod http;
+mod site;
