@@ -30,36 +30,15 @@ run: tools
 dist: tools
 	packages/dist.sh $(KEYRUM)
 
-# All tests are built with `--workspace`: of one package alone, others have other features and are built again.
-#
-# Everything but the long fault runs. The tests start the binary and preload the library built here.
-# Where there is the openssl program, it judges what is made here, and the other way round.
-# Property tests try the same cases each time; PROPTEST_RNG_SEED=2 has them try others.
-test: export PROPTEST_RNG_SEED ?= 1
+# Everything but the long fault runs. It ends with a list of the tests that this machine cannot run.
 test: tools
-	$(CARGO) build --workspace
-	$(BUILT) $(CARGO) test --workspace
-	@if openssl version 2>/dev/null | grep -q '^OpenSSL 3' && command -v python3 >/dev/null; then \
-	  $(CARGO) test --workspace --lib -- --ignored openssl_ && \
-	  $(BUILT) $(CARGO) test --workspace --test api -- --ignored --skip boto3_; \
-	else \
-	  echo "make: openssl 3 or python3 is not here; what is checked against openssl is left out" >&2; \
-	fi
-	@if command -v aws >/dev/null && python3 -c 'import boto3' 2>/dev/null; then \
-	  $(CARGO) test --workspace --lib -- --ignored boto3_ && \
-	  $(BUILT) $(CARGO) test --workspace --test api --test lab -- --ignored boto3_; \
-	else \
-	  echo "make: boto3 or the AWS CLI is not here; what is checked with them is left out" >&2; \
-	fi
-	@$(BUILT) clients/test.sh
-	@{ $(HAS_BROWSER); } >/dev/null || \
-	  echo "make: chromium is not here; what the lab's report looks like in a browser is left out (make browser)" >&2
+	CARGO=$(CARGO) tests/run.sh
 
 # The long fault runs, the optimized packages with the limit on the image's size, and
 # `cargo install` from a git URL, which builds everything anew.
 test-long: tools
 	$(CARGO) build --workspace
-	$(BUILT) $(CARGO) test --workspace --test cluster --test powerloss --test regions -- --ignored
+	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored cluster:: power::nodes:: regions::
 	$(CARGO) test --workspace --test sim -- --ignored many_
 	python3 -m pip install --quiet --disable-pip-version-check --upgrade --target $(TARGET)/boto3 boto3
 	PYTHONPATH=$(TARGET)/boto3 python3 packages/try.py source
