@@ -1,7 +1,7 @@
 //! How to reach the other nodes of the group, and what they have said.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use keyrum_peers::{Links, NodeName, PeerClient, Purpose};
@@ -46,6 +46,9 @@ pub(crate) struct Directory {
     configured: BTreeMap<NodeId, String>,
     learned: Mutex<BTreeMap<NodeId, String>>,
     clients: Mutex<BTreeMap<(NodeId, Purpose), PeerClient>>,
+    /// Set at shutdown. After a reset, a node of a new cluster may listen at a peer's address, and would take this
+    /// node's handshake for proof that its own domain key is wrong.
+    closed: AtomicBool,
     pub(crate) links: Links,
     world: World,
     me: std::sync::Weak<Directory>,
@@ -62,6 +65,7 @@ impl Directory {
             configured: config.peers.clone(),
             learned: Mutex::default(),
             clients: Mutex::default(),
+            closed: AtomicBool::new(false),
             links,
             world,
             me: me.clone(),
@@ -73,7 +77,15 @@ impl Directory {
         lock(&self.learned).insert(node, addr.to_owned());
     }
 
+    /// Prevents new connections to the other nodes of the group.
+    pub(crate) fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+    }
+
     fn addr(&self, node: NodeId) -> Option<String> {
+        if self.closed.load(Ordering::Acquire) {
+            return None;
+        }
         self.configured
             .get(&node)
             .cloned()

@@ -27,6 +27,7 @@ impl Group {
     /// the group stop, and whoever took over would be gone too.
     pub async fn shutdown_with_all(&self) {
         self.inner.closing.send_replace(true);
+        self.inner.directory.close();
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(%error, "the consensus layer ended badly");
         }

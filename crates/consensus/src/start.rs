@@ -213,15 +213,25 @@ impl Group {
             let (inner, closing) = (group.inner.clone(), group.inner.closing.subscribe());
             spawn(async move { inner.ask_until_settled(closing).await });
         }
-        if founds_alone {
-            group.found_if_first().await?;
-        }
-        if group.inner.voters() == BTreeSet::from([group.node()]) {
-            // Alone in its group, it need not wait for others to speak up.
-            let elected = group.inner.raft.trigger().elect(false).await;
-            elected.map_err(|error| StartError::Raft(error.to_string()))?;
+        if let Err(error) = group.begin(founds_alone).await {
+            // Its tasks would keep the peer port.
+            group.shutdown_with_all().await;
+            return Err(error);
         }
         Ok(group)
+    }
+
+    /// Bootstraps the group if `founds_alone`, and starts an election if this node is the only voter.
+    async fn begin(&self, founds_alone: bool) -> Result<(), StartError> {
+        if founds_alone {
+            self.found_if_first().await?;
+        }
+        if self.inner.voters() == BTreeSet::from([self.node()]) {
+            // Alone in its group, it need not wait for others to speak up.
+            let elected = self.inner.raft.trigger().elect(false).await;
+            elected.map_err(|error| StartError::Raft(error.to_string()))?;
+        }
+        Ok(())
     }
 
     /// Founds the group: the lowest of its nodes does, once.
