@@ -321,7 +321,7 @@ async fn reset(site: &Site) {
         .await
         .unwrap();
     let text = response.text();
-    assert_eq!(response.status == 200, supported, "{text}");
+    assert_eq!(response.status, if supported { 200 } else { 409 }, "{text}");
     if !supported {
         assert!(
             text.contains(NEEDS_SUPERVISOR) || text.contains(IN_LAB),

@@ -1,8 +1,11 @@
 //! The control API as a test in another language uses it, and who may not use it.
 
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
 use keyrum_tests::http::Raw;
 use keyrum_tests::sdk::HERE;
-use keyrum_tests::{Cluster, Dev, Shape};
+use keyrum_tests::{Cluster, Dev, Shape, wait};
 use serde_json::{Value, json};
 
 const IDENTITIES: &str = concat!(
@@ -147,6 +150,14 @@ async fn mistakes_are_named_and_inject_nothing() {
             "{body}: {status} {response}"
         );
     }
+    for node in ["us-east-1/9", "ap-south-1/leader"] {
+        let kill = json!({ "do": "kill", "node": node }).to_string();
+        assert_eq!(
+            send(endpoint, "POST", "nodes", &kill).await.0,
+            400,
+            "{node}"
+        );
+    }
     for path in ["faults/1", "faults/x", "faults/", "reset"] {
         assert_eq!(send(endpoint, "DELETE", path, "").await.0, 404, "{path}");
     }
@@ -213,5 +224,79 @@ async fn only_programs_reach_it_and_only_on_test_clusters() {
         let mut reset = Raw::beside("POST", "");
         reset.path = "/_localstack/state/reset".to_owned();
         assert_eq!(reset.send(&endpoint).await.unwrap().status, 403);
+    }
+}
+
+/// Catches a second endpoint whose own topology file opens a guarded cluster to everyone.
+#[tokio::test(flavor = "multi_thread")]
+async fn another_endpoint_does_not_control_a_supervised_cluster() {
+    let guarded = Shape {
+        test_cluster: false,
+        ..Shape::one_region(1)
+    };
+    let cluster = Cluster::up(&guarded).await;
+    let open = cluster.folder().join("open.toml");
+    let topology = std::fs::read_to_string(cluster.config()).unwrap();
+    std::fs::write(
+        &open,
+        topology.replace("test_clock = false", "test_clock = true"),
+    )
+    .unwrap();
+    let mut command = cluster.keyrum("endpoint", &["--config", open.to_str().unwrap()]);
+    let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+    let mut banner = String::new();
+    BufReader::new(child.stdout.take().unwrap())
+        .read_line(&mut banner)
+        .unwrap();
+    let endpoint = banner
+        .split(' ')
+        .find(|word| word.starts_with("http://"))
+        .unwrap();
+    let (status, response) = send(endpoint, "POST", "reset", "").await;
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert_eq!(status, 409, "{response}");
+    assert!(
+        response["error"]
+            .as_str()
+            .unwrap()
+            .contains(cluster.endpoint())
+    );
+}
+
+/// Catches a reset that waits for the faults that it is to clear, or that a write of the erased cluster breaks.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reset_succeeds_while_a_write_is_stuck() {
+    let dev = Dev::start(&["--ephemeral", "--regions", HERE]).await;
+    let endpoint = &dev.ready.endpoint;
+    let slow =
+        |id| json!({ "fault": "slow-disk", "node": format!("{HERE}/{id}"), "by_ms": 300_000 });
+    let kill = json!({ "fault": "kill", "node": "us-east-1/leader" });
+    for faults in [vec![kill], (1..=3).map(slow).collect()] {
+        for fault in faults {
+            assert_eq!(
+                send(endpoint, "POST", "faults", &fault.to_string()).await.0,
+                200
+            );
+        }
+        let write = Raw::kms("CreateKey", "{}");
+        let reset = async {
+            // Once a second write has timed out, the first one is in flight.
+            let hurried = Raw::kms("CreateKey", "{}").header("x-keyrum-time-left-ms", "100");
+            hurried.send(endpoint).await.unwrap();
+            tokio::time::timeout(wait::LONG, send(endpoint, "POST", "reset", "")).await
+        };
+        let (_, reset) = tokio::join!(write.send(endpoint), reset);
+        assert_eq!(reset.unwrap(), (200, json!({ "status": "ok" })));
+        let (_, report) = send(endpoint, "GET", "faults", "").await;
+        assert_eq!(report["faults"], json!([]));
+        assert!(
+            report["nodes"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .all(|node| node["kills"] == 0)
+        );
+        assert_eq!(dev.health().await["status"], "ok");
     }
 }

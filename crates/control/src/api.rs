@@ -17,12 +17,13 @@ use crate::Failure;
 use crate::controller::{Controller, LocalCluster};
 use crate::faults::{FaultError, FaultRequest};
 use crate::http::{HttpError, invalid_body, parse_body, respond, respond_detached};
-use crate::protocol::{BUSY, Reply, Request};
-use crate::run_file::NotRunning;
+use crate::protocol::{Reply, Request};
+use crate::run_file::{NotRunning, RunFile};
+use crate::running::NoSuchTarget;
 
 const OPENAPI: &str = include_str!("../openapi.json");
 
-/// The methods of each path, for the response to a wrong one.
+/// The operations, for the response to an unknown one.
 const PATHS: &str = "GET health, GET live, GET openapi.json, GET and POST nodes, GET, POST and DELETE faults, DELETE \
                      faults/NUMBER, POST clock/advance, POST clock/level and POST reset";
 
@@ -31,6 +32,8 @@ pub struct ControlServer {
     cluster: LocalCluster,
     /// Why the API is disabled, if it is.
     disabled: Option<&'static str>,
+    /// Whether it belongs to `keyrum endpoint`, which controls only standalone nodes.
+    is_for_standalone_nodes: bool,
     /// Concurrent injections would choose the same number.
     injecting: tokio::sync::Mutex<()>,
 }
@@ -45,10 +48,11 @@ pub(crate) struct ClockAdvance {
 impl ControlServer {
     /// Serves the API to everyone who reaches the endpoint, as `keyrum dev` does.
     pub fn open(cluster: LocalCluster) -> Arc<Self> {
-        Self::new(cluster, None)
+        Arc::new(Self::new(cluster, None))
     }
 
-    /// Serves the API only if the topology is a test cluster that this machine alone can reach.
+    /// Serves the API only if the topology is a test cluster that this machine alone can reach. Without a supervisor in
+    /// `cluster`, it controls only standalone nodes.
     pub fn for_topology(cluster: LocalCluster, topology: &Topology) -> Arc<Self> {
         let disabled = if !topology.test_clock {
             Some("this is not a test cluster (`test_clock = true` in the topology file)")
@@ -59,15 +63,19 @@ impl ControlServer {
         } else {
             None
         };
-        Self::new(cluster, disabled)
+        Arc::new(Self {
+            is_for_standalone_nodes: cluster.supervisor.is_none(),
+            ..Self::new(cluster, disabled)
+        })
     }
 
-    fn new(cluster: LocalCluster, disabled: Option<&'static str>) -> Arc<Self> {
-        Arc::new(Self {
+    fn new(cluster: LocalCluster, disabled: Option<&'static str>) -> Self {
+        Self {
             cluster,
             disabled,
+            is_for_standalone_nodes: false,
             injecting: tokio::sync::Mutex::new(()),
-        })
+        }
     }
 
     async fn execute(
@@ -83,6 +91,16 @@ impl ControlServer {
                     "nothing was changed: the control API is disabled because {cause}; use the `keyrum` command with --data"
                 ),
             ));
+        }
+        // That cluster's own topology decides who may control it, and its API faults act only on its own endpoint.
+        if self.is_for_standalone_nodes
+            && let Ok(run) = RunFile::find(&self.cluster.directory)
+        {
+            let message = format!(
+                "nothing was changed: this cluster's control API is at {}",
+                run.endpoint
+            );
+            return Err(HttpError(409, message));
         }
         let controller = Controller::Local(self.cluster.clone());
         let fault_number = path.strip_prefix("faults/").and_then(|n| n.parse().ok());
@@ -114,9 +132,11 @@ impl ControlServer {
                 report(&moved, moved.error())
             }
             ("POST", "reset") => match self.cluster.request(Request::Reset).await? {
-                Reply::Busy => return Err(HttpError(409, BUSY.to_owned())),
-                Reply::Failed(cause) => return Err(HttpError(500, cause)),
-                _ => report(&json!({ "status": "ok" }), None),
+                Reply::ResetFailed(cause) => return Err(HttpError(500, cause)),
+                reply => {
+                    reply.into_message().map_err(Failure::from)?;
+                    report(&json!({ "status": "ok" }), None)
+                }
             },
             _ => {
                 let message =
@@ -157,7 +177,8 @@ fn report(report: &impl Serialize, error: Option<String>) -> HookAnswer {
 impl From<Failure> for HttpError {
     fn from(failure: Failure) -> Self {
         let status = match failure.downcast_ref() {
-            Some(FaultError::Invalid(_) | FaultError::NoSuchTarget { .. }) => 400,
+            Some(FaultError::Invalid(_) | FaultError::NoSuchTarget(_)) => 400,
+            _ if failure.is::<NoSuchTarget>() => 400,
             Some(FaultError::NoSuchFault { .. }) => 404,
             _ if failure.is::<NotRunning>() => 503,
             _ => 409,

@@ -125,7 +125,9 @@ impl Controller {
                 return url.call(Method::POST, "nodes", Some(json!(request))).await;
             }
         };
-        let node = request.node.resolve(&cluster).await?.to_string();
+        let node = request.node.resolve(&cluster).await?;
+        cluster.check_node(&node)?;
+        let node = node.to_string();
         let request = match request.action {
             NodeAction::Kill => Request::Kill { node, for_ms: None },
             NodeAction::Restart => Request::Restart { node },

@@ -57,16 +57,12 @@ impl<'de, T: FromStr<Err: fmt::Display>> Deserialize<'de> for OrLeader<T> {
     }
 }
 
-/// Why a Region's leader could not be determined.
+/// A Region has no leader.
 #[derive(Debug, thiserror::Error)]
-enum LeaderError {
-    #[error("nothing was changed: there is no Region {region}; the cluster has {have}")]
-    NoSuchRegion { region: Region, have: String },
-    #[error(
-        "nothing was changed: {region} has no leader now; a majority of its nodes that reach each other elects one within some seconds, and `keyrum cluster status` shows them"
-    )]
-    NobodyLeads { region: Region },
-}
+#[error(
+    "nothing was changed: {0} has no leader now; a majority of its nodes that reach each other elects one within some seconds, and `keyrum cluster status` shows them"
+)]
+struct NoLeader(Region);
 
 impl<T: From<NodeName> + Clone> OrLeader<T> {
     /// Returns the named value, or the Region's current leader.
@@ -80,16 +76,10 @@ impl<T: From<NodeName> + Clone> OrLeader<T> {
 
 /// Returns a Region's current leader.
 pub async fn leader(cluster: &RunningCluster, region: &Region) -> Result<NodeName, Failure> {
-    if !cluster.regions.contains_key(region) {
-        let (region, have) = (region.clone(), cluster.names());
-        return Err(LeaderError::NoSuchRegion { region, have }.into());
-    }
+    cluster.check_region(region)?;
     match status::best_node(cluster, region).await {
         Some((name, Role::Leader)) => Ok(name),
-        _ => {
-            let region = region.clone();
-            Err(LeaderError::NobodyLeads { region }.into())
-        }
+        _ => Err(NoLeader(region.clone()).into()),
     }
 }
 

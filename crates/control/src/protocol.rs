@@ -147,6 +147,8 @@ pub enum Reply {
     Done(String),
     /// The request failed, with the cause.
     Failed(String),
+    /// A reset began and did not finish, with the cause.
+    ResetFailed(String),
     /// The cluster is starting or being reset, so the request may succeed later.
     Busy,
     /// Every node's process.
@@ -170,7 +172,7 @@ impl Reply {
     /// Returns the message for the user, or the cause of the failure.
     pub fn into_message(self) -> Result<String, String> {
         match self {
-            Self::Failed(cause) => Err(cause),
+            Self::Failed(cause) | Self::ResetFailed(cause) => Err(cause),
             Self::Busy => Err(BUSY.to_owned()),
             Self::Done(message) => Ok(message),
             Self::Processes(_) | Self::Healed(_) | Self::Dark { .. } | Self::Answers(_) => {
@@ -201,10 +203,10 @@ pub struct Process {
     /// The error with which it exited or failed to start.
     #[serde(default)]
     pub said: Option<String>,
-    /// How often it was killed since the supervisor started.
+    /// How often it was killed since the start or the last reset.
     #[serde(default)]
     pub kills: u64,
-    /// How often it was paused since the supervisor started.
+    /// How often it was paused since the start or the last reset.
     #[serde(default)]
     pub pauses: u64,
     /// The node's status, if it is known without a request to the node.

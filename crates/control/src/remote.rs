@@ -106,7 +106,7 @@ impl EndpointUrl {
             return Ok(report);
         }
         // The guards in front of the control API respond in the format of KMS errors.
-        let message = body["error"].as_str().or(body["message"].as_str());
+        let message = body["error"].as_str().or(body["Message"].as_str());
         Err(match message.filter(|_| !status.is_success()) {
             Some(message) => message.into(),
             None => format!(

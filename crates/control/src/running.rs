@@ -44,6 +44,14 @@ enum ConnectError {
     NoOperator { cause: LinksError },
 }
 
+/// A request names a node or Region that the cluster does not have.
+#[derive(Debug, thiserror::Error)]
+#[error("nothing was changed: there is no {what}; the cluster has {have}")]
+pub struct NoSuchTarget {
+    what: String,
+    have: String,
+}
+
 /// Returns the error for a supervisor that does not respond.
 pub fn supervisor_gone(directory: &Path, cause: std::io::Error) -> Failure {
     let directory = directory.to_owned();
@@ -163,6 +171,30 @@ impl RunningCluster {
         let nodes = self.regions.get(region).into_iter();
         let nodes = nodes.flat_map(|region| &region.nodes);
         nodes.map(|node| node.name(region)).collect()
+    }
+
+    /// Fails unless the cluster has this node.
+    pub fn check_node(&self, node: &NodeName) -> Result<(), NoSuchTarget> {
+        let nodes = self.nodes();
+        if nodes.iter().any(|(name, _)| name == node) {
+            return Ok(());
+        }
+        let have: Vec<_> = nodes.iter().map(|(name, _)| name.to_string()).collect();
+        Err(NoSuchTarget {
+            what: format!("node {node}"),
+            have: have.join(", "),
+        })
+    }
+
+    /// Fails unless the cluster has this Region.
+    pub fn check_region(&self, region: &Region) -> Result<(), NoSuchTarget> {
+        match self.regions.contains_key(region) {
+            true => Ok(()),
+            false => Err(NoSuchTarget {
+                what: format!("Region {region}"),
+                have: self.names(),
+            }),
+        }
     }
 
     /// Returns a client for a node's admin API, if the node exists.

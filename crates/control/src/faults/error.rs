@@ -4,8 +4,8 @@
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum FaultError {
-    #[error("nothing was changed: there is no {what}; the cluster has {have}")]
-    NoSuchTarget { what: String, have: String },
+    #[error(transparent)]
+    NoSuchTarget(#[from] crate::running::NoSuchTarget),
     #[error("nothing was changed: {0}")]
     Invalid(String),
     #[error(

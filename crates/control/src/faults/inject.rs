@@ -162,7 +162,7 @@ struct Injection<'i> {
 impl Injection<'_> {
     async fn node(&self, node: &OrLeader<NodeName>) -> Result<NodeName, Failure> {
         let node = node.resolve(&self.injector.cluster).await?;
-        plan::check_node(self.injector, &node)?;
+        self.injector.cluster.check_node(&node)?;
         Ok(node)
     }
 
@@ -209,7 +209,7 @@ impl Injection<'_> {
 
     async fn on_api(&self, fault: AnswerFault, times: Option<u64>) -> Result<Injected, Failure> {
         if let Some(region) = &fault.region {
-            plan::region_nodes(self.injector, region)?;
+            self.injector.cluster.check_region(region)?;
         }
         let order = AnswerOrder {
             number: self.injector.number_for(&[]).await?,

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::{Direction, Fault, Party, Shape, With};
-use keyrum_types::Region;
 
 use super::error::FaultError;
 use super::injector::FaultInjector;
@@ -19,42 +18,16 @@ pub(super) struct Links {
     pub(super) clients: bool,
 }
 
-/// Fails unless the cluster has the node.
-pub(super) fn check_node(injector: &FaultInjector, node: &NodeName) -> Result<(), FaultError> {
-    if injector.nodes.contains_key(node) {
-        return Ok(());
-    }
-    let have: Vec<_> = injector.nodes.keys().map(NodeName::to_string).collect();
-    Err(FaultError::NoSuchTarget {
-        what: format!("node {node}"),
-        have: have.join(", "),
-    })
-}
-
-/// The nodes that a party is, all of which the cluster has.
+/// Returns the nodes of a party, and fails unless the cluster has it.
 fn members(injector: &FaultInjector, party: &Party) -> Result<Vec<NodeName>, FaultError> {
     let region = party.region.clone();
-    if let Some(id) = party.node {
-        let node = NodeName { region, id };
-        return check_node(injector, &node).map(|()| vec![node]);
-    }
-    region_nodes(injector, &region)
-}
-
-/// Returns a Region's nodes, and fails unless the cluster has the Region.
-pub(super) fn region_nodes(
-    injector: &FaultInjector,
-    region: &Region,
-) -> Result<Vec<NodeName>, FaultError> {
-    let nodes = injector.of(region);
-    if nodes.is_empty() {
-        let have: Vec<_> = injector.regions().into_iter().map(Region::as_str).collect();
-        return Err(FaultError::NoSuchTarget {
-            what: format!("Region {region}"),
-            have: have.join(", "),
-        });
-    }
-    Ok(nodes)
+    let Some(id) = party.node else {
+        injector.cluster.check_region(&region)?;
+        return Ok(injector.of(&region));
+    };
+    let node = NodeName { region, id };
+    injector.cluster.check_node(&node)?;
+    Ok(vec![node])
 }
 
 fn invalid<T>(why: impl Into<String>) -> Result<T, FaultError> {

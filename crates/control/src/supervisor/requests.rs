@@ -20,6 +20,7 @@ impl RequestHandler for Supervisor {
             match self.execute(request, &abandoned).await {
                 Ok(reply) => reply,
                 Err(SupervisorError::Busy) => Reply::Busy,
+                Err(error @ SupervisorError::Reset(_)) => Reply::ResetFailed(error.to_string()),
                 Err(error) => Reply::Failed(error.to_string()),
             }
         })
@@ -65,8 +66,12 @@ impl Supervisor {
         abandoned: &Stop,
     ) -> Result<Reply, SupervisorError> {
         let _no_reset = match request {
-            Request::Reset | Request::Processes | Request::Stop => None,
-            _ => Some(self.resetting.read().await),
+            Request::Reset | Request::Processes | Request::Stop | Request::Answers { .. } => None,
+            _ => Some(
+                self.resetting
+                    .try_read()
+                    .map_err(|_| SupervisorError::Busy)?,
+            ),
         };
         let message = match request {
             Request::Add { .. } | Request::Remove { .. } | Request::AddRegion { .. }

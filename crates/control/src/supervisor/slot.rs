@@ -46,6 +46,10 @@ impl Slot {
         error.map_or_else(String::new, |error| format!(": {error}"))
     }
 
+    pub(super) fn reset_counters(&mut self) {
+        (self.kills, self.pauses) = (0, 0);
+    }
+
     pub(super) fn describe(&mut self) -> Process {
         self.poll_exit();
         Process {

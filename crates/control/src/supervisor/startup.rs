@@ -60,11 +60,16 @@ impl Supervisor {
     }
 
     async fn erase_and_start(self: &Arc<Self>) -> Result<(), Failure> {
+        // A slow disk or a partition would hold up the running requests, and then the stop.
+        self.unless_closing(self.clear_node_faults()).await?;
         let _exclusive = self.unless_closing(self.resetting.write()).await?;
         self.host.close();
         // Requests that a fault held back find no node any more.
         self.api_faults(ApiFaultRequest::Lift(None)).await?;
         self.stop_nodes().await;
+        for slot in self.all_slots() {
+            slot.lock().await.reset_counters();
+        }
         let nodes = {
             let mut folder = self.folder();
             folder.reset(&*self.world.entropy)?;
@@ -75,6 +80,19 @@ impl Supervisor {
         self.unless_closing(self.become_ready()).await??;
         self.write_ready_file()?;
         Ok(())
+    }
+
+    /// Resumes paused nodes, and clears the network and disk faults of those that respond.
+    async fn clear_node_faults(&self) {
+        let slots = self.slots().clone();
+        let clears = slots.iter().map(|(node, slot)| async move {
+            // A slot that is locked belongs to an operation that a fault may be holding up.
+            if let Ok(mut slot) = slot.try_lock() {
+                let _ = slot.resume();
+            }
+            let _ = self.admin(node).lift_faults(None).await;
+        });
+        join_all(clears).await;
     }
 
     async fn unless_closing<T>(&self, work: impl Future<Output = T>) -> Result<T, Failure> {
