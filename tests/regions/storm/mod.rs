@@ -22,6 +22,9 @@ pub(crate) use self::told::messages_were_taken_once;
 use self::troubles::{Fault, Troubles};
 use crate::regions::relatives::{REGIONS, Relatives};
 
+/// Operations that must each succeed at least once before a run ends.
+const EXERCISED: [&str; 4] = ["RotateKeyOnDemand", "DisableKey", "Encrypt", "Decrypt"];
+
 /// What a run must come to before it may end.
 struct Exercise {
     families: usize,
@@ -122,7 +125,8 @@ async fn run(seed: u64, exercise: &Exercise) {
     let met = |what: &str, goal| storm.counted(what) >= goal;
     while !(met("UpdatePrimaryRegion", exercise.moves)
         && met("faults", exercise.faults)
-        && met("faults in moves", exercise.faults_in_moves))
+        && met("faults in moves", exercise.faults_in_moves)
+        && EXERCISED.iter().all(|operation| met(operation, 1)))
     {
         let fault = Fault::drawn(&mut dice);
         if storm.moving.load(Ordering::SeqCst) > 0 {
@@ -151,9 +155,6 @@ async fn run(seed: u64, exercise: &Exercise) {
         opened += count.expect("every ciphertext opens");
     }
     let messages = messages_were_taken_once(&storm.cluster).await;
-    for what in ["RotateKeyOnDemand", "DisableKey", "Encrypt", "Decrypt"] {
-        assert!(storm.counted(what) > 0, "no {what}");
-    }
     assert!(opened > 0 && messages > 0);
     eprintln!(
         "seed {seed}: {:?}; {opened} decryptions afterwards, {messages} messages taken once",
