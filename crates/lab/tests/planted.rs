@@ -33,7 +33,8 @@ const FOUND: [(&str, u64, &str); 27] = [
     ("acknowledge-before-sync", 1, "run"),
     ("vote-not-synced", 1, "ballots"),
     ("read-without-read-index", 1, "session-order"),
-    ("leader-restored", 1, "exactly-once"),
+    // Seed 1 finds it too, but with a history that is still linearizable.
+    ("leader-restored", 2, "session-order"),
     ("requests-forgotten", 1, "replicas-agree"),
     ("authorize-before-decide", 1, "authorization"),
     ("digest-skipped", 3, "replicas-agree"),
