@@ -124,6 +124,10 @@ async fn a_page_outlives_its_server() {
         page.says("It is").await;
         page.is_well();
     }
+    // A new instance of the module starts with the stale token again, and both requests are sent with it.
+    let concurrent = "import('./server.js?again').then((server) => \
+        Promise.all([1, 2].map(() => server.act('clock', { by_ms: 1 })))).then((responses) => responses.length)";
+    assert_eq!(page.value(concurrent), 2);
     drop(dev);
 }
 

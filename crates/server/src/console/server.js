@@ -64,18 +64,20 @@ async function send(path, init) {
   const operator = sessionStorage.getItem(OPERATOR);
   const shown = () => ({ ...init, headers: { ...init.headers, 'x-keyrum-console': token, ...(operator && { 'x-keyrum-operator': operator }) } });
   const acts = init.method === 'POST';
+  const sent = token;
   const answer = await reach(fetch(path, shown()), acts);
-  if (answer.status !== 403 || !(await reach(isOld(), acts))) return answer;
+  if (answer.status !== 403) return answer;
+  await reach(refreshToken(), acts);
+  // A concurrent request may have refreshed it first, so it is compared with the token that was sent.
+  if (token === sent) return answer;
   return reach(fetch(path, shown()), acts);
 }
 
 /** A server that was started again has another token, which is in its page. */
-async function isOld() {
+async function refreshToken() {
   const page = new DOMParser().parseFromString(await (await fetch('./')).text(), 'text/html');
   const found = /** @type {HTMLMetaElement | null} */ (page.querySelector('meta[name="keyrum-token"]'))?.content;
-  if (!found || found === token) return false;
-  token = found;
-  return true;
+  if (found) token = found;
 }
 
 /**
