@@ -519,6 +519,11 @@ pub fn is_held(root: &Path) -> bool {
 }
 
 fn lock(root: &Path) -> Result<File, DataError> {
+    lock_within(root, KILLED_WAIT)
+}
+
+/// Locks the directory, and waits up to `limit` for another process to release it.
+fn lock_within(root: &Path, limit: Duration) -> Result<File, DataError> {
     let path = root.join("lock");
     let file = OpenOptions::new()
         .create(true)
@@ -528,7 +533,7 @@ fn lock(root: &Path) -> Result<File, DataError> {
         .open(&path)
         .map_err(io_at(&path))?;
     let mut locked = Err(TryLockError::WouldBlock);
-    ports::wait_for_killed(KILLED_WAIT, || {
+    ports::wait_for_killed(limit, || {
         locked = file.try_lock();
         !matches!(locked, Err(TryLockError::WouldBlock))
     });

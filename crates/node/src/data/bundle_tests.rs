@@ -86,6 +86,22 @@ fn names(nodes: &[NodeName]) -> Vec<String> {
     nodes.iter().map(NodeName::to_string).collect()
 }
 
+/// Catches a node that fails to start because a slow `cluster bundle` holds the directory.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "a thread acts as the command")]
+fn a_starting_node_waits_for_a_slow_command() {
+    let home = Home::new(9);
+    let held = home.open(&text("10.0.0.2"));
+    let topology = Topology::load(&home.path("x.toml")).unwrap();
+    let starting = DataFolder::look(&home.path("one")).unwrap();
+    let command = std::thread::spawn(move || {
+        std::thread::sleep(crate::data::KILLED_WAIT * 3 / 2);
+        drop(held);
+    });
+    starting.follow(&topology).unwrap();
+    command.join().unwrap();
+}
+
 /// Catches a machine that lacks something or has what is none of its business, above all the authority's key; a node
 /// that two machines may run; secrets that others can read; and an address that does not follow the topology.
 #[test]

@@ -1,13 +1,19 @@
 //! Clusters of several machines. Each machine has a data folder of its own: its `cluster.json` tells of all nodes,
 //! and there are certificates and folders for the machine's own nodes alone.
 
+use std::time::Duration;
+
 use keyrum_peers::NodeName;
 use keyrum_peers::certs;
 
 use super::record::Record;
 use super::settling::plan_of;
-use super::{DataError, DataFolder, lock, read_record};
+use super::{DataError, DataFolder, lock, lock_within, read_record};
 use crate::topology::Topology;
+
+/// How long a starting node waits for a command on the same directory. `cluster bundle` holds the lock while it derives
+/// a key with Argon2, which takes seconds on a busy host.
+const COMMAND_WAIT: Duration = Duration::from_secs(30);
 
 impl Record {
     /// Takes over where a topology says that nodes are. Those that it does not name stay where they are.
@@ -103,7 +109,10 @@ impl DataFolder {
             return Ok(self);
         }
         // Another node of this machine may be starting.
-        let _lock = lock(&self.root)?;
+        let _lock = match self.record.is_spread() {
+            true => lock_within(&self.root, COMMAND_WAIT)?,
+            false => lock(&self.root)?,
+        };
         if let Some(record) = read_record(&self.root)? {
             self.record = record;
         }
