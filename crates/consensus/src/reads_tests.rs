@@ -79,6 +79,8 @@ async fn a_node_follows_one_leader() {
         let read = timeout(Duration::from_millis(50), group.read(mode)).await;
         assert!(read.is_err(), "{mode:?}: read before it is applied here");
     }
+    // As the only voter, it would elect itself again at openraft's next tick.
+    inner.raft.runtime_config().elect(false);
     inner.raft.append_entries(later).await.unwrap();
     assert!(!follows(term, 1).await);
     assert!(follows(term + 1, 2).await);
