@@ -174,7 +174,10 @@ impl Run {
         let is_usual = clients.is_none();
         let clients = clients.unwrap_or_else(|| wanted::usual_clients(regions));
         let recorder = recorder(cast, recorded);
-        let directory = Rc::new(place::directory(roster.all(), regions));
+        let directory = Rc::new(Directory {
+            joining: place::directory(place::whoever(regions), regions).nodes,
+            ..place::directory(roster.all(), regions)
+        });
         // Sessions also call nodes that join.
         let everybody = Rc::new(Directory {
             answers: directory.answers.clone(),

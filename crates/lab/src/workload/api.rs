@@ -46,6 +46,8 @@ pub struct Directory {
     pub regions: Vec<String>,
     /// `HOST:PORT`.
     pub nodes: BTreeMap<Place, String>,
+    /// The same for nodes that may join later.
+    pub joining: BTreeMap<Place, String>,
     /// Faults of what their clients are answered.
     pub answers: Arc<Answers>,
 }
@@ -160,7 +162,8 @@ impl Api {
             .connection
             .take()
             .filter(|(to, sender)| *to == place && !sender.is_closed());
-        let Some(addr) = self.directory.nodes.get(&place) else {
+        let Directory { nodes, joining, .. } = &*self.directory;
+        let Some(addr) = nodes.get(&place).or(joining.get(&place)) else {
             return Outcome::NotDone("there is no such node".to_owned());
         };
         let mut sender = match kept {

@@ -105,8 +105,13 @@ impl Client {
         }
     }
 
-    fn after(&self, region: usize, node: NodeId) -> NodeId {
-        let nodes = &self.nodes[region];
+    fn after(&mut self, region: usize, node: NodeId) -> NodeId {
+        let nodes = &mut self.nodes[region];
+        // Membership changes can replace every node that the client started with.
+        let leader = (self.leader_of)(region);
+        if let Some(joined) = leader.filter(|leader| !nodes.contains(leader)) {
+            nodes.push(joined);
+        }
         let place = nodes.iter().position(|known| *known == node).unwrap_or(0);
         nodes[(place + 1) % nodes.len()]
     }
@@ -220,7 +225,10 @@ impl Client {
                 Outcome::Done(answer) => return Some(answer),
                 Outcome::Refused { .. } => return None,
                 Outcome::NotDone(_) | Outcome::Unknown(_) => {
-                    self.at[region] = self.after(region, self.at[region]);
+                    // A client of any node has moved on already. A second step would skip every other node.
+                    if self.choice != NodeChoice::Any {
+                        self.at[region] = self.after(region, self.at[region]);
+                    }
                     sleep(TRY_EVERY).await;
                 }
             }

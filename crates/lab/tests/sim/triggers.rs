@@ -116,5 +116,6 @@ fn a_shrunk_plan_keeps_only_the_selected_triggers() {
 fn the_shipped_scenario_passes_deterministically() {
     let file = Path::new(crate::ALL_FAULTS).with_file_name("event-faults.toml");
     same_trace(Run::of(1, &file));
-    all_pass(&[2, 3].map(|seed| Run::of(seed, &file)));
+    // The last seed replaces every node of a Region that the workload's clients started with.
+    all_pass(&[2, 3, 1_798_230_034].map(|seed| Run::of(seed, &file)));
 }
