@@ -55,7 +55,8 @@ pub fn merge(nodes: &[Told]) -> (BTreeMap<LogIndex, HistoryEntry>, Vec<Finding>)
         } = told;
         let own: BTreeMap<LogIndex, &HistoryEntry> =
             entries.iter().map(|entry| (entry.index, entry)).collect();
-        for (index, entry) in merged.range(begins..=through) {
+        // Half-open, because it is empty on a node that has applied nothing since it installed a snapshot.
+        for (index, entry) in merged.range(*begins..through + 1) {
             match own.get(index) {
                 Some(same) if *same == entry => {}
                 Some(other) => findings.push(Finding::new(
@@ -97,6 +98,14 @@ mod tests {
             through: 2,
             entries,
         }
+    }
+
+    /// Catches a panic on a node whose history begins right after its last applied entry.
+    #[test]
+    fn an_empty_history_agrees_with_any_other() {
+        let nodes = [told(1, 1, vec![entry(1, 5)]), told(2, 3, Vec::new())];
+        let (merged, findings) = merge(&nodes);
+        assert_eq!((merged.len(), findings.len()), (1, 0));
     }
 
     /// Catches a check that overlooks a node whose history differs or has a hole.
