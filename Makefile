@@ -26,7 +26,7 @@ run: tools
 	$(if $(KEYRUM),,$(CARGO) build --release --package keyrum)
 	@exec $(or $(KEYRUM),$(TARGET)/release/keyrum) dev $(ARGS)
 
-# The program and its packages as users install them, in target/dist (docs/install.md).
+# The program and its packages as users install them, in target/dist (docs/guides/install.md).
 dist: tools
 	packages/dist.sh $(KEYRUM)
 
@@ -79,7 +79,7 @@ lab-night: tools
 	$(CARGO) build --release --package keyrum
 	python3 tests/night.py $(TARGET)/release/keyrum $(SEED) $(SEEDS) $(SCENARIO)
 
-# Builds former states of the code and shows the faults that they had (docs/bugs.md): some minutes for each.
+# Builds former states of the code and shows the faults that they had (docs/development/bugs.md): some minutes for each.
 bugs: tools
 	python3 tests/bugs.py
 

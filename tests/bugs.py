@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Shows the faults that docs/bugs.md lists: builds each state of the code that has one, and runs its command.
+"""Shows the faults that docs/development/bugs.md lists: builds each state of the code that has one, and runs its command.
 
     python3 tests/bugs.py [COMMIT ...]
 
@@ -19,7 +19,7 @@ FOLDER = ROOT / "target" / "bugs"
 
 def rows():
     """Commit, files as before, command and what it says of each row of the page's table."""
-    for line in (ROOT / "docs" / "bugs.md").read_text().splitlines():
+    for line in (ROOT / "docs" / "development" / "bugs.md").read_text().splitlines():
         cells = [cell.strip() for cell in line.strip("|").split(" | ")]
         if line.startswith("| ") and cells[1].startswith("`"):
             yield [re.findall(r"`([^`]+)`", cell) for cell in cells[1:]]
@@ -50,7 +50,7 @@ def main():
     missed = 0
     known = [row for row in rows() if not wanted or row[0][0] in wanted]
     if not known:
-        sys.exit(f"docs/bugs.md has no row of {' or '.join(wanted)}")
+        sys.exit(f"docs/development/bugs.md has no row of {' or '.join(wanted)}")
     for (commit,), files, (command,), (says,) in known:
         program, source = built(commit, files)
         arguments = shlex.split(command)

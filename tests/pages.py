@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs the examples of pages in their order, as a reader would type them.
 
-    python3 tests/pages.py [PAGE]...        # README.md and docs/*.md unless some are named
+    python3 tests/pages.py [PAGE]...        # README.md and every page in docs/ unless some are named
 
 Needs a built target/release/keyrum, the AWS CLI, boto3 and openssl. How a block is marked says how it runs:
 
@@ -140,5 +140,5 @@ def alone():
 if __name__ == "__main__":
     alone()
     pages = [pathlib.Path(name).resolve() for name in sys.argv[1:]]
-    pages = pages or [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
+    pages = pages or [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
     sys.exit(0 if all([run(page) for page in pages]) else 1)

@@ -3,7 +3,7 @@
 #   docker compose up --wait
 #   docker compose exec endpoint keyrum cluster status
 #
-# docs/cluster.md says what to try. All who reach the endpoint may use every key, so it is published on this machine
+# docs/guides/cluster.md says what to try. All who reach the endpoint may use every key, so it is published on this machine
 # alone.
 name: keyrum
 

@@ -1,5 +1,5 @@
 # Two Regions of three pods each; each Region goes on while one of its pods, or the machine below, is away. Secrets with
-# bundles come first: docs/cluster.md has the commands. Everyone who reaches the services may use every key; for a cluster
+# bundles come first: docs/guides/cluster.md has the commands. Everyone who reaches the services may use every key; for a cluster
 # that has more than tests, take `credentials = "declared"` in topology.toml.
 ---
 # Callers take http://kms-us-east-1 as their endpoint.

@@ -206,7 +206,7 @@ async fn others_get_nothing() {
     );
 }
 
-/// Catches an example in docs/keys.md that makes documents which nobody believes, and answers that the
+/// Catches an example in docs/guides/keys.md that makes documents which nobody believes, and answers that the
 /// openssl program cannot read.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_example_makes_documents() {

@@ -17,7 +17,7 @@ use crate::authorization::requests::{Bench, Prepared, Setting, root_statement};
 use crate::authorization::table::{Table, golden, markdown};
 
 /// Where the results are shown.
-pub(crate) const SHOWN: &str = "docs/authorization.md";
+pub(crate) const SHOWN: &str = "docs/reference/authorization.md";
 
 /// Operations that can be asked only to tell whether they would be done. Source: AWS KMS Developer Guide,
 /// "Testing your permissions".

@@ -1,6 +1,6 @@
 //! The report of an experiment: as a command writes it, and as a browser shows it.
 //!
-//! `KEYRUM_SCREENSHOTS=FOLDER` keeps what the browser shows; `docs/lab-report.png` is made so.
+//! `KEYRUM_SCREENSHOTS=FOLDER` keeps what the browser shows; `docs/images/lab-report.png` is made so.
 
 mod player;
 mod sample;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::tree;
 
-const LAB: &str = "docs/lab.md";
+const LAB: &str = "docs/guides/lab.md";
 
 /// Explains every setting, and is no experiment.
 const EXPLAINED: &str = "all-faults";
@@ -25,7 +25,7 @@ fn every_experiment_has_a_page() {
     let read = |name: &str| std::fs::read_to_string(tree::root().join(name)).unwrap();
     let lab = read(LAB);
     for name in experiments {
-        let link = format!("[{name}](experiments/{name}.md)");
+        let link = format!("[{name}](../experiments/{name}.md)");
         assert!(lab.contains(&link), "{LAB} lacks {link}");
         let page = read(&format!("docs/experiments/{name}.md"));
         let command = format!("cluster-config/experiments/{name}.toml");

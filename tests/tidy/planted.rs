@@ -4,7 +4,7 @@ use crate::tree;
 
 const SWITCHES: &str = "crates/types/src/planted.rs";
 const RUNS: &str = "crates/lab/src/sim/run.rs";
-const TABLE: &str = "docs/planted-bugs.md";
+const TABLE: &str = "docs/development/planted-bugs.md";
 
 /// Catches a bug that can be switched on from anywhere but a run of the lab.
 #[test]

@@ -408,7 +408,7 @@ mod tests {
         Cli::command().debug_assert();
     }
 
-    /// Catches a default that differs from what docs/getting-started.md and `--help` promise.
+    /// Catches a default that differs from what docs/guides/clients.md and `--help` promise.
     #[test]
     fn dev_needs_no_flags() {
         let Ok(Verb::Dev(dev)) = parse("keyrum dev") else {

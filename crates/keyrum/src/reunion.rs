@@ -52,7 +52,7 @@ pub(crate) async fn run(args: &cli::Reunite) -> Result<(), Failure> {
     }
     output::print(&format!(
         "What {region} had lost and no other Region knows stays lost. Look at keys and identities that were changed at \
-         that time: docs/cluster.md says what may differ\n"
+         that time: docs/guides/cluster.md says what may differ\n"
     ))?;
     Ok(())
 }

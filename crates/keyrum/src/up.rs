@@ -26,7 +26,7 @@ use crate::{Failure, banner, cli, console, exposed, key_files, place, unlock};
 
 const SEVERAL_MACHINES: &str = "nothing was started: the topology file has nodes on several machines. Each machine \
                                 runs its own with `keyrum node`; `keyrum cluster bundle` makes what they need \
-                                (docs/cluster.md)";
+                                (docs/guides/cluster.md)";
 
 /// Runs the cluster until it is told to stop.
 pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {

@@ -1,4 +1,4 @@
-//! Bugs that are planted on purpose: a check earns trust by finding them. `docs/planted-bugs.md` says
+//! Bugs that are planted on purpose: a check earns trust by finding them. `docs/development/planted-bugs.md` says
 //! which seed finds each.
 
 use keyrum_types::planted::Bug;

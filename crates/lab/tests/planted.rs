@@ -28,7 +28,7 @@ const HISTORY: &str = "KEYRUM_LAB_HISTORY";
 /// How many seeds may be needed.
 const SEEDS_MAX: u64 = 200;
 
-/// A seed that finds each bug, and what says so. As in `docs/planted-bugs.md`, which `sweep` prints.
+/// A seed that finds each bug, and what says so. As in `docs/development/planted-bugs.md`, which `sweep` prints.
 const FOUND: [(&str, u64, &str); 27] = [
     ("acknowledge-before-sync", 1, "run"),
     ("vote-not-synced", 1, "ballots"),
@@ -253,7 +253,7 @@ fn every_planted_bug_is_found() {
     assert!(missed.is_empty(), "{}", missed.join("\n"));
 }
 
-/// Catches a bug that no seed of many finds. Prints the table of `docs/planted-bugs.md`; with
+/// Catches a bug that no seed of many finds. Prints the table of `docs/development/planted-bugs.md`; with
 /// `KEYRUM_LAB_PLANT` its line for one bug.
 #[test]
 #[ignore = "up to 3,000 runs: some minutes"]

@@ -40,7 +40,7 @@ pub enum BundleError {
     /// The cluster needs none.
     #[error(
         "nothing was bundled: the topology file has all nodes on this machine, where `keyrum cluster up` runs them. \
-         Give each the `address` that the others reach it by first (docs/cluster.md)"
+         Give each the `address` that the others reach it by first (docs/guides/cluster.md)"
     )]
     OneMachine,
     /// The node has begun here.
