@@ -50,7 +50,7 @@ test_python() {
 test_node() {
   (
     source=$PWD/node
-    page=$PWD/../crates/server/src/console
+    page=$PWD/../crates/console/page
     cd "$tools/node"
     PATH=$PWD/node_modules/.bin:$PATH
     mkdir -p console

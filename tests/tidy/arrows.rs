@@ -18,10 +18,12 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("consensus", &["state", "peers"]),
     ("service", &["state", "crypto", "consensus", "xks"]),
     ("server", &["service"]),
-    ("lab", &["server"]),
-    ("node", &["server"]),
+    ("audit", &["server"]),
+    ("node", &["audit"]),
     ("control", &["node"]),
-    ("keyrum", &["lab", "control"]),
+    ("console", &["control"]),
+    ("lab", &["console"]),
+    ("keyrum", &["lab"]),
     ("tests", &["keyrum", "prerequisites"]),
     ("benches", &["keyrum"]),
     // The handle of other people's tests: it knows the program's commands, and nothing of its code.
@@ -45,19 +47,19 @@ const KNOWN_BY: &[(&str, &[&str])] = &[
     (
         "hyper",
         &[
-            "server", "xks", "sigv4", "lab", "control", "keyrum", "tests", "benches",
+            "server", "xks", "sigv4", "lab", "control", "console", "keyrum", "tests", "benches",
         ],
     ),
     (
         "hyper-util",
         &[
-            "server", "xks", "lab", "control", "keyrum", "tests", "benches",
+            "server", "xks", "lab", "control", "console", "keyrum", "tests", "benches",
         ],
     ),
     (
         "http-body-util",
         &[
-            "server", "xks", "lab", "control", "keyrum", "tests", "benches",
+            "server", "xks", "lab", "control", "console", "keyrum", "tests", "benches",
         ],
     ),
     // JSON: the wire's in the server and for external key stores, policy documents in authz; reports and files
@@ -65,8 +67,8 @@ const KNOWN_BY: &[(&str, &[&str])] = &[
     (
         "serde_json",
         &[
-            "server", "xks", "authz", "lab", "node", "control", "keyrum", "cluster", "tests",
-            "benches",
+            "server", "xks", "authz", "audit", "lab", "node", "control", "console", "keyrum",
+            "cluster", "tests", "benches",
         ],
     ),
     // Figures have one text, and spans one seam; the program sends them.

@@ -41,8 +41,9 @@ pub struct ControlServer {
 /// The body of `POST /_keyrum/clock/advance`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct ClockAdvance {
-    pub(crate) by_ms: NonZeroU64,
+pub struct ClockAdvance {
+    /// How far, in milliseconds.
+    pub by_ms: NonZeroU64,
 }
 
 impl ControlServer {

@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::Failure;
+use crate::admin::AdminError;
 
 /// Sends a request over a new connection and returns the whole response, of at most `limit` bytes.
 ///
@@ -32,12 +33,13 @@ pub fn exchange(
 }
 
 /// An error response: its status and its message.
-pub(crate) struct HttpError(pub(crate) u16, pub(crate) String);
+pub struct HttpError(pub u16, pub String);
 
-pub(crate) type JsonResult = Result<Value, HttpError>;
+/// The body of a successful response, or the error.
+pub type JsonResult = Result<Value, HttpError>;
 
 /// Returns the response for a result. An error becomes `{"error": MESSAGE}`.
-pub(crate) fn respond(result: JsonResult) -> HookAnswer {
+pub fn respond(result: JsonResult) -> HookAnswer {
     let (status, body) = match result {
         Ok(value) => (200, value),
         Err(HttpError(status, error)) => (status, json!({ "error": error })),
@@ -49,7 +51,7 @@ pub(crate) fn respond(result: JsonResult) -> HookAnswer {
 }
 
 /// Responds from a task of its own, so that a client that hangs up cannot leave an operation half done.
-pub(crate) fn respond_detached(
+pub fn respond_detached(
     work: impl Future<Output = HookAnswer> + Send + 'static,
 ) -> BoxFuture<'static, HookAnswer> {
     let task = keyrum_runtime::spawn(work);
@@ -65,11 +67,21 @@ pub(crate) fn respond_detached(
 }
 
 /// Parses a request's JSON body. A byte order mark is ignored.
-pub(crate) fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpError> {
+pub fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpError> {
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     serde_json::from_slice(body).map_err(invalid_body)
 }
 
 pub(crate) fn invalid_body(error: serde_json::Error) -> HttpError {
     HttpError(400, format!("the request body is invalid: {error}"))
+}
+
+impl From<AdminError> for HttpError {
+    fn from(error: AdminError) -> Self {
+        let status = match error {
+            AdminError::Refused { .. } => 400,
+            _ => 503,
+        };
+        Self(status, error.to_string())
+    }
 }

@@ -1,14 +1,13 @@
 //! The control plane: it starts and stops nodes, changes membership, injects faults, moves clocks and reports status.
 //!
 //! Each operation is implemented once. The [`supervisor`] runs the nodes of `keyrum dev` and `keyrum cluster up` on a
-//! [`host::NodeHost`]. The command line, the [`console`] and the HTTP [`api`] all use a [`controller::Controller`].
+//! [`host::NodeHost`]. The command line, the console and the HTTP [`api`] all use a [`controller::Controller`].
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod admin;
 pub mod api;
 pub mod clock;
-pub mod console;
 pub mod controller;
 pub mod ephemeral;
 pub mod faults;

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use keyrum_control::run_file::Addresses;
 use keyrum_node::data::DataFolder;
 use keyrum_node::output;
-use keyrum_server::console::PATH as CONSOLE_PATH;
+use keyrum_server::paths::CONSOLE_PATH;
 use sd_notify::NotifyState;
 
 use crate::exposed::network;

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use keyrum_control::console;
+use keyrum_console::{Access, Console};
 use keyrum_control::controller::LocalCluster;
 use keyrum_node::data::DataFolder;
 use keyrum_node::topology::{Credentials, Topology};
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
-use keyrum_server::console::{Access, Console};
+use keyrum_server::console::ConsoleHandler;
 
 use crate::{Failure, cli};
 
@@ -45,7 +45,7 @@ pub(crate) fn create(
     topology: &Topology,
     cluster: &LocalCluster,
     access: Access,
-) -> Arc<Console> {
+) -> Arc<dyn ConsoleHandler> {
     let mock_stores = topology.key_stores.stand_ins.told();
-    console::new(world, cluster.clone(), mock_stores, access)
+    Arc::new(Console::new(world, cluster.clone(), mock_stores, access))
 }

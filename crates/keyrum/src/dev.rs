@@ -12,6 +12,7 @@ use std::pin::pin;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use keyrum_console::Access;
 use keyrum_control::api::ControlServer;
 use keyrum_control::controller::LocalCluster;
 use keyrum_control::ephemeral;
@@ -29,7 +30,6 @@ use keyrum_node::topology::{AuditPlan, Topology};
 use keyrum_runtime::{Tasks, World};
 use keyrum_server::Endpoint;
 use keyrum_server::answers::Answers;
-use keyrum_server::console::Access;
 use keyrum_types::{NodeId, Region};
 use tokio::time::Instant;
 

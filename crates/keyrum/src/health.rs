@@ -8,7 +8,7 @@ use hyper::body::Bytes;
 use hyper::{Method, StatusCode};
 use keyrum_control::remote::EndpointUrl;
 use keyrum_node::output;
-use keyrum_server::health::{LIVENESS_PATH, READINESS_PATH};
+use keyrum_server::paths::{LIVENESS_PATH, READINESS_PATH};
 use serde_json::Value;
 
 use crate::Failure;

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use keyrum_consensus::StopReason;
+use keyrum_console::Access;
 use keyrum_crypto::Unlock;
 use keyrum_node::assembly::{NodeError, Running, Storage};
 use keyrum_node::data::DataFolder;
@@ -14,7 +15,7 @@ use keyrum_node::output;
 use keyrum_node::topology::{Address, Topology};
 use keyrum_peers::NodeName;
 use keyrum_runtime::{Tasks, World};
-use keyrum_server::console::{Access, PATH as CONSOLE_PATH};
+use keyrum_server::paths::CONSOLE_PATH;
 use tokio::io::AsyncReadExt;
 
 use crate::follow::{follow, keep_up};

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyrum_audit::Audit;
 use keyrum_consensus::{
     Group, GroupConfig, NodeStatus, ReadMode, StopReason, check_owner, is_new, last_start,
 };
@@ -12,7 +13,7 @@ use keyrum_peers::{DomainKeyName, NodeName};
 use keyrum_runtime::{BoxFuture, World};
 use keyrum_server::http::{Limits, Options, ProxyToken, Server, Tls, TlsError};
 use keyrum_server::{
-    AcceptedCredentials, Admin, Audit, Endpoint, EndpointSettings, Feed, Regions, ServedNode,
+    AcceptedCredentials, Admin, Endpoint, EndpointSettings, Feed, Regions, ServedNode,
 };
 use keyrum_service::{AttestationRoots, Found, Neighbourhood, RequestQuotas, Service, Settings};
 use keyrum_store::{Disk, Store, StoreConfig, StoreError};
@@ -298,9 +299,10 @@ impl Running {
 
         let reads = topology.reads_at(&name.region, name.id);
         let regions = Regions::default();
+        let auditor = audit.clone().map(|audit| Arc::new(audit) as _);
         let served = ServedNode {
             service: service.clone(),
-            audit: audit.clone(),
+            audit: auditor.clone(),
             // Its listener applies them.
             client_faults: None,
         };
@@ -328,7 +330,7 @@ impl Running {
         let mut admin = Admin::new(service.clone(), token)
             .with_faults(faults)
             .with_calls(calls)
-            .with_audit(audit.clone());
+            .with_audit(auditor);
         let mut for_operators = Options {
             limits: admin_limits(),
             for_operators: true,

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyrum_audit::{AuditSettings, Rotation};
 use keyrum_consensus::{ReadMode, Timing, TimingError};
 use keyrum_peers::SimulatedLink;
-use keyrum_server::console::Console;
+use keyrum_server::console::ConsoleHandler;
 use keyrum_server::http::WebOrigin;
-use keyrum_server::{AuditSettings, Rotation};
 use keyrum_types::{AccountId, NodeId, Region, text};
 use serde::Deserialize;
 use serde::de::{self, Deserializer};
@@ -96,7 +96,7 @@ pub struct Topology {
     pub key_stores: KeyStoresPlan,
     /// The page for people that a node has, if it has one.
     #[serde(skip)]
-    pub console: Option<Arc<Console>>,
+    pub console: Option<Arc<dyn ConsoleHandler>>,
     /// Whether tags of CreateKey choose a key's id and material; `dev` only.
     #[serde(skip)]
     pub custom_tags: bool,

@@ -60,7 +60,7 @@ pub(crate) use identities::parse_name;
 pub use identities::{IdentitiesForm, WrongIdentities};
 pub use keys::{KeysAsked, page as keys_page};
 
-use crate::audit::Audit;
+use crate::audit::Auditor;
 use crate::explain;
 use crate::feed::Feed;
 use crate::http::{Handler, Incoming, plain_answer};
@@ -75,7 +75,7 @@ pub struct Admin {
     /// `None` where the listener lets in operators alone.
     token: Option<Token>,
     faults: Option<Arc<Faults>>,
-    audit: Option<Audit>,
+    audit: Option<Arc<dyn Auditor>>,
     machine: Option<Machine>,
     calls: Option<Feed>,
 }
@@ -170,7 +170,7 @@ impl Admin {
     }
 
     /// The node's audit trail, if it keeps one: its trouble is told with the status.
-    pub fn with_audit(mut self, audit: Option<Audit>) -> Self {
+    pub fn with_audit(mut self, audit: Option<Arc<dyn Auditor>>) -> Self {
         self.audit = audit;
         self
     }
@@ -190,7 +190,7 @@ impl Admin {
                 ..self
                     .service
                     .status()
-                    .with_audit_error(self.audit.as_ref().and_then(Audit::trouble))
+                    .with_audit_error(self.audit.as_deref().and_then(Auditor::error))
             })),
             (&Method::GET, "/log") => {
                 log::page(group, request.parts.uri.query().unwrap_or_default()).await

@@ -16,8 +16,9 @@ use keyrum_service::{RequestContext, Trace};
 use keyrum_types::AccountId;
 use tokio::time::Instant;
 
-use crate::answers::{self, ASKS_NAMES, Answers, Names};
-use crate::console::{Console, Turn};
+use crate::answers::{self, Answers, Names};
+use crate::audit::StsCall;
+use crate::console::{self, ConsoleHandler, ConsoleOutcome};
 use crate::elsewhere;
 use crate::error::ApiError;
 use crate::feed::Feed;
@@ -26,6 +27,7 @@ use crate::http::{Handler, Incoming, Live, RequestFacts, error_answer, json_answ
 use crate::identity;
 use crate::metrics::{self, Call, Calls, Measured};
 use crate::model::Operation;
+use crate::paths::ASKS_NAMES;
 use crate::regions::{Chosen, Regions, any_node};
 use crate::route::{LocalStackPage, Route};
 use crate::sigv4::{AcceptedCredentials, Claim, Verifier};
@@ -102,7 +104,7 @@ pub struct Endpoint {
     settings: EndpointSettings,
     hooks: Option<Arc<dyn Hooks>>,
     control: Option<Arc<dyn ControlApi>>,
-    console: Option<Arc<Console>>,
+    console: Option<Arc<dyn ConsoleHandler>>,
     signatures: Verifier,
     /// Whether each Region's leader gets all its requests.
     leaders_only: bool,
@@ -147,7 +149,7 @@ impl Endpoint {
     }
 
     /// Has a page for people, too.
-    pub fn with_console(mut self, console: Option<Arc<Console>>) -> Self {
+    pub fn with_console(mut self, console: Option<Arc<dyn ConsoleHandler>>) -> Self {
         if let Some(console) = &console {
             console.watch(&self.calls);
             self.feed = Some(console.calls());
@@ -201,7 +203,7 @@ impl Endpoint {
         let result = match validate::check(operation, &request.body) {
             Ok(input) => {
                 if let Some(record) = &mut record {
-                    record.asked(&input, &mut context);
+                    record.validated(&input, &mut context);
                 }
                 if let Some(watched) = watched {
                     watched.passed(&mut context, record.is_some());
@@ -218,7 +220,7 @@ impl Endpoint {
         if let Some(watched) = watched {
             watched.note(request, &context, &*chosen.node, &result);
         }
-        let result = match record {
+        let result = match &mut record {
             Some(record) => record.end(&context, result).await,
             None => result,
         };
@@ -302,12 +304,17 @@ impl Endpoint {
         };
         if let Some(audit) = &chosen.audit {
             let answered = result.as_ref().map(sts::Answer::told).unwrap_or_default();
-            let (name, parameters) = &asked;
-            let texts = (&parameters[..], &answered[..]);
-            let done = (*name, role.as_deref().filter(|_| result.is_ok()));
-            audit
-                .sts(done, request, &context, texts, result.as_ref().err())
-                .await?;
+            let (action, parameters) = &asked;
+            let call = StsCall {
+                action,
+                role: role.as_deref().filter(|_| result.is_ok()),
+                request,
+                context: &context,
+                parameters,
+                response: &answered,
+                error: result.as_ref().err(),
+            };
+            audit.sts(call).await?;
         }
         chosen.respond(request, 0, false).await?;
         result
@@ -380,11 +387,11 @@ impl Handler for Endpoint {
     fn handle(&self, request: Incoming) -> BoxFuture<'_, Response<Full<Bytes>>> {
         Box::pin(async move {
             // Who looks at the cluster there sees it as it is.
-            let by_console = self.console.is_some() && Console::is_meant(&request.parts);
+            let by_console = self.console.is_some() && console::is_for_console(&request.parts);
             let route = match &self.console {
-                Some(console) if by_console => match console.take(&request).await {
-                    Turn::Answered(answer) => return answer,
-                    Turn::Calls => Route::of_call(&request.parts),
+                Some(console) if by_console => match console.handle(&request).await {
+                    ConsoleOutcome::Response(answer) => return answer,
+                    ConsoleOutcome::ApiRequest => Route::of_call(&request.parts),
                 },
                 _ => Route::of(&request.parts),
             };
@@ -462,7 +469,7 @@ impl Handler for Endpoint {
     }
 
     fn follow<'a>(&'a self, request: &'a Incoming) -> BoxFuture<'a, Option<Live>> {
-        Box::pin(async move { self.console.as_ref()?.follow(request).await })
+        Box::pin(async move { self.console.clone()?.follow(request).await })
     }
 }
 
@@ -484,7 +491,7 @@ pub(crate) fn span_of(name: &'static str, operation: &Operation, request: &Incom
 }
 
 /// Answers what a hook says.
-pub(crate) fn hook_answer(answer: HookAnswer) -> Response<Full<Bytes>> {
+pub fn hook_answer(answer: HookAnswer) -> Response<Full<Bytes>> {
     plain_answer(
         answer.status,
         HeaderValue::from_static("application/json"),

@@ -168,7 +168,7 @@ impl Feed {
 
     /// The newest calls that fit a query, oldest first, with the number of those that are left out; or what is wrong
     /// with the query.
-    pub(crate) fn page(
+    pub fn page(
         &self,
         query: impl IntoIterator<Item = (String, String)>,
         now: UnixMillis,

@@ -12,7 +12,7 @@ use crate::model::Member;
 
 /// Members of an operation's input or of a structure in it. Names the model lacks are still in
 /// here and never asked for.
-pub(crate) struct Fields<'a> {
+pub struct Fields<'a> {
     members: Members<'a>,
     /// What the model knows; empty for structures inside others.
     known: &'static [Member],
@@ -47,7 +47,7 @@ impl<'a> Fields<'a> {
     }
 
     /// A member's value, which stays.
-    pub(crate) fn look(&self, name: &str) -> Option<&Value<'a>> {
+    pub fn look(&self, name: &str) -> Option<&Value<'a>> {
         crate::json::find(&self.members, name)
     }
 

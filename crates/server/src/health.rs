@@ -13,12 +13,6 @@ use serde_json::{Map, Value, json};
 
 use crate::endpoint::HookAnswer;
 
-/// The readiness endpoint: 200 while requests can be served, otherwise 503.
-pub const READINESS_PATH: &str = "/_keyrum/health";
-
-/// The liveness endpoint: 200 whenever the process responds.
-pub const LIVENESS_PATH: &str = "/_keyrum/live";
-
 /// Returns the liveness response. It ignores quorum, disk and clock, because a restart repairs none of them.
 pub(crate) fn liveness() -> HookAnswer {
     HookAnswer {

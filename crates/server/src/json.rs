@@ -14,7 +14,8 @@ use keyrum_types::UnixMillis;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
 /// Any JSON value, and the two forms that checking turns it into.
-pub(crate) enum Value<'a> {
+#[expect(missing_docs, reason = "the variants are JSON's types")]
+pub enum Value<'a> {
     Null,
     Bool(bool),
     Number(Number),
@@ -26,14 +27,15 @@ pub(crate) enum Value<'a> {
 }
 
 /// An object's members in the order sent, repeated ones included.
-pub(crate) type Members<'a> = Vec<(Cow<'a, str>, Value<'a>)>;
+pub type Members<'a> = Vec<(Cow<'a, str>, Value<'a>)>;
 
 /// Decoded bytes of a blob; a plaintext as often as not, so they are wiped when dropped.
-pub(crate) type Blob = zeroize::Zeroizing<Vec<u8>>;
+pub type Blob = zeroize::Zeroizing<Vec<u8>>;
 
 /// A JSON number without loss where an API value could need it.
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Number {
+#[expect(missing_docs, reason = "the variants are JSON's types")]
+pub enum Number {
     Int(i64),
     /// Only above `i64::MAX`.
     Large(u64),
@@ -42,7 +44,7 @@ pub(crate) enum Number {
 
 impl Number {
     /// The number if it is whole; 64 bits hold every limit of the model.
-    pub(crate) fn whole(self) -> Option<i128> {
+    pub fn whole(self) -> Option<i128> {
         match self {
             Self::Int(int) => Some(i128::from(int)),
             Self::Large(int) => Some(i128::from(int)),
@@ -56,7 +58,7 @@ impl Number {
 impl Number {
     /// A date in seconds since 1970, with up to three digits that count behind the point; one before
     /// that is its beginning.
-    pub(crate) fn time(self) -> UnixMillis {
+    pub fn time(self) -> UnixMillis {
         // Casts saturate.
         UnixMillis(match (self.whole(), self) {
             (Some(whole), _) => u64::try_from(whole.max(0))
@@ -79,15 +81,12 @@ impl fmt::Display for Number {
 }
 
 /// Reads one JSON value that fills all of `bytes`; `None` if they are anything else.
-pub(crate) fn parse(bytes: &[u8]) -> Option<Value<'_>> {
+pub fn parse(bytes: &[u8]) -> Option<Value<'_>> {
     serde_json::from_slice(bytes).ok()
 }
 
 /// The member called `name`, the last one if it was repeated; JSON's null counts as absent.
-pub(crate) fn find<'v, 'a>(
-    members: &'v [(Cow<'a, str>, Value<'a>)],
-    name: &str,
-) -> Option<&'v Value<'a>> {
+pub fn find<'v, 'a>(members: &'v [(Cow<'a, str>, Value<'a>)], name: &str) -> Option<&'v Value<'a>> {
     let (_, value) = members.iter().rev().find(|(known, _)| known == name)?;
     if matches!(value, Value::Null) {
         None
@@ -188,26 +187,32 @@ impl<'de: 'a, 'a> Deserialize<'de> for Text<'a> {
 ///
 /// By hand, because an answer's largest part is a base64 text: a serializer would look at each of
 /// its bytes for something to escape.
-pub(crate) struct ObjectWriter {
+pub struct ObjectWriter {
     out: Vec<u8>,
     first: bool,
 }
 
+impl Default for ObjectWriter {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl ObjectWriter {
     /// Starts an object.
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self::with_capacity(256)
     }
 
     /// Starts an object of about `bytes` bytes.
-    pub(crate) fn with_capacity(bytes: usize) -> Self {
+    pub fn with_capacity(bytes: usize) -> Self {
         let mut out = Vec::with_capacity(bytes);
         out.push(b'{');
         Self { out, first: true }
     }
 
     /// Ends the object.
-    pub(crate) fn finish(mut self) -> Vec<u8> {
+    pub fn finish(mut self) -> Vec<u8> {
         self.out.push(b'}');
         self.out
     }
@@ -223,14 +228,14 @@ impl ObjectWriter {
     }
 
     /// A string.
-    pub(crate) fn text(&mut self, name: &'static str, value: &str) -> &mut Self {
+    pub fn text(&mut self, name: &'static str, value: &str) -> &mut Self {
         self.name(name);
         write_text(&mut self.out, value);
         self
     }
 
     /// A string, if there is one.
-    pub(crate) fn text_if(&mut self, name: &'static str, value: Option<&str>) -> &mut Self {
+    pub fn text_if(&mut self, name: &'static str, value: Option<&str>) -> &mut Self {
         if let Some(value) = value {
             self.text(name, value);
         }
@@ -238,14 +243,14 @@ impl ObjectWriter {
     }
 
     /// A value that is JSON already.
-    pub(crate) fn raw(&mut self, name: &'static str, json: &[u8]) -> &mut Self {
+    pub fn raw(&mut self, name: &'static str, json: &[u8]) -> &mut Self {
         self.name(name);
         self.out.extend_from_slice(json);
         self
     }
 
     /// Text that needs no escape, such as an id.
-    pub(crate) fn plain(&mut self, name: &'static str, text: &[u8]) -> &mut Self {
+    pub fn plain(&mut self, name: &'static str, text: &[u8]) -> &mut Self {
         self.name(name);
         self.out.push(b'"');
         self.out.extend_from_slice(text);
@@ -254,14 +259,14 @@ impl ObjectWriter {
     }
 
     /// A whole number.
-    pub(crate) fn number(&mut self, name: &'static str, value: u64) -> &mut Self {
+    pub fn number(&mut self, name: &'static str, value: u64) -> &mut Self {
         self.name(name);
         self.out.extend_from_slice(value.to_string().as_bytes());
         self
     }
 
     /// `true` or `false`.
-    pub(crate) fn boolean(&mut self, name: &'static str, value: bool) -> &mut Self {
+    pub fn boolean(&mut self, name: &'static str, value: bool) -> &mut Self {
         self.name(name);
         self.out
             .extend_from_slice(if value { b"true" } else { b"false" });
@@ -269,14 +274,14 @@ impl ObjectWriter {
     }
 
     /// A point in time: seconds with three digits after the point.
-    pub(crate) fn time(&mut self, name: &'static str, value: UnixMillis) -> &mut Self {
+    pub fn time(&mut self, name: &'static str, value: UnixMillis) -> &mut Self {
         self.name(name);
         self.out.extend_from_slice(value.to_string().as_bytes());
         self
     }
 
     /// A point in time, if there is one.
-    pub(crate) fn time_if(&mut self, name: &'static str, value: Option<UnixMillis>) -> &mut Self {
+    pub fn time_if(&mut self, name: &'static str, value: Option<UnixMillis>) -> &mut Self {
         if let Some(value) = value {
             self.time(name, value);
         }
@@ -284,7 +289,7 @@ impl ObjectWriter {
     }
 
     /// Bytes as base64.
-    pub(crate) fn blob(&mut self, name: &'static str, value: &[u8]) -> &mut Self {
+    pub fn blob(&mut self, name: &'static str, value: &[u8]) -> &mut Self {
         self.name(name);
         self.out.push(b'"');
         let start = self.out.len();
@@ -297,14 +302,14 @@ impl ObjectWriter {
     }
 
     /// An object.
-    pub(crate) fn object(&mut self, name: &'static str, fill: impl FnOnce(&mut Self)) -> &mut Self {
+    pub fn object(&mut self, name: &'static str, fill: impl FnOnce(&mut Self)) -> &mut Self {
         self.name(name);
         self.nested(fill);
         self
     }
 
     /// A list of objects.
-    pub(crate) fn objects<T>(
+    pub fn objects<T>(
         &mut self,
         name: &'static str,
         items: impl IntoIterator<Item = T>,
@@ -316,7 +321,7 @@ impl ObjectWriter {
     }
 
     /// A list of strings.
-    pub(crate) fn texts<T: AsRef<str>>(
+    pub fn texts<T: AsRef<str>>(
         &mut self,
         name: &'static str,
         items: impl IntoIterator<Item = T>,
@@ -327,11 +332,7 @@ impl ObjectWriter {
     }
 
     /// A map from strings to strings.
-    pub(crate) fn map(
-        &mut self,
-        name: &'static str,
-        pairs: &BTreeMap<String, String>,
-    ) -> &mut Self {
+    pub fn map(&mut self, name: &'static str, pairs: &BTreeMap<String, String>) -> &mut Self {
         self.object(name, |map| {
             for (position, (key, value)) in pairs.iter().enumerate() {
                 if position > 0 {
@@ -371,7 +372,8 @@ impl ObjectWriter {
     }
 }
 
-pub(crate) fn write_text(out: &mut Vec<u8>, text: &str) {
+/// Appends a JSON string.
+pub fn write_text(out: &mut Vec<u8>, text: &str) {
     let bytes = text.as_bytes();
     out.reserve(bytes.len() + 2);
     out.push(b'"');

@@ -10,8 +10,7 @@
 
 mod admin;
 pub mod answers;
-mod audit;
-mod calendar;
+pub mod audit;
 mod client_link;
 pub mod console;
 mod elsewhere;
@@ -19,20 +18,21 @@ mod endpoint;
 mod error;
 mod explain;
 mod feed;
-mod fields;
+pub mod fields;
 pub mod health;
 pub mod http;
 mod identity;
-mod json;
+pub mod json;
 mod metrics;
-mod model;
+pub mod model;
+pub mod paths;
 mod proxy;
 mod regions;
-mod route;
+pub mod route;
 mod secret;
 mod sigv4;
 mod sts;
-mod validate;
+pub mod validate;
 mod watched;
 mod wire;
 
@@ -50,16 +50,17 @@ mod signature_tests;
 mod testing;
 
 pub use admin::{Admin, Answer, IdentitiesForm, KeysAsked, Machine, WrongIdentities, keys_page};
-pub use audit::{Audit, AuditError, AuditSettings, Rotation};
 pub use elsewhere::SERVICES;
-pub use endpoint::{ControlApi, Endpoint, EndpointSettings, HookAnswer, Hooks};
+pub use endpoint::{ControlApi, Endpoint, EndpointSettings, HookAnswer, Hooks, hook_answer};
 pub use error::ApiError;
 pub use feed::Feed;
-pub use metrics::{DiskFigures, Measured, NodeFigures, SyncHistogram};
+pub use metrics::{Calls, DiskFigures, Measured, NodeFigures, SyncHistogram, Totals};
 pub use proxy::{NodeAt, Nodes, Protected, Proxy, ProxyWaits};
 pub use regions::{Regions, ServedNode};
 pub use route::LocalStackPage;
+pub use secret::Secret;
 pub use sigv4::{AcceptedCredentials, Arrived, SignatureTrial};
+pub use wire::metadata as write_key_metadata;
 
 /// Reads the service model, which is otherwise read with the first request.
 pub fn warm_up() {

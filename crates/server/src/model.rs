@@ -15,22 +15,22 @@ static MODEL: LazyLock<Model> = LazyLock::new(|| {
 });
 
 /// Every operation and shape.
-pub(crate) struct Model {
+pub struct Model {
     /// In their `order`.
     operations: Vec<Operation>,
     shapes: Vec<Shape>,
 }
 
 /// One API operation.
-pub(crate) struct Operation {
+pub struct Operation {
     /// Such as `CreateKey`.
-    pub(crate) name: &'static str,
+    pub name: &'static str,
     /// Its place among all of them, counted from 0.
     pub(crate) number: usize,
     /// A structure.
-    pub(crate) input: ShapeId,
+    pub input: ShapeId,
     /// Whether it changes nothing, so that asking twice does no harm.
-    pub(crate) reads: bool,
+    pub reads: bool,
     /// What it may answer beside errors that every operation has.
     pub(crate) errors: Vec<ModelError>,
 }
@@ -75,20 +75,21 @@ const READS: &[&str] = &[
 
 /// A place in the table of shapes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ShapeId(u16);
+pub struct ShapeId(u16);
 
 impl ShapeId {
     /// Its number: they count from 0.
-    pub(crate) fn number(self) -> usize {
+    pub fn number(self) -> usize {
         usize::from(self.0)
     }
 }
 
 /// What a value must look like.
-pub(crate) struct Shape {
-    pub(crate) kind: Kind,
+pub struct Shape {
+    /// Its type.
+    pub kind: Kind,
     /// Must not be echoed.
-    pub(crate) sensitive: bool,
+    pub sensitive: bool,
     /// Least length (characters, bytes of a blob, entries of a list) or value of a number.
     pub(crate) min: Option<i64>,
     /// Greatest length or value.
@@ -98,7 +99,8 @@ pub(crate) struct Shape {
 }
 
 /// The type of a shape.
-pub(crate) enum Kind {
+#[expect(missing_docs, reason = "the variants are the model's types")]
+pub enum Kind {
     Text,
     Blob,
     Boolean,
@@ -111,9 +113,11 @@ pub(crate) enum Kind {
 }
 
 /// One member of a structure.
-pub(crate) struct Member {
-    pub(crate) name: &'static str,
-    pub(crate) shape: ShapeId,
+pub struct Member {
+    /// Its name on the wire.
+    pub name: &'static str,
+    /// Its type and constraints.
+    pub shape: ShapeId,
     pub(crate) required: bool,
 }
 
@@ -219,12 +223,12 @@ const ALSO_ACCEPTED: &[(&str, &str)] = &[("SigningAlgorithmSpec", "SYMMETRIC_DEF
 
 impl Model {
     /// The one model; reads it on first use.
-    pub(crate) fn get() -> &'static Self {
+    pub fn get() -> &'static Self {
         &MODEL
     }
 
     /// The operation called `name`.
-    pub(crate) fn operation(&self, name: &str) -> Option<&Operation> {
+    pub fn operation(&self, name: &str) -> Option<&Operation> {
         let at = self
             .operations
             .binary_search_by_key(&order(name), |operation| order(operation.name))
@@ -233,17 +237,17 @@ impl Model {
     }
 
     /// Every operation, in the order of their numbers.
-    pub(crate) fn operations(&self) -> &[Operation] {
+    pub fn operations(&self) -> &[Operation] {
         &self.operations
     }
 
     /// The shape behind an id.
-    pub(crate) fn shape(&self, id: ShapeId) -> &Shape {
+    pub fn shape(&self, id: ShapeId) -> &Shape {
         &self.shapes[id.number()]
     }
 
     /// The members of a structure, in the model's order; none of anything else.
-    pub(crate) fn members(&self, id: ShapeId) -> &[Member] {
+    pub fn members(&self, id: ShapeId) -> &[Member] {
         if let Kind::Structure(members) = &self.shape(id).kind {
             members
         } else {

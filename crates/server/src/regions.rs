@@ -16,7 +16,7 @@ use keyrum_state::KeyRef;
 use keyrum_types::{NodeId, Region};
 use serde_json::Value;
 
-use crate::audit::Audit;
+use crate::audit::Auditor;
 use crate::error::ApiError;
 use crate::fields::Fields;
 use crate::model::Operation;
@@ -108,7 +108,7 @@ struct Entry {
 #[derive(Clone)]
 struct Node {
     backend: Arc<dyn Backend>,
-    audit: Option<Audit>,
+    audit: Option<Arc<dyn Auditor>>,
     client_faults: Option<Arc<Faults>>,
 }
 
@@ -120,7 +120,7 @@ impl Node {
     fn is_ready(&self) -> bool {
         self.backend.is_ready()
             && self.is_reachable()
-            && self.audit.as_ref().and_then(Audit::trouble).is_none()
+            && self.audit.as_deref().and_then(Auditor::error).is_none()
     }
 }
 
@@ -130,7 +130,7 @@ pub struct ServedNode {
     /// Its operations.
     pub service: Service,
     /// Its audit trail, if it keeps one.
-    pub audit: Option<Audit>,
+    pub audit: Option<Arc<dyn Auditor>>,
     /// Its faults, if the endpoint must apply those on clients itself because it bypasses the node's listener.
     pub client_faults: Option<Arc<Faults>>,
 }
@@ -151,7 +151,7 @@ pub(crate) struct Chosen {
     pub(crate) region: Region,
     pub(crate) node: Arc<dyn Backend>,
     /// The node's audit trail, if it keeps one.
-    pub(crate) audit: Option<Audit>,
+    pub(crate) audit: Option<Arc<dyn Auditor>>,
     /// The node's faults, while one affects its clients and the endpoint must apply it.
     pub(crate) client_faults: Option<Arc<Faults>>,
 }

@@ -6,20 +6,14 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, header::HeaderName};
 
 use crate::error::ApiError;
-use crate::health::{LIVENESS_PATH, READINESS_PATH};
 use crate::model::{Model, Operation};
+use crate::paths::{LIVENESS_PATH, LOCALSTACK_RESET, METRICS, READINESS_PATH};
 
 /// Names the operation, in most services.
 pub(crate) const TARGET: HeaderName = HeaderName::from_static("x-amz-target");
 
 /// What stands before the operation in the target header. Source: the service model, `targetPrefix`.
 const TARGET_PREFIX: &str = "TrentService.";
-
-/// What LocalStack calls a reset.
-pub(crate) const LOCALSTACK_RESET: &str = "/_localstack/state/reset";
-
-/// Where Prometheus looks unless it is told otherwise. Source: its configuration, `metrics_path`.
-pub(crate) const METRICS: &str = "/metrics";
 
 /// Where a request goes.
 pub(crate) enum Route {
@@ -137,7 +131,7 @@ fn wrong(status: u16, message: &'static str) -> ApiError {
 }
 
 /// The pairs of a form or a query, decoded; bytes that are not UTF-8 become replacement characters.
-pub(crate) fn form_pairs(form: &str) -> impl Iterator<Item = (String, String)> {
+pub fn form_pairs(form: &str) -> impl Iterator<Item = (String, String)> {
     form.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         (decode(name), decode(value))
@@ -146,6 +140,11 @@ pub(crate) fn form_pairs(form: &str) -> impl Iterator<Item = (String, String)> {
 
 fn decode(text: &str) -> String {
     String::from_utf8_lossy(&keyrum_sigv4::decoded(text)).into_owned()
+}
+
+/// Returns whether a request is for a KMS operation that can write.
+pub fn is_write(parts: &Parts) -> bool {
+    matches!(Route::of_call(parts), Ok(Route::Kms(operation)) if !operation.reads)
 }
 
 #[cfg(test)]

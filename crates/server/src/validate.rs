@@ -19,7 +19,7 @@ use crate::model::{Kind, Model, Operation, Shape, ShapeId};
 const FINDINGS_MAX: usize = 100;
 
 /// Checks a request's body and turns it into the operation's fields.
-pub(crate) fn check<'a>(operation: &Operation, body: &'a [u8]) -> Result<Fields<'a>, ApiError> {
+pub fn check<'a>(operation: &Operation, body: &'a [u8]) -> Result<Fields<'a>, ApiError> {
     let Some(Value::Object(mut members)) = json::parse(body) else {
         return Err(ApiError::serialization(""));
     };

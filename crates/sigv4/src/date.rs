@@ -1,11 +1,9 @@
 //! The timestamps of signatures, in the clock's terms and back.
 
-/// Seconds in a day.
-const DAY: u64 = 86_400;
+use time::{Date, Month, OffsetDateTime};
 
-/// Days from March 1st of year 0 to 1970 (Howard Hinnant, "chrono-compatible low-level date
-/// algorithms").
-const EPOCH_DAYS: u64 = 719_468;
+/// The last second of the year 9999. Later times are written as this one.
+pub const LAST_SECOND: u64 = 253_402_300_799;
 
 /// How a timestamp looks in a signature: `YYYYMMDDTHHMMSSZ`, the basic format of ISO 8601.
 pub type Stamp = [u8; 16];
@@ -32,17 +30,38 @@ pub fn parse_basic(text: &str) -> Option<u64> {
 
 /// Writes seconds since 1970 as `YYYY-MM-DDTHH:MM:SSZ`, the extended format of ISO 8601.
 pub fn iso(at: u64) -> String {
-    let stamp = basic(at);
-    let stamp = text(&stamp);
-    format!(
-        "{}-{}-{}T{}:{}:{}Z",
-        &stamp[..4],
-        &stamp[4..6],
-        &stamp[6..8],
-        &stamp[9..11],
-        &stamp[11..13],
-        &stamp[13..15]
-    )
+    extended(at).into_iter().map(char::from).collect()
+}
+
+/// Returns the bytes of [`iso`] without allocating.
+pub fn extended(at: u64) -> [u8; 20] {
+    fill(*b"0000-00-00T00:00:00Z", at)
+}
+
+/// Writes seconds since 1970 in the basic format.
+pub fn basic(at: u64) -> Stamp {
+    fill(*b"00000000T000000Z", at)
+}
+
+/// Replaces the 14 zeros of a pattern with the digits of a time.
+fn fill<const N: usize>(mut pattern: [u8; N], at: u64) -> [u8; N] {
+    let at = OffsetDateTime::from_unix_timestamp(at.min(LAST_SECOND).cast_signed());
+    let at = at.expect("the year is at most 9999");
+    let ((year, month, day), (hour, minute, second)) = (at.to_calendar_date(), at.to_hms());
+    let pairs = [
+        (year / 100) as u8,
+        (year % 100) as u8,
+        month.into(),
+        day,
+        hour,
+        minute,
+        second,
+    ];
+    let digits = pairs.into_iter().flat_map(|pair| [pair / 10, pair % 10]);
+    for (zero, digit) in pattern.iter_mut().filter(|byte| **byte == b'0').zip(digits) {
+        *zero += digit;
+    }
+    pattern
 }
 
 /// Reads the fixed form of a `Date` header, such as `Sun, 06 Nov 1994 08:49:37 GMT`.
@@ -79,32 +98,6 @@ pub fn parse_http(text: &str) -> Option<u64> {
     )
 }
 
-/// Writes seconds since 1970; years after 9999 are written as 9999.
-pub fn basic(at: u64) -> Stamp {
-    let days = at / DAY + EPOCH_DAYS;
-    let of_era = days % 146_097;
-    let of_years = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * of_years + of_years / 4 - of_years / 100);
-    let from_march = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * from_march + 2) / 5 + 1;
-    let month = (from_march + 2) % 12 + 1;
-    let year = days / 146_097 * 400 + of_years + u64::from(month <= 2);
-    let mut stamp = *b"00000000T000000Z";
-    let mut put = |from: usize, to: usize, mut value: u64| {
-        for digit in stamp[from..to].iter_mut().rev() {
-            *digit = b'0' + (value % 10) as u8;
-            value /= 10;
-        }
-    };
-    put(0, 4, year.min(9999));
-    put(4, 6, month);
-    put(6, 8, day);
-    put(9, 11, at / 3600 % 24);
-    put(11, 13, at / 60 % 60);
-    put(13, 15, at % 60);
-    stamp
-}
-
 /// The text of a stamp.
 pub fn text(stamp: &Stamp) -> &str {
     std::str::from_utf8(stamp).expect("digits and two letters are ASCII")
@@ -120,25 +113,13 @@ fn number(digits: &[u8]) -> Option<u64> {
 
 /// `None` for days and times that do not exist, and before 1970.
 fn seconds([year, month, day]: [u64; 3], [hour, minute, second]: [u64; 3]) -> Option<u64> {
-    let leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-    let days_of_month = match month {
-        2 => 28 + u64::from(leap),
-        4 | 6 | 9 | 11 => 30,
-        1..=12 => 31,
-        _ => return None,
-    };
-    let exists = (1..=days_of_month).contains(&day) && hour < 24 && minute < 60 && second < 60;
-    if !exists || year < 1970 {
-        return None;
-    }
-    let (year, from_march) = if month > 2 {
-        (year, month - 3)
-    } else {
-        (year - 1, month + 9)
-    };
-    let of_year = (153 * from_march + 2) / 5 + day - 1;
-    let days = year * 365 + year / 4 - year / 100 + year / 400 + of_year - EPOCH_DAYS;
-    Some(days * DAY + hour * 3600 + minute * 60 + second)
+    let small = |number: u64| u8::try_from(number).ok();
+    let month = Month::try_from(small(month)?).ok()?;
+    let date = Date::from_calendar_date(year.try_into().ok()?, month, small(day)?).ok()?;
+    let time = date
+        .with_hms(small(hour)?, small(minute)?, small(second)?)
+        .ok()?;
+    time.assume_utc().unix_timestamp().try_into().ok()
 }
 
 #[cfg(test)]
@@ -161,7 +142,7 @@ mod tests {
             assert_eq!(text(&basic(at)), stamp);
         }
         for day in 0..80_000 {
-            let at = day * DAY + day % DAY;
+            let at = day * 86_400 + day;
             assert_eq!(parse_basic(text(&basic(at))), Some(at), "{at}");
         }
         assert_eq!(text(&basic(u64::MAX)).len(), 16);

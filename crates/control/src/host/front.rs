@@ -10,7 +10,7 @@ use keyrum_node::topology::Topology;
 use keyrum_peers::{NodeName, Operator};
 use keyrum_runtime::{World, lock};
 use keyrum_server::answers::Answers;
-use keyrum_server::console::Console;
+use keyrum_server::console::ConsoleHandler;
 use keyrum_server::http::{ProxyToken, Server, TlsError};
 use keyrum_server::{ControlApi, NodeAt, Nodes, Protected, Proxy, ProxyWaits};
 use keyrum_types::Region;
@@ -73,7 +73,7 @@ impl Front {
         world: &World,
         topology: &Topology,
         config: &Path,
-        console: Option<Arc<Console>>,
+        console: Option<Arc<dyn ConsoleHandler>>,
         control: Arc<dyn ControlApi>,
     ) -> Result<Server, FrontError> {
         keyrum_server::warm_up();

@@ -17,7 +17,7 @@ use std::sync::LazyLock;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use keyrum_server::console::COLOURS;
+use keyrum_console::COLOURS;
 use ring::digest::{SHA256, digest};
 
 use self::text::{Html, in_script};

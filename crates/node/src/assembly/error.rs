@@ -3,10 +3,10 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use keyrum_audit::AuditError;
 use keyrum_consensus::StartError;
 use keyrum_crypto::{KeyFileError, WrongDomainKey, WrongRegionKey};
 use keyrum_peers::{LinksError, NodeName};
-use keyrum_server::AuditError;
 use keyrum_server::http::TlsError;
 use keyrum_store::StoreError;
 use keyrum_types::Region;

@@ -3,10 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use keyrum_audit::Audit;
 use keyrum_consensus::NodeStatus;
 use keyrum_runtime::BoxFuture;
+use keyrum_server::audit::Auditor;
 use keyrum_server::http::Tls;
-use keyrum_server::{Audit, DiskFigures, Measured, NodeFigures, ServedNode};
+use keyrum_server::{DiskFigures, Measured, NodeFigures, ServedNode};
 use keyrum_service::Service;
 
 use super::storage::Storage;
@@ -36,14 +38,18 @@ impl Figures {
     pub fn served(&self) -> ServedNode {
         ServedNode {
             service: self.service.clone(),
-            audit: self.audit.clone(),
+            audit: self.auditor(),
             client_faults: self.storage.faults.clone(),
         }
     }
 
+    pub(super) fn auditor(&self) -> Option<Arc<dyn Auditor>> {
+        self.audit.clone().map(|audit| Arc::new(audit) as _)
+    }
+
     /// Returns the node's status, including its readiness.
     pub fn status(&self) -> NodeStatus {
-        let audit_error = self.audit.as_ref().and_then(Audit::trouble);
+        let audit_error = self.audit.as_ref().and_then(Audit::error);
         self.service.status().with_audit_error(audit_error)
     }
 }

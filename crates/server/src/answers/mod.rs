@@ -26,7 +26,7 @@ use crate::error::ApiError;
 use crate::model::Model;
 
 pub(crate) use meet::meet;
-pub(crate) use names::{ASKS_NAMES, Names};
+pub(crate) use names::Names;
 pub use order::{Answer, AnswerFault, AnswerInForce, AnswerOrder, UnfitAnswer};
 
 /// Says which fault an answer is.

@@ -1,16 +1,11 @@
 //! What a call is about, in every name that a fault may give it.
 
-use hyper::header::HeaderName;
 use keyrum_service::RequestContext;
 use serde::{Deserialize, Serialize};
 
 use crate::fields::Fields;
 use crate::json::Value;
 use crate::regions::Backend;
-
-/// Asks a node what a call is about, in place of carrying it out. Only whoever is believed as the cluster's endpoint
-/// may ask.
-pub(crate) const ASKS_NAMES: HeaderName = HeaderName::from_static("x-keyrum-asks-names");
 
 /// Members that name a key, and those that hold a ciphertext which does.
 const KEYS: [&str; 5] = [

@@ -29,9 +29,8 @@ use super::body::{self, Lacking};
 use super::facts::{self, Origin, TlsFacts};
 use super::request_uid::{RequestUid, UidSource};
 use super::{Incoming, Shared, Stage, error_answer, live, web};
-use crate::answers::ASKS_NAMES;
 use crate::error::ApiError;
-use crate::health::{LIVENESS_PATH, READINESS_PATH};
+use crate::paths::{ASKS_NAMES, LIVENESS_PATH, READINESS_PATH};
 
 /// The header of request ids.
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");

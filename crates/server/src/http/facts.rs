@@ -168,12 +168,12 @@ impl Origin {
     }
 
     /// Returns whether the client has this address.
-    pub(crate) fn is_from(&self, address: IpAddr) -> bool {
+    pub fn is_from(&self, address: IpAddr) -> bool {
         self.source == Some(address.to_canonical())
     }
 
     /// Whether it is this machine.
-    pub(crate) fn is_here(&self) -> bool {
+    pub fn is_here(&self) -> bool {
         self.source.is_some_and(|ip| ip.is_loopback())
     }
 }

@@ -37,7 +37,8 @@ use tokio::task::JoinHandle;
 pub use facts::{Origin, ProxyToken, RequestFacts, TlsFacts};
 pub use live::Live;
 pub use request_uid::RequestUid;
-pub(crate) use response::{error_answer, json_answer, plain_answer};
+pub use response::plain_answer;
+pub(crate) use response::{error_answer, json_answer};
 pub use tls::{Tls, TlsError};
 pub use web::{InvalidWebOrigin, WebOrigin};
 

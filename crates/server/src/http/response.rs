@@ -32,7 +32,7 @@ pub(crate) fn error_answer(error: &ApiError) -> Response<Full<Bytes>> {
 }
 
 /// Any answer. A status outside 100 to 999 becomes 500.
-pub(crate) fn plain_answer(status: u16, kind: HeaderValue, body: Vec<u8>) -> Response<Full<Bytes>> {
+pub fn plain_answer(status: u16, kind: HeaderValue, body: Vec<u8>) -> Response<Full<Bytes>> {
     let mut headers = HeaderMap::with_capacity(8);
     headers.insert(header::CONTENT_TYPE, kind);
     headers.insert(header::CACHE_CONTROL, CACHE);

@@ -1,12 +1,12 @@
 //! The `Date` header, from the injected clock: clients correct their own clocks by it.
 
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, UNIX_EPOCH};
 
 use hyper::header::HeaderValue;
 use keyrum_runtime::lock;
+use keyrum_sigv4::date::LAST_SECOND;
 use keyrum_types::Clock;
-
-use crate::calendar::Date;
 
 /// Writes dates, each second's once.
 pub(super) struct Dates {
@@ -35,19 +35,7 @@ impl Dates {
 
 /// Seconds since 1970 in the fixed form of RFC 9110, section 5.6.7.
 fn write(seconds: u64) -> HeaderValue {
-    const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
-    let days = seconds / 86_400;
-    let date = Date::after(days);
-    let text = format!(
-        "{}, {:02} {} {:04} {:02}:{:02}:{:02} GMT",
-        DAYS[(days % 7) as usize],
-        date.day,
-        date.month_name(),
-        date.year,
-        seconds / 3600 % 24,
-        seconds / 60 % 60,
-        seconds % 60,
-    );
+    let text = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(seconds.min(LAST_SECOND)));
     HeaderValue::from_maybe_shared(hyper::body::Bytes::from(text))
         .expect("letters, digits and punctuation may stand in a header")
 }

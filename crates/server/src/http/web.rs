@@ -19,9 +19,8 @@ use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use hyper::{Method, Response, StatusCode, Uri};
 
-use crate::console;
 use crate::error::ApiError;
-use crate::route::{LOCALSTACK_RESET, METRICS};
+use crate::paths::{self, LOCALSTACK_RESET, METRICS};
 
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
@@ -117,11 +116,11 @@ impl Pages {
         let mut origins = headers.get_all(header::ORIGIN).iter();
         let (origin, another) = (origins.next(), origins.next());
         let site = headers.get(FETCH_SITE).map(HeaderValue::as_bytes);
-        if !self.for_operators && console::is_under_path(parts) {
+        if !self.for_operators && paths::is_console_path(parts) {
             return admit_to_console(parts).map(|()| None);
         }
         // It only leads there.
-        if !self.for_operators && console::is_front_door(parts) {
+        if !self.for_operators && paths::is_front_door(parts) {
             return Ok(None);
         }
         let mut operators = FOR_OPERATORS.into_iter();
@@ -196,8 +195,7 @@ fn admit_to_console(parts: &Parts) -> Result<(), ApiError> {
     };
     let site = headers.get(FETCH_SITE).map(HeaderValue::as_bytes);
     let from_here = matches!(site, None | Some(b"none" | b"same-origin"));
-    if headers.get_all(header::ORIGIN).iter().all(is_own)
-        && (from_here || console::wants_page(parts))
+    if headers.get_all(header::ORIGIN).iter().all(is_own) && (from_here || paths::wants_page(parts))
     {
         return Ok(());
     }

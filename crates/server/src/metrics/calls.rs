@@ -31,7 +31,7 @@ const UNKNOWN: &str = "unknown";
 pub(super) const DONE: &str = "ok";
 
 /// The calls that a listener answered.
-pub(crate) struct Calls {
+pub struct Calls {
     count: IntCounterVec,
     faulted: IntCounterVec,
     time: HistogramVec,

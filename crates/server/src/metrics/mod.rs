@@ -19,9 +19,10 @@ use keyrum_types::Region;
 use prometheus::proto::{Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use prometheus::{Registry, TextEncoder};
 
-pub(crate) use calls::{Call, Calls};
+pub(crate) use calls::Call;
+pub use calls::Calls;
 pub use nodes::{DiskFigures, Measured, NodeFigures, SyncHistogram};
-pub(crate) use totals::Totals;
+pub use totals::Totals;
 
 /// Source: the exposition formats of Prometheus, "Text-based format".
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");

@@ -15,16 +15,20 @@ const FAILURES: [&str; 5] = [
 
 /// The calls since the listener's start.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Totals {
-    pub(crate) done: u64,
-    pub(crate) refused: u64,
-    pub(crate) failed: u64,
+pub struct Totals {
+    /// Requests that succeeded.
+    pub done: u64,
+    /// Requests that were rejected.
+    pub refused: u64,
+    /// Requests that failed because of the cluster.
+    pub failed: u64,
     /// By the time they took: up to each of [`TIMES`], and above the last.
     times: [u64; TIMES.len() + 1],
 }
 
 impl Totals {
-    pub(crate) fn of(calls: &Calls) -> Self {
+    /// Reads the counters of a listener.
+    pub fn of(calls: &Calls) -> Self {
         let mut totals = Self::default();
         for family in calls.gather() {
             totals.add(&family);
@@ -58,7 +62,7 @@ impl Totals {
     }
 
     /// What came after `former`.
-    pub(crate) fn since(&self, former: &Self) -> Self {
+    pub fn since(&self, former: &Self) -> Self {
         let times = std::array::from_fn(|nth| self.times[nth].saturating_sub(former.times[nth]));
         Self {
             done: self.done.saturating_sub(former.done),
@@ -70,7 +74,7 @@ impl Totals {
 
     /// How many milliseconds this part of the calls took at most, about: between two of [`TIMES`] they are taken to
     /// lie evenly. `None` without calls.
-    pub(crate) fn milliseconds(&self, part: f64) -> Option<f64> {
+    pub fn milliseconds(&self, part: f64) -> Option<f64> {
         let all: u64 = self.times.iter().sum();
         let mut missing = all as f64 * part;
         let last = TIMES[TIMES.len() - 1];

@@ -31,8 +31,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
-use crate::answers::{self, ASKS_NAMES, Answers, Names};
-use crate::console::{self, Console, Turn};
+use crate::answers::{self, Answers, Names};
+use crate::console::{self, ConsoleHandler, ConsoleOutcome};
 use crate::elsewhere;
 use crate::endpoint::{
     ControlApi, HookAnswer, Hooks, control, hook_answer, no_hooks, span_of, time_left,
@@ -43,6 +43,7 @@ use crate::http::{Handler, Incoming, Live, Origin, ProxyToken, Tls, error_answer
 use crate::identity;
 use crate::metrics::{self, Call, Calls};
 use crate::model::Operation;
+use crate::paths::ASKS_NAMES;
 use crate::route::Route;
 use crate::sigv4::Claim;
 use crate::sts;
@@ -216,7 +217,7 @@ pub struct Proxy {
     waits: ProxyWaits,
     hooks: Option<Arc<dyn Hooks>>,
     control: Option<Arc<dyn ControlApi>>,
-    console: Option<Arc<Console>>,
+    console: Option<Arc<dyn ConsoleHandler>>,
     /// How requests read that do not say; `None` leaves it to the node.
     consistency: Option<ReadMode>,
     /// Whether each Region's first node that is up gets all its requests.
@@ -254,7 +255,7 @@ impl Proxy {
     }
 
     /// Has a page for people, too.
-    pub fn with_console(mut self, console: Option<Arc<Console>>) -> Self {
+    pub fn with_console(mut self, console: Option<Arc<dyn ConsoleHandler>>) -> Self {
         if let Some(console) = &console {
             console.watch(&self.calls);
         }
@@ -479,13 +480,13 @@ impl Handler for Proxy {
     fn handle(&self, mut request: Incoming) -> BoxFuture<'_, Response<Full<Bytes>>> {
         Box::pin(async move {
             // Who looks at the cluster there sees it as it is.
-            let by_console = self.console.is_some() && Console::is_meant(&request.parts);
+            let by_console = self.console.is_some() && console::is_for_console(&request.parts);
             let route = match &self.console {
-                Some(console) if by_console => match console.take(&request).await {
-                    Turn::Answered(answer) => return answer,
-                    Turn::Calls => {
+                Some(console) if by_console => match console.handle(&request).await {
+                    ConsoleOutcome::Response(answer) => return answer,
+                    ConsoleOutcome::ApiRequest => {
                         let route = Route::of_call(&request.parts);
-                        console::lead_to_apis(&mut request.parts);
+                        console::rewrite_for_node(&mut request.parts);
                         route
                     }
                 },
@@ -548,7 +549,7 @@ impl Handler for Proxy {
     }
 
     fn follow<'a>(&'a self, request: &'a Incoming) -> BoxFuture<'a, Option<Live>> {
-        Box::pin(async move { self.console.as_ref()?.follow(request).await })
+        Box::pin(async move { self.console.clone()?.follow(request).await })
     }
 }
 

@@ -16,9 +16,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use super::polling::Polled;
 use super::{NodeAt, Protected, ProxyWaits};
 use crate::endpoint::{CONSISTENCY, TIME_LEFT, TRACEPARENT, word};
-use crate::health::READINESS_PATH;
 use crate::http::{Incoming, Origin};
-use crate::route::METRICS;
+use crate::paths::{METRICS, READINESS_PATH};
 use crate::sigv4::Claim;
 
 /// Headers that are about one connection, not about the request. Source: RFC 9110, section 7.6.1.

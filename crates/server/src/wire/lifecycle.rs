@@ -143,7 +143,8 @@ pub(super) async fn update_key_description(
     Ok(NOTHING)
 }
 
-pub(crate) fn metadata(answer: &mut ObjectWriter, key: &KeyMetadata) {
+/// Writes the members of `KeyMetadata`.
+pub fn metadata(answer: &mut ObjectWriter, key: &KeyMetadata) {
     answer
         .text("AWSAccountId", &key.account.to_string())
         .text("KeyId", &key.key_id.to_string())

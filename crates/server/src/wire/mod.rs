@@ -85,7 +85,7 @@ impl From<keyrum_service::CredentialError> for CredentialError {
     }
 }
 
-pub(crate) use lifecycle::metadata;
+pub use lifecycle::metadata;
 
 impl Backend for Service {
     fn credentials(&self) -> &dyn Credentials {

@@ -19,7 +19,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::file::{Mark, TrailFile};
+use crate::file::{Mark, TrailFile};
 
 /// Most bytes that wait to be written.
 const WAITING_BYTES_MAX: usize = 8 << 20;
@@ -36,8 +36,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Records are required, and one cannot be written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the audit record cannot be written: {reason}")]
-pub(super) struct Unwritable {
-    pub(super) reason: Arc<str>,
+pub(crate) struct Unwritable {
+    pub(crate) reason: Arc<str>,
 }
 
 /// How far the task has come.
@@ -80,7 +80,7 @@ struct Shared {
 
 /// Whole lines on their way into a trail.
 #[must_use = "what waits is not written yet"]
-pub(super) enum Lines {
+pub(crate) enum Lines {
     /// They are buffered, and end here among all that were ever buffered.
     Taken(u64),
     /// There is no room for them.
@@ -88,13 +88,13 @@ pub(super) enum Lines {
 }
 
 /// A trail of records. Dropping it ends the task; [`Trail::close`] writes what waits before.
-pub(super) struct Trail {
+pub(crate) struct Trail {
     shared: Arc<Shared>,
     task: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Trail {
-    pub(super) fn start(file: TrailFile, required: bool, blocking: Blocking) -> Self {
+    pub(crate) fn start(file: TrailFile, required: bool, blocking: Blocking) -> Self {
         let shared = Arc::new(Shared {
             buffer: Mutex::default(),
             wake: Notify::new(),
@@ -111,7 +111,7 @@ impl Trail {
     }
 
     /// Whether a call may be made: not while records are required and cannot be written.
-    pub(super) fn check(&self) -> Result<(), Unwritable> {
+    pub(crate) fn check(&self) -> Result<(), Unwritable> {
         if !self.shared.required {
             return Ok(());
         }
@@ -123,7 +123,7 @@ impl Trail {
     }
 
     /// Why nothing can be written at the moment, and what that means for calls.
-    pub(super) fn trouble(&self) -> Option<String> {
+    pub(crate) fn trouble(&self) -> Option<String> {
         let reason = self.shared.progress.borrow().failing.clone()?;
         let effect = match (self.shared.required, lock(&self.shared.buffer).dropped) {
             (true, _) => "calls are refused until they can".to_owned(),
@@ -136,7 +136,7 @@ impl Trail {
     }
 
     /// Takes whole lines. If records are required, returns once they are in the file.
-    pub(super) async fn put(&self, lines: Lines) -> Result<(), Unwritable> {
+    pub(crate) async fn put(&self, lines: Lines) -> Result<(), Unwritable> {
         let end = match lines {
             Lines::Taken(end) => Ok(end),
             Lines::Wait(lines) => self.append(&lines).await,
@@ -150,7 +150,7 @@ impl Trail {
 
     /// Takes the whole lines that `write` writes, if there is room for them, for [`Trail::put`]. They are
     /// written where this thread wrote others before.
-    pub(super) fn take(&self, write: impl FnOnce(&mut Vec<u8>)) -> Lines {
+    pub(crate) fn take(&self, write: impl FnOnce(&mut Vec<u8>)) -> Lines {
         thread_local! {
             static LINES: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
         }
@@ -185,7 +185,7 @@ impl Trail {
 
     /// Puts lines into the trail, and returns once they are in the file, however long that takes. `false`
     /// if the trail was closed before.
-    pub(super) async fn put_for_sure(&self, lines: &[u8]) -> bool {
+    pub(crate) async fn put_for_sure(&self, lines: &[u8]) -> bool {
         let mut progress = self.shared.progress.subscribe();
         let lines = &shown(lines);
         let end = {
@@ -233,14 +233,14 @@ impl Trail {
     }
 
     /// Waits until the file cannot be written, or the trail was closed.
-    pub(super) async fn fails(&self) -> Unwritable {
+    pub(crate) async fn fails(&self) -> Unwritable {
         let mut progress = self.shared.progress.subscribe();
         let over = progress.wait_for(|now| now.failing.is_some() || now.ended);
         over.await.expect("the sender is this trail's").unwritable()
     }
 
     /// Notes how far the history is told in what was written.
-    pub(super) async fn set_mark(&self, cluster: &str, through: LogIndex) {
+    pub(crate) async fn set_mark(&self, cluster: &str, through: LogIndex) {
         let (file, cluster) = (self.shared.file.clone(), cluster.to_owned());
         let set = move || match &*lock(&file) {
             Some(file) => file.set_mark(&cluster, through),
@@ -253,7 +253,7 @@ impl Trail {
     }
 
     /// Where the history was told to, and the records behind that place.
-    pub(super) async fn resume(&self) -> io::Result<Option<(Mark, BTreeSet<[u8; 16]>)>> {
+    pub(crate) async fn resume(&self) -> io::Result<Option<(Mark, BTreeSet<[u8; 16]>)>> {
         let file = self.shared.file.clone();
         let read = move || {
             let file = lock(&file);
@@ -268,7 +268,7 @@ impl Trail {
     }
 
     /// Writes what waits, as far as that is possible, and ends.
-    pub(super) async fn close(&self) {
+    pub(crate) async fn close(&self) {
         lock(&self.shared.buffer).closing = true;
         self.shared.wake.notify_one();
         let task = lock(&self.task).take();
@@ -386,8 +386,8 @@ async fn write_forever(shared: Arc<Shared>) {
 mod tests {
     use std::fs;
 
-    use super::super::file::Rotation;
     use super::*;
+    use crate::file::Rotation;
 
     const ONE_LINE: Rotation = Rotation {
         file_bytes_max: 1,

@@ -1,4 +1,4 @@
-//! The console's backend, for every run mode. Its page is in `keyrum-server`.
+//! The console's backend, for every run mode.
 //!
 //! It shows all keys of all accounts, as the logs have them. Changes to keys are KMS requests and do not pass through
 //! here. Changes to nodes, links and clocks are the same operations that the command line uses.
@@ -7,45 +7,27 @@ mod decisions;
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
-use std::sync::Arc;
 
 use keyrum_peers::faults::{Direction, Party};
 use keyrum_runtime::{BoxFuture, World};
 use keyrum_server::HookAnswer;
-use keyrum_server::console::{Access, Cluster, Console};
 use keyrum_types::{KeyId, LogIndex, Region};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::admin::{Admin, AdminError};
-use crate::api::ClockAdvance;
-use crate::controller::{Controller, LocalCluster};
-use crate::faults::{FaultRequest, FaultSpec};
-use crate::http::{HttpError, JsonResult, parse_body, respond, respond_detached};
-use crate::leader::OrLeader;
-use crate::status::{self, NodeReport};
+use keyrum_control::admin::Admin;
+use keyrum_control::api::ClockAdvance;
+use keyrum_control::controller::{Controller, LocalCluster};
+use keyrum_control::faults::{FaultRequest, FaultSpec};
+use keyrum_control::http::{HttpError, JsonResult, parse_body, respond, respond_detached};
+use keyrum_control::leader::OrLeader;
+use keyrum_control::status::{self, NodeReport};
 
 /// A request's query parameters.
 type Query = BTreeMap<String, String>;
 
-/// Creates a cluster's console. `mock_stores` describes how custom key stores reach the mocks.
-pub fn new(
-    world: &World,
-    cluster: LocalCluster,
-    mock_stores: Value,
-    access: Access,
-) -> Arc<Console> {
-    let backend = Backend {
-        world: world.clone(),
-        controller: Controller::Local(cluster.clone()),
-        cluster,
-        mock_stores,
-    };
-    Arc::new(Console::new(world, Arc::new(backend), access))
-}
-
 #[derive(Clone)]
-struct Backend {
+pub(crate) struct Backend {
     world: World,
     cluster: LocalCluster,
     controller: Controller,
@@ -59,18 +41,27 @@ struct LinkFault {
     later_by_ms: Option<u64>,
 }
 
-impl Cluster for Backend {
-    fn show<'a>(&'a self, view: &'a str, query: Query) -> BoxFuture<'a, HookAnswer> {
+impl Backend {
+    pub(crate) fn new(world: &World, cluster: LocalCluster, mock_stores: Value) -> Self {
+        Self {
+            world: world.clone(),
+            controller: Controller::Local(cluster.clone()),
+            cluster,
+            mock_stores,
+        }
+    }
+
+    /// Responds to a `GET` of a view.
+    pub(crate) fn show<'a>(&'a self, view: &'a str, query: Query) -> BoxFuture<'a, HookAnswer> {
         Box::pin(async move { respond(self.view(view, &query).await) })
     }
 
-    fn act<'a>(&'a self, action: &'a str, body: &'a [u8]) -> BoxFuture<'a, HookAnswer> {
+    /// Responds to a `POST` of an action.
+    pub(crate) fn act<'a>(&'a self, action: &'a str, body: &'a [u8]) -> BoxFuture<'a, HookAnswer> {
         let (backend, action, body) = (self.clone(), action.to_owned(), body.to_vec());
         respond_detached(async move { respond(backend.execute(&action, &body).await) })
     }
-}
 
-impl Backend {
     async fn view(&self, view: &str, query: &Query) -> JsonResult {
         match view {
             "cluster" => self.regions().await,
@@ -248,14 +239,4 @@ fn region(query: &Query) -> Result<Region, HttpError> {
 
 fn not_found(name: &str) -> HttpError {
     HttpError(404, format!("the console has no {name}"))
-}
-
-impl From<AdminError> for HttpError {
-    fn from(error: AdminError) -> Self {
-        let status = match error {
-            AdminError::Refused { .. } => 400,
-            _ => 503,
-        };
-        Self(status, error.to_string())
-    }
 }

@@ -2,14 +2,14 @@
 
 use keyrum_service::KeyMetadata;
 
-use super::record::date;
-use crate::json::{self, ObjectWriter, Value, write_text};
-use crate::wire;
+use crate::record::date;
+use keyrum_server::json::{self, ObjectWriter, Value, write_text};
+use keyrum_server::write_key_metadata;
 
 /// A key's metadata in a record's words.
-pub(super) fn metadata(key: &KeyMetadata) -> Vec<u8> {
+pub(crate) fn metadata(key: &KeyMetadata) -> Vec<u8> {
     let mut api = ObjectWriter::with_capacity(1024);
-    wire::metadata(&mut api, key);
+    write_key_metadata(&mut api, key);
     let api = api.finish();
     let mut out = Vec::with_capacity(api.len() + 64);
     if let Some(value) = json::parse(&api) {

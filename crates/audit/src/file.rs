@@ -36,19 +36,19 @@ impl Default for Rotation {
 
 /// A place in a trail: behind so many bytes of the file that is, or will be, number `file`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Place {
-    pub(super) file: u64,
-    pub(super) bytes: u64,
+pub(crate) struct Place {
+    pub(crate) file: u64,
+    pub(crate) bytes: u64,
 }
 
 /// How far the history was told at a place of the trail.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Mark {
+pub(crate) struct Mark {
     /// Whose history.
-    pub(super) cluster: String,
+    pub(crate) cluster: String,
     /// All of it through this log entry.
-    pub(super) through: LogIndex,
-    pub(super) place: Place,
+    pub(crate) through: LogIndex,
+    pub(crate) place: Place,
 }
 
 /// What has become of a file since it was last written.
@@ -63,7 +63,7 @@ enum Found {
 }
 
 /// The file records go to, and those before it.
-pub(super) struct TrailFile {
+pub(crate) struct TrailFile {
     folder: PathBuf,
     name: String,
     file: File,
@@ -75,7 +75,7 @@ pub(super) struct TrailFile {
 
 impl TrailFile {
     /// Opens the trail called `name`. What a crash left of a last line is cut off.
-    pub(super) fn open(
+    pub(crate) fn open(
         folder: &Path,
         name: &str,
         rotation: Rotation,
@@ -122,7 +122,7 @@ impl TrailFile {
 
     /// Appends whole lines; all of them or, with an error, none. They are in the file that has the trail's name
     /// then, also if somebody has removed or renamed the one before, or cut it off.
-    pub(super) fn append(&mut self, lines: &[u8]) -> io::Result<()> {
+    pub(crate) fn append(&mut self, lines: &[u8]) -> io::Result<()> {
         for _ in 0..ATTEMPTS {
             match self.found()? {
                 Found::Whole => {}
@@ -228,13 +228,13 @@ impl TrailFile {
     }
 
     /// What the mark says, if there is one that can be read.
-    pub(super) fn mark(&self) -> Option<Mark> {
+    pub(crate) fn mark(&self) -> Option<Mark> {
         let bytes = fs::read(self.mark_path()).ok()?;
         serde_json::from_slice(&bytes).ok()
     }
 
     /// Makes what was appended durable, and then notes how far the history is told in it.
-    pub(super) fn set_mark(&self, cluster: &str, through: LogIndex) -> io::Result<()> {
+    pub(crate) fn set_mark(&self, cluster: &str, through: LogIndex) -> io::Result<()> {
         self.file.sync_data()?;
         self.put_mark(&Mark {
             cluster: cluster.to_owned(),
@@ -258,7 +258,7 @@ impl TrailFile {
     }
 
     /// The event ids of all records behind a place.
-    pub(super) fn ids_behind(&self, place: Place) -> io::Result<BTreeSet<[u8; 16]>> {
+    pub(crate) fn ids_behind(&self, place: Place) -> io::Result<BTreeSet<[u8; 16]>> {
         let mut ids = BTreeSet::new();
         for number in place.file..=self.place.file {
             let path = match number == self.place.file {
@@ -448,7 +448,7 @@ mod tests {
         let mut file = TrailFile::open(folder.path(), "n", SMALL, false).unwrap();
         assert_eq!(file.mark(), None);
         let line = |byte: u8| {
-            let id = crate::http::RequestUid::from_bytes([byte; 16]);
+            let id = keyrum_server::http::RequestUid::from_bytes([byte; 16]);
             format!(
                 "{{\"p\":{{\"eventID\":\"{}\"}},\"eventID\":\"{id}\",\"x\":1}}\n",
                 "f".repeat(36)

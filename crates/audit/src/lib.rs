@@ -24,21 +24,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use keyrum_runtime::World;
-use keyrum_service::{RequestContext, Service};
+use keyrum_runtime::{BoxFuture, World};
+use keyrum_service::Service;
 use keyrum_types::{LogIndex, Region};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 pub use file::Rotation;
 
-use crate::error::ApiError;
-use crate::http::Incoming;
-use crate::json::ObjectWriter;
-use crate::model::Operation;
-pub(crate) use call::Call;
-use call::{Facts, carried_out, code, identity, refused, withheld};
+use call::{Call, Facts, carried_out, code, identity, refused, withheld};
 use file::TrailFile;
+use keyrum_server::ApiError;
+use keyrum_server::audit::{AuditedCall, Auditor, StsCall};
+use keyrum_server::http::Incoming;
+use keyrum_server::json::ObjectWriter;
+use keyrum_server::model::Operation;
 use record::{Record, Resource, Who};
 use told::Place;
 use trail::Trail;
@@ -169,31 +169,16 @@ impl Audit {
         inner.trail.close().await;
     }
 
-    /// What is wrong if records cannot be written at the moment, in words.
-    pub fn trouble(&self) -> Option<String> {
-        self.0.trail.trouble()
-    }
-
-    /// Begins a call's record, or refuses the call because there could be none.
-    pub(crate) fn begin<'a>(
-        &'a self,
-        operation: &'a Operation,
-        request: &'a Incoming,
-    ) -> Result<Call<'a>, ApiError> {
-        self.0.trail.check().map_err(refused)?;
-        Ok(Call::new(self, operation, request))
-    }
-
-    /// Tells of a call of STS: `parameters` and `response` are JSON, empty for null; `role` is the ARN of
-    /// the role that was assumed.
-    pub(crate) async fn sts(
-        &self,
-        (action, role): (&str, Option<&str>),
-        request: &Incoming,
-        context: &RequestContext,
-        (parameters, response): (&[u8], &[u8]),
-        error: Option<&ApiError>,
-    ) -> Result<(), ApiError> {
+    async fn record_sts(&self, call: StsCall<'_>) -> Result<(), ApiError> {
+        let StsCall {
+            action,
+            role,
+            request,
+            context,
+            parameters,
+            response,
+            error,
+        } = call;
         let facts = Facts::of(request);
         let source = facts.source_text();
         let role = role.and_then(|arn| {
@@ -252,6 +237,25 @@ impl Audit {
             _ = told.wait_for(|told| *told >= index) => Ok(()),
             unwritable = self.0.trail.fails() => Err(carried_out(unwritable)),
         }
+    }
+}
+
+impl Auditor for Audit {
+    fn begin<'a>(
+        &'a self,
+        operation: &'a Operation,
+        request: &'a Incoming,
+    ) -> Result<Box<dyn AuditedCall + 'a>, ApiError> {
+        self.0.trail.check().map_err(refused)?;
+        Ok(Box::new(Call::new(self, operation, request)))
+    }
+
+    fn sts<'a>(&'a self, call: StsCall<'a>) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(self.record_sts(call))
+    }
+
+    fn error(&self) -> Option<String> {
+        self.0.trail.trouble()
     }
 }
 

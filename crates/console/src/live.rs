@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::Console;
-use crate::http::Live;
+use keyrum_server::http::Live;
 
 /// After this time it is sent also if nothing changed: what is drawn moves on, and who has gone is noticed.
 const LATEST: Duration = Duration::from_secs(5);

@@ -8,15 +8,15 @@ use std::sync::LazyLock;
 
 use keyrum_types::UnixMillis;
 
-use super::record::date;
-use crate::fields::Fields;
-use crate::json::{Value, write_text};
-use crate::model::{Kind, Model, Operation, ShapeId};
+use crate::record::date;
+use keyrum_server::fields::Fields;
+use keyrum_server::json::{Value, write_text};
+use keyrum_server::model::{Kind, Model, Operation, ShapeId};
 
 /// What records tell of each operation's request, by the API's names; operations that are not here
 /// have null. `KeyId` and what is always filled in is handled beside it.
 /// Source: AWS KMS Developer Guide, "Examples of AWS KMS log entries".
-pub(super) const TOLD: &[(&str, &[&str])] = &[
+pub(crate) const TOLD: &[(&str, &[&str])] = &[
     ("CancelKeyDeletion", &["KeyId"]),
     ("ConnectCustomKeyStore", &["CustomKeyStoreId"]),
     ("CreateAlias", &["AliasName", "TargetKeyId"]),
@@ -300,7 +300,7 @@ static MEMBERS: LazyLock<Vec<Option<Vec<Told>>>> = LazyLock::new(|| {
 });
 
 /// The operation's `requestParameters` as an object that is not ended; empty for null.
-pub(super) fn open(operation: &Operation, input: &Fields<'_>) -> Vec<u8> {
+pub(crate) fn open(operation: &Operation, input: &Fields<'_>) -> Vec<u8> {
     let Some(Some(members)) = MEMBERS.get(operation.input.number()) else {
         return Vec::new();
     };
@@ -348,7 +348,7 @@ fn is_symmetric(input: &Fields<'_>) -> bool {
 }
 
 /// An open object, ended; empty for null.
-pub(super) fn end(mut open: Vec<u8>) -> Vec<u8> {
+pub(crate) fn end(mut open: Vec<u8>) -> Vec<u8> {
     if !open.is_empty() {
         open.push(b'}');
     }
@@ -419,7 +419,7 @@ impl Writer {
             }
             (Kind::Structure(known), Value::Object(members)) => {
                 self.out.push(b'{');
-                let tag = |name| crate::json::find(members, name);
+                let tag = |name| keyrum_server::json::find(members, name);
                 let secret = matches!(tag("TagKey"), Some(Value::Text(key)) if key == MATERIAL_TAG);
                 for member in known {
                     let Some(value) = tag(member.name) else {
@@ -443,7 +443,7 @@ impl Writer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::validate;
+    use keyrum_server::validate;
 
     fn told(operation: &str, body: &str) -> String {
         let operation = Model::get().operation(operation).unwrap();

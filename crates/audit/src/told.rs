@@ -12,16 +12,16 @@ use keyrum_types::{
 };
 use ring::digest::{Context, SHA256};
 
-use super::record::{From, INTERNAL, Identity, Record, Resource, Who, date};
-use super::words::metadata;
-use crate::json::ObjectWriter;
-use crate::model::Model;
+use crate::record::{From, INTERNAL, Identity, Record, Resource, Who, date};
+use crate::words::metadata;
+use keyrum_server::json::ObjectWriter;
+use keyrum_server::model::Model;
 
 /// Where and whose the history is.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place<'a> {
-    pub(super) cluster: &'a str,
-    pub(super) region: &'a Region,
+pub(crate) struct Place<'a> {
+    pub(crate) cluster: &'a str,
+    pub(crate) region: &'a Region,
 }
 
 impl Place<'_> {
@@ -44,7 +44,7 @@ impl Place<'_> {
 }
 
 /// A record of its own, with what it was made of: `write` gets each.
-pub(super) fn tell(
+pub(crate) fn tell(
     place: Place<'_>,
     state: &State,
     entry: &HistoryEntry,
@@ -254,7 +254,7 @@ fn alias_of(event: &Event) -> Option<(AccountId, &AliasName)> {
 }
 
 /// What `responseElements` are where nothing but the key is told.
-pub(super) fn key_alone(arn: &str) -> Vec<u8> {
+pub(crate) fn key_alone(arn: &str) -> Vec<u8> {
     let mut object = ObjectWriter::new();
     object.text("keyId", arn);
     object.finish()
@@ -262,7 +262,7 @@ pub(super) fn key_alone(arn: &str) -> Vec<u8> {
 
 /// Operations whose records have no `responseElements`.
 /// Deviation: whether the real service's have the key's ARN is not known.
-pub(super) const SILENT: [&str; 2] = ["PutKeyPolicy", "UpdateKeyDescription"];
+pub(crate) const SILENT: [&str; 2] = ["PutKeyPolicy", "UpdateKeyDescription"];
 
 fn response(region: &Region, entry: &HistoryEntry, arn: &str) -> Vec<u8> {
     let mut object = ObjectWriter::new();

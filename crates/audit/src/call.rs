@@ -2,28 +2,30 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use keyrum_runtime::BoxFuture;
+use keyrum_server::audit::{AuditedCall, CallResult};
 use keyrum_service::{RequestContext, Traced};
 use keyrum_state::AuditDetails;
 use keyrum_types::{AccountId, key_arn};
 
-use super::record::{From, Identity, Record, Resource, Who};
-use super::trail::Unwritable;
-use super::{Audit, parameters, told};
-use crate::error::ApiError;
-use crate::fields::Fields;
-use crate::http::{Incoming, RequestFacts};
-use crate::json::{self, ObjectWriter, Value};
-use crate::model::Operation;
+use crate::record::{From, Identity, Record, Resource, Who};
+use crate::trail::Unwritable;
+use crate::{Audit, parameters, told};
+use keyrum_server::ApiError;
+use keyrum_server::fields::Fields;
+use keyrum_server::http::{Incoming, RequestFacts};
+use keyrum_server::json::{self, ObjectWriter, Value};
+use keyrum_server::model::Operation;
 
 /// No record can be written, so nothing is done.
-pub(super) fn refused(unwritable: Unwritable) -> ApiError {
+pub(crate) fn refused(unwritable: Unwritable) -> ApiError {
     ApiError::dependency_timeout(format!(
         "The call was refused, since {unwritable}. Nothing was changed."
     ))
 }
 
 /// The call has changed something already.
-pub(super) fn carried_out(unwritable: Unwritable) -> ApiError {
+pub(crate) fn carried_out(unwritable: Unwritable) -> ApiError {
     ApiError {
         outcome_unknown: true,
         ..ApiError::fault(
@@ -36,14 +38,14 @@ pub(super) fn carried_out(unwritable: Unwritable) -> ApiError {
 }
 
 /// The call has changed nothing, and its answer is not given.
-pub(super) fn withheld(unwritable: Unwritable) -> ApiError {
+pub(crate) fn withheld(unwritable: Unwritable) -> ApiError {
     ApiError::dependency_timeout(format!(
         "The answer is withheld, since {unwritable}. Nothing was changed."
     ))
 }
 
 /// An error's name in records.
-pub(super) fn code(error: &ApiError) -> &'static str {
+pub(crate) fn code(error: &ApiError) -> &'static str {
     match error.code {
         "AccessDeniedException" => "AccessDenied",
         code => code,
@@ -56,14 +58,14 @@ fn names_no_alias(error: &ApiError) -> bool {
 }
 
 /// What is known of where a request comes from.
-pub(super) struct Facts<'a>(RequestFacts<'a>);
+pub(crate) struct Facts<'a>(RequestFacts<'a>);
 
 impl<'a> Facts<'a> {
-    pub(super) fn of(request: &'a Incoming) -> Self {
+    pub(crate) fn of(request: &'a Incoming) -> Self {
         Self(RequestFacts::of(request, None))
     }
 
-    pub(super) fn source_text(&self) -> String {
+    pub(crate) fn source_text(&self) -> String {
         match self.0.source {
             None => String::new(),
             Some(IpAddr::V4(address)) => plain_v4(address),
@@ -71,7 +73,7 @@ impl<'a> Facts<'a> {
         }
     }
 
-    pub(super) fn from<'s>(&'s self, source: &'s str) -> From<'s> {
+    pub(crate) fn from<'s>(&'s self, source: &'s str) -> From<'s> {
         From {
             source,
             user_agent: self.0.user_agent.unwrap_or_default(),
@@ -100,7 +102,7 @@ fn plain_v4(address: Ipv4Addr) -> String {
     text
 }
 
-pub(super) fn identity(context: &RequestContext) -> Identity<'_> {
+pub(crate) fn identity(context: &RequestContext) -> Identity<'_> {
     let caller = &context.caller;
     let details = &caller.details;
     let audit = details.audit.as_deref();
@@ -136,7 +138,7 @@ pub(crate) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    pub(super) fn new(audit: &'a Audit, operation: &'a Operation, request: &'a Incoming) -> Self {
+    pub(crate) fn new(audit: &'a Audit, operation: &'a Operation, request: &'a Incoming) -> Self {
         Self {
             audit,
             operation,
@@ -145,9 +147,10 @@ impl<'a> Call<'a> {
             asked: false,
         }
     }
+}
 
-    /// Notes what is asked, and has the context, and with it the command, carry it along.
-    pub(crate) fn asked(&mut self, input: &Fields<'_>, context: &mut RequestContext) {
+impl AuditedCall for Call<'_> {
+    fn validated(&mut self, input: &Fields<'_>, context: &mut RequestContext) {
         self.asked = true;
         self.parameters = parameters::open(self.operation, input);
         context.trace = keyrum_service::Trace::kept();
@@ -174,12 +177,18 @@ impl<'a> Call<'a> {
         context.caller.details.audit = Some(audit);
     }
 
-    /// Tells how the call ended, or sees that the history tells it. Gives what is to be answered.
-    pub(crate) async fn end(
-        mut self,
-        context: &RequestContext,
-        result: Result<Vec<u8>, ApiError>,
-    ) -> Result<Vec<u8>, ApiError> {
+    fn end<'a>(
+        &'a mut self,
+        context: &'a RequestContext,
+        result: CallResult,
+    ) -> BoxFuture<'a, CallResult> {
+        Box::pin(self.record(context, result))
+    }
+}
+
+impl Call<'_> {
+    /// Writes the record, or waits until it is written from the history.
+    async fn record(&mut self, context: &RequestContext, result: CallResult) -> CallResult {
         let traced = context.trace.take();
         if let (false, Ok(_), Some(index)) = (self.operation.reads, &result, traced.logged) {
             self.audit.told(index).await?;

@@ -9,8 +9,9 @@ use keyrum_runtime::{World, lock};
 use keyrum_types::{Clock, UnixMillis};
 use serde_json::{Value, json};
 
-use super::Cluster;
-use crate::metrics::{Calls, Totals};
+use keyrum_server::{Calls, Totals};
+
+use crate::backend::Backend;
 
 /// How far back it reaches.
 const KEPT_MS: u64 = 10 * 60_000;
@@ -89,7 +90,7 @@ pub(super) enum Looked {
 pub(super) async fn watch(
     world: World,
     looked: Looked,
-    cluster: Weak<dyn Cluster>,
+    cluster: Weak<Backend>,
     minutes: Weak<Minutes>,
 ) {
     let (what, every) = match looked {
@@ -148,7 +149,7 @@ pub(super) async fn watch_calls(world: World, calls: Weak<Calls>, minutes: Weak<
     }
 }
 
-async fn show(cluster: &Arc<dyn Cluster>, what: &str) -> Option<Value> {
+async fn show(cluster: &Arc<Backend>, what: &str) -> Option<Value> {
     let answer = cluster.show(what, BTreeMap::new()).await;
     let told = (answer.status == 200).then(|| serde_json::from_str(&answer.json));
     told.and_then(Result::ok)

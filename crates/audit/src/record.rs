@@ -5,36 +5,36 @@
 
 use keyrum_types::{AccountId, Region, UnixMillis, resource_of};
 
-use crate::calendar::Date;
-use crate::http::RequestUid;
-use crate::json::write_text;
+use keyrum_server::http::RequestUid;
+use keyrum_server::json::write_text;
+use keyrum_sigv4::date;
 
 /// Where AWS's own services are said to call from.
-pub(super) const INTERNAL: &str = "AWS Internal";
+pub(crate) const INTERNAL: &str = "AWS Internal";
 
 /// What there is no knowing of.
 const UNKNOWN: &str = "-";
 
 /// Who made a call.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Identity<'a> {
-    pub(super) account: AccountId,
+pub(crate) struct Identity<'a> {
+    pub(crate) account: AccountId,
     /// The caller's ARN, or the DNS name of an AWS service.
-    pub(super) arn: &'a str,
+    pub(crate) arn: &'a str,
     /// The access key's id; empty if nobody signed.
-    pub(super) access_key: &'a str,
+    pub(crate) access_key: &'a str,
     /// Empty for an account's root.
-    pub(super) unique_id: &'a str,
+    pub(crate) unique_id: &'a str,
     /// The service that asked on the caller's behalf; empty if none did.
-    pub(super) invoked_by: &'a str,
+    pub(crate) invoked_by: &'a str,
     /// The ARN, with its path, of the role whose session the caller is; empty if it is none.
-    pub(super) session_role: &'a str,
-    pub(super) session_began: Option<UnixMillis>,
+    pub(crate) session_role: &'a str,
+    pub(crate) session_began: Option<UnixMillis>,
 }
 
 /// Whose doing a record tells of.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Who<'a> {
+pub(crate) enum Who<'a> {
     Caller(Identity<'a>),
     /// A Region, by itself, for this account.
     Region(AccountId),
@@ -42,50 +42,50 @@ pub(super) enum Who<'a> {
 
 /// What a record says was dealt with.
 #[derive(Debug, Clone)]
-pub(super) struct Resource {
-    pub(super) account: AccountId,
-    pub(super) arn: String,
-    pub(super) is_alias: bool,
+pub(crate) struct Resource {
+    pub(crate) account: AccountId,
+    pub(crate) arn: String,
+    pub(crate) is_alias: bool,
 }
 
 /// From where, and how, a call came.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct From<'a> {
+pub(crate) struct From<'a> {
     /// Empty if unknown.
-    pub(super) source: &'a str,
+    pub(crate) source: &'a str,
     /// Empty if the client sent none.
-    pub(super) user_agent: &'a str,
+    pub(crate) user_agent: &'a str,
     /// Empty if unknown.
-    pub(super) host: &'a str,
+    pub(crate) host: &'a str,
     /// Version, cipher suite and key exchange; `None` without TLS.
-    pub(super) tls: Option<(&'a str, &'a str, &'a str)>,
+    pub(crate) tls: Option<(&'a str, &'a str, &'a str)>,
 }
 
 /// A record, of version 1.11, but for whom it is written.
 #[derive(Debug, Clone)]
-pub(super) struct Record<'a> {
-    pub(super) region: &'a Region,
+pub(crate) struct Record<'a> {
+    pub(crate) region: &'a Region,
     /// `kms` or `sts`.
-    pub(super) service: &'a str,
-    pub(super) name: &'a str,
-    pub(super) at: UnixMillis,
-    pub(super) who: Who<'a>,
-    pub(super) from: From<'a>,
+    pub(crate) service: &'a str,
+    pub(crate) name: &'a str,
+    pub(crate) at: UnixMillis,
+    pub(crate) who: Who<'a>,
+    pub(crate) from: From<'a>,
     /// Code and message; the message may be empty.
-    pub(super) error: Option<(&'a str, &'a str)>,
+    pub(crate) error: Option<(&'a str, &'a str)>,
     /// JSON; empty for null.
-    pub(super) parameters: &'a [u8],
+    pub(crate) parameters: &'a [u8],
     /// JSON; empty for null.
-    pub(super) response: &'a [u8],
+    pub(crate) response: &'a [u8],
     /// JSON; empty for none.
-    pub(super) additional: &'a [u8],
+    pub(crate) additional: &'a [u8],
     /// JSON; empty for none.
-    pub(super) service_details: &'a [u8],
-    pub(super) request: Option<[u8; 16]>,
-    pub(super) event: [u8; 16],
-    pub(super) read_only: bool,
-    pub(super) resources: &'a [Resource],
-    pub(super) is_service_event: bool,
+    pub(crate) service_details: &'a [u8],
+    pub(crate) request: Option<[u8; 16]>,
+    pub(crate) event: [u8; 16],
+    pub(crate) read_only: bool,
+    pub(crate) resources: &'a [Resource],
+    pub(crate) is_service_event: bool,
 }
 
 /// A line that grows at the end of a buffer. What stands in each record is written as it will read,
@@ -130,7 +130,7 @@ impl Line<'_> {
 
 impl Record<'_> {
     /// Appends the record and a line's end. With `shared`, it is one of a pair that two accounts get.
-    pub(super) fn write(&self, out: &mut Vec<u8>, recipient: AccountId, shared: Option<[u8; 16]>) {
+    pub(crate) fn write(&self, out: &mut Vec<u8>, recipient: AccountId, shared: Option<[u8; 16]>) {
         let mut line = Line(out);
         line.put(br#"{"eventVersion":"1.11","userIdentity":{"#);
         match &self.who {
@@ -300,26 +300,11 @@ fn foreign(line: &mut Line<'_>, caller: &Identity<'_>) {
 
 /// A time as `2026-11-22T15:03:37Z`.
 fn iso_seconds(at: UnixMillis) -> [u8; 20] {
-    let seconds = at.0 / 1000;
-    let date = Date::after(seconds / 86_400);
-    let mut text = *b"0000-00-00T00:00:00Z";
-    let mut put = |at: usize, digits: usize, mut value: u64| {
-        for place in (at..at + digits).rev() {
-            text[place] = b'0' + (value % 10) as u8;
-            value /= 10;
-        }
-    };
-    put(0, 4, date.year);
-    put(5, 2, date.month);
-    put(8, 2, date.day);
-    put(11, 2, seconds / 3600 % 24);
-    put(14, 2, seconds / 60 % 60);
-    put(17, 2, seconds % 60);
-    text
+    date::extended(at.0 / 1000)
 }
 
 /// A date as a text: what stands in `requestParameters` and `responseElements`.
-pub(super) fn date(at: UnixMillis) -> String {
+pub(crate) fn date(at: UnixMillis) -> String {
     String::from_utf8(iso_seconds(at).into()).expect("digits and signs are UTF-8")
 }
 

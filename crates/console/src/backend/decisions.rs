@@ -6,13 +6,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Query, parameter, required};
-use crate::admin::Admin;
-use crate::http::JsonResult;
+use keyrum_control::admin::Admin;
+use keyrum_control::http::JsonResult;
 
 /// Most calls of one answer.
 const CALLS_MAX: usize = 100;
 
-/// A question, and the Region where it is query.
+/// A question, and the Region to evaluate it in.
 #[derive(Deserialize)]
 pub(super) struct Question {
     pub(super) region: Region,

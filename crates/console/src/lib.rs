@@ -1,0 +1,365 @@
+//! The console: a page that shows the cluster and its keys, and acts on them.
+//!
+//! It is a few files of plain JavaScript and CSS in this program, under [`CONSOLE_PATH`] of the one endpoint. What the
+//! page asks for carries a token that only the page has; which browsers and hosts get
+//! that far is for `keyrum-server` to say. A KMS call of the page is a call like any other: signed by whom the person
+//! chose, authorized, and recorded.
+
+mod backend;
+mod live;
+mod minutes;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock, OnceLock};
+
+use http_body_util::Full;
+use hyper::body::Bytes;
+use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{Method, Response};
+use keyrum_runtime::{BoxFuture, World, spawn};
+use keyrum_types::hex;
+use regex::Regex;
+use serde_json::{Value, json};
+
+use keyrum_control::controller::LocalCluster;
+use keyrum_server::console::{ConsoleHandler, ConsoleOutcome, TOKEN};
+use keyrum_server::http::{Incoming, Live, plain_answer};
+use keyrum_server::model::Model;
+use keyrum_server::paths::CONSOLE_PATH;
+use keyrum_server::route::{form_pairs, is_write};
+use keyrum_server::{Calls, Feed, HookAnswer, Secret, hook_answer};
+
+use backend::Backend;
+use live::Followed;
+use minutes::{Looked, Minutes};
+
+/// Where its page calls the APIs.
+const CALLS: &str = "api";
+
+/// What the page asks without anything being done.
+const QUESTION: &str = "explain";
+
+/// What a person shows with it who may see and steer the whole cluster, where that takes a token.
+const OPERATOR: HeaderName = HeaderName::from_static("x-keyrum-operator");
+
+/// Where the page finds the token.
+const TOKEN_PLACE: &str = "{{token}}";
+
+/// Where the page finds what it may do: `act` or `look`.
+const MAY_PLACE: &str = "{{may}}";
+
+/// Only files of this server, and no code or style in the page itself: text that somebody gave a key can be none.
+const POLICY: HeaderValue = HeaderValue::from_static(
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+     base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+);
+
+const PAGE: &str = include_str!("../page/index.html");
+
+/// The colours of everything that Keyrum shows in a browser, on paper and dark.
+pub const COLOURS: &str = include_str!("../page/colours.css");
+
+/// The page's other files.
+const FILES: &[(&str, &str)] = &[
+    ("colours.css", COLOURS),
+    ("icon.svg", include_str!("../page/icon.svg")),
+    ("console.css", include_str!("../page/console.css")),
+    ("main.js", include_str!("../page/main.js")),
+    ("dom.js", include_str!("../page/dom.js")),
+    ("server.js", include_str!("../page/server.js")),
+    ("cluster.js", include_str!("../page/cluster.js")),
+    ("moments.js", include_str!("../page/moments.js")),
+    ("keys.js", include_str!("../page/keys.js")),
+    ("key.js", include_str!("../page/key.js")),
+    ("history.js", include_str!("../page/history.js")),
+    ("actions.js", include_str!("../page/actions.js")),
+    ("material.js", include_str!("../page/material.js")),
+    ("stores.js", include_str!("../page/stores.js")),
+    ("families.js", include_str!("../page/families.js")),
+    ("timeline.js", include_str!("../page/timeline.js")),
+    ("wizard.js", include_str!("../page/wizard.js")),
+    ("policy.js", include_str!("../page/policy.js")),
+    ("calls.js", include_str!("../page/calls.js")),
+    ("whatif.js", include_str!("../page/whatif.js")),
+    ("past.js", include_str!("../page/past.js")),
+];
+
+/// Who may use a console, and for what.
+#[derive(Default)]
+pub struct Access {
+    /// Whether other machines may use it.
+    pub shared: bool,
+    /// The address of its listener. Connections from this machine to that address come from it, not from loopback.
+    pub own_address: Option<IpAddr>,
+    /// Whether it only shows.
+    pub only_shows: bool,
+    /// Where the token is, and the token itself, for all that no signature guards: the table of all keys, the log,
+    /// the nodes. `None` where every caller may do everything anyway.
+    pub operator: Option<(String, String)>,
+}
+
+/// The console of an endpoint.
+pub struct Console {
+    world: World,
+    cluster: Arc<Backend>,
+    token: String,
+    secret: Secret,
+    shared: bool,
+    own_address: Option<IpAddr>,
+    /// The calls of the endpoint, if they come by here.
+    calls: OnceLock<Feed>,
+    only_shows: bool,
+    operator: Option<(String, Secret)>,
+    minutes: Arc<Minutes>,
+    /// Whether the cluster is looked at: a node that starts again has another listener, and the same console.
+    looks: AtomicBool,
+}
+
+impl fmt::Debug for Console {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Console")
+    }
+}
+
+impl ConsoleHandler for Console {
+    fn watch(&self, calls: &Arc<Calls>) {
+        let kept = Arc::downgrade(&self.minutes);
+        let counting = minutes::watch_calls(self.world.clone(), Arc::downgrade(calls), kept);
+        spawn(counting);
+        if self.looks.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        for looked in [Looked::Cluster, Looked::Faults] {
+            let cluster = Arc::downgrade(&self.cluster);
+            let kept = Arc::downgrade(&self.minutes);
+            spawn(minutes::watch(self.world.clone(), looked, cluster, kept));
+        }
+    }
+
+    fn calls(&self) -> Feed {
+        self.calls.get_or_init(|| Feed::new(true)).clone()
+    }
+
+    fn handle<'a>(&'a self, request: &'a Incoming) -> BoxFuture<'a, ConsoleOutcome> {
+        Box::pin(self.respond(request))
+    }
+
+    fn follow(self: Arc<Self>, request: &Incoming) -> BoxFuture<'_, Option<Live>> {
+        Box::pin(async move {
+            let name = request.parts.uri.path().strip_prefix(CONSOLE_PATH)?;
+            let followed = Followed::named(name).filter(|_| request.parts.method == Method::GET)?;
+            match self.respond(request).await {
+                ConsoleOutcome::Response(answer) if answer.status().is_success() => {
+                    Some(followed.tell(self.clone(), asked(&request.parts)))
+                }
+                _ => None,
+            }
+        })
+    }
+}
+
+impl Console {
+    /// Creates a cluster's console. `mock_stores` describes how custom key stores reach the mocks.
+    pub fn new(world: &World, cluster: LocalCluster, mock_stores: Value, access: Access) -> Self {
+        let mut bytes = [0; 32];
+        world.entropy.fill(&mut bytes);
+        let token = hex(&bytes);
+        let operator = access.operator;
+        Self {
+            world: world.clone(),
+            cluster: Arc::new(Backend::new(world, cluster, mock_stores)),
+            secret: Secret::new(&token),
+            token,
+            shared: access.shared,
+            own_address: access.own_address,
+            only_shows: access.only_shows,
+            operator: operator.map(|(place, token)| (place, Secret::new(&token))),
+            calls: OnceLock::new(),
+            minutes: Arc::default(),
+            looks: AtomicBool::new(false),
+        }
+    }
+
+    async fn respond(&self, request: &Incoming) -> ConsoleOutcome {
+        let parts = &request.parts;
+        let here = request.from.is_here()
+            || self
+                .own_address
+                .is_some_and(|own| request.from.is_from(own));
+        if !here && !self.shared {
+            let words = "The console is for the machine that Keyrum runs on. `--share-console` lets \
+                         others use it, too; for a container that is KEYRUM_SHARE_CONSOLE=1.\n";
+            return ConsoleOutcome::Response(text(403, words));
+        }
+        let Some(name) = parts.uri.path().strip_prefix(CONSOLE_PATH) else {
+            return ConsoleOutcome::Response(lead_there());
+        };
+        if parts.method == Method::GET
+            && let Some(file) = self.file(name)
+        {
+            return ConsoleOutcome::Response(file);
+        }
+        if !self.is_the_page(parts) {
+            let words =
+                "This is for the console's own page, which shows a token. Nothing was done.";
+            return ConsoleOutcome::Response(hook_answer(refusal(403, words)));
+        }
+        if parts.method == Method::POST && name == CALLS {
+            return match self.only_shows && is_write(parts) {
+                true => ConsoleOutcome::Response(hook_answer(refusal(403, ONLY_SHOWS))),
+                false => ConsoleOutcome::ApiRequest,
+            };
+        }
+        if let Some((place, _)) = self
+            .operator
+            .as_ref()
+            .filter(|own| !is_operator(own, parts))
+        {
+            let words = format!(
+                "This is for whoever runs Keyrum, who shows the token in {place}. Nothing was done."
+            );
+            return ConsoleOutcome::Response(hook_answer(refusal(401, &words)));
+        }
+        let answer = match parts.method {
+            Method::GET => self.show(name, asked(parts)).await,
+            Method::POST if self.only_shows && name != QUESTION => refusal(403, ONLY_SHOWS),
+            Method::POST => self.cluster.act(name, &request.body).await,
+            _ => refusal(405, "The console is asked with GET and POST."),
+        };
+        ConsoleOutcome::Response(hook_answer(answer))
+    }
+
+    async fn show(&self, name: &str, asked: BTreeMap<String, String>) -> HookAnswer {
+        match (name, self.calls.get()) {
+            ("minutes", _) => self.minutes(&asked),
+            ("operations", _) => HookAnswer {
+                status: 200,
+                json: json!({ "operations": operations() }).to_string(),
+            },
+            ("calls", Some(calls)) => match calls.page(asked, self.world.clock.now()) {
+                Ok(page) => HookAnswer {
+                    status: 200,
+                    json: page.to_string(),
+                },
+                Err(error) => refusal(400, &error),
+            },
+            _ => self.cluster.show(name, asked).await,
+        }
+    }
+
+    fn minutes(&self, query: &BTreeMap<String, String>) -> HookAnswer {
+        let since = query.get("since").map_or(Ok(0), |since| since.parse());
+        match since {
+            Ok(since) => HookAnswer {
+                status: 200,
+                json: self.minutes.tell(since, &*self.world.clock).to_string(),
+            },
+            Err(_) => refusal(400, "since is milliseconds since 1970."),
+        }
+    }
+
+    fn is_the_page(&self, parts: &Parts) -> bool {
+        let shown = parts.headers.get(TOKEN);
+        shown.is_some_and(|shown| self.secret.is(shown.as_bytes()))
+    }
+
+    fn file(&self, name: &str) -> Option<Response<Full<Bytes>>> {
+        let body = match name {
+            "" => {
+                let may = if self.only_shows { "look" } else { "act" };
+                PAGE.replace(TOKEN_PLACE, &self.token)
+                    .replace(MAY_PLACE, may)
+            }
+            name => lean(FILES.iter().find(|(known, _)| *known == name)?.1),
+        };
+        let kind = match name.rsplit_once('.') {
+            Some((_, "js")) => "text/javascript; charset=utf-8",
+            Some((_, "css")) => "text/css; charset=utf-8",
+            Some((_, "svg")) => "image/svg+xml",
+            _ => "text/html; charset=utf-8",
+        };
+        let mut answer = plain_answer(200, HeaderValue::from_static(kind), body.into_bytes());
+        let headers = answer.headers_mut();
+        headers.insert(header::CONTENT_SECURITY_POLICY, POLICY);
+        headers.insert(
+            header::X_CONTENT_TYPE_OPTIONS,
+            HeaderValue::from_static("nosniff"),
+        );
+        headers.insert(
+            header::REFERRER_POLICY,
+            HeaderValue::from_static("no-referrer"),
+        );
+        for policy in ["cross-origin-opener-policy", "cross-origin-resource-policy"] {
+            headers.insert(policy, HeaderValue::from_static("same-origin"));
+        }
+        Some(answer)
+    }
+}
+
+fn asked(parts: &Parts) -> BTreeMap<String, String> {
+    form_pairs(parts.uri.query().unwrap_or_default()).collect()
+}
+
+/// A file without what is for its readers alone: indents and comments, which hold the types.
+fn lean(text: &str) -> String {
+    static COMMENTS: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"(?s)/\*\*.*?\*/ ?").expect("a constant that a test uses"));
+    let text = COMMENTS.replace_all(text, "");
+    let lines = text.lines().map(str::trim);
+    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with("//"));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// The names of all that can be asked of KMS.
+fn operations() -> Vec<&'static str> {
+    let operations = Model::get().operations().iter();
+    let mut names: Vec<_> = operations.map(|operation| operation.name).collect();
+    names.sort_unstable();
+    names
+}
+
+const ONLY_SHOWS: &str =
+    "This console only shows: nothing was done. `--console-acts` lets it do things, too.";
+
+fn is_operator((_, secret): &(String, Secret), parts: &Parts) -> bool {
+    let shown = parts.headers.get(OPERATOR);
+    shown.is_some_and(|shown| secret.is(shown.as_bytes()))
+}
+
+fn lead_there() -> Response<Full<Bytes>> {
+    let mut answer = text(303, "");
+    let place = HeaderValue::from_static(CONSOLE_PATH);
+    answer.headers_mut().insert(header::LOCATION, place);
+    answer
+}
+
+fn text(status: u16, words: &str) -> Response<Full<Bytes>> {
+    let kind = HeaderValue::from_static("text/plain; charset=utf-8");
+    plain_answer(status, kind, words.as_bytes().to_vec())
+}
+
+fn refusal(status: u16, words: &str) -> HookAnswer {
+    HookAnswer {
+        status,
+        json: json!({ "error": words }).to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a page that grows, and a file that loses more than comments.
+    #[test]
+    fn the_page_is_small() {
+        let files = FILES.iter().map(|(_, text)| lean(text).len());
+        let all = files.sum::<usize>() + PAGE.len();
+        assert!(all < 150_000, "{all} bytes");
+        let text = "/** @param {string} a */\nconst f = (/** @type {any} */ a) => {\n  // Why.\n  g('b://c'); };\n";
+        assert_eq!(lean(text), "const f = (a) => {\ng('b://c'); };");
+    }
+}

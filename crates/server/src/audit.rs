@@ -1,0 +1,59 @@
+//! How an endpoint records requests in a node's audit trail, which `keyrum-audit` implements.
+
+use keyrum_runtime::BoxFuture;
+use keyrum_service::RequestContext;
+
+use crate::error::ApiError;
+use crate::fields::Fields;
+use crate::http::Incoming;
+use crate::model::Operation;
+
+/// The body of a successful response, or the error.
+pub type CallResult = Result<Vec<u8>, ApiError>;
+
+/// One node's audit trail.
+pub trait Auditor: Send + Sync + 'static {
+    /// Starts the record of a KMS request. Fails if records are required and cannot be written.
+    fn begin<'a>(
+        &'a self,
+        operation: &'a Operation,
+        request: &'a Incoming,
+    ) -> Result<Box<dyn AuditedCall + 'a>, ApiError>;
+
+    /// Records an STS request.
+    fn sts<'a>(&'a self, call: StsCall<'a>) -> BoxFuture<'a, Result<(), ApiError>>;
+
+    /// Returns why records cannot be written at the moment, if so.
+    fn error(&self) -> Option<String>;
+}
+
+/// The record of a KMS request in flight.
+pub trait AuditedCall: Send {
+    /// Records the validated parameters, and adds them to the context so that the command carries them.
+    fn validated(&mut self, input: &Fields<'_>, context: &mut RequestContext);
+
+    /// Records the result, and returns the result that the caller gets.
+    fn end<'a>(
+        &'a mut self,
+        context: &'a RequestContext,
+        result: CallResult,
+    ) -> BoxFuture<'a, CallResult>;
+}
+
+/// A completed STS request.
+pub struct StsCall<'a> {
+    /// The action's name.
+    pub action: &'a str,
+    /// The ARN of the role that was assumed.
+    pub role: Option<&'a str>,
+    /// The HTTP request.
+    pub request: &'a Incoming,
+    /// The caller.
+    pub context: &'a RequestContext,
+    /// The request parameters as JSON; empty for null.
+    pub parameters: &'a [u8],
+    /// The response elements as JSON; empty for null.
+    pub response: &'a [u8],
+    /// The error, if it failed.
+    pub error: Option<&'a ApiError>,
+}
