@@ -1,10 +1,8 @@
 //! Snapshots on demand, and the log behind them.
 
-use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use keyrum_runtime::lock;
 use tokio::time::Instant;
 
 use crate::config::StopReason;
@@ -13,47 +11,6 @@ use crate::group::Group;
 /// How long the log behind a snapshot may take to go, and how long to wait before it is asked again.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(30);
 const PURGE_PAUSE: Duration = Duration::from_millis(50);
-
-/// How long after a snapshot transfer the log is kept, until openraft's replication holds it.
-const CATCH_UP_GRACE: Duration = Duration::from_secs(3);
-
-/// Tracks a leader's outgoing snapshot transfers. If it compacted its log during a slow transfer, the follower would
-/// need another snapshot after each one.
-#[derive(Default)]
-pub(crate) struct CatchUp(Mutex<Transfers>);
-
-#[derive(Default)]
-struct Transfers {
-    running: usize,
-    last_ended: Option<Instant>,
-}
-
-/// Counts as a running transfer until it is dropped.
-pub(crate) struct Transfer<'c>(&'c CatchUp);
-
-impl CatchUp {
-    pub(crate) fn begin(&self) -> Transfer<'_> {
-        lock(&self.0).running += 1;
-        Transfer(self)
-    }
-
-    /// Returns whether a follower needs the log after the current snapshot.
-    pub(crate) fn needs_log(&self) -> bool {
-        let transfers = lock(&self.0);
-        transfers.running > 0
-            || transfers
-                .last_ended
-                .is_some_and(|at| at.elapsed() < CATCH_UP_GRACE)
-    }
-}
-
-impl Drop for Transfer<'_> {
-    fn drop(&mut self) {
-        let mut transfers = lock(&self.0.0);
-        transfers.running -= 1;
-        transfers.last_ended = Some(Instant::now());
-    }
-}
 
 impl Group {
     /// Takes a snapshot now and drops the log behind it.

@@ -8,7 +8,7 @@ use keyrum_peers::{Links, NodeName, PeerClient, Purpose};
 use keyrum_runtime::{World, lock};
 use keyrum_types::{LogIndex, NodeId, Region};
 
-use crate::compaction::CatchUp;
+use crate::catch_up::CatchUp;
 use crate::config::GroupConfig;
 use crate::types::LogId;
 use crate::vote_hold::VoteHold;

@@ -5,6 +5,7 @@
 
 mod accept;
 mod apart;
+mod catch_up;
 mod compaction;
 mod config;
 mod courier;

@@ -1,0 +1,48 @@
+//! Tracks the snapshot transfers that need the log behind the snapshot.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use keyrum_runtime::lock;
+use tokio::time::Instant;
+
+/// How long after a snapshot transfer the log is kept, until openraft's replication holds it.
+const CATCH_UP_GRACE: Duration = Duration::from_secs(3);
+
+/// Tracks a leader's outgoing snapshot transfers. If it compacted its log during a slow transfer, the follower would
+/// need another snapshot after each one.
+#[derive(Default)]
+pub(crate) struct CatchUp(Mutex<Transfers>);
+
+#[derive(Default)]
+struct Transfers {
+    running: usize,
+    last_ended: Option<Instant>,
+}
+
+/// Counts as a running transfer until it is dropped.
+pub(crate) struct Transfer<'c>(&'c CatchUp);
+
+impl CatchUp {
+    pub(crate) fn begin(&self) -> Transfer<'_> {
+        lock(&self.0).running += 1;
+        Transfer(self)
+    }
+
+    /// Returns whether a follower needs the log after the current snapshot.
+    pub(crate) fn needs_log(&self) -> bool {
+        let transfers = lock(&self.0);
+        transfers.running > 0
+            || transfers
+                .last_ended
+                .is_some_and(|at| at.elapsed() < CATCH_UP_GRACE)
+    }
+}
+
+impl Drop for Transfer<'_> {
+    fn drop(&mut self) {
+        let mut transfers = lock(&self.0.0);
+        transfers.running -= 1;
+        transfers.last_ended = Some(Instant::now());
+    }
+}

@@ -1,0 +1,44 @@
+//! Queries each new leader for the hold that it requires.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyrum_peers::{CallError, Kind};
+use keyrum_runtime::{lock, spawn};
+
+use crate::group::Inner;
+use crate::reads::{ReadAnswer, ReadQuestion};
+use crate::timing::VOTE_HOLD_MAX;
+use crate::types::LeaderId;
+
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Inner {
+    /// Extends the hold. Must be called before openraft sees a leader's message.
+    pub(crate) fn hold_vote_for(&self, leader: LeaderId) {
+        if self.config.timing.vote_hold() == VOTE_HOLD_MAX
+            || self.promise.get() > Some((leader.term, leader.node_id))
+            || !self.directory.vote_hold.renew(leader)
+        {
+            return;
+        }
+        let directory = Arc::clone(&self.directory);
+        // A node that restarts with other settings has lost its lease, and leads again only in a new term.
+        spawn(async move {
+            let peer = directory.requests(leader.node_id);
+            let response = peer
+                .call(Kind::ReadIndex, &ReadQuestion::VoteHold, QUERY_TIMEOUT)
+                .await;
+            let mut contact = lock(&directory.vote_hold.0);
+            let Some(contact) = contact.as_mut().filter(|contact| contact.leader == leader) else {
+                return;
+            };
+            match response {
+                Ok(ReadAnswer::VoteHold(hold)) => contact.hold = hold,
+                // Older versions reject the query, and require the maximum.
+                Ok(_) | Err(CallError::Failed { .. }) => {}
+                Err(_) => contact.queried = false,
+            }
+        });
+    }
+}
