@@ -156,7 +156,7 @@ def source(folder: pathlib.Path) -> None:
     assert simulation.stderr.count("\n") == 1, simulation
     # The crate that depends on all the others.
     run("cargo", "new", "--lib", "other", folder=folder)
-    run("cargo", "add", "--git", url, "keyrum-lab", folder=folder / "other")
+    run("cargo", "add", "--git", url, "keyrum-sim", folder=folder / "other")
     run("cargo", "check", folder=folder / "other")
 
 

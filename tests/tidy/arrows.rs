@@ -23,7 +23,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("control", &["node"]),
     ("console", &["control"]),
     ("lab", &["console"]),
-    ("keyrum", &["lab"]),
+    ("sim", &["lab"]),
+    ("keyrum", &["sim"]),
     ("tests", &["keyrum", "prerequisites"]),
     ("benches", &["keyrum"]),
     // The handle of other people's tests: it knows the program's commands, and nothing of its code.
@@ -67,15 +68,15 @@ const KNOWN_BY: &[(&str, &[&str])] = &[
     (
         "serde_json",
         &[
-            "server", "xks", "authz", "audit", "lab", "node", "control", "console", "keyrum",
-            "cluster", "tests", "benches",
+            "server", "xks", "authz", "audit", "lab", "sim", "node", "control", "console",
+            "keyrum", "cluster", "tests", "benches",
         ],
     ),
     // Figures have one text, and spans one seam; the program sends them.
     ("prometheus", &["server"]),
     ("opentelemetry", &["runtime", "keyrum"]),
     // Randomness comes from one seam; the simulation's is its own.
-    ("rand_chacha", &["lab"]),
+    ("rand_chacha", &["lab", "sim"]),
 ];
 
 /// Crates without any asynchronous dependency: what they do is a function.

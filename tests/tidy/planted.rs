@@ -3,7 +3,7 @@
 use crate::tree;
 
 const SWITCHES: &str = "crates/types/src/planted.rs";
-const RUNS: &str = "crates/lab/src/sim/run.rs";
+const RUNS: &str = "crates/sim/src/run.rs";
 const TABLE: &str = "docs/development/planted-bugs.md";
 
 /// Catches a bug that can be switched on from anywhere but a run of the lab.

@@ -7,6 +7,7 @@
 
 pub mod admin;
 pub mod api;
+pub mod client_environment;
 pub mod clock;
 pub mod controller;
 pub mod ephemeral;
@@ -18,6 +19,7 @@ pub mod protocol;
 pub mod remote;
 pub mod run_file;
 pub mod running;
+pub mod signals;
 pub mod status;
 pub mod supervisor;
 

@@ -10,8 +10,8 @@ use keyrum_runtime::World;
 use keyrum_types::UnixMillis;
 
 use crate::cli::{MakeBundle, UnpackBundle};
-use crate::signals::Signals;
 use crate::{Failure, cli, exposed, place, unlock};
+use keyrum_control::signals::Signals;
 
 /// Writes a bundle, and prints its code and nothing else on standard output.
 pub(crate) fn make(args: &MakeBundle) -> Result<(), Failure> {

@@ -18,12 +18,12 @@ use keyrum_runtime::World;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::{self, Certs};
-use crate::signals::{INTERRUPTED, Signals};
 use crate::{Failure, place};
 use keyrum_control::admin::{Admin, AdminError};
 use keyrum_control::host::Condition;
 use keyrum_control::leader::OrLeader;
 use keyrum_control::running::RunningCluster;
+use keyrum_control::signals::{INTERRUPTED, Signals};
 
 mod elsewhere;
 mod status;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
+use keyrum_control::client_environment::DATA_VARIABLE;
 use keyrum_types::{AccountId, KeyId, NodeId, Region};
 
 mod answer;
@@ -35,15 +36,12 @@ pub(crate) use key_files::{
     KeyFiles, KeyFilesBackup, KeyFilesLock, KeyFilesRestore, KeyFilesUnlock, LockWith, Opener,
     STANDARD_INPUT, ShareCounts,
 };
-pub(crate) use lab::{Lab, LabOutputs, LabReport, LabRun, LabSim};
+pub(crate) use lab::{Lab, LabReport, LabSim};
 pub(crate) use policy::{Explain, Policy};
 pub(crate) use xks::{Hsm, HsmModule, XksFault, XksProxy, XksRotate, XksRun, XksVerb};
 
 /// The data folder unless one is named.
 pub(crate) const DEFAULT_DATA: &str = ".keyrum";
-
-/// Names the data folder of the cluster that commands are about, where `keyrum dev` started them.
-pub(crate) const DATA_VARIABLE: &str = "KEYRUM_DATA";
 
 /// The endpoint's port unless one is named.
 pub(crate) const DEFAULT_PORT: u16 = 4599;

@@ -24,8 +24,8 @@ use keyrum_runtime::World;
 use tokio::time::Instant;
 
 use crate::cli::{self, Cluster, OneNode};
-use crate::signals::Signals;
 use crate::{Failure, bundle, certs, joining, members, place, recover, rescue, reunion, up};
+use keyrum_control::signals::Signals;
 
 /// How long `stop` waits for the cluster to be gone.
 const STOP_LIMIT: Duration = Duration::from_secs(10);

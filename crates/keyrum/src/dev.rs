@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use keyrum_console::Access;
 use keyrum_control::api::ControlServer;
+use keyrum_control::client_environment::Surroundings;
 use keyrum_control::controller::LocalCluster;
 use keyrum_control::ephemeral;
 use keyrum_control::host::in_process::InProcessHost;
@@ -39,11 +40,10 @@ use crate::init_scripts::InitScripts;
 use crate::listen::Doors;
 use crate::node::orphaned;
 use crate::seed::{Place, Seeds};
-use crate::signals::{INTERRUPTED, Signals};
 use crate::xks::no_stand_ins;
 use crate::{Failure, banner, cli, console, exposed, key_files, unlock};
+use keyrum_control::signals::{INTERRUPTED, Signals};
 
-pub(crate) use command::Surroundings;
 use hooks::DevHooks;
 
 /// Without a word about it: what there is, or these in an empty folder.

@@ -15,12 +15,12 @@ use sd_notify::NotifyState;
 use crate::exposed::network::Exposure;
 use crate::follow::keep_up;
 use crate::listen::CannotListen;
-use crate::signals::{INTERRUPTED, Signals};
 use crate::{Failure, cli, place};
 use keyrum_control::api::ControlServer;
 use keyrum_control::controller::LocalCluster;
 use keyrum_control::host::front::{Front, FrontError};
 use keyrum_control::running;
+use keyrum_control::signals::{INTERRUPTED, Signals};
 
 /// How often the data folder is looked at for nodes that came or went.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

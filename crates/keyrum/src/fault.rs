@@ -11,8 +11,8 @@ use keyrum_server::answers::Answer;
 use serde_json::{Value, json};
 
 use crate::cli::{self, AnswerHow, DiskTrouble, WhichStore};
-use crate::signals::{INTERRUPTED, Signals};
 use crate::{Failure, place, watch};
+use keyrum_control::signals::{INTERRUPTED, Signals};
 
 /// Runs one subcommand.
 pub(crate) async fn run(verb: cli::Fault) -> Result<ExitCode, Failure> {

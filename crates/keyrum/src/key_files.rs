@@ -25,12 +25,12 @@ use serde_json::{Value, json};
 use crate::cli::{
     KeyFiles, KeyFilesBackup, KeyFilesLock, KeyFilesRestore, KeyFilesUnlock, LockWith, ShareCounts,
 };
-use crate::signals::Signals;
 use crate::unlock::{self, Source};
 use crate::{Failure, place};
 use keyrum_control::admin::Admin;
 use keyrum_control::run_file::RunFile;
 use keyrum_control::running::RunningCluster;
+use keyrum_control::signals::Signals;
 
 mod trouble;
 

@@ -37,7 +37,6 @@ mod recover;
 mod rescue;
 mod reunion;
 mod seed;
-mod signals;
 mod traces;
 mod unlock;
 mod up;
@@ -153,7 +152,7 @@ fn start(verb: Verb) -> Result<ExitCode, Failure> {
         .build()?;
     {
         let _entered = runtime.enter();
-        signals::outlive_large_files();
+        keyrum_control::signals::outlive_large_files();
     }
     let background = match &verb {
         Verb::Dev(_) | Verb::Node(_) => Some(background_threads()?),
@@ -194,7 +193,7 @@ fn start(verb: Verb) -> Result<ExitCode, Failure> {
             Verb::HsmModule(args) => xks::serve_module(args).await,
             Verb::Health(args) => health::run(args).await,
             Verb::Lab(cli::Lab::Sim(args)) => lab::runs(&args).await,
-            Verb::Lab(cli::Lab::Run(args)) => lab::play(&args).await,
+            Verb::Lab(cli::Lab::Run(args)) => keyrum_lab::runner::play(&args.into()).await,
             Verb::Lab(cli::Lab::Report(args)) => lab::report::write(&args),
             Verb::Completions { shell } => complete(shell),
         }

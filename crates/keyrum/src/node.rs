@@ -21,11 +21,11 @@ use tokio::io::AsyncReadExt;
 use crate::follow::{follow, keep_up};
 use crate::identities::declare_first;
 use crate::listen::callable;
-use crate::signals::{INTERRUPTED, Signals};
 use crate::xks::no_stand_ins;
 use crate::{Failure, cli, console, exposed, place, unlock};
 use keyrum_control::controller::LocalCluster;
 use keyrum_control::running::RunningCluster;
+use keyrum_control::signals::{INTERRUPTED, Signals};
 
 /// Runs the node until it is told to stop, or stops by itself.
 pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failure> {

@@ -16,8 +16,8 @@ use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr
 use zeroize::Zeroizing;
 
 use crate::cli::{Opener, STANDARD_INPUT};
-use crate::signals::Signals;
 use crate::{Failure, exposed};
+use keyrum_control::signals::Signals;
 
 /// Longest text that is read, in bytes: hundreds of shares.
 const TEXT_BYTES_MAX: usize = 64 << 10;

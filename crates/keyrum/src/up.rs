@@ -20,9 +20,9 @@ use keyrum_runtime::World;
 
 use crate::exposed::network::Exposure;
 use crate::identities::IdentitiesFile;
-use crate::signals::{INTERRUPTED, Signals};
 use crate::xks::no_stand_ins;
 use crate::{Failure, banner, cli, console, exposed, key_files, place, unlock};
+use keyrum_control::signals::{INTERRUPTED, Signals};
 
 const SEVERAL_MACHINES: &str = "nothing was started: the topology file has nodes on several machines. Each machine \
                                 runs its own with `keyrum node`; `keyrum cluster bundle` makes what they need \

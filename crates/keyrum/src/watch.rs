@@ -8,7 +8,7 @@ use rustix::termios::tcgetwinsize;
 use tokio::time::{Instant, sleep_until};
 
 use crate::Failure;
-use crate::signals::Signals;
+use keyrum_control::signals::Signals;
 
 /// How often it is drawn.
 const EVERY: Duration = Duration::from_secs(1);

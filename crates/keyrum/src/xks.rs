@@ -10,8 +10,8 @@ use keyrum_runtime::World;
 use keyrum_xks::{Faults, KeyUse, StandIn};
 
 use crate::cli::{HsmModule, XksFault, XksProxy, XksRotate, XksRun, XksVerb};
-use crate::signals::{INTERRUPTED, Signals};
 use crate::{Failure, listen};
+use keyrum_control::signals::{INTERRUPTED, Signals};
 
 /// Why there are no stand-ins in a data folder.
 pub(crate) fn no_stand_ins(data: &Path, error: &io::Error) -> Failure {

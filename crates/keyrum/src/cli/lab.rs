@@ -7,7 +7,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use keyrum_lab::sim::{NODES_MAX, REGIONS_MAX};
+use keyrum_lab::outputs::Outputs;
+use keyrum_lab::runner;
+use keyrum_sim::{NODES_MAX, REGIONS_MAX};
 use keyrum_types::NodeId;
 
 #[derive(Debug, Subcommand)]
@@ -157,4 +159,30 @@ fn faults(text: &str) -> Result<BTreeSet<usize>, String> {
     let numbers = text.split(',').map(|number| number.parse());
     let numbers: Result<_, std::num::ParseIntError> = numbers.collect();
     numbers.map_err(|_| "faults are named by their numbers, such as 0,3,7; or none".to_owned())
+}
+
+impl From<&LabOutputs> for Outputs {
+    fn from(args: &LabOutputs) -> Self {
+        Self {
+            history: args.history.clone(),
+            report: args.report.clone(),
+        }
+    }
+}
+
+impl From<LabRun> for runner::LabRun {
+    fn from(args: LabRun) -> Self {
+        Self {
+            outputs: Outputs::from(&args.outputs),
+            file: args.file,
+            seed: args.seed,
+            seeds: args.seeds,
+            packets: args.packets,
+            hosts: args.hosts,
+            keep: args.keep,
+            power_loss: args.power_loss,
+            program_limit: args.program_limit,
+            command: args.command,
+        }
+    }
 }

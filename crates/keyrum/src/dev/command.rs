@@ -3,17 +3,15 @@
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::process::ExitStatusExt;
-use std::path::PathBuf;
 use std::process::{ExitCode, ExitStatus};
 
 use keyrum_node::output;
-use keyrum_types::Region;
 use rustix::process::{Pid, Signal, getpgrp, kill_process};
 use rustix::termios::tcgetpgrp;
 use tokio::process::Command;
 
-use crate::cli::DATA_VARIABLE;
-use crate::signals::Signals;
+use keyrum_control::client_environment::Surroundings;
+use keyrum_control::signals::Signals;
 
 /// What shells answer for a command that is not there, and for one that cannot be run.
 const NOT_FOUND: u8 = 127;
@@ -21,44 +19,6 @@ const NOT_RUN: u8 = 126;
 
 /// What a shell adds to the signal that ended a command.
 const BY_SIGNAL: i32 = 128;
-
-/// What a command finds in its environment.
-pub(crate) struct Surroundings {
-    pub(crate) endpoint: String,
-    pub(crate) regions: Vec<Region>,
-    pub(crate) data: PathBuf,
-}
-
-impl Surroundings {
-    pub(crate) fn give_to(&self, command: &mut Command) {
-        for name in [
-            "AWS_ENDPOINT_URL_KMS",
-            "AWS_ENDPOINT_URL_STS",
-            "KEYRUM_ENDPOINT",
-        ] {
-            command.env(name, &self.endpoint);
-        }
-        command.env(DATA_VARIABLE, &self.data);
-        // With it clients would pass over the others.
-        command.env_remove("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS");
-        let is_set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-        // Somebody else may answer for other services.
-        if !is_set("AWS_ENDPOINT_URL") {
-            command.env("AWS_ENDPOINT_URL", &self.endpoint);
-        }
-        if !is_set("AWS_ACCESS_KEY_ID") || !is_set("AWS_SECRET_ACCESS_KEY") {
-            command.env("AWS_ACCESS_KEY_ID", "test");
-            command.env("AWS_SECRET_ACCESS_KEY", "test");
-            command.env_remove("AWS_SESSION_TOKEN");
-        }
-        for name in ["AWS_REGION", "AWS_DEFAULT_REGION"] {
-            let set = std::env::var(name).unwrap_or_default();
-            if !self.regions.iter().any(|region| region.as_str() == set) {
-                command.env(name, self.regions[0].as_str());
-            }
-        }
-    }
-}
 
 /// Runs a command to its end and gives its status, as a shell does.
 pub(super) async fn run(

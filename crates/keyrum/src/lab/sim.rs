@@ -5,12 +5,12 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 use std::process::{ExitCode, Output, Stdio};
 
+use keyrum_lab::outputs::{self, Outputs};
 use keyrum_lab::scenario::{Scenario, Stage};
-use keyrum_lab::sim::{self, NODES, REGIONS_MAX, SimOptions, Verdict, faults_in_words};
 use keyrum_node::output::{self, UntilClosed};
+use keyrum_sim::{self as sim, NODES, REGIONS_MAX, SimOptions, Verdict, faults_in_words};
 use tokio::process::Command;
 
-use super::judged;
 use super::shorten::shorten;
 use super::sweep::sweep;
 use crate::Failure;
@@ -19,7 +19,7 @@ use crate::cli::LabSim;
 /// Runs one simulation; exits 1 if it found something.
 pub(crate) fn sim(args: &LabSim) -> Result<ExitCode, Failure> {
     built_in()?;
-    args.outputs.check()?;
+    Outputs::from(&args.outputs).check()?;
     let mut options = SimOptions::new(first_seed(args));
     options.regions = args.regions.unwrap_or(REGIONS_MAX);
     options.nodes = args.nodes.unwrap_or(NODES);
@@ -38,7 +38,7 @@ pub(crate) fn sim(args: &LabSim) -> Result<ExitCode, Failure> {
         false => sim::run(options),
         true => {
             let (verdict, experiment) = sim::record(options);
-            judged::write(&experiment, &args.outputs)?;
+            outputs::write(&experiment, &Outputs::from(&args.outputs))?;
             verdict
         }
     };

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Finding;
 
-pub(crate) const CHECK: &str = "not-exercised";
+/// The name of this check in findings.
+pub const CHECK: &str = "not-exercised";
 
 /// What a run went through.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,8 +9,9 @@ use super::{NodeChoice, Stage, Topology};
 use crate::workload::{self, Kind};
 
 /// The simulation's own clients: they know what each answer must be.
-pub(crate) const SESSIONS: &str = "sessions";
-pub(crate) const FAMILIES: &str = "families";
+pub const SESSIONS: &str = "sessions";
+/// The name of the simulator's multi-Region clients.
+pub const FAMILIES: &str = "families";
 
 /// Most clients of a workload, and most keys that they share.
 const CLIENTS_MAX: usize = 1_000;

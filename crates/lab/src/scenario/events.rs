@@ -58,7 +58,7 @@ impl Event {
     }
 
     /// Returns whether it is an event of one Raft group, and not of a multi-Region key.
-    pub(crate) fn is_raft(self) -> bool {
+    pub fn is_raft(self) -> bool {
         matches!(
             self,
             Self::VoteWon | Self::LearnerAdded | Self::MembershipChange | Self::SnapshotInstall

@@ -21,7 +21,7 @@ use serde::Deserialize;
 use serde::de::{self, Deserializer};
 use toml::Spanned;
 
-pub(crate) use clients::{FAMILIES, SESSIONS};
+pub use clients::{FAMILIES, SESSIONS};
 pub use clients::{Readers, Workload};
 pub use events::Event;
 pub use keyrum_peers::faults::{Direction, Rate};
@@ -36,7 +36,7 @@ pub const REGIONS_MAX: usize = 3;
 pub const NODES_MAX: NodeId = 5;
 
 /// The Regions of scenarios that only say how many.
-const REGIONS: [&str; REGIONS_MAX] = crate::sim::REGION_NAMES;
+pub const REGIONS: [&str; REGIONS_MAX] = ["us-east-1", "eu-west-1", "us-west-2"];
 
 /// Shortest and longest run, in minutes.
 const MINUTES: std::ops::RangeInclusive<f64> = 0.05..=1_440.0;

@@ -30,7 +30,7 @@ pub enum StoreFault {
 
 impl StoreFault {
     /// All of them.
-    pub(crate) const ALL: [Self; 8] = [
+    pub const ALL: [Self; 8] = [
         Self::Slow,
         Self::Refuses,
         Self::Garbage,

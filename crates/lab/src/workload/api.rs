@@ -1,6 +1,7 @@
 //! A client of the KMS API over real HTTP, on any network.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +20,7 @@ use tokio::time::timeout;
 
 use super::recorder::{Asked, Recorder};
 use crate::experiment::Outcome;
+use crate::scenario::REGIONS;
 
 /// How long a client tries to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,6 +39,22 @@ pub struct Place {
     pub region: usize,
     /// The node's id.
     pub node: NodeId,
+}
+
+impl Place {
+    /// Returns the name of the node's host in a simulation.
+    pub fn host(self) -> String {
+        match self.region {
+            0 => format!("node-{}", self.node),
+            other => format!("{}-{}", REGIONS[other], self.node),
+        }
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", REGIONS[self.region], self.node)
+    }
 }
 
 /// Where the nodes of the Regions take calls.

@@ -1,0 +1,51 @@
+//! The environment variables by which a command under test finds its cluster.
+
+use std::path::PathBuf;
+
+use keyrum_types::Region;
+use tokio::process::Command;
+
+/// Names the data folder of the cluster that commands are about, where `keyrum dev` started them.
+pub const DATA_VARIABLE: &str = "KEYRUM_DATA";
+
+/// What a command finds in its environment.
+pub struct Surroundings {
+    /// The URL of the cluster's endpoint.
+    pub endpoint: String,
+    /// The Regions; the first is the default.
+    pub regions: Vec<Region>,
+    /// The data directory.
+    pub data: PathBuf,
+}
+
+impl Surroundings {
+    /// Sets the variables for a command.
+    pub fn give_to(&self, command: &mut Command) {
+        for name in [
+            "AWS_ENDPOINT_URL_KMS",
+            "AWS_ENDPOINT_URL_STS",
+            "KEYRUM_ENDPOINT",
+        ] {
+            command.env(name, &self.endpoint);
+        }
+        command.env(DATA_VARIABLE, &self.data);
+        // With it clients would pass over the others.
+        command.env_remove("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS");
+        let is_set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+        // Somebody else may answer for other services.
+        if !is_set("AWS_ENDPOINT_URL") {
+            command.env("AWS_ENDPOINT_URL", &self.endpoint);
+        }
+        if !is_set("AWS_ACCESS_KEY_ID") || !is_set("AWS_SECRET_ACCESS_KEY") {
+            command.env("AWS_ACCESS_KEY_ID", "test");
+            command.env("AWS_SECRET_ACCESS_KEY", "test");
+            command.env_remove("AWS_SESSION_TOKEN");
+        }
+        for name in ["AWS_REGION", "AWS_DEFAULT_REGION"] {
+            let set = std::env::var(name).unwrap_or_default();
+            if !self.regions.iter().any(|region| region.as_str() == set) {
+                command.env(name, self.regions[0].as_str());
+            }
+        }
+    }
+}

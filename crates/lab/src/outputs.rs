@@ -1,0 +1,105 @@
+//! Files that a user asks for: whether they can be written is known before anything is started.
+
+mod judged;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use keyrum_node::files;
+
+use keyrum_control::Failure;
+
+pub use judged::{tell, write};
+
+/// The files to write about an experiment.
+#[derive(Debug, Clone)]
+pub struct Outputs {
+    /// The history; its extension selects the format.
+    pub history: Option<PathBuf>,
+    /// The HTML report.
+    pub report: Option<PathBuf>,
+}
+
+impl Outputs {
+    /// Whether what is asked for can be written where it is asked for.
+    pub fn check(&self) -> Result<(), Failure> {
+        for (flag, file) in [("--history", &self.history), ("--report", &self.report)] {
+            let Some(file) = file else { continue };
+            let checked = check(file);
+            checked.map_err(|why| {
+                let file = file.display();
+                format!("{flag} {file}: {why}; nothing was started")
+            })?;
+        }
+        Ok(())
+    }
+
+    /// The same for one of several seeds: `mine.html` becomes `mine-7.html`.
+    pub fn of_seed(&self, seed: u64) -> Self {
+        let numbered = |file: &PathBuf| {
+            let mut name = file.file_stem().unwrap_or_default().to_owned();
+            name.push(format!("-{seed}"));
+            if let Some(end) = file.extension() {
+                name.push(".");
+                name.push(end);
+            }
+            file.with_file_name(name)
+        };
+        Self {
+            history: self.history.as_ref().map(numbered),
+            report: self.report.as_ref().map(numbered),
+        }
+    }
+}
+
+fn check(file: &Path) -> Result<(), String> {
+    match fs::metadata(file) {
+        Ok(there) if there.is_dir() => return Err("it is a folder; name a file".to_owned()),
+        // A pipe or a terminal.
+        Ok(there) if !there.is_file() => return Ok(()),
+        _ => {}
+    }
+    let folder = match file.parent() {
+        Some(folder) if !folder.as_os_str().is_empty() => folder,
+        _ => Path::new("."),
+    };
+    let made = tempfile::tempfile_in(folder);
+    made.map(drop).map_err(|error| error.to_string())
+}
+
+/// Writes one, whole or not at all.
+pub fn put(flag: &str, file: &Path, bytes: &[u8]) -> Result<(), Failure> {
+    let is_file = fs::metadata(file).is_ok_and(|there| !there.is_file());
+    let written = match is_file {
+        true => fs::write(file, bytes),
+        false => files::replace(file, bytes),
+    };
+    written.map_err(|error| format!("{flag} {}: {error}", file.display()))?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a place that is found to be wrong when the verdicts are there to be lost, and a check that leaves
+    /// something behind.
+    #[test]
+    fn a_wrong_place_is_known_before() {
+        let folder = tempfile::tempdir().unwrap();
+        let at = |name: &str| Outputs {
+            history: None,
+            report: Some(folder.path().join(name)),
+        };
+        assert!(at("a.html").check().is_ok());
+        let said = at("none/a.html").check().unwrap_err().to_string();
+        assert!(
+            said.starts_with("--report ") && said.ends_with("nothing was started"),
+            "{said}"
+        );
+        assert!(at("").check().unwrap_err().to_string().contains("a folder"));
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+        let numbered = at("a.b.html").of_seed(7).report.unwrap();
+        assert_eq!(numbered, folder.path().join("a.b-7.html"));
+    }
+}

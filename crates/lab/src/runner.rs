@@ -1,0 +1,577 @@
+//! `keyrum lab run`: an experiment on processes.
+
+mod again;
+mod agenda;
+mod endpoint;
+mod hosts;
+mod inflict;
+mod left;
+mod logs;
+mod namespace;
+mod noticed;
+mod packets;
+mod printed;
+mod processes;
+mod program;
+mod target;
+mod watch;
+
+use std::cell::Cell;
+use std::ffi::OsString;
+use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::rc::Rc;
+use std::time::Duration;
+
+use crate::checks::Finding;
+use crate::experiment::{Experiment, Judgement, RegionOfNodes};
+use crate::judge::LEFT_BEHIND;
+use crate::scenario::{Scenario, Stage as On};
+use crate::workload::api::{Api, Directory};
+use crate::workload::recorder::Recorder;
+use crate::workload::{Phase, Progress, Session, Stage, Workload};
+use futures_util::future::{join, join_all};
+use keyrum_node::output;
+use keyrum_runtime::World;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::outputs::{self, Outputs};
+use again::replay;
+use agenda::Agenda;
+use inflict::Inflict;
+use keyrum_control::Failure;
+use keyrum_control::signals::{INTERRUPTED, Signals};
+use noticed::Noticed;
+use packets::Packets;
+use processes::Cluster;
+use program::{Ended, Program};
+use watch::Seen;
+
+/// How long clients may take for their last calls, the nodes to be of one mind, and clients again for
+/// their last looks: a call takes up to 9 s and another 5 s later it is carried out or not.
+const REST_LIMIT: Duration = Duration::from_secs(30);
+const HEAL_LIMIT: Duration = Duration::from_secs(60);
+const LOOK_LIMIT: Duration = Duration::from_secs(90);
+
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// How long a program may go on by itself when the faults are over, unless it is said.
+const PROGRAM_LIMIT: Duration = Duration::from_secs(60);
+
+/// What to run, and how. The flags of `keyrum lab run` have the same names.
+#[derive(Debug, Clone)]
+pub struct LabRun {
+    /// The scenario file.
+    pub file: PathBuf,
+    /// The first seed.
+    pub seed: u64,
+    /// How many seeds to run.
+    pub seeds: Option<NonZeroU64>,
+    /// The files to write.
+    pub outputs: Outputs,
+    /// Whether partitions drop packets.
+    pub packets: bool,
+    /// Whether each node gets a network namespace.
+    pub hosts: bool,
+    /// The directory in which to keep the cluster's data.
+    pub keep: Option<PathBuf>,
+    /// The library that simulates power loss.
+    pub power_loss: Option<PathBuf>,
+    /// How long the program may run after the last fault.
+    pub program_limit: Option<Duration>,
+    /// The program that replaces the workloads, with its arguments.
+    pub command: Vec<OsString>,
+}
+
+/// Plays a scenario, once or with several seeds. Exits 1 if a checker says what was not expected.
+pub async fn play(args: &LabRun) -> Result<ExitCode, Failure> {
+    args.outputs.check()?;
+    let power_loss = args.power_loss.as_deref().map(library).transpose()?;
+    let scenario = Scenario::load(&args.file, on(power_loss.as_deref()))?;
+    if scenario
+        .random
+        .as_ref()
+        .is_some_and(|random| !random.events(&scenario.topology).is_empty())
+    {
+        output::remark(
+            "`events = \"all\"` selects no events on processes; use `keyrum lab sim` for event-triggered faults",
+        );
+    }
+    // Before anything is started, since it may start the command again.
+    let packets = match args.hosts {
+        true => {
+            hosts::check(&scenario, on(None))?;
+            Some(Packets::open_hosts(&scenario.topology)?)
+        }
+        false => args.packets.then(Packets::open).transpose()?,
+    };
+    let packets = packets.map(Rc::new);
+    let mut signals = Signals::catch()?;
+    let Some(count) = args.seeds else {
+        return match one(
+            args,
+            &scenario,
+            power_loss.as_deref(),
+            packets,
+            &mut signals,
+        )
+        .await?
+        {
+            None => Ok(ExitCode::from(INTERRUPTED)),
+            Some(passed) => Ok(ExitCode::from(u8::from(!passed))),
+        };
+    };
+    let mut failed = Vec::new();
+    for nth in 0..count.get() {
+        let seed = args.seed.wrapping_add(nth);
+        let args = LabRun {
+            seed,
+            seeds: None,
+            outputs: args.outputs.of_seed(seed),
+            ..args.clone()
+        };
+        let packets = packets.clone();
+        let passed = one(
+            &args,
+            &scenario,
+            power_loss.as_deref(),
+            packets,
+            &mut signals,
+        );
+        match passed.await? {
+            None => {
+                output::remark(&format!("interrupted after {nth} of {count} seeds"));
+                return Ok(ExitCode::from(INTERRUPTED));
+            }
+            Some(true) => output::print(&format!("seed {seed} passed\n\n"))?,
+            Some(false) => {
+                output::print(&format!("seed {seed} FAILED; again: {}\n\n", replay(&args)))?;
+                failed.push(seed.to_string());
+            }
+        }
+    }
+    output::print(&match &failed[..] {
+        [] => format!("{count} seeds: all passed\n"),
+        failed => {
+            let passed = count.get() - failed.len() as u64;
+            format!(
+                "{count} seeds: {passed} passed, these failed: {}\n",
+                failed.join(", ")
+            )
+        }
+    })?;
+    Ok(ExitCode::from(u8::from(!failed.is_empty())))
+}
+
+/// Plays it once. Whether all was as expected; `None` if it was interrupted.
+async fn one(
+    args: &LabRun,
+    scenario: &Scenario,
+    power_loss: Option<&Path>,
+    packets: Option<Rc<Packets>>,
+    signals: &mut Signals,
+) -> Result<Option<bool>, Failure> {
+    let folder = tempfile::Builder::new().prefix("keyrum-lab-").tempdir()?;
+    let folder = match &args.keep {
+        None => Folder::Gone(folder),
+        Some(kept) => {
+            let held = |error| format!("--keep {}: {error}", kept.display());
+            std::fs::create_dir_all(kept).map_err(held)?;
+            if std::fs::read_dir(kept)?.next().is_some() {
+                return Err(format!(
+                    "--keep {}: it is not empty, and an experiment begins with nothing; name a new folder",
+                    kept.display()
+                )
+                .into());
+            }
+            Folder::Kept(kept.clone())
+        }
+    };
+    let nodes = scenario.topology.nodes() * scenario.topology.regions().len() as u64;
+    output::remark(&format!("{}: starts {nodes} nodes", scenario.title));
+    // The library knows files by their paths without symbolic links.
+    let root = folder.path().canonicalize()?;
+    let played = tokio::select! {
+        played = experiment(scenario, &root, power_loss, args, packets) => {
+            Some(played?)
+        }
+        () = signals.next() => None,
+    };
+    let Some(experiment) = played else {
+        output::remark("interrupted: the cluster is stopped, and nothing is judged");
+        return Ok(None);
+    };
+    // What a file expects is about the clients that it names, and a program is in their place: but for what only
+    // programs leave behind.
+    let expected = scenario.expectations.iter();
+    let expected = expected.filter(|e| args.command.is_empty() || e.checker == LEFT_BEHIND);
+    let expected: Vec<_> = expected.cloned().collect();
+    let passed = outputs::tell(experiment, &expected, &args.outputs)?;
+    if let Folder::Kept(kept) = &folder {
+        output::remark(&format!("the cluster's data is in {}", kept.display()));
+    }
+    Ok(Some(passed))
+}
+
+fn on(power_loss: Option<&Path>) -> On {
+    On::Processes {
+        power_loss: power_loss.is_some(),
+    }
+}
+
+/// The library that takes the nodes' power, as the dynamic loader takes it.
+fn library(named: &Path) -> Result<PathBuf, Failure> {
+    let trouble = |why: &str| {
+        let named = named.display();
+        format!("--power-loss {named}: {why}; nothing was started")
+    };
+    if !cfg!(all(target_os = "linux", target_env = "gnu")) {
+        return Err(trouble("only Linux with glibc can preload it").into());
+    }
+    let how = "`cargo build --package keyrum-powerloss` makes target/debug/libkeyrum_powerloss.so";
+    let path = named
+        .canonicalize()
+        .map_err(|error| trouble(&format!("{error}; {how}")))?;
+    let known = path
+        .file_name()
+        .is_some_and(|name| name == "libkeyrum_powerloss.so");
+    if !known || !path.is_file() {
+        return Err(trouble(&format!("that is not the library; {how}")).into());
+    }
+    // A loader that cannot find what it is to preload goes on without.
+    if path.to_str().is_none_or(|path| path.contains([' ', ':'])) {
+        let why =
+            "the dynamic loader takes no path with a space or a colon; copy the library elsewhere";
+        return Err(trouble(why).into());
+    }
+    Ok(path)
+}
+
+/// Where the cluster's data is.
+enum Folder {
+    Gone(tempfile::TempDir),
+    Kept(PathBuf),
+}
+
+impl Folder {
+    fn path(&self) -> &Path {
+        match self {
+            Self::Gone(folder) => folder.path(),
+            Self::Kept(folder) => folder,
+        }
+    }
+}
+
+async fn experiment(
+    scenario: &Scenario,
+    folder: &Path,
+    power_loss: Option<&Path>,
+    args: &LabRun,
+    packets: Option<Rc<Packets>>,
+) -> Result<Experiment, Failure> {
+    let world = World::real();
+    let topology = topology_of(scenario, args);
+    let hosts = packets.as_ref().map(|packets| packets.hosts());
+    let hosts = hosts.unwrap_or_default();
+    let cluster = Cluster::up(folder, &topology, power_loss, &hosts).await?;
+    let began = Instant::now();
+    let since = move || u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+    let recorder = Recorder::new(since, &*world.entropy);
+    let regions = scenario.topology.regions();
+    let directory = cluster.directory(&regions);
+    let answers = directory.answers.clone();
+    let seen = Seen::default();
+    let stage = Stage {
+        seed: args.seed,
+        directory: directory.clone(),
+        recorder: recorder.clone(),
+        phase: Rc::new(Cell::new(Phase::Work)),
+        leader_of: {
+            let (seen, regions) = (seen.clone(), regions.clone());
+            Rc::new(move |region| seen.leader(&regions[region]))
+        },
+    };
+    let noticed = Noticed::default();
+    let has_program = !args.command.is_empty();
+    let watching = {
+        let unnoted = Api::new(world.network.clone(), directory.clone(), Recorder::off(), 0);
+        let data = cluster.data.clone();
+        watch::watch(
+            seen.clone(),
+            has_program.then(|| noticed.clone()),
+            data,
+            recorder.clone(),
+            unnoted,
+            regions.clone(),
+        )
+    };
+    let (sessions, workers) = clients(scenario, &stage, &world, has_program)?;
+    let program = match has_program {
+        false => None,
+        true => {
+            let command = &args.command;
+            let seed = args.seed;
+            let started = Program::start(
+                command, &world, &cluster, &recorder, &regions, seed, &answers,
+            );
+            Some(started.await?)
+        }
+    };
+    let lasts = Duration::from_secs_f64(scenario.minutes() * 60.0);
+    let agenda = Agenda::of(scenario, on(power_loss), args.seed, lasts);
+    let mut show = Show {
+        began,
+        lasts,
+        heal_limit: HEAL_LIMIT + scenario.topology.election_allowance(),
+        seen: seen.clone(),
+        stage,
+        workers,
+        inflict: Inflict::new(
+            cluster.data.clone(),
+            regions[0].parse()?,
+            recorder.clone(),
+            (seen.clone(), noticed.clone()),
+            answers.clone(),
+            packets,
+            args.seed,
+        ),
+        program,
+        program_limit: args
+            .program_limit
+            .or(scenario.program_limit)
+            .unwrap_or(PROGRAM_LIMIT),
+        left: Left {
+            world: world.clone(),
+            directory,
+        },
+    };
+    let shown = tokio::select! {
+        biased;
+        shown = show.conduct(agenda) => shown?,
+        _ = join(join_all(sessions), watching) => Shown::default(),
+    };
+    let (faults_until_us, healed_at_us) = seen.healed();
+    let workers = show.workers.iter();
+    let found = workers.flat_map(|worker| worker.findings.take()).collect();
+    let mut experiment = Experiment {
+        title: scenario.title.clone(),
+        about: scenario.about.clone(),
+        replay: replay(args),
+        simulated: false,
+        faults: show.inflict.take(),
+        faults_until_us,
+        healed_at_us: shown.rests_at_us.map(|rests| healed_at_us.unwrap_or(rests)),
+        ended_us: recorder.now_us(),
+        ..Experiment::default()
+    };
+    (experiment.clients, experiment.calls) = recorder.take();
+    (experiment.leaders, experiment.members) = seen.take();
+    let nodes: Vec<_> = (1..=scenario.topology.nodes()).collect();
+    let region = |name: &String| RegionOfNodes {
+        name: name.clone(),
+        nodes: nodes.clone(),
+    };
+    experiment.regions = regions.iter().map(region).collect();
+    experiment.faults.extend(noticed.take(experiment.ended_us));
+    experiment.faults.sort_by_key(|fault| fault.from_us);
+    experiment.judgements = shown.judgements(&seen, &experiment, found);
+    experiment.printed = shown.program.map(|ended| ended.printed).unwrap_or_default();
+    experiment.logs = logs::read(&cluster.data).await;
+    cluster.stop().await?;
+    Ok(experiment)
+}
+
+/// The clients of a scenario's workloads; without any some of each kind. A program is in their place.
+fn clients(
+    scenario: &Scenario,
+    stage: &Stage,
+    world: &World,
+    has_program: bool,
+) -> Result<(Vec<Session>, Vec<Rc<Progress>>), Failure> {
+    if has_program {
+        return Ok((Vec::new(), Vec::new()));
+    }
+    let mut workloads: Vec<_> = match scenario.workloads().next() {
+        Some(_) => scenario
+            .workloads()
+            .filter_map(|workload| workload.plan(&scenario.topology))
+            .collect(),
+        None => Workload::some_of_each(scenario.topology.regions().len()),
+    };
+    workloads.extend(scenario.client_for_stores());
+    let all = (1..)
+        .zip(&workloads)
+        .flat_map(|(number, workload)| workload.sessions(number, stage, |_| world.network.clone()));
+    Ok(all.unzip())
+}
+
+/// The topology file of a scenario's cluster, whose nodes may have addresses of their own.
+fn topology_of(scenario: &Scenario, args: &LabRun) -> String {
+    let topology = &scenario.topology;
+    let delay_ms = topology.propagation_delay.as_millis();
+    let mut text = format!(
+        "port = 0\ncredentials = \"any\"\ntest_clock = true\nreads = \"linearizable\"\n\
+         propagation_delay = \"{delay_ms}ms\"\n"
+    );
+    let timing = topology.timing();
+    for (key, value) in [
+        ("heartbeat", timing.heartbeat()),
+        ("election_timeout", timing.election_timeout()),
+    ] {
+        text += &format!("{key} = \"{}\"\n", humantime::format_duration(value));
+    }
+    if let Some(every) = topology.snapshot_every() {
+        text += &format!("snapshot_entries = {every}\n");
+    }
+    if args.hosts {
+        // Nobody else is on that network.
+        text += "anybody_on_the_network = true\n";
+    }
+    for (number, region) in topology.regions().iter().enumerate() {
+        let node = |id| match (args.hosts, args.packets) {
+            (true, _) => {
+                let (address, ports) = (hosts::address(number, id), hosts::PORTS);
+                format!("{{ id = {id}, address = \"{address}\", {ports} }}")
+            }
+            (_, true) => format!(
+                "{{ id = {id}, address = \"{}\" }}",
+                packets::address(number, id)
+            ),
+            _ => format!("{{ id = {id} }}"),
+        };
+        let nodes: Vec<_> = (1..=topology.nodes()).map(node).collect();
+        let nodes = nodes.join(", ");
+        text += &format!("\n[[region]]\nname = \"{region}\"\nnodes = [{nodes}]\n");
+    }
+    text
+}
+
+/// An experiment on its way.
+struct Show {
+    began: Instant,
+    lasts: Duration,
+    heal_limit: Duration,
+    seen: Seen,
+    stage: Stage,
+    workers: Vec<Rc<Progress>>,
+    inflict: Inflict,
+    program: Option<Program>,
+    program_limit: Duration,
+    left: Left,
+}
+
+/// What it takes to look at what a program left behind.
+struct Left {
+    world: World,
+    directory: Rc<Directory>,
+}
+
+/// What came of it, beside what clients saw.
+#[derive(Default)]
+struct Shown {
+    /// When all nodes were of one mind, with no client calling any more.
+    rests_at_us: Option<u64>,
+    /// Why the cluster has not healed, or clients do not come to an end.
+    unhealed: Option<String>,
+    /// How the program ended.
+    program: Option<Ended>,
+}
+
+impl Show {
+    async fn conduct(&mut self, mut agenda: Agenda) -> Result<Shown, Failure> {
+        let mut shown = Shown::default();
+        let began = self.began;
+        while let Some(at) = agenda.next_at()
+            && self.goes_on_until(at).await
+        {
+            self.inflict.turn(&mut agenda, || began.elapsed()).await?;
+        }
+        self.goes_on_until(self.lasts).await;
+        self.inflict.lift_all().await;
+        let recorder = self.stage.recorder.clone();
+        if let Some(program) = &mut self.program {
+            shown.program = Some(program.end_within(self.program_limit).await?);
+            // Whatever the program has left in force.
+            if self.inflict.heal_what_is_left().await? {
+                self.seen.lifted(recorder.now_us());
+            }
+        }
+        self.stage.phase.set(Phase::Rest);
+        let workers = &self.workers;
+        let all = |what: fn(&Progress) -> bool| {
+            move || match workers.iter().all(|worker| what(worker)) {
+                true => None,
+                false => Some("a client's call does not end".to_owned()),
+            }
+        };
+        let rested = wait(REST_LIMIT, all(|worker| worker.rests.get())).await;
+        let healed = match (self.inflict.broken(), rested) {
+            (Some(broken), _) => Err(broken),
+            (None, Ok(())) => wait(self.heal_limit, || self.seen.unrest()).await,
+            (None, unrested) => unrested,
+        };
+        if let Err(why) = healed {
+            shown.unhealed = Some(why);
+            return Ok(shown);
+        }
+        shown.rests_at_us = Some(recorder.now_us());
+        if self.program.is_some() {
+            left::look(&self.left.world, &self.left.directory, &recorder).await;
+        }
+        self.stage.phase.set(Phase::Look);
+        let looked = wait(LOOK_LIMIT, all(|worker| worker.looked.get())).await;
+        shown.unhealed = looked.err();
+        Ok(shown)
+    }
+
+    /// Waits until then; not if there is a program that has ended and called nobody.
+    async fn goes_on_until(&mut self, at: Duration) -> bool {
+        let at = self.began + at;
+        let Some(program) = &mut self.program else {
+            sleep_until(at).await;
+            return true;
+        };
+        tokio::select! {
+            () = sleep_until(at) => true,
+            () = program.ends_without_a_call() => false,
+        }
+    }
+}
+
+/// Waits until nothing is in the way; gives what is if it stays too long.
+async fn wait(limit: Duration, in_the_way: impl Fn() -> Option<String>) -> Result<(), String> {
+    let deadline = Instant::now() + limit;
+    while let Some(what) = in_the_way() {
+        if Instant::now() > deadline {
+            return Err(format!("{what}, {} s after it should", limit.as_secs()));
+        }
+        sleep(LOOK_EVERY).await;
+    }
+    Ok(())
+}
+
+impl Shown {
+    /// What was judged while it ran.
+    fn judgements(
+        &self,
+        seen: &Seen,
+        experiment: &Experiment,
+        found: Vec<Finding>,
+    ) -> Vec<Judgement> {
+        let finding = |check: &'static str, what: &String| Finding::new(check, what);
+        let unhealed = self.unhealed.iter().map(|why| finding("healed", why));
+        let differences = seen.differences();
+        let differences = differences.iter().map(|what| finding("digests", what));
+        let mut judgements = vec![
+            Judgement::of("healed", unhealed.collect()),
+            Judgement::of("digests", differences.collect()),
+        ];
+        judgements.extend(self.program.iter().map(|ended| ended.judge(experiment)));
+        // Most clients leave it to the checkers.
+        if !found.is_empty() {
+            judgements.push(Judgement::of("key-stores", found));
+        }
+        judgements
+    }
+}

@@ -1,0 +1,128 @@
+//! The hosts of `keyrum lab run --hosts`: a network namespace each, with an address for its node of every Region, on one
+//! bridge. A host goes with this command, and the bridge with the network that it is in.
+
+use std::io::Read as _;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use crate::scenario::{FaultKind, Scenario, Stage};
+use keyrum_types::NodeId;
+
+use super::namespace::{Programs, carry_out};
+use keyrum_control::Failure;
+
+/// Where this command and its clients are, and the cluster's endpoint.
+pub(super) const OUTSIDE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
+
+/// The ports of every node.
+pub(super) const PORTS: &str = "api = 4601, peer = 4701, admin = 4801";
+
+/// Where a node listens; Regions are counted from 0. Each Region has a network of 254 addresses.
+pub(super) fn address(region: usize, node: NodeId) -> String {
+    format!("10.77.{}.{node}", region + 1)
+}
+
+/// Refuses a scenario that needs a host more than there are.
+pub(super) fn check(scenario: &Scenario, stage: Stage) -> Result<(), Failure> {
+    let listed = scenario.faults().map(|fault| fault.kind);
+    let random = scenario.random.iter();
+    let random = random.flat_map(|random| random.kinds(stage, &scenario.topology));
+    // A node whose disk is damaged is replaced by another one.
+    let joins = |kind: &FaultKind| {
+        matches!(
+            kind,
+            FaultKind::MemberAdded | FaultKind::MemberRemoved | FaultKind::BitFlip
+        )
+    };
+    match listed.chain(random).find(joins) {
+        None => Ok(()),
+        Some(kind) => Err(format!(
+            "--hosts: the fault {kind} changes which nodes there are, and each host keeps its own; nothing was started. \
+             Play it without --hosts, or take {kind} out of the file (faults by chance are all kinds unless `kinds` names \
+             some)"
+        )
+        .into()),
+    }
+}
+
+/// One host.
+struct Host {
+    /// Keeps its namespace; ends when this process does, however that ends.
+    keeper: Child,
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        let _ = self.keeper.kill();
+        let _ = self.keeper.wait();
+    }
+}
+
+/// All hosts.
+pub(super) struct Hosts(Vec<Host>);
+
+impl Hosts {
+    /// Makes the hosts of the network of its own that this process is in.
+    pub(super) fn make(
+        programs: &Programs,
+        regions: usize,
+        nodes: NodeId,
+    ) -> Result<Self, Failure> {
+        let ip = |line: &str| run(&programs.ip, line);
+        ip("link add wire type bridge")?;
+        ip("link set wire up")?;
+        ip(&format!("addr add {OUTSIDE}/16 dev wire"))?;
+        let mut hosts = Vec::new();
+        for node in 1..=nodes {
+            let mut keeper = Command::new(&programs.unshare)
+                .args(["--net", "--", "sh", "-c", "echo && exec cat"])
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .spawn()?;
+            let told = keeper.stdout.as_mut().map(|said| said.read_exact(&mut [0]));
+            let host = Host { keeper };
+            // It has a network of its own once it says something.
+            told.transpose()
+                .map_err(|_| "--hosts: a host got no network of its own; nothing was started")?;
+            let pid = host.keeper.id();
+            ip(&format!(
+                "link add port{node} type veth peer name eth0 netns {pid}"
+            ))?;
+            ip(&format!("link set port{node} master wire up"))?;
+            let network = network(&host);
+            let inside = |line: &str| {
+                let line = format!(
+                    "--net={} -- {} {line}",
+                    network.display(),
+                    programs.ip.display()
+                );
+                run(Path::new("nsenter"), &line)
+            };
+            for region in 0..regions {
+                inside(&format!("addr add {}/16 dev eth0", address(region, node)))?;
+            }
+            inside("link set eth0 up")?;
+            inside("link set lo up")?;
+            hosts.push(host);
+        }
+        Ok(Self(hosts))
+    }
+
+    /// Their networks, that of every Region's first node first.
+    pub(super) fn networks(&self) -> Vec<PathBuf> {
+        self.0.iter().map(network).collect()
+    }
+}
+
+fn network(host: &Host) -> PathBuf {
+    format!("/proc/{}/ns/net", host.keeper.id()).into()
+}
+
+fn run(program: &Path, line: &str) -> Result<(), Failure> {
+    let done = carry_out(Command::new(program).args(line.split(' ')));
+    let program = program.display();
+    done.map_err(|cause| {
+        format!("--hosts: `{program} {line}` says: {cause}; nothing was started").into()
+    })
+}

@@ -1,0 +1,685 @@
+//! Puts the faults of a scenario into a running cluster of processes, and lifts them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::dice::Dice;
+use crate::experiment::FaultWindow;
+use crate::scenario::{FaultKind, FaultPlan, NamedFault, Unsynced};
+use crate::workload::recorder::Recorder;
+use keyrum_node::output;
+use keyrum_peers::NodeName;
+use keyrum_peers::faults::{Fault, Party, Shape, With};
+use keyrum_server::answers::{AnswerOrder, Answers};
+use keyrum_types::{Region, UnixMillis};
+use tokio::time::{Instant, sleep};
+
+use super::agenda::{Agenda, Turn};
+use super::noticed::{Down, Noticed};
+use super::packets::{self, Addresses, Packets};
+use super::processes;
+use super::target::{Target, next_node};
+use super::watch::Seen;
+use keyrum_control::Failure;
+use keyrum_control::faults::{self, FaultInjector, StoreFault, cuts, effect_count};
+use keyrum_control::protocol::{Corruption, PowerLoss, Reply, Request};
+
+/// How long a fault that cannot begin is tried again: a Region that has no leader soon gets one, and a node that
+/// another fault has stopped comes back.
+const PATIENCE: Duration = Duration::from_secs(10);
+const TRY_EVERY: Duration = Duration::from_millis(100);
+
+/// How a fault comes to begin.
+struct Begins {
+    by_chance: bool,
+    /// Whether it is tried again if it cannot begin.
+    may_wait: bool,
+}
+
+/// What ends a fault.
+enum Undo {
+    Lift {
+        /// The numbers that the nodes know it by, as far as they make it themselves.
+        held: Vec<u64>,
+        /// Whether packets are dropped for it.
+        drops: bool,
+        /// Nodes to be started again, which may have stopped for it.
+        restart: Vec<NodeName>,
+    },
+    Restart(Vec<NodeName>),
+    /// Answer calls as they are again.
+    Answers(u64),
+    /// Give these power again.
+    Power(Dark),
+    Resume(NodeName),
+    /// Start it again; if it does not come up, another takes its place.
+    Replace(NodeName),
+    /// Have what is behind custom key stores do all right again: the fault's number there.
+    Outside(u64),
+}
+
+/// Nodes whose power is cut.
+struct Dark {
+    nodes: Vec<NodeName>,
+    loss: PowerLoss,
+    /// How many changes they lost; `None` if their power goes at a sync that may not have come.
+    undone: Option<u64>,
+}
+
+/// Puts faults in force and lifts them.
+pub(super) struct Inflict {
+    data: PathBuf,
+    /// The Region that is hit by faults which name none.
+    first: Region,
+    recorder: Recorder,
+    seen: Seen,
+    /// What clients are answered, where they make their calls.
+    answers: Arc<Answers>,
+    /// What cuts nodes off from each other, if they do not do that themselves.
+    packets: Option<Rc<Packets>>,
+    noticed: Noticed,
+    windows: Vec<FaultWindow>,
+    /// Those in force: by number, with their place among the windows.
+    in_force: BTreeMap<usize, (usize, Undo)>,
+    /// Of how writes are torn.
+    dice: Dice,
+    seed: u64,
+    /// Nodes that did not start after a power loss, and what they said.
+    broken: Vec<String>,
+    /// The places of windows that came by chance.
+    by_chance: BTreeSet<usize>,
+}
+
+impl Inflict {
+    pub(super) fn new(
+        data: PathBuf,
+        first: Region,
+        recorder: Recorder,
+        (seen, noticed): (Seen, Noticed),
+        answers: Arc<Answers>,
+        packets: Option<Rc<Packets>>,
+        seed: u64,
+    ) -> Self {
+        Self {
+            data,
+            first,
+            recorder,
+            seen,
+            answers,
+            packets,
+            noticed,
+            windows: Vec::new(),
+            in_force: BTreeMap::new(),
+            dice: Dice::new(seed, "torn writes"),
+            seed,
+            broken: Vec::new(),
+            by_chance: BTreeSet::new(),
+        }
+    }
+
+    /// What a power loss left that no start gets over.
+    pub(super) fn broken(&self) -> Option<String> {
+        (!self.broken.is_empty()).then(|| self.broken.join("; "))
+    }
+
+    /// What went wrong, and when.
+    pub(super) fn take(&mut self) -> Vec<FaultWindow> {
+        for place in std::mem::take(&mut self.by_chance) {
+            let window = &mut self.windows[place];
+            if window.effects == Some(0) {
+                // Chance put it where it met nothing, which is nobody's failure.
+                window.effects = None;
+                window.what += ", which met nothing";
+            }
+        }
+        std::mem::take(&mut self.windows)
+    }
+
+    /// Has the next fault begin or end. One that begins late lasts as long as it should all the same.
+    pub(super) async fn turn(
+        &mut self,
+        agenda: &mut Agenda,
+        now: impl Fn() -> Duration,
+    ) -> Result<(), Failure> {
+        match agenda.turns.pop_first() {
+            Some((_, Turn::Begin(number))) => {
+                let fault = &agenda.plan[number];
+                // What comes after another in the file does so on a slow machine, too.
+                let goes_on = self.in_force.keys().any(|other| {
+                    let other = &agenda.plan[*other];
+                    other
+                        .lasts
+                        .is_some_and(|lasts| other.at + lasts <= fault.at)
+                });
+                if goes_on {
+                    agenda
+                        .turns
+                        .insert((now() + TRY_EVERY, Turn::Begin(number)));
+                    return Ok(());
+                }
+                let first = *agenda.tried.entry(number).or_insert_with(&now);
+                let begins = Begins {
+                    by_chance: number >= agenda.listed,
+                    may_wait: now().saturating_sub(first) < PATIENCE,
+                };
+                let has_begun = self.begin(number, fault, begins).await?;
+                let next = match (has_begun, fault.lasts) {
+                    (false, _) => Some((now() + TRY_EVERY, Turn::Begin(number))),
+                    (true, Some(lasts)) => Some((now() + lasts, Turn::End(number))),
+                    (true, None) => None,
+                };
+                agenda.turns.extend(next);
+            }
+            Some((_, Turn::End(number))) => self.end_or_tell(number).await,
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Lifts what others have left in force, and starts and resumes what they have stopped. Whether there was
+    /// anything.
+    pub(super) async fn heal_what_is_left(&mut self) -> Result<bool, Failure> {
+        let healed = faults::heal(&processes::injector(&self.data)?, None).await?;
+        self.broken.extend(healed.failed);
+        Ok(!healed.done.is_empty())
+    }
+
+    /// Ends all that are in force.
+    pub(super) async fn lift_all(&mut self) {
+        while let Some(number) = self.in_force.keys().next().copied() {
+            self.end_or_tell(number).await;
+        }
+    }
+
+    /// Ends a fault. One that leaves something broken is no reason to lose what was seen: it is told as such.
+    async fn end_or_tell(&mut self, number: usize) {
+        if let Err(failure) = self.end(number).await {
+            output::remark(&format!(
+                "a fault is over and has left something: {failure}"
+            ));
+            self.broken.push(failure.to_string());
+        }
+        self.seen.lifted(self.recorder.now_us());
+    }
+
+    /// Has a fault begin; gives whether it is over and done with, or to be tried again.
+    async fn begin(
+        &mut self,
+        number: usize,
+        fault: &FaultPlan,
+        Begins {
+            by_chance,
+            may_wait,
+        }: Begins,
+    ) -> Result<bool, Failure> {
+        let injector = processes::injector(&self.data)?;
+        let target = Target::of(&injector, fault, &self.first, &self.seen)?;
+        let mut window = FaultWindow {
+            kind: fault.kind.name().into(),
+            what: target.in_words(fault),
+            region: Some(target.region.to_string()),
+            nodes: target.node.iter().map(|node| node.id).collect(),
+            from_us: self.recorder.now_us(),
+            until_us: None,
+            effects: None,
+        };
+        match self.inflict(number, &injector, &target, fault).await {
+            Ok(Some(undo)) => {
+                if matches!(undo, Undo::Restart(_) | Undo::Resume(_) | Undo::Replace(_)) {
+                    window.effects = Some(1);
+                }
+                if let Undo::Power(dark) = &undo {
+                    window.effects = dark.undone;
+                }
+                self.in_force.insert(number, (self.windows.len(), undo));
+            }
+            Ok(None) => {
+                let now_us = self.recorder.now_us();
+                (window.effects, window.until_us) = (Some(1), Some(now_us));
+                self.seen.lifted(now_us);
+            }
+            Err(_) if may_wait => return Ok(false),
+            // Another fault may have taken the node away.
+            Err(failure) => {
+                output::remark(&format!("{} does not take effect: {failure}", window.what));
+                (window.effects, window.until_us) = (Some(0), Some(window.from_us));
+            }
+        }
+        if by_chance {
+            self.by_chance.insert(self.windows.len());
+        }
+        self.windows.push(window);
+        Ok(true)
+    }
+
+    /// `None`: it is done at once, and there is nothing to lift.
+    async fn inflict(
+        &mut self,
+        number: usize,
+        injector: &FaultInjector,
+        target: &Target,
+        fault: &FaultPlan,
+    ) -> Result<Option<Undo>, Failure> {
+        if let Some(dark) = self.cut_power(injector, target, fault).await? {
+            return Ok(Some(Undo::Power(dark)));
+        }
+        if let FaultKind::Store(what) = fault.kind {
+            let held = injector.number_for(&[]).await?;
+            self.noticed.lab_puts(held);
+            let trouble = what.trouble(fault.latency.unwrap_or_default());
+            injector.stores.put(held, &trouble, None, None)?;
+            return Ok(Some(Undo::Outside(held)));
+        }
+        let node = || target.node.clone().ok_or("the Region has no leader now");
+        let ms = |duration: Option<Duration>| {
+            let ms = duration.unwrap_or_default().as_millis();
+            u64::try_from(ms).unwrap_or(u64::MAX)
+        };
+        let direction = fault.direction.unwrap_or_default();
+        let other_regions = || match &fault.to {
+            None => Ok(With::OtherRegions),
+            Some(name) => name
+                .parse()
+                .map(|region| With::These(BTreeSet::from([Party { region, node: None }]))),
+        };
+        let share = fault.percent.unwrap_or(0) as f64 / 100.0;
+        let cut = |with| Fault::Cut { with, direction };
+        let everywhere = |fault: Fault| -> Vec<_> {
+            let nodes = injector.of(&target.region).into_iter();
+            nodes.map(|node| (node, fault.clone())).collect()
+        };
+        let faults = match fault.kind {
+            FaultKind::Crash => {
+                let node = node()?;
+                self.ask(|node| Request::Kill { node, for_ms: None }, &node)
+                    .await?;
+                return Ok(Some(Undo::Restart(vec![node])));
+            }
+            FaultKind::Blackout => {
+                let nodes = injector.of(&target.region);
+                for (nth, node) in nodes.iter().enumerate() {
+                    let kill = |node| Request::Kill { node, for_ms: None };
+                    if let Err(failure) = self.ask(kill, node).await {
+                        // All or none.
+                        for killed in &nodes[..nth] {
+                            self.ask(|node| Request::Restart { node }, killed).await?;
+                        }
+                        return Err(failure);
+                    }
+                }
+                return Ok(Some(Undo::Restart(nodes)));
+            }
+            FaultKind::Pause => {
+                let node = node()?;
+                self.ask(|node| Request::Pause { node, for_ms: None }, &node)
+                    .await?;
+                return Ok(Some(Undo::Resume(node)));
+            }
+            FaultKind::BitFlip => {
+                let node = node()?;
+                self.ask(|node| Request::Kill { node, for_ms: None }, &node)
+                    .await?;
+                let flip = |node| Request::Damage {
+                    node,
+                    harm: Corruption::Flip,
+                    file: "journal".to_owned(),
+                };
+                if let Err(failure) = self.ask(flip, &node).await {
+                    self.ask(|node| Request::Restart { node }, &node).await?;
+                    return Err(failure);
+                }
+                return Ok(Some(Undo::Replace(node)));
+            }
+            FaultKind::MemberAdded => {
+                let node = target.next_node(injector);
+                self.ask(|node| Request::Add { node }, &node).await?;
+                return Ok(None);
+            }
+            FaultKind::MemberRemoved => {
+                self.ask(|node| Request::Remove { node }, &node()?).await?;
+                return Ok(None);
+            }
+            FaultKind::TimePasses => {
+                let by_ms = fault.days.unwrap_or(0) * UnixMillis::DAY_MS;
+                self.noticed.lab_moves_clock(target.region.as_str(), by_ms);
+                injector.nodes[&target.leader(&self.seen)?]
+                    .advance_clock(by_ms)
+                    .await?;
+                return Ok(None);
+            }
+            FaultKind::SyncFails => {
+                let after = fault.after_syncs.unwrap_or(0);
+                vec![(node()?, Fault::SyncFails { after })]
+            }
+            FaultKind::DiskFull => vec![(node()?, Fault::DiskFull { after: 0 })],
+            FaultKind::SlowDisk => {
+                let by_ms = ms(fault.latency);
+                vec![(node()?, Fault::SlowDisk { by_ms })]
+            }
+            FaultKind::Isolate | FaultKind::OneWay | FaultKind::Stall => {
+                let node = node()?;
+                let mut faults = vec![(node.clone(), cut(With::Nodes))];
+                if fault.clients == Some(true) || fault.kind == FaultKind::Stall {
+                    faults.push((node, cut(With::Clients)));
+                }
+                faults
+            }
+            FaultKind::Halves => cuts(injector.of(&target.region), Shape::Halves)?,
+            FaultKind::Ring => cuts(injector.of(&target.region), Shape::Ring)?,
+            FaultKind::Minority => {
+                let nodes = target.first(injector, &node()?);
+                let fewer = &nodes[..(nodes.len() - 1) / 2];
+                let clients = fewer.iter().filter(|_| fault.clients == Some(true));
+                let clients = clients.map(|node| (node.clone(), cut(With::Clients)));
+                let clients: Vec<_> = clients.collect();
+                [cuts(nodes, Shape::Minority)?, clients].concat()
+            }
+            FaultKind::Bridge => cuts(target.in_the_middle(injector, &node()?), Shape::Bridge)?,
+            FaultKind::CutPair => {
+                let node = node()?;
+                let next = target.after(injector, &node);
+                let party = Party {
+                    region: next.region,
+                    node: Some(next.id),
+                };
+                vec![(node, cut(With::These(BTreeSet::from([party]))))]
+            }
+            FaultKind::CutClient => vec![(node()?, cut(With::Clients))],
+            FaultKind::Slow => {
+                let by_ms = ms(fault.latency);
+                let slow = Fault::Delay {
+                    with: With::Nodes,
+                    direction,
+                    by_ms,
+                    jitter_ms: 0,
+                };
+                vec![(node()?, slow)]
+            }
+            FaultKind::Lose | FaultKind::Bandwidth => {
+                let degrade = |with| match fault.rate {
+                    Some(bits_per_second) => Fault::Bandwidth {
+                        with,
+                        direction,
+                        bits_per_second,
+                    },
+                    None => Fault::Lose {
+                        with,
+                        direction,
+                        share,
+                    },
+                };
+                match fault.between_regions {
+                    Some(true) => everywhere(degrade(With::OtherRegions)),
+                    _ => vec![(node()?, degrade(With::Nodes))],
+                }
+            }
+            FaultKind::Sever => everywhere(cut(other_regions()?)),
+            FaultKind::Delay => everywhere(cut(With::OtherRegions)),
+            FaultKind::CutCourier => vec![(node()?, cut(other_regions()?))],
+            FaultKind::Distant => everywhere(Fault::Delay {
+                with: With::OtherRegions,
+                direction,
+                by_ms: ms(fault.latency),
+                jitter_ms: 0,
+            }),
+            FaultKind::Named(NamedFault::Answer) => {
+                let order = AnswerOrder {
+                    number: injector.number_for(&[]).await?,
+                    fault: fault.answers(target.region.as_str(), self.seed)?,
+                    times: None,
+                    for_ms: None,
+                };
+                let number = self.answers.put(order)?;
+                self.noticed.lab_puts(number);
+                return Ok(Some(Undo::Answers(number)));
+            }
+            other => return Err(format!("processes know no fault {other}").into()),
+        };
+        let stops = matches!(fault.kind, FaultKind::SyncFails | FaultKind::DiskFull);
+        let (drops, held) = self.put(number, faults, injector).await?;
+        let restart = match stops {
+            true => vec![node()?],
+            false => Vec::new(),
+        };
+        Ok(Some(Undo::Lift {
+            held,
+            drops,
+            restart,
+        }))
+    }
+
+    /// Puts faults in force, all or none: whether packets are dropped for them, and the number that
+    /// the nodes know the rest by.
+    async fn put(
+        &self,
+        number: usize,
+        faults: Vec<(NodeName, Fault)>,
+        injector: &FaultInjector,
+    ) -> Result<(bool, Vec<u64>), Failure> {
+        let (dropping, holding): (Vec<_>, Vec<_>) = faults
+            .into_iter()
+            .partition(|(_, fault)| self.packets.is_some() && packets::carry(fault));
+        let mut held = Vec::new();
+        for part in one_a_node(holding) {
+            let put = async {
+                let number = injector.number_for(&part).await?;
+                self.noticed.lab_puts(number);
+                injector.put(number, &part, None).await?;
+                Ok::<_, Failure>(number)
+            };
+            match put.await {
+                Ok(number) => held.push(number),
+                Err(trouble) => {
+                    lift(injector, &held).await;
+                    return Err(trouble);
+                }
+            }
+        }
+        let Some(packets) = self.packets.as_ref().filter(|_| !dropping.is_empty()) else {
+            return Ok((false, held));
+        };
+        let nodes = Addresses::find(&self.data)?;
+        if let Err(failure) = packets.begin(number, &dropping, &nodes).await {
+            lift(injector, &held).await;
+            return Err(failure);
+        }
+        Ok((true, held))
+    }
+
+    /// Takes power away, if the fault is one that loses what was not synced.
+    async fn cut_power(
+        &mut self,
+        injector: &FaultInjector,
+        target: &Target,
+        fault: &FaultPlan,
+    ) -> Result<Option<Dark>, Failure> {
+        let torn = match (fault.kind, fault.unsynced) {
+            (FaultKind::LostWrites, _) | (_, Some(Unsynced::Lost)) => false,
+            (FaultKind::TornWrites, _) | (_, Some(Unsynced::Torn)) => true,
+            _ => return Ok(None),
+        };
+        let nodes = match fault.kind {
+            FaultKind::Blackout => injector.of(&target.region),
+            _ => vec![target.node.clone().ok_or("the Region has no leader now")?],
+        };
+        let at_sync = matches!(fault.kind, FaultKind::LostWrites | FaultKind::TornWrites);
+        let loss = PowerLoss {
+            torn_by: torn.then(|| self.dice.between(1, u64::from(u32::MAX)) as u32),
+            after_syncs: at_sync.then(|| fault.after_syncs.unwrap_or(0)),
+        };
+        let undone = self.dark(&nodes, loss).await?;
+        Ok(Some(Dark {
+            nodes,
+            loss,
+            undone,
+        }))
+    }
+
+    /// Has nodes lose their power. How many changes they lost, once they have ended.
+    async fn dark(&self, nodes: &[NodeName], loss: PowerLoss) -> Result<Option<u64>, Failure> {
+        let nodes: BTreeSet<String> = nodes.iter().map(NodeName::to_string).collect();
+        for node in &nodes {
+            self.noticed.lab_stops(node, Down::Killed);
+        }
+        match processes::request(&self.data, Request::CutPower { nodes, loss }).await? {
+            Reply::Dark { undone } => Ok(Some(undone)),
+            Reply::Failed(why) => Err(why.into()),
+            _ => Ok(None),
+        }
+    }
+
+    async fn end(&mut self, number: usize) -> Result<(), Failure> {
+        let Some((place, undo)) = self.in_force.remove(&number) else {
+            return Ok(());
+        };
+        let again = |node| Request::Restart { node };
+        let numbers = match &undo {
+            Undo::Lift { held, .. } => held.clone(),
+            Undo::Answers(number) | Undo::Outside(number) => vec![*number],
+            _ => Vec::new(),
+        };
+        match undo {
+            Undo::Lift {
+                held,
+                drops,
+                restart,
+            } => {
+                let mut sum = 0;
+                if let Some(packets) = self.packets.as_ref().filter(|_| drops) {
+                    sum += packets.lift(number).await?;
+                }
+                if !held.is_empty() {
+                    sum += lift(&processes::injector(&self.data)?, &held).await;
+                }
+                let stopped = !restart.is_empty();
+                // A node that stopped for a fault cannot tell how often it took effect.
+                self.windows[place].effects = Some(if stopped { 1.max(sum) } else { sum });
+                for node in self.left_of(restart)? {
+                    self.ask(again, &node).await?;
+                }
+            }
+            Undo::Answers(number) => {
+                let lifted = self.answers.lift(Some(number));
+                let answered = lifted.iter().map(|fault| fault.answered);
+                self.windows[place].effects = Some(answered.sum());
+            }
+            Undo::Restart(nodes) => {
+                for node in self.left_of(nodes)? {
+                    self.ask(again, &node).await?;
+                }
+            }
+            Undo::Power(mut dark) => {
+                dark.nodes = self.left_of(dark.nodes)?;
+                if dark.undone.is_none() {
+                    // A sync that never came takes no power: it goes now.
+                    let now = PowerLoss {
+                        after_syncs: None,
+                        ..dark.loss
+                    };
+                    self.windows[place].effects = self.dark(&dark.nodes, now).await?;
+                }
+                for node in dark.nodes {
+                    if let Err(refused) = self.ask(again, &node).await {
+                        output::remark(&format!("{node} has power again: {refused}"));
+                        self.broken.push(refused.to_string());
+                    }
+                }
+            }
+            Undo::Resume(node) => {
+                for node in self.left_of(vec![node])? {
+                    self.ask(|node| Request::Resume { node }, &node).await?;
+                }
+            }
+            Undo::Replace(node) => self.replace(&node).await?,
+            Undo::Outside(held) => {
+                let lifted = processes::injector(&self.data)?.stores.clear(Some(held))?;
+                let calls = lifted.iter().map(StoreFault::calls).sum();
+                self.windows[place].effects = Some(calls);
+            }
+        }
+        self.noticed.lab_cleared(&numbers);
+        self.windows[place].until_us = Some(self.recorder.now_us());
+        Ok(())
+    }
+
+    /// Those of these nodes that no other fault has taken out of their group meanwhile.
+    fn left_of(&self, mut nodes: Vec<NodeName>) -> Result<Vec<NodeName>, Failure> {
+        let injector = processes::injector(&self.data)?;
+        nodes.retain(|node| injector.nodes.contains_key(node));
+        Ok(nodes)
+    }
+
+    /// Starts a node again whose disk was damaged. One that refuses is replaced.
+    async fn replace(&self, node: &NodeName) -> Result<(), Failure> {
+        let again = self.ask(|node| Request::Restart { node }, node).await;
+        let Err(refused) = again else { return Ok(()) };
+        output::remark(&format!("{node} is replaced: {refused}"));
+        let injector = processes::injector(&self.data)?;
+        self.ask_patiently(|node| Request::Remove { node }, node)
+            .await?;
+        let next = next_node(&injector, &node.region);
+        self.ask_patiently(|node| Request::Add { node }, &next)
+            .await
+    }
+
+    /// Asks for a change of members, which takes a leader: until there is one.
+    async fn ask_patiently(
+        &self,
+        request: impl Fn(String) -> Request,
+        node: &NodeName,
+    ) -> Result<(), Failure> {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            match self.ask(&request, node).await {
+                Err(_) if Instant::now() < deadline => sleep(TRY_EVERY).await,
+                asked => return asked,
+            }
+        }
+    }
+
+    async fn ask(
+        &self,
+        request: impl FnOnce(String) -> Request,
+        node: &NodeName,
+    ) -> Result<(), Failure> {
+        let request = request(node.to_string());
+        match &request {
+            Request::Kill { node, .. } => self.noticed.lab_stops(node, Down::Killed),
+            Request::Pause { node, .. } => self.noticed.lab_stops(node, Down::Paused),
+            _ => {}
+        }
+        processes::request(&self.data, request)
+            .await?
+            .into_message()?;
+        Ok(())
+    }
+}
+
+/// Faults of which no two are of one node: a node knows one fault by a number.
+fn one_a_node(faults: Vec<(NodeName, Fault)>) -> Vec<Vec<(NodeName, Fault)>> {
+    let mut parts: Vec<Vec<(NodeName, Fault)>> = Vec::new();
+    for (node, fault) in faults {
+        let has = |part: &&mut Vec<(NodeName, Fault)>| part.iter().all(|(other, _)| *other != node);
+        match parts.iter_mut().find(has) {
+            Some(part) => part.push((node, fault)),
+            None => parts.push(vec![(node, fault)]),
+        }
+    }
+    parts
+}
+
+/// Lifts faults by their numbers, and tells how often they took effect.
+async fn lift(injector: &FaultInjector, numbers: &[u64]) -> u64 {
+    let mut sum = 0;
+    for number in numbers {
+        let told = injector.clear(Some(*number)).await;
+        let effects = told.values().flatten().flatten();
+        sum += effects
+            .map(|fault| effect_count(&fault.effects))
+            .sum::<u64>();
+    }
+    sum
+}

@@ -1,0 +1,118 @@
+//! Looks, when a program's run is over, at what its calls of unknown outcome may have made. What it sees stands in
+//! the history; the checker `left-behind` judges it.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use crate::experiment::Outcome;
+use crate::judge::LOOKER;
+use crate::workload::api::{Api, Directory, Place};
+use crate::workload::recorder::Recorder;
+use keyrum_consensus::ReadMode;
+use keyrum_runtime::World;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+/// How often each node is asked, and how long after the one before.
+const ROUNDS: usize = 5;
+const ASK_EVERY: Duration = Duration::from_millis(200);
+
+/// Most keys of a Region that are looked at.
+const KEYS_MAX: usize = 500;
+
+/// Looks at all keys of Regions in which such a call asked for one, and at the grants of keys for which one did.
+pub(super) async fn look(world: &World, directory: &Rc<Directory>, recorder: &Recorder) {
+    let mut places = BTreeSet::new();
+    for call in recorder.unknown() {
+        let key = match &*call.operation {
+            "CreateKey" => None,
+            "CreateGrant" => call.input["KeyId"].as_str().map(str::to_owned),
+            _ => continue,
+        };
+        let region = directory
+            .regions
+            .iter()
+            .position(|name| *name == call.region);
+        places.extend(region.map(|region| (region, call.caller, key)));
+    }
+    if places.is_empty() {
+        return;
+    }
+    let client = recorder.client(LOOKER);
+    for (region, account, key) in places {
+        let mut api = Api::new(
+            world.network.clone(),
+            directory.clone(),
+            recorder.clone(),
+            client,
+        );
+        if let Some(account) = account {
+            api.call_as(account);
+        }
+        let mut looker = Looker { api, region };
+        match key {
+            Some(key) => drop(looker.ask("ListGrants", &json!({ "KeyId": key })).await),
+            None => looker.keys(&recorder.created("")).await,
+        }
+    }
+}
+
+struct Looker {
+    api: Api,
+    region: usize,
+}
+
+impl Looker {
+    /// Asks one node after the other until one answers; for a while, since a leader may just have gone.
+    async fn ask(&mut self, operation: &str, input: &Value) -> Option<Value> {
+        let nodes = self.api.nodes(self.region);
+        for (nth, node) in nodes
+            .iter()
+            .copied()
+            .cycle()
+            .take(ROUNDS * nodes.len())
+            .enumerate()
+        {
+            if nth > 0 {
+                sleep(ASK_EVERY).await;
+            }
+            let place = Place {
+                region: self.region,
+                node,
+            };
+            let asked = self
+                .api
+                .call(place, operation, input, ReadMode::Linearizable);
+            match asked.await {
+                Outcome::Done(answer) => return Some(answer),
+                Outcome::Refused { .. } => return None,
+                Outcome::NotDone(_) | Outcome::Unknown(_) => {}
+            }
+        }
+        None
+    }
+
+    async fn keys(&mut self, told: &[String]) {
+        let mut input = json!({ "Limit": 1000 });
+        let mut looked = 0;
+        while let Some(page) = self.ask("ListKeys", &input).await {
+            let keys = page["Keys"].as_array().into_iter().flatten();
+            let ids: Vec<String> = keys
+                .filter_map(|key| Some(key["KeyId"].as_str()?.to_owned()))
+                .filter(|id| !told.contains(id))
+                .collect();
+            for id in ids {
+                self.ask("DescribeKey", &json!({ "KeyId": id })).await;
+                looked += 1;
+                if looked == KEYS_MAX {
+                    return;
+                }
+            }
+            if page["Truncated"] != true {
+                return;
+            }
+            input["Marker"] = page["NextMarker"].clone();
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! What the program under test prints: passed on as it comes, and noted line by line for the report.
+
+use std::collections::VecDeque;
+use std::io::Write;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::experiment::Printed;
+use crate::workload::recorder::Recorder;
+use keyrum_runtime::{lock, spawn};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+/// How many bytes of it are kept: the last.
+const KEPT_MAX: usize = 64 << 10;
+
+/// Longest line; what goes on is another.
+const LINE_MAX: usize = 4 << 10;
+
+/// How long the rest may take once the program has ended: what it started may go on printing.
+const REST: Duration = Duration::from_millis(500);
+
+/// Listens to a program's two outputs.
+pub(super) struct Ears {
+    heard: Arc<Mutex<Heard>>,
+    tasks: Vec<JoinHandle<()>>,
+}
+
+#[derive(Default)]
+struct Heard {
+    lines: VecDeque<Printed>,
+    bytes: usize,
+    left_out: usize,
+}
+
+impl Ears {
+    pub(super) fn new() -> Self {
+        Self {
+            heard: Arc::default(),
+            tasks: Vec::new(),
+        }
+    }
+
+    /// Passes on what comes, to standard error or output.
+    pub(super) fn listen(
+        &mut self,
+        mut to: impl AsyncRead + Unpin + Send + 'static,
+        error: bool,
+        recorder: Recorder,
+    ) {
+        let heard = self.heard.clone();
+        self.tasks.push(spawn(async move {
+            let mut line = Vec::new();
+            let mut chunk = vec![0; LINE_MAX];
+            while let Ok(count @ 1..) = to.read(&mut chunk).await {
+                let chunk = &chunk[..count];
+                pass_on(chunk, error);
+                for part in chunk.split_inclusive(|byte| *byte == b'\n') {
+                    line.extend_from_slice(part);
+                    if part.ends_with(b"\n") || line.len() >= LINE_MAX {
+                        lock(&heard).note(&line, error, recorder.now_us());
+                        line.clear();
+                    }
+                }
+            }
+            if !line.is_empty() {
+                lock(&heard).note(&line, error, recorder.now_us());
+            }
+        }));
+    }
+
+    /// All of it, once the program has ended.
+    pub(super) async fn take(&mut self) -> Vec<Printed> {
+        for task in &mut self.tasks {
+            // Who holds the other end open is not waited for.
+            let _ = timeout(REST, task).await;
+        }
+        let heard = std::mem::take(&mut *lock(&self.heard));
+        let mut lines: Vec<Printed> = heard.lines.into();
+        if let (1.., Some(first)) = (heard.left_out, lines.first()) {
+            let before = Printed {
+                at_us: first.at_us,
+                error: true,
+                line: format!("({} lines before these are left out)", heard.left_out),
+            };
+            lines.insert(0, before);
+        }
+        lines
+    }
+}
+
+fn pass_on(chunk: &[u8], error: bool) {
+    // Nobody need read it.
+    let _ = match error {
+        true => std::io::stderr().lock().write_all(chunk),
+        false => {
+            let mut out = std::io::stdout().lock();
+            out.write_all(chunk).and_then(|()| out.flush())
+        }
+    };
+}
+
+impl Heard {
+    fn note(&mut self, line: &[u8], error: bool, at_us: u64) {
+        let line = String::from_utf8_lossy(line);
+        let line = line.trim_end_matches(['\n', '\r']).to_owned();
+        self.bytes += line.len() + 1;
+        self.lines.push_back(Printed { at_us, error, line });
+        while self.bytes > KEPT_MAX {
+            let Some(first) = self.lines.pop_front() else {
+                break;
+            };
+            self.bytes -= first.line.len() + 1;
+            self.left_out += 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches output of which the end is lost, and a page that grows with it.
+    #[test]
+    fn the_last_lines_are_kept() {
+        let mut heard = Heard::default();
+        for number in 0..20_000 {
+            heard.note(format!("line {number}\r\n").as_bytes(), false, number);
+        }
+        assert_eq!(heard.lines.back().unwrap().line, "line 19999");
+        assert_eq!(heard.lines.len() + heard.left_out, 20_000);
+        let bytes: usize = heard.lines.iter().map(|line| line.line.len()).sum();
+        assert!((KEPT_MAX / 2..KEPT_MAX).contains(&bytes), "{bytes}");
+    }
+}

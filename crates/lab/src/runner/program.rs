@@ -1,0 +1,231 @@
+//! The user's own program as the workload of an experiment: its calls go through an endpoint that
+//! notes them.
+
+use std::ffi::OsString;
+use std::future::pending;
+use std::io;
+use std::path::PathBuf;
+use std::process::{ExitStatus, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::checks::Finding;
+use crate::experiment::{Experiment, Holds, Judgement, Printed};
+use crate::workload::recorder::Recorder;
+use keyrum_control::host::front::routes;
+use keyrum_node::data::DataFolder;
+use keyrum_node::output;
+use keyrum_runtime::World;
+use keyrum_server::answers::Answers;
+use keyrum_server::http::{Options, Server};
+use keyrum_server::{Nodes, Proxy, ProxyWaits};
+use keyrum_types::Region;
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::process::{Child, Command};
+use tokio::time::{sleep, timeout};
+
+use super::endpoint::Noting;
+use super::namespace;
+use super::printed::Ears;
+use super::processes::{self, Cluster};
+use keyrum_control::Failure;
+use keyrum_control::api::ControlServer;
+use keyrum_control::client_environment::Surroundings;
+use keyrum_control::controller::LocalCluster;
+use keyrum_control::protocol::{Request, Socket};
+use tokio::task::JoinSet;
+
+/// How long a program that is told to end may take.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// How often it is asked whether it has ended.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// How often the routes are updated.
+const ROUTES_EVERY: Duration = Duration::from_millis(250);
+
+/// A running program, and the endpoint it calls.
+pub(super) struct Program {
+    child: Child,
+    ears: Ears,
+    recorder: Recorder,
+    url: String,
+    _server: Server,
+    /// Serves the socket for API faults and updates the routes, until it is dropped.
+    _tasks: JoinSet<()>,
+}
+
+/// How a program ended.
+pub(super) struct Ended {
+    /// `None` if it had to be ended.
+    status: Option<ExitStatus>,
+    limit: Duration,
+    url: String,
+    pub(super) printed: Vec<Printed>,
+}
+
+impl Program {
+    /// Starts it with all in its environment that leads its clients here, and its `keyrum` to the cluster.
+    pub(super) async fn start(
+        command: &[OsString],
+        world: &World,
+        cluster: &Cluster,
+        recorder: &Recorder,
+        regions: &[String],
+        seed: u64,
+        answers: &Arc<Answers>,
+    ) -> Result<Self, Failure> {
+        let nodes = Nodes::new(world);
+        nodes.set(routes(&DataFolder::look(&cluster.data)?, None));
+        let following = follow_members(nodes.clone(), cluster.data.clone());
+        let names: Vec<Region> = regions
+            .iter()
+            .map(|name| name.parse())
+            .collect::<Result<_, _>>()?;
+        let proxy = Proxy::new(nodes, ProxyWaits::default(), None).with_answers(answers.clone());
+        let proxy = proxy.with_control(ControlServer::open(LocalCluster::at(cluster.data.clone())));
+        // The program calls this endpoint, so `keyrum fault answer` must act here.
+        let socket = Socket::bind(cluster.data.parent().unwrap_or(&cluster.data), "lab")?;
+        let forward = Request::AttachLab {
+            socket: socket.path().to_owned(),
+        };
+        processes::request(&cluster.data, forward)
+            .await?
+            .into_message()?;
+        let noting = Noting::new(proxy, recorder.clone(), regions[0].clone());
+        let options = Options {
+            // What its client gives up on has an unknown outcome.
+            drops_abandoned: true,
+            ..Options::default()
+        };
+        let server = Server::start(world, "127.0.0.1:0", noting, options).await?;
+        let url = format!("http://{}", server.local_addr());
+        output::remark(&format!("the program finds the endpoint at {url}"));
+        let mut started = Command::new(&command[0]);
+        started.args(&command[1..]);
+        let surroundings = Surroundings {
+            endpoint: url.clone(),
+            regions: names,
+            data: cluster.data.clone(),
+        };
+        surroundings.give_to(&mut started);
+        if std::env::var_os("KEYRUM_BIN").is_none() {
+            started.env("KEYRUM_BIN", std::env::current_exe()?);
+        }
+        started
+            .env_remove(namespace::OUTSIDE)
+            .env("AWS_ENDPOINT_URL", &url)
+            .env("KEYRUM_LAB_SEED", seed.to_string())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .process_group(0)
+            .kill_on_drop(true);
+        let mut child = started.spawn().map_err(|error| {
+            let name = command[0].to_string_lossy();
+            io::Error::new(error.kind(), format!("{name} cannot be started: {error}"))
+        })?;
+        let mut ears = Ears::new();
+        if let Some(out) = child.stdout.take() {
+            ears.listen(out, false, recorder.clone());
+        }
+        if let Some(err) = child.stderr.take() {
+            ears.listen(err, true, recorder.clone());
+        }
+        let (mut tasks, answers) = (JoinSet::new(), answers.clone());
+        tasks.spawn(following);
+        tasks.spawn(async move { socket.serve(answers).await });
+        Ok(Self {
+            _tasks: tasks,
+            child,
+            ears,
+            recorder: recorder.clone(),
+            url,
+            _server: server,
+        })
+    }
+
+    /// Comes back when it has ended without having called anybody: then there is nothing to wait for.
+    pub(super) async fn ends_without_a_call(&mut self) {
+        while !matches!(self.child.try_wait(), Ok(Some(_))) {
+            sleep(LOOK_EVERY).await;
+        }
+        if self.recorder.calls() > 0 {
+            pending::<()>().await;
+        }
+    }
+
+    /// Waits for its end, and ends it if that takes too long.
+    pub(super) async fn end_within(&mut self, limit: Duration) -> io::Result<Ended> {
+        let status = match timeout(limit, self.child.wait()).await {
+            Ok(ended) => Some(ended?),
+            Err(_) => {
+                self.signal(Signal::TERM)?;
+                if timeout(GRACE, self.child.wait()).await.is_err() {
+                    self.signal(Signal::KILL)?;
+                    self.child.wait().await?;
+                }
+                None
+            }
+        };
+        Ok(Ended {
+            status,
+            limit,
+            url: self.url.clone(),
+            printed: self.ears.take().await,
+        })
+    }
+
+    fn signal(&self, signal: Signal) -> io::Result<()> {
+        let pid = self.child.id().and_then(|pid| i32::try_from(pid).ok());
+        match pid.and_then(Pid::from_raw) {
+            Some(pid) => Ok(kill_process_group(pid, signal)?),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Keeps the endpoint's routes up to date with membership changes.
+async fn follow_members(nodes: Nodes, data: PathBuf) {
+    loop {
+        sleep(ROUTES_EVERY).await;
+        if let Ok(folder) = DataFolder::look(&data) {
+            nodes.set(routes(&folder, None));
+        }
+    }
+}
+
+impl Ended {
+    /// Whether the program did its part. One that did nothing has shown nothing.
+    pub(super) fn judge(&self, experiment: &Experiment) -> Judgement {
+        let mut wrong = Vec::new();
+        match self.status {
+            Some(status) if !status.success() => wrong.push(format!("the program ended with {status}")),
+            Some(_) => {}
+            None => wrong.push(format!(
+                "the program still ran {} after the last fault and was ended; it has to end by itself, and \
+                 --program-limit gives it longer",
+                humantime::format_duration(self.limit)
+            )),
+        }
+        let calls = &experiment.calls;
+        if calls.is_empty() {
+            wrong.push(format!(
+                "the program made no call through the lab, so there is nothing to judge; its clients are to call {}, \
+                 which AWS_ENDPOINT_URL, AWS_ENDPOINT_URL_KMS and KEYRUM_ENDPOINT name: an endpoint_url in its code \
+                 counts more than these, and some old clients ignore them",
+                self.url
+            ));
+        }
+        let findings = wrong.into_iter().map(|what| Finding::new("program", what));
+        let mut judgement = Judgement::of("program", findings.collect());
+        let last = calls.iter().map(|call| call.start_us).max();
+        let first = experiment.faults.iter().map(|fault| fault.from_us).min();
+        if judgement.holds == Holds::True && first > last {
+            judgement.holds = Holds::Unknown;
+            judgement.about =
+                "its last call was before the first fault: this says nothing of it under faults"
+                    .to_owned();
+        }
+        judgement
+    }
+}

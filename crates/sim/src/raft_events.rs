@@ -1,0 +1,45 @@
+//! Detects the Raft events that can trigger a fault.
+
+use keyrum_consensus::Group;
+use keyrum_lab::scenario::Event;
+use keyrum_types::NodeId;
+
+/// Detects the Raft events of one running node.
+#[derive(Default)]
+pub(crate) struct RaftEvents {
+    leads: bool,
+    snapshots: u64,
+    /// Voters and learners, while the node leads a membership change.
+    members: Option<(Vec<NodeId>, Vec<NodeId>)>,
+}
+
+impl RaftEvents {
+    /// Returns the events since the last call.
+    pub(crate) fn poll(&mut self, group: &Group, members_change: bool) -> Vec<Event> {
+        let leads = group.is_leader();
+        let status = (leads && members_change).then(|| group.status());
+        let now = Self {
+            leads,
+            snapshots: group.snapshots_begun(),
+            members: status.map(|status| (status.voters, status.learners)),
+        };
+        let mut events = Vec::new();
+        if now.leads && !self.leads {
+            events.push(Event::VoteWon);
+        }
+        if now.snapshots > self.snapshots {
+            events.push(Event::SnapshotInstall);
+        }
+        if let (Some((old_voters, old_learners)), Some((voters, learners))) =
+            (&self.members, &now.members)
+        {
+            if voters != old_voters {
+                events.push(Event::MembershipChange);
+            } else if learners.len() > old_learners.len() {
+                events.push(Event::LearnerAdded);
+            }
+        }
+        *self = now;
+        events
+    }
+}

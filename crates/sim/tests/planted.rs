@@ -1,0 +1,320 @@
+//! Every planted bug is found by a run, and by the check that is there for it. Each run is a process of
+//! its own: only the first run of a process is fixed by its seed.
+#![cfg(debug_assertions)]
+
+#[path = "planted/opinion.rs"]
+mod opinion;
+
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use keyrum_lab::experiment::Experiment;
+use keyrum_lab::judge::export;
+use keyrum_lab::scenario::{Scenario, Stage};
+use keyrum_sim::plant::Plant;
+use keyrum_sim::{SimOptions, Verdict, record, run};
+use keyrum_types::planted::Bug;
+use tokio::time::Instant;
+
+/// What the child process reads instead of arguments, which belong to the test harness.
+const SEED: &str = "KEYRUM_LAB_SEED";
+const PLANT: &str = "KEYRUM_LAB_PLANT";
+const WITHOUT_BUG: &str = "KEYRUM_LAB_WITHOUT_BUG";
+const WITHOUT_ITS_FAULT: &str = "KEYRUM_LAB_WITHOUT_ITS_FAULT";
+const JSON: &str = "KEYRUM_LAB_JSON";
+const HISTORY: &str = "KEYRUM_LAB_HISTORY";
+
+/// How many seeds may be needed.
+const SEEDS_MAX: u64 = 200;
+
+/// A seed that finds each bug, and what says so. As in `docs/development/planted-bugs.md`, which `sweep` prints.
+const FOUND: [(&str, u64, &str); 27] = [
+    ("acknowledge-before-sync", 1, "run"),
+    ("vote-not-synced", 1, "ballots"),
+    ("read-without-read-index", 1, "session-order"),
+    // Seed 1 finds it too, but with a history that is still linearizable.
+    ("leader-restored", 2, "session-order"),
+    ("requests-forgotten", 1, "replicas-agree"),
+    ("authorize-before-decide", 1, "authorization"),
+    ("digest-skipped", 3, "replicas-agree"),
+    ("lying-disks", 1, "run"),
+    ("forgetful-node", 1, "ballots"),
+    ("hash-map-in-state", 1, "replicas-agree"),
+    ("message-taken-twice", 4, "channels"),
+    ("epoch-ignored", 1, "families"),
+    ("step-up-before-step-down", 1, "families"),
+    ("rotate-unconfirmed", 1, "families"),
+    ("claimed-delivery", 1, "channels"),
+    ("candidate-at-once", 5, "linearizable"),
+    ("leader-stays", 1, "served"),
+    ("integrity-unchecked", 1, "key-stores"),
+    ("leaving-store-serves", 1, "key-stores"),
+    ("external-key-shared", 1, "key-stores"),
+    ("clock-goes-back", 1, "clock"),
+    ("loss-ignored", 1, "replicas-agree"),
+    ("silence-trusted", 1, "healed"),
+    ("folder-shared", 1, "run"),
+    ("old-messages-dropped", 2, "channels"),
+    ("renewal-unseen", 1, "healed"),
+    ("terms-compared", 1, "no-self-stop"),
+];
+
+/// Bugs that clients meet, and not only those who look at the nodes' states.
+const SEEN_BY_CLIENTS: [&str; 3] = [
+    "read-without-read-index",
+    "leader-restored",
+    "candidate-at-once",
+];
+
+/// Bugs that no fault meets but their own, and what is of one kind with that.
+const NEEDS_ITS_FAULT: [(&str, &[&str]); 5] = [
+    ("clock-goes-back", &["clock-off", "clock-jump"]),
+    ("loss-ignored", &[]),
+    ("folder-shared", &[]),
+    ("old-messages-dropped", &["time-passes"]),
+    ("renewal-unseen", &[]),
+];
+/// How many seeds of all other faults say so.
+const OTHERS_SEEDS: u64 = 10;
+
+/// The scenario for a bug that the faults which a seed chooses would seldom meet.
+fn scenario(plant: Plant) -> Option<(String, Scenario)> {
+    let name = match plant {
+        Plant::Inside(Bug::RequestsForgotten) => "repeated-requests.toml",
+        Plant::Inside(Bug::LeaderRestored) => "quick-restarts.toml",
+        Plant::Inside(Bug::EpochIgnored) => "late-records.toml",
+        Plant::Inside(Bug::CandidateAtOnce) => "restarted-voter.toml",
+        Plant::Inside(Bug::LeaderStays) => "connected-majority.toml",
+        Plant::Inside(Bug::ClockGoesBack) => "clocks-apart.toml",
+        Plant::Inside(Bug::LossIgnored) => "old-backup.toml",
+        Plant::Inside(Bug::SilenceTrusted) => "half-open.toml",
+        Plant::Inside(Bug::FolderShared) => "second-start.toml",
+        Plant::Inside(Bug::OldMessagesDropped) => "back-after-months.toml",
+        Plant::Inside(Bug::TermsCompared) => "two-leaders-in-one-term.toml",
+        Plant::Inside(Bug::RenewalUnseen) => "certificates-end.toml",
+        Plant::Inside(
+            Bug::IntegrityUnchecked | Bug::LeavingStoreServes | Bug::ExternalKeyShared,
+        ) => "broken-stores.toml",
+        _ => return None,
+    };
+    let file = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/planted")
+        .join(name);
+    let scenario = Scenario::load(&file, Stage::Simulation);
+    Some((name.to_owned(), scenario.unwrap()))
+}
+
+/// All faults that come by chance, but none that is about a bug of [`NEEDS_ITS_FAULT`].
+fn other_faults(plant: Plant) -> (String, Scenario) {
+    let name = "all-faults.toml";
+    let text = include_str!("../../../cluster-config/experiments/all-faults.toml");
+    let parse = |text: &str| Scenario::parse(Path::new(name), text, Stage::Simulation).unwrap();
+    let all = parse(text);
+    let kinds = all
+        .random
+        .as_ref()
+        .unwrap()
+        .kinds(Stage::Simulation, &all.topology);
+    let own = NEEDS_ITS_FAULT.iter().find(|(bug, _)| *bug == plant.name());
+    let others = kinds
+        .iter()
+        .map(|kind| kind.name())
+        .filter(|kind| !own.unwrap().1.contains(kind));
+    let others = format!("kinds = {:?}", others.collect::<Vec<_>>());
+    (
+        name.to_owned(),
+        parse(&text.replace("kinds = \"all\"", &others)),
+    )
+}
+
+/// Not a test: one run, in the process that the others start.
+#[test]
+#[ignore = "started by the other tests"]
+fn one_run() {
+    let variable = |name| std::env::var(name).ok();
+    let (Some(seed), Some(file)) = (variable(SEED), variable(JSON)) else {
+        return;
+    };
+    let plant = Plant::named(&variable(PLANT).unwrap()).unwrap();
+    let mut options = SimOptions::new(seed.parse().unwrap());
+    options.regions = plant.regions();
+    options.scenario = match variable(WITHOUT_ITS_FAULT) {
+        None => scenario(plant),
+        Some(_) => Some(other_faults(plant)),
+    };
+    if let Some((_, scenario)) = &options.scenario {
+        options.minutes = scenario.minutes();
+    }
+    options.plant = match variable(WITHOUT_BUG) {
+        None => Some(plant),
+        Some(_) => plant.without_bug(),
+    };
+    let verdict = match variable(HISTORY) {
+        None => run(options),
+        Some(history) => {
+            let (verdict, experiment) = record(options);
+            let mut history = std::fs::File::create(history).unwrap();
+            export::write_json(&experiment, &mut history).unwrap();
+            verdict
+        }
+    };
+    std::fs::write(file, serde_json::to_vec(&verdict).unwrap()).unwrap();
+    // Threads of the code under test may still run.
+    std::process::exit(0);
+}
+
+/// A run under way.
+struct Running {
+    child: Child,
+    file: tempfile::NamedTempFile,
+    /// What clients saw, where that is asked for.
+    history: Option<tempfile::NamedTempFile>,
+    began: Instant,
+}
+
+impl Running {
+    /// A run that a bug is planted in or, as `without` says, one that differs in one thing.
+    fn start(plant: Plant, seed: u64, without: Option<&str>, noted: bool) -> Self {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command
+            .args(["one_run", "--exact", "--ignored", "--test-threads=1"])
+            .env(PLANT, plant.name())
+            .env(SEED, seed.to_string())
+            .env(JSON, file.path())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        if let Some(without) = without {
+            command.env(without, "1");
+        }
+        let history = noted.then(|| tempfile::NamedTempFile::new().unwrap());
+        if let Some(history) = &history {
+            command.env(HISTORY, history.path());
+        }
+        Self {
+            child: command.spawn().unwrap(),
+            file,
+            history,
+            began: Instant::now(),
+        }
+    }
+
+    fn end(self) -> (Verdict, Duration) {
+        let (verdict, _, took) = self.end_with_history();
+        (verdict, took)
+    }
+
+    fn end_with_history(self) -> (Verdict, Option<Experiment>, Duration) {
+        let output = self.child.wait_with_output().unwrap();
+        let bytes = std::fs::read(self.file.path()).unwrap();
+        let verdict = serde_json::from_slice(&bytes);
+        let verdict = verdict.unwrap_or_else(|error| panic!("{error}: {output:?}"));
+        let history = self.history.map(|file| {
+            let bytes = std::fs::read(file.path()).unwrap();
+            export::read_json(&bytes[..]).unwrap()
+        });
+        (verdict, history, self.began.elapsed())
+    }
+}
+
+/// Catches checks that overlook a bug: each is planted in a run that must find it, by the check that
+/// is there for it, and that passes without the bug. What clients saw of some is judged by another checker too.
+#[test]
+fn every_planted_bug_is_found() {
+    let mut missed = Vec::new();
+    let only = std::env::var(PLANT).ok();
+    for plant in Plant::all() {
+        let name = plant.name();
+        if only.as_ref().is_some_and(|only| only != name) {
+            continue;
+        }
+        let found = FOUND.iter().find(|(known, ..)| *known == name);
+        let &(_, seed, check) = found.unwrap_or_else(|| panic!("no seed for {name}"));
+        let noted = SEEN_BY_CLIENTS.contains(&name);
+        let with = Running::start(plant, seed, None, noted);
+        let without = Running::start(plant, seed, Some(WITHOUT_BUG), noted);
+        let (with, seen, _) = with.end_with_history();
+        let (without, seen_without, _) = without.end_with_history();
+        let says = with.findings.first().map(|finding| &*finding.check);
+        if says != Some(check) || !without.passed() {
+            missed.push(format!(
+                "{name}, expected {check}: {with}\nwithout the bug: {without}"
+            ));
+            continue;
+        }
+        for (seen, linearizable) in [(seen, false), (seen_without, true)] {
+            if let Some(seen) = seen {
+                opinion::agrees(name, &seen, linearizable);
+            }
+        }
+    }
+    // A change of timing usually moves several seeds, so all are reported at once.
+    assert!(missed.is_empty(), "{}", missed.join("\n"));
+}
+
+/// Catches a bug that no seed of many finds. Prints the table of `docs/development/planted-bugs.md`; with
+/// `KEYRUM_LAB_PLANT` its line for one bug.
+#[test]
+#[ignore = "up to 3,000 runs: some minutes"]
+fn sweep() {
+    let only = std::env::var(PLANT).ok();
+    let mut missed = Vec::new();
+    for plant in Plant::all() {
+        let name = plant.name();
+        if only.as_ref().is_some_and(|only| only != name) {
+            continue;
+        }
+        let began = Instant::now();
+        let regions = plant.regions();
+        let run = |seed| Running::start(plant, seed, None, false).end();
+        let mut runs = (1..=SEEDS_MAX).map(run);
+        // A run in which too little happened would fail without the bug too.
+        let finds = |verdict: &Verdict| {
+            let mut findings = verdict.findings.iter();
+            findings.any(|finding| finding.check != "not-exercised")
+        };
+        match runs.find(|(verdict, _)| finds(verdict)) {
+            Some((verdict, wall)) => {
+                let first = &verdict.findings[0];
+                println!(
+                    "| `{name}` | {regions} | {} | {} | {:.1} s | {:.1} s | {:.0} s |",
+                    verdict.seed,
+                    first.check,
+                    verdict.simulated_ms as f64 / 1000.0,
+                    wall.as_secs_f64(),
+                    began.elapsed().as_secs_f64(),
+                );
+                eprintln!("{name}: {first}");
+            }
+            None => missed.push(name),
+        }
+    }
+    assert!(
+        missed.is_empty(),
+        "not found by {SEEDS_MAX} seeds: {missed:?}"
+    );
+}
+
+/// Catches a fault that others make superfluous: where all of them come but not this one, its bug stays hidden.
+#[test]
+#[ignore = "50 runs: some minutes"]
+fn only_its_own_fault_finds_it() {
+    let mut found = Vec::new();
+    let only = std::env::var(PLANT).ok();
+    for (name, _) in NEEDS_ITS_FAULT {
+        if only.as_ref().is_some_and(|only| only != name) {
+            continue;
+        }
+        let plant = Plant::named(name).unwrap();
+        for seed in 1..=OTHERS_SEEDS {
+            let run = Running::start(plant, seed, Some(WITHOUT_ITS_FAULT), false);
+            let (verdict, _) = run.end();
+            if !verdict.passed() {
+                println!("{name}: {verdict}");
+                found.push((name, seed));
+            }
+        }
+    }
+    assert_eq!(found, [], "found by other faults");
+}

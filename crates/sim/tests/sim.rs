@@ -1,0 +1,474 @@
+//! Whole runs. Each is a process of its own: only the first run of a process is fixed by its seed.
+
+#[path = "sim/networks.rs"]
+mod networks;
+#[path = "sim/triggers.rs"]
+mod triggers;
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::future::ready;
+use std::io::BufWriter;
+use std::path::Path;
+use std::process::{Child, Command, Output, Stdio};
+
+use futures_util::FutureExt;
+use keyrum_lab::scenario::{Scenario, Stage};
+use keyrum_sim::plant::Plant;
+use keyrum_sim::{SimOptions, Verdict, run, shorten};
+
+/// What the child process reads instead of arguments, which belong to the test harness.
+const SEED: &str = "KEYRUM_LAB_SEED";
+const MINUTES: &str = "KEYRUM_LAB_MINUTES";
+const REGIONS: &str = "KEYRUM_LAB_REGIONS";
+const TRACE: &str = "KEYRUM_LAB_TRACE";
+const PLANT: &str = "KEYRUM_LAB_PLANT";
+const FAULTS: &str = "KEYRUM_LAB_FAULTS";
+const JSON: &str = "KEYRUM_LAB_JSON";
+const NODES: &str = "KEYRUM_LAB_NODES";
+const SCENARIO: &str = "KEYRUM_LAB_SCENARIO";
+
+/// Not a test: one run, in the process that the other tests start.
+#[test]
+#[ignore = "started by the other tests"]
+fn one_run() {
+    let variable = |name| std::env::var(name).ok();
+    let Some(seed) = variable(SEED) else { return };
+    let mut options = SimOptions::new(seed.parse().unwrap());
+    if let Some(minutes) = variable(MINUTES) {
+        options.minutes = minutes.parse().unwrap();
+    }
+    if let Some(regions) = variable(REGIONS) {
+        options.regions = regions.parse().unwrap();
+    }
+    if let Some(nodes) = variable(NODES) {
+        options.nodes = nodes.parse().unwrap();
+    }
+    if let Some(file) = variable(SCENARIO) {
+        let scenario = Scenario::load(Path::new(&file), Stage::Simulation);
+        let scenario = scenario.unwrap_or_else(|error| panic!("{error}"));
+        options.minutes = scenario.minutes();
+        options.scenario = Some((file, scenario));
+    }
+    options.trace = variable(TRACE).map(|path| {
+        Box::new(BufWriter::new(File::create(path).unwrap())) as Box<dyn std::io::Write>
+    });
+    let plant = |name: String| Plant::named(&name).expect("a plant of that name");
+    options.plant = variable(PLANT).map(plant);
+    let numbers = |text: String| {
+        text.split_whitespace()
+            .map(|n| n.parse().unwrap())
+            .collect()
+    };
+    options.faults = variable(FAULTS).map(numbers);
+    let verdict = run(options);
+    match variable(JSON) {
+        Some(path) => std::fs::write(path, serde_json::to_vec(&verdict).unwrap()).unwrap(),
+        None => println!("{verdict}"),
+    }
+    std::process::exit(verdict.exit_code().into());
+}
+
+/// A run to be started.
+#[derive(Clone, Copy)]
+struct Run<'r> {
+    seed: u64,
+    regions: usize,
+    minutes: f64,
+    nodes: u64,
+    scenario: Option<&'r Path>,
+    trace: Option<&'r Path>,
+    plant: Option<&'r str>,
+}
+
+impl<'r> Run<'r> {
+    fn new(seed: u64, regions: usize, minutes: f64) -> Self {
+        Self {
+            seed,
+            regions,
+            minutes,
+            nodes: 3,
+            scenario: None,
+            trace: None,
+            plant: None,
+        }
+    }
+
+    fn of(seed: u64, scenario: &'r Path) -> Self {
+        Self {
+            scenario: Some(scenario),
+            ..Self::new(seed, 3, 1.0)
+        }
+    }
+
+    fn start(self) -> Child {
+        self.command().spawn().unwrap()
+    }
+
+    /// Runs to the end, with all faults of the plan or with these, and returns the verdict and the trace.
+    fn observe(self, faults: Option<&str>) -> (Verdict, Trace) {
+        let directory = tempfile::tempdir().unwrap();
+        let files = ["verdict", "trace"].map(|name| directory.path().join(name));
+        let mut command = self.command();
+        command.env(JSON, &files[0]).env(TRACE, &files[1]);
+        let output = command
+            .envs(faults.map(|faults| (FAULTS, faults)))
+            .output()
+            .unwrap();
+        let [verdict, trace] = files.map(|file| {
+            std::fs::read_to_string(file).unwrap_or_else(|_| panic!("{}", text(&output)))
+        });
+        (serde_json::from_str(&verdict).unwrap(), Trace(trace))
+    }
+
+    /// Like `observe`, for a run that must pass.
+    fn pass(self) -> (Verdict, Trace) {
+        let (verdict, trace) = self.observe(None);
+        assert!(verdict.passed(), "{verdict}");
+        (verdict, trace)
+    }
+
+    fn command(self) -> Command {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command
+            .args([
+                "one_run",
+                "--exact",
+                "--ignored",
+                "--nocapture",
+                "--test-threads=1",
+            ])
+            .env(SEED, self.seed.to_string())
+            .env(REGIONS, self.regions.to_string())
+            .env(MINUTES, self.minutes.to_string())
+            .env(NODES, self.nodes.to_string())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        if let Some(scenario) = self.scenario {
+            command.env(SCENARIO, scenario);
+        }
+        if let Some(trace) = self.trace {
+            command.env(TRACE, trace);
+        }
+        if let Some(plant) = self.plant {
+            command.env(PLANT, plant);
+        }
+        command
+    }
+}
+
+struct Trace(String);
+
+impl Trace {
+    /// Returns the lines that contain `part`: each line's time on the scenario's clock, in seconds, and the text
+    /// after `part`.
+    fn find(&self, part: &str) -> Vec<(f64, &str)> {
+        const FAULTS_FROM: f64 = 3.0;
+        let lines = self.0.lines().filter_map(|line| {
+            let time: f64 = line.split_whitespace().next()?.parse().ok()?;
+            Some((time - FAULTS_FROM, line.split_once(part)?.1))
+        });
+        lines.collect()
+    }
+}
+
+fn text(output: &Output) -> String {
+    let (out, err) = (&output.stdout, &output.stderr);
+    format!(
+        "{}{}",
+        String::from_utf8_lossy(out),
+        String::from_utf8_lossy(err)
+    )
+}
+
+/// Two at a time.
+fn all_pass(runs: &[Run<'_>]) {
+    for pair in runs.chunks(2) {
+        let children: Vec<_> = pair.iter().map(|run| run.start()).collect();
+        for child in children {
+            let output = child.wait_with_output().unwrap();
+            assert!(output.status.success(), "{}", text(&output));
+        }
+    }
+}
+
+/// The explained scenario: every kind of fault, by chance.
+const ALL_FAULTS: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../../cluster-config/experiments/all-faults.toml"
+);
+
+/// Catches any loss, repetition, disagreement or failure to heal that a few fixed seeds meet.
+#[test]
+fn a_few_seeds_pass() {
+    all_pass(&[1, 2, 3, 4].map(|seed| Run::new(seed, 1, 0.5)));
+}
+
+/// Seeds of one Region that found a bug in Keyrum, each for good. The seeds that find planted bugs pass without
+/// them in `planted.rs`.
+///
+/// Both found stale linearizable reads, by a leader that was restored in its old term.
+const ONCE_FAILED: [u64; 2] = [55, 72];
+
+/// Seeds that once failed with all faults. A fault whose end fell into the last step was never lifted: the lab's own bug.
+const ONCE_FAILED_OF_ALL_FAULTS: [u64; 1] = [10_425];
+
+/// Seeds that once failed with three Regions. A message of a node whose disk failed right after it had applied what sends
+/// the message was taken for one that nobody had sent: the lab's own bug.
+const ONCE_FAILED_OF_THREE: [u64; 1] = [1_795_417_203];
+
+/// Catches a bug that is back.
+#[test]
+fn seeds_that_once_failed_pass() {
+    all_pass(&ONCE_FAILED.map(|seed| Run::new(seed, 1, 1.0)));
+    all_pass(&ONCE_FAILED_OF_THREE.map(|seed| Run::new(seed, 3, 1.0)));
+    all_pass(&ONCE_FAILED_OF_ALL_FAULTS.map(|seed| Run::of(seed, Path::new(ALL_FAULTS))));
+}
+
+/// Catches the same between Regions: two primaries, a ciphertext that a member cannot decrypt, a
+/// message lost or taken twice, a family that does not come to rest.
+#[test]
+fn a_few_seeds_of_three_regions_pass() {
+    all_pass(&[2, 3].map(|seed| Run::new(seed, 3, 0.5)));
+}
+
+/// Catches the same, where it is rare.
+#[test]
+#[ignore = "100 simulated minutes of three Regions: about 5 minutes of CPU time"]
+fn many_seeds_of_three_regions_pass() {
+    let seeds = 1_000..1_100;
+    let runs: Vec<_> = seeds.map(|seed| Run::new(seed, 3, 1.0)).collect();
+    all_pass(&runs);
+}
+
+/// Catches anything in a run that its seed does not fix: a clock, randomness, a thread, the order
+/// of a hash map. The seed is one with custom key stores.
+#[test]
+fn two_runs_of_a_seed_write_the_same_trace() {
+    same_trace(Run::new(10, 1, 0.25));
+}
+
+/// Catches the same in what Regions tell each other: keys, wrapping, couriers.
+#[test]
+fn two_runs_of_three_regions_write_the_same_trace() {
+    same_trace(Run::new(8, 3, 0.25));
+}
+
+/// Catches the same, where it is rare: ten seeds of the usual faults, and ten of all there are.
+#[test]
+#[ignore = "40 simulated minutes of three Regions: about 3 minutes of CPU time"]
+fn many_seeds_write_the_same_trace() {
+    for seed in 2_000..2_010 {
+        same_trace(Run::new(seed, 3, 1.0));
+        same_trace(Run::of(seed, Path::new(ALL_FAULTS)));
+    }
+}
+
+fn same_trace(run: Run<'_>) {
+    let folder = tempfile::tempdir().unwrap();
+    let traces = ["one", "two"].map(|name| folder.path().join(name));
+    all_pass(&[0, 1].map(|nth: usize| Run {
+        trace: Some(&traces[nth]),
+        ..run
+    }));
+    let [one, two] = traces.map(|trace| std::fs::read_to_string(trace).unwrap());
+    assert!(one.lines().count() > 1_000, "the trace is nearly empty");
+    if let Some((nth, (a, b))) = one
+        .lines()
+        .zip(two.lines())
+        .enumerate()
+        .find(|(_, (a, b))| a != b)
+    {
+        panic!("the traces part at line {}:\n{a}\n{b}", nth + 1);
+    }
+    assert!(one == two, "one trace is longer than the other");
+}
+
+/// Catches faults that are left in a plan although it goes without them, and a shorter plan that does
+/// not do again what it did.
+#[test]
+fn a_failing_plan_is_shortened() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("verdict");
+    let verdict = |seed: u64, faults: Option<BTreeSet<usize>>| -> Verdict {
+        let run = Run {
+            plant: Some("lying-disks"),
+            ..Run::new(seed, 1, 0.5)
+        };
+        let mut command = run.command();
+        if let Some(faults) = faults {
+            let numbers: Vec<_> = faults.iter().map(usize::to_string).collect();
+            command.env(FAULTS, numbers.join(" "));
+        }
+        let output = command.env(JSON, &file).output().unwrap();
+        serde_json::from_slice(&std::fs::read(&file).unwrap_or_else(|_| panic!("{output:?}")))
+            .unwrap()
+    };
+    let mut seeds = (1..=4).map(|seed| verdict(seed, None));
+    let whole = seeds.find(|verdict| !verdict.passed()).unwrap();
+    let mut last = None;
+    let run = |faults| ready(Some(verdict(whole.seed, Some(faults))));
+    shorten(&whole, 1, run, |verdict, _| last = Some(verdict.clone()))
+        .now_or_never()
+        .unwrap();
+    let last = last.unwrap();
+    let faults = last.faults.clone().unwrap();
+    assert!(
+        faults.len() <= 2 && whole.plan.len() > 3,
+        "{faults:?} of {:?}",
+        whole.plan
+    );
+    assert!(last.replay().contains(" --faults "), "{last}");
+    assert_eq!(verdict(whole.seed, Some(faults)), last);
+}
+
+/// Catches a group of one, two, four or five nodes that fails where three do not, and a check that asks
+/// for what such a group cannot show.
+#[test]
+fn groups_of_any_size_pass() {
+    let sized = |(regions, nodes, minutes)| Run {
+        nodes,
+        ..Run::new(3, regions, minutes)
+    };
+    all_pass(
+        &[
+            (1, 1, 0.5),
+            (3, 2, 0.5),
+            (2, 3, 1.0),
+            (1, 4, 0.5),
+            (1, 5, 0.5),
+        ]
+        .map(sized),
+    );
+}
+
+/// A file with these faults, each written as `kind at for settings`, in a topology.
+fn scenario(name: &str, topology: &str, minutes: f64, faults: &[&str]) -> tempfile::TempPath {
+    let mut text = format!("title = \"{name}\"\nminutes = {minutes:?}\n[topology]\n{topology}\n");
+    for fault in faults {
+        let mut words = fault.splitn(4, ' ');
+        let mut next = || words.next().unwrap_or_default();
+        let (kind, at, lasts) = (next(), next(), next());
+        text += &format!("[[fault]]\nkind = \"{kind}\"\nat = \"{at}\"\n");
+        if lasts != "0s" {
+            text += &format!("for = \"{lasts}\"\n");
+        }
+        text += &next().replace(", ", "\n");
+        text += "\n";
+    }
+    let file = tempfile::Builder::new().prefix(name).tempfile().unwrap();
+    std::fs::write(file.path(), text).unwrap();
+    file.into_temp_path()
+}
+
+/// Partitions, and networks that lose, repeat and reorder.
+const NETWORK: [&str; 9] = [
+    "halves 1s 4s",
+    "minority 6s 4s clients = true",
+    "bridge 11s 3s node = \"follower\"",
+    "ring 15s 3s",
+    "one-way 19s 3s direction = \"in\"",
+    "one-way 23s 3s direction = \"out\"",
+    "lose 27s 4s percent = 30",
+    "repeat 27s 6s percent = 60",
+    "reorder 30s 6s percent = 60, node = \"follower\"",
+];
+
+/// Disks and clocks.
+const DISKS: [&str; 8] = [
+    "lost-writes 1s 2s after_syncs = 0",
+    "torn-writes 5s 2s after_syncs = 0",
+    "torn-writes 9s 2s after_syncs = 0, node = \"follower\"",
+    "slow-disk 12s 4s latency = \"60ms\"",
+    "sync-fails 17s 2s",
+    "disk-full 20s 2s node = \"follower\"",
+    "clock-jump 23s 4s by = \"1h\"",
+    "bit-flip 26s 1s node = \"follower\"",
+];
+
+/// Nodes that come and go, snapshots, and what couriers bring twice.
+const MEMBERS: [&str; 12] = [
+    "member-added 1s 0s",
+    "isolate 2s 3s",
+    "member-removed 4s 0s",
+    "crash 6s 2s unsynced = \"torn\"",
+    "snapshot-now 9s 0s",
+    "purge-now 11s 0s",
+    "member-added 12s 0s region = \"eu-west-1\"",
+    "member-removed 15s 0s region = \"eu-west-1\", node = \"follower\"",
+    "repeat 1s 20s percent = 60, between_regions = true",
+    "reorder 5s 15s percent = 60, between_regions = true",
+    "lose 10s 5s percent = 30, between_regions = true",
+    "time-passes 18s 0s days = 91",
+];
+
+/// Nodes that forget: followers and leaders on older copies of their disks, and an added one without any data.
+const FORGETFUL: [&str; 5] = [
+    "old-disk 1s 3s node = \"follower\"",
+    "member-added 10s 0s",
+    "lost-disk 16s 500ms node = 5",
+    "old-disk 24s 300ms node = \"follower\"",
+    "old-disk 34s 4s node = \"leader\"",
+];
+
+/// Catches a node that goes on though it has forgotten what it acknowledged or voted, changes that are answered
+/// and never made since such a node repeats the numbers of its requests, and a leader that takes harm.
+#[test]
+fn nodes_that_forget_do_no_harm() {
+    let topology = "regions = 1\nnodes = 3\nsnapshot_every = 50";
+    let file = scenario("forgetful", topology, 0.75, &FORGETFUL);
+    all_pass(&[1, 2, 3, 4, 5, 6].map(|seed| Run::of(seed, &file)));
+}
+
+/// Catches a fault that comes to nothing, since a scenario does not pass then, and whatever breaks under
+/// partitions, losses, repetitions, disks that lose, tear and flip, clocks that jump, and changing
+/// groups.
+#[test]
+fn every_listed_fault_takes_effect_and_nothing_breaks() {
+    let network = scenario("network", "regions = 1\nnodes = 5", 0.75, &NETWORK);
+    let disks = scenario(
+        "disks",
+        "regions = 1\nnodes = 3\nsnapshot_every = 50",
+        0.75,
+        &DISKS,
+    );
+    let members = scenario(
+        "members",
+        "regions = 3\nnodes = 3\nsnapshot_every = 50",
+        0.5,
+        &MEMBERS,
+    );
+    let runs = [&network, &disks, &members].map(|file| [1, 2].map(|seed| Run::of(seed, file)));
+    all_pass(&runs.concat());
+}
+
+/// Catches what the explained scenario would find: every kind of fault, by chance.
+#[test]
+fn a_few_seeds_of_all_faults_pass() {
+    all_pass(&[1, 2, 3, 4].map(|seed| Run::of(seed, Path::new(ALL_FAULTS))));
+}
+
+/// Catches anything that a seed does not fix in nodes that join, messages that come twice, and disks
+/// that are slow.
+#[test]
+fn two_runs_of_a_scenario_write_the_same_trace() {
+    let faults = [&MEMBERS[..], &DISKS[3..4]].concat();
+    let file = scenario("same", "regions = 3\nnodes = 3", 0.5, &faults);
+    same_trace(Run::of(7, &file));
+}
+
+/// Catches a scenario that passes though its fault cannot take effect.
+#[test]
+fn a_fault_that_comes_to_nothing_fails_its_scenario() {
+    let file = scenario(
+        "vain",
+        "regions = 1\nnodes = 1",
+        0.25,
+        &["member-removed 2s 0s"],
+    );
+    let output = Run::of(1, &file).start().wait_with_output().unwrap();
+    let words = text(&output);
+    assert!(!output.status.success(), "{words}");
+    let part = "not-exercised: this fault never took effect: #0 at 5000 ms MemberRemoved";
+    assert!(words.contains(part), "{words}");
+}
