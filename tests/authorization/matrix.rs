@@ -115,28 +115,28 @@ fn case<'p>(
     let deny = |person: &Person| on_key("Deny", &person.arn, &wanted);
     let other_root = format!("arn:aws:iam::{OTHER}:root");
     let (person, statements, granted) = match column {
-        "nothing" => (&nobodies.here, vec![], false),
+        "no permissions" => (&nobodies.here, vec![], false),
         "key policy" => {
             let nobody = &nobodies.here;
             (nobody, vec![allow(&nobody.arn)], false)
         }
         "IAM" => (&users.only, vec![root_statement()], false),
-        "IAM for the rest" => (&users.rest, vec![root_statement()], false),
+        "IAM, other actions" => (&users.rest, vec![root_statement()], false),
         "IAM, no root statement" => (&users.only, vec![], false),
         "grant" | "grant token" => (&nobodies.here, vec![], true),
-        "other: IAM" => (&users.other, vec![root_statement()], false),
-        "other: consent" => (
+        "cross-account: IAM" => (&users.other, vec![root_statement()], false),
+        "cross-account: key policy" => (
             &nobodies.other,
             vec![root_statement(), allow(&other_root)],
             false,
         ),
-        "other: both" => (
+        "cross-account: both" => (
             &users.other,
             vec![root_statement(), allow(&other_root)],
             false,
         ),
-        "other: grant" => (&nobodies.other, vec![root_statement()], true),
-        "other: grant, IAM" => (&users.other, vec![root_statement()], true),
+        "cross-account: grant" => (&nobodies.other, vec![root_statement()], true),
+        "cross-account: grant, IAM" => (&users.other, vec![root_statement()], true),
         "deny in key policy" => {
             let only = &users.only;
             let statements = vec![root_statement(), allow(&only.arn), deny(only)];
@@ -230,7 +230,7 @@ fn shown(cell: &str) -> String {
         "I" => "no identity policy",
         "DR" => "resource policy denies",
         "DI" => "identity policy denies",
-        "cross" => "not across accounts",
+        "cross" => "same account only",
         other => other,
     };
     format!("{reason}{rest}")
