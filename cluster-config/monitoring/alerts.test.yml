@@ -1,8 +1,8 @@
-# promtool test rules alerts.test.yml
+# Unit tests for alerts.yml. Run them with: promtool test rules alerts.test.yml
 rule_files: [alerts.yml]
 evaluation_interval: 15s
 tests:
-  # One node of three is gone, and all of another Region's; the third Region is well.
+  # Region a loses one of its three nodes, Region b loses its only node, and Region c stays healthy.
   - interval: 15s
     input_series:
       - {series: 'keyrum_voters{job="k",region="a",node="1"}', values: '3x40'}
@@ -23,20 +23,20 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: k, region: a}
             exp_annotations:
-              summary: "1 nodes of a do not take part"
-              description: "`keyrum cluster status` names them and says why. The Region goes on while a majority does."
+              summary: "a has 1 node(s) down"
+              description: "Run `keyrum cluster status` to see which nodes are down and why. The Region stays available while it has a quorum."
           - exp_labels: {severity: warning, job: k, region: b}
             exp_annotations:
-              summary: "1 nodes of b do not take part"
-              description: "`keyrum cluster status` names them and says why. The Region goes on while a majority does."
+              summary: "b has 1 node(s) down"
+              description: "Run `keyrum cluster status` to see which nodes are down and why. The Region stays available while it has a quorum."
       - eval_time: 1m
         alertname: KeyrumNoLeader
         exp_alerts:
           - exp_labels: {severity: critical, job: k, region: a}
             exp_annotations:
-              summary: "a has no leader, and refuses changes"
-              description: "No majority of its nodes is up and connected. Nothing acknowledged is lost; start the others."
-  # One call of ten fails for want of a majority; errors of callers do not count.
+              summary: "a has no leader and is rejecting writes"
+              description: "The Region has no quorum. No acknowledged write is lost. Restart or reconnect the missing nodes."
+  # One in ten requests to Region a fails for lack of a quorum. Client errors in Region b do not trigger the alert.
   - interval: 15s
     input_series:
       - {series: 'keyrum_calls_total{job="k",region="a",operation="Sign",result="ok"}', values: '0+9x60'}
@@ -51,14 +51,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: k, region: a}
             exp_annotations:
-              summary: "10% of the calls to a fail, by no fault of their callers"
+              summary: "10% of the requests to a are failing with server errors"
       - eval_time: 12m
         alertname: KeyrumNodeBehind
         exp_alerts:
           - exp_labels: {severity: warning, job: k, region: a, node: "2"}
             exp_annotations:
-              summary: "a/2 is 4000 changes behind its Region"
-  # A Region behind a live endpoint was already dead when Prometheus started.
+              summary: "a/2 is 4000 log entries behind its Region's commit index"
+  # The endpoint is running, but its Region was already down when Prometheus started.
   - interval: 1m
     input_series:
       - {series: 'keyrum_region_info{job="k",region="a"}', values: '1x9'}
@@ -67,7 +67,7 @@ tests:
         eval_time: 2m
         exp_samples:
           - {labels: '{alertname="KeyrumRegionDown",severity="critical",region="a"}', value: 1}
-  # Two endpoints report every node. Node 3 dies, and is then removed from the Region.
+  # Two endpoints report every node. Node 3 goes down and is later removed from the Region.
   - interval: 1m
     input_series:
       - {series: 'keyrum_voters{job="k",region="a",node="1",instance="h1"}', values: '3x9 2x9'}
@@ -87,7 +87,7 @@ tests:
           - {labels: '{alertname="KeyrumNodeDown",severity="warning",region="a"}', value: 1}
       - expr: *firing
         eval_time: 12m
-  # One node is not ready while an older node, which does not report readiness, is up; then that one stops.
+  # Node 1 is not ready. Node 2 runs an older version that does not report readiness, and later goes down.
   - interval: 1m
     input_series:
       - {series: 'keyrum_node_up{job="k",region="a",node="1"}', values: '1x9'}
@@ -123,7 +123,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="KeyrumDiskSpaceLow",severity="warning",region="a",node="1"}', value: 1}
           - {labels: '{alertname="KeyrumDiskAlmostFull",severity="critical",region="a",node="1"}', value: 1}
-  # Node 1 is behind its peers, node 2 is ahead of Prometheus, and node 3 is close enough to both.
+  # The clock of node 1 is behind its peers, that of node 2 is ahead of Prometheus, and that of node 3 is in tolerance.
   - interval: 1m
     input_series:
       - {series: 'keyrum_clock_skew_seconds{job="k",region="a",node="1"}', values: '-600x9'}

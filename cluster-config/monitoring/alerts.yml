@@ -1,10 +1,10 @@
-# Alerts for Prometheus. Each says what is wrong and where to look. `job` tells clusters apart.
-# Every endpoint reports every node, so rules first reduce a node's series to one.
+# Prometheus alerting rules for Keyrum. The `job` label distinguishes clusters.
+# Every endpoint reports the metrics of every node, so the rules first deduplicate each node's series.
 groups:
   - name: keyrum
     rules:
-      # An endpoint keeps reporting a Region that has no nodes left. If the scrape targets died with the Region, it is
-      # remembered for a day, and after that for as long as a target of its job is down.
+      # A running endpoint keeps reporting a Region whose nodes are all down. If the scrape targets went down with the
+      # Region, this rule remembers the Region for a day, and after that for as long as any target of its job is down.
       - alert: KeyrumRegionDown
         expr: |
           group by (job, region) (
@@ -16,16 +16,16 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No node of {{ $labels.region }} is running or reachable"
-          description: "Check its hosts and the scraped endpoints. `keyrum cluster status` shows each node."
+          description: "Check the Region's hosts and the scrape targets. Run `keyrum cluster status` to see the state of each node."
 
-      # Older nodes do not report readiness, and count as ready while they are up.
+      # Nodes that run an older Keyrum version do not report readiness, so they count as ready while they are up.
       - alert: KeyrumRegionNotReady
         expr: max by (job, region) (keyrum_node_ready or keyrum_node_up) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "No node of {{ $labels.region }} can serve requests"
-          description: "`keyrum cluster status` names the cause for each node."
+          description: "Run `keyrum cluster status` to see why each node is not ready."
 
       - alert: KeyrumNodeNotReady
         expr: max by (job, region, node) (keyrum_node_ready) == 0
@@ -33,7 +33,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.region }}/{{ $labels.node }} cannot serve requests"
-          description: "`keyrum cluster status` and the metric keyrum_node_not_ready name the cause."
+          description: "Run `keyrum cluster status` or check the metric keyrum_node_not_ready to see why the node is not ready."
 
       - alert: KeyrumNodeDown
         expr: |
@@ -44,23 +44,23 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} nodes of {{ $labels.region }} do not take part"
-          description: "`keyrum cluster status` names them and says why. The Region goes on while a majority does."
+          summary: "{{ $labels.region }} has {{ $value }} node(s) down"
+          description: "Run `keyrum cluster status` to see which nodes are down and why. The Region stays available while it has a quorum."
 
       - alert: KeyrumNoLeader
         expr: max by (job, region) (keyrum_leader) == 0
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.region }} has no leader, and refuses changes"
-          description: "No majority of its nodes is up and connected. Nothing acknowledged is lost; start the others."
+          summary: "{{ $labels.region }} has no leader and is rejecting writes"
+          description: "The Region has no quorum. No acknowledged write is lost. Restart or reconnect the missing nodes."
 
       - alert: KeyrumLeadersChange
         expr: max by (job, region) (increase(keyrum_leader_changes_total[15m])) > 3
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.region }} changes its leader again and again"
-          description: "Each change holds calls up for about a second. Look at the network between nodes and at their load."
+          summary: "{{ $labels.region }} has had more than three leader changes in 15 minutes"
+          description: "Each failover delays requests by about a second. Check the network between the nodes and the load on their hosts."
 
       - alert: KeyrumCallsFail
         expr: |
@@ -70,7 +70,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.region }} fail, by no fault of their callers"
+          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.region }} are failing with server errors"
 
       - alert: KeyrumDiskSpaceLow
         expr: min by (job, region, node) (keyrum_disk_free_bytes / keyrum_disk_size_bytes) < 0.1
@@ -79,7 +79,7 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.region }}/{{ $labels.node }} has {{ $value | humanizePercentage }} free"
 
-      # The next snapshot is written before the previous one is removed.
+      # A node needs space for two snapshots, because it writes the next one before it removes the previous one.
       - alert: KeyrumDiskAlmostFull
         expr: |
           min by (job, region, node) (keyrum_disk_free_bytes)
@@ -88,9 +88,9 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.region }}/{{ $labels.node }} has only {{ $value | humanize1024 }}B free"
-          description: "The node stops when a write fails, and resumes automatically once there is free space."
+          description: "The node stops serving requests when a disk write fails, and resumes automatically once there is free space."
 
-      # The comparison with Prometheus' own clock covers Regions that are too small to outvote a wrong one.
+      # The rule also compares with Prometheus' own clock, for Regions with too few nodes to outvote a wrong clock.
       - alert: KeyrumClockSkew
         expr: |
           max by (job, region, node) (
@@ -101,7 +101,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The clock of {{ $labels.region }}/{{ $labels.node }} is off by {{ $value | humanizeDuration }}"
-          description: "Synchronize it with NTP. At five minutes the node rejects valid signatures."
+          description: "Synchronize the host's clock with NTP. Once the skew reaches five minutes, the node rejects valid request signatures."
 
       - alert: KeyrumDiskSlow
         expr: |
@@ -110,7 +110,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.region }}/{{ $labels.node }} takes {{ $value | humanizeDuration }} to make changes durable"
+          summary: "The p99 log sync latency of {{ $labels.region }}/{{ $labels.node }} is {{ $value | humanizeDuration }}"
 
       - alert: KeyrumNodeBehind
         expr: |
@@ -120,35 +120,35 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.region }}/{{ $labels.node }} is {{ $value }} changes behind its Region"
+          summary: "{{ $labels.region }}/{{ $labels.node }} is {{ $value }} log entries behind its Region's commit index"
 
       - alert: KeyrumMessagesWait
         expr: keyrum_messages_oldest_seconds > 60
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.region }} has news for {{ $labels.to }} that wait since {{ $value | humanizeDuration }}"
-          description: "Multi-Region keys differ until they are delivered. `keyrum cluster status` has the last error."
+          summary: "Messages from {{ $labels.region }} to {{ $labels.to }} have been undelivered for {{ $value | humanizeDuration }}"
+          description: "Multi-Region keys are out of sync until the messages are delivered. Run `keyrum cluster status` to see the last delivery error."
 
       - alert: KeyrumCertificateEnds
         expr: keyrum_certificate_expiry_timestamp_seconds{shown_to=""} - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.region }}/{{ $labels.node }} ends in {{ $value | humanizeDuration }}"
-          description: "`keyrum cluster certs rotate` replaces it while calls go on."
+          summary: "The node certificate of {{ $labels.region }}/{{ $labels.node }} expires in {{ $value | humanizeDuration }}"
+          description: "Run `keyrum cluster certs rotate` to replace the certificate without downtime."
 
       - alert: KeyrumApiCertificateEnds
         expr: keyrum_certificate_expiry_timestamp_seconds{shown_to="callers"} - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "The certificate that callers of {{ $labels.instance }} are shown ends in {{ $value | humanizeDuration }}"
-          description: "Put a new one and its key in place of the files of `tls_cert` and `tls_key`; no restart is needed."
+          summary: "The HTTPS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "Replace the files that `tls_cert` and `tls_key` point to. Keyrum reloads them without a restart."
 
       - alert: KeyrumChangesStopped
         expr: keyrum_mutations_stopped == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.region }} refuses changes: its replicas differ and no majority can judge"
+          summary: "{{ $labels.region }} is rejecting writes because its nodes have diverged and no majority agrees on the state"
 
       - alert: KeyrumAuditFails
         expr: keyrum_audit_failing == 1
@@ -161,5 +161,5 @@ groups:
         expr: keyrum_domain_key_trouble == 1
         labels: {severity: critical}
         annotations:
-          summary: "Something is wrong with the domain key's files of {{ $labels.region }}"
-          description: "Do not stop its nodes before `keyrum cluster status` has told you what: the key may be in their memory alone."
+          summary: "{{ $labels.region }} has a problem with its domain key file"
+          description: "Do not stop the Region's nodes: their memory may hold the only copy of the domain key, which encrypts all key material. Run `keyrum cluster status` to see the cause."

@@ -1,9 +1,9 @@
-# promtool test rules long-outage.test.yml
-# A separate file, because evaluating a whole day needs a coarser interval.
+# Tests alerts.yml during a long outage. Run it with: promtool test rules long-outage.test.yml
+# This test has its own file because evaluating a whole day needs a coarser evaluation interval.
 rule_files: [alerts.yml]
 evaluation_interval: 5m
 tests:
-  # A Region dies with its scrape target, stays critical for more than a day, and recovers.
+  # A Region goes down together with its scrape target. The critical alert fires for more than a day, until it recovers.
   - interval: 5m
     input_series:
       - {series: 'keyrum_voters{job="k",region="a",node="1"}', values: '1 1 stale _x317 1x9'}
