@@ -1,10 +1,10 @@
-# Two Regions of three containers each, and one endpoint for both:
+# Two Regions with three containers each, and one endpoint that serves both. Start the cluster and check it with:
 #
 #   docker compose up --wait
 #   docker compose exec endpoint keyrum cluster status
 #
-# docs/guides/cluster.md says what to try. All who reach the endpoint may use every key, so it is published on this machine
-# alone.
+# See docs/guides/multi-host.md for more. Anyone who can reach the endpoint can use every key, so its port is published
+# only on 127.0.0.1.
 name: keyrum
 
 configs:
@@ -31,7 +31,8 @@ configs:
         { id = 3, address = "eu-west-1-3", api = 4601, peer = 4701, admin = 4801 },
       ]
 
-# A node has a volume of its own, as a machine has its own disk. What it needs is in a bundle, made at the first start.
+# Each node has its own volume, as a host has its own disk. At the first start, the `bundles` service creates a bundle
+# with each node's credentials and topology, and the node unpacks it.
 x-node: &node
   image: &image keyrum:1.0.0
   depends_on:
@@ -43,7 +44,7 @@ x-node: &node
       data=/var/lib/keyrum/node bundle=/bundles/$$0-$$1
       [ -e $$data/cluster.json ] || keyrum cluster unpack $$bundle --data $$data <$$bundle.code
       exec keyrum node --region $$0 --node $$1 --config $$data/topology.toml --data $$data
-  # Readiness needs a quorum, so no node may depend on another being healthy.
+  # A node is ready only when its Region has a quorum, so no node may wait for another node to become healthy.
   healthcheck: {test: [CMD, keyrum, health, "http://127.0.0.1:4601"], interval: 5s, start_period: 60s}
   stop_signal: SIGTERM
 

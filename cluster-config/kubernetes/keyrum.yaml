@@ -1,8 +1,10 @@
-# Two Regions of three pods each; each Region goes on while one of its pods, or the machine below, is away. Secrets with
-# bundles come first: docs/guides/cluster.md has the commands. Everyone who reaches the services may use every key; for a cluster
-# that has more than tests, take `credentials = "declared"` in topology.toml.
+# Two Regions with three pods each. Each Region stays available while one of its pods is down. Before you apply this
+# file, create the Secret that holds the nodes' bundles, as described in docs/guides/multi-host.md.
+#
+# Anyone who can reach these services can use every key. To restrict access, set `credentials = "declared"` in
+# topology.toml.
 ---
-# Callers take http://kms-us-east-1 as their endpoint.
+# Clients use http://kms-us-east-1 as their KMS endpoint.
 apiVersion: v1
 kind: Service
 metadata: {name: kms-us-east-1, labels: &labels {app: keyrum, region: us-east-1}}
@@ -10,7 +12,7 @@ spec:
   selector: *labels
   ports: [{name: http, port: 80, targetPort: api}]
 ---
-# Nodes find each other by the names of their pods, before they are ready, too.
+# This headless service lets the nodes resolve each other's pod names, even before the pods are ready.
 apiVersion: v1
 kind: Service
 metadata: {name: keyrum-us-east-1, labels: &labels {app: keyrum, region: us-east-1}}
@@ -31,9 +33,9 @@ metadata: {name: keyrum-us-east-1, labels: &labels {app: keyrum, region: us-east
 spec:
   serviceName: keyrum-us-east-1
   replicas: 3
-  # Pod keyrum-us-east-1-1 is node 1.
+  # Start the pod ordinals at 1, so that pod keyrum-us-east-1-1 runs node 1.
   ordinals: {start: 1}
-  # A Region begins once all its nodes are there.
+  # Start all pods together, because a Region bootstraps only when all of its nodes are online.
   podManagementPolicy: Parallel
   selector: {matchLabels: *labels}
   template:
@@ -57,9 +59,9 @@ spec:
           env: [{name: KEYRUM_DATA, value: /var/lib/keyrum/node}]
           ports: [{name: api, containerPort: 4601}, {name: peer, containerPort: 4701}, {name: admin, containerPort: 4801}]
           readinessProbe: {httpGet: {path: /_keyrum/health, port: api}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 2}
-          # Liveness ignores quorum, disk and clock: restarting the pod repairs none of them.
+          # The liveness probe ignores quorum, disk and clock problems, because restarting the pod fixes none of them.
           livenessProbe: {httpGet: {path: /_keyrum/live, port: api}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
-          # The port opens only after the node has loaded its data.
+          # Allow a long startup, because the port opens only after the node has loaded its data.
           startupProbe: {httpGet: {path: /_keyrum/live, port: api}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 300}
           resources: {requests: {cpu: 100m, memory: 128Mi}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
@@ -67,13 +69,13 @@ spec:
             - {name: data, mountPath: /var/lib/keyrum}
             - {name: bundles, mountPath: /bundles, readOnly: true}
       volumes:
-        # Only a first start needs it.
+        # A node needs its bundle only for its first start.
         - {name: bundles, secret: {secretName: keyrum-bundles, optional: true}}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 ---
-# Callers take http://kms-eu-west-1 as their endpoint.
+# Clients use http://kms-eu-west-1 as their KMS endpoint.
 apiVersion: v1
 kind: Service
 metadata: {name: kms-eu-west-1, labels: &labels {app: keyrum, region: eu-west-1}}
@@ -81,7 +83,7 @@ spec:
   selector: *labels
   ports: [{name: http, port: 80, targetPort: api}]
 ---
-# Nodes find each other by the names of their pods, before they are ready, too.
+# This headless service lets the nodes resolve each other's pod names, even before the pods are ready.
 apiVersion: v1
 kind: Service
 metadata: {name: keyrum-eu-west-1, labels: &labels {app: keyrum, region: eu-west-1}}
@@ -102,9 +104,9 @@ metadata: {name: keyrum-eu-west-1, labels: &labels {app: keyrum, region: eu-west
 spec:
   serviceName: keyrum-eu-west-1
   replicas: 3
-  # Pod keyrum-eu-west-1-1 is node 1.
+  # Start the pod ordinals at 1, so that pod keyrum-eu-west-1-1 runs node 1.
   ordinals: {start: 1}
-  # A Region begins once all its nodes are there.
+  # Start all pods together, because a Region bootstraps only when all of its nodes are online.
   podManagementPolicy: Parallel
   selector: {matchLabels: *labels}
   template:
@@ -128,9 +130,9 @@ spec:
           env: [{name: KEYRUM_DATA, value: /var/lib/keyrum/node}]
           ports: [{name: api, containerPort: 4601}, {name: peer, containerPort: 4701}, {name: admin, containerPort: 4801}]
           readinessProbe: {httpGet: {path: /_keyrum/health, port: api}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 2}
-          # Liveness ignores quorum, disk and clock: restarting the pod repairs none of them.
+          # The liveness probe ignores quorum, disk and clock problems, because restarting the pod fixes none of them.
           livenessProbe: {httpGet: {path: /_keyrum/live, port: api}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
-          # The port opens only after the node has loaded its data.
+          # Allow a long startup, because the port opens only after the node has loaded its data.
           startupProbe: {httpGet: {path: /_keyrum/live, port: api}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 300}
           resources: {requests: {cpu: 100m, memory: 128Mi}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
@@ -138,7 +140,7 @@ spec:
             - {name: data, mountPath: /var/lib/keyrum}
             - {name: bundles, mountPath: /bundles, readOnly: true}
       volumes:
-        # Only a first start needs it.
+        # A node needs its bundle only for its first start.
         - {name: bundles, secret: {secretName: keyrum-bundles, optional: true}}
   volumeClaimTemplates:
     - metadata: {name: data}
