@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Makes the program as users get it, and the packages that carry it, in target/dist: `make dist`.
+# Builds the optimized keyrum binary and all of its packages in target/dist. `make dist` runs this script.
 #
-# The tools for it are installed into target/tools; a first run takes some minutes.
+# The first run installs the packaging tools into target/tools, which takes a few minutes.
 #
-# With a binary as its argument, it packages that instead of building one. Such packages only test the packaging.
+# If you pass the path of a binary, the script packages it instead of building one. Use this only to test packaging.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -13,13 +13,13 @@ fail() {
 }
 
 need() {
-  command -v "$1" >/dev/null || fail "there is no $1; $2"
+  command -v "$1" >/dev/null || fail "$1 was not found; $2"
 }
 
 need cargo 'install a Rust toolchain (https://rustup.rs)'
-need cc 'install a C compiler, such as with: apt-get install build-essential'
+need cc 'install a C compiler, for example with: apt-get install build-essential'
 need npm 'install Node.js (https://nodejs.org)'
-need python3 'install it, such as with: apt-get install python3-venv'
+need python3 'install Python 3, for example with: apt-get install python3-venv'
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
 cargo_deb=3.8.0
@@ -28,9 +28,9 @@ machine=$(uname -m)
 case $machine in
 x86_64) cpu=x64 ;;
 aarch64 | arm64) cpu=arm64 ;;
-*) fail "no packages are made for $machine" ;;
+*) fail "cannot build packages for the architecture $machine; only x86-64 and ARM64 are supported" ;;
 esac
-# Linux alone has a C library to be careful about, and Debian packages.
+# On Linux, zig links against glibc 2.28 so that the binary also runs on older distributions.
 case $(uname -s) in
 Linux)
   os=linux
@@ -49,31 +49,31 @@ Darwin)
   nobody=(--uid 0 --gid 0)
   checksum=(shasum -a 256)
   ;;
-*) fail "no packages are made on $(uname -s)" ;;
+*) fail "cannot build packages on $(uname -s); only Linux and macOS are supported" ;;
 esac
 name=keyrum-$version-$os-$machine
 
 tools=$target/tools
 if ! cmp -s packages/requirements.txt "$tools/requirements.txt"; then
   rm -rf "$tools"
-  python3 -m venv "$tools" || fail 'Python cannot make environments here; on Debian: apt-get install python3-venv'
+  python3 -m venv "$tools" || fail 'cannot create a Python virtual environment; on Debian: apt-get install python3-venv'
   "$tools/bin/pip" install --quiet --disable-pip-version-check --requirement packages/requirements.txt
   cp packages/requirements.txt "$tools"
 fi
 PATH=$tools/bin:$PATH
 if [[ $os == linux && ! -x $tools/bin/cargo-deb ]]; then
-  # Unoptimized, it is there in half the time.
+  # A debug build of cargo-deb takes half the time.
   cargo install --quiet --debug --locked --no-default-features --root "$tools" "cargo-deb@$cargo_deb"
 fi
 
 binary=$target/$triple/dist/keyrum
 if (($#)); then
   mkdir -p "${binary%/*}"
-  # It may be a hard link into Cargo's cache.
+  # Remove the old binary instead of overwriting it, because it may be a hard link into Cargo's cache.
   rm -f "$binary"
   strip -o "$binary" "$1"
 else
-  # They would replace the flags of .cargo/config.toml, without which there is no simulation.
+  # These variables would override the flags in .cargo/config.toml, which the simulator needs.
   unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
   "${build[@]}" --locked --profile dist --package keyrum
 fi
@@ -81,10 +81,10 @@ fi
 if [[ $os == linux && $# == 0 ]]; then
   needs=$(objdump -T "$binary" | grep -o 'GLIBC_[0-9.]*' | sort -Vu | tail -1)
   [[ $(printf '%s\n' GLIBC_2.28 "$needs" | sort -V | tail -1) == GLIBC_2.28 ]] ||
-    fail "$binary needs $needs, newer than the packages promise"
+    fail "$binary requires $needs, but the packages must run with glibc 2.28"
 fi
 
-# Cargo, too, has files in that folder.
+# Cargo also uses target/dist, so remove only the old packages.
 out=$target/dist
 mkdir -p "$out"
 rm -rf "$out"/keyrum[-_][0-9]*
@@ -93,7 +93,7 @@ trap 'rm -rf "$work"' EXIT
 
 cp "$binary" "$out/$name"
 
-# What comes with it. The Debian package's list in crates/keyrum/Cargo.toml has these as files of target/release.
+# Generate the license notices and shell completions. crates/keyrum/Cargo.toml lists them under target/release.
 beside=${binary%/*}
 python3 packages/notices.py "$triple" >"$beside/THIRD-PARTY-LICENSES"
 mkdir -p "$beside/completions"
@@ -101,7 +101,7 @@ for shell in bash zsh fish; do
   "$binary" completions $shell >"$beside/completions/keyrum.$shell"
 done
 
-echo 'make dist: the archive'
+echo 'make dist: building the tar archive'
 mkdir "$work/$name"
 cp -R "$binary" "$beside/THIRD-PARTY-LICENSES" "$beside/completions" LICENSE README.md CHANGELOG.md docs cluster-config \
   "$work/$name"
@@ -109,18 +109,18 @@ tar -czf "$out/$name.tar.gz" "${nobody[@]}" -C "$work" "$name"
 (cd "$out" && "${checksum[@]}" "$name.tar.gz" >"$name.tar.gz.sha256")
 
 if [[ $os == linux ]]; then
-  echo 'make dist: the Debian package'
+  echo 'make dist: building the Debian package'
   cargo deb --quiet --no-build --no-strip --profile dist --target "$triple" --package keyrum --output "$out"
 fi
 
-# Without what their tests have installed.
+# Copy the client packages without the files that their tests generate.
 tar -cf - --exclude node_modules --exclude '*.egg-info' --exclude __pycache__ -C clients python node |
   tar -xf - -C "$work"
 
-echo 'make dist: the Python package'
+echo 'make dist: building the Python package'
 sed -i.old "s/^version = .*/version = \"$version\"/" "$work/python/pyproject.toml"
 pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir "$work" "$work/python"
-# It is packed again with the program in it, for this platform.
+# Repack the wheel with the binary inside, and tag it for this platform.
 wheel unpack --dest "$work" "$work"/keyrum-*.whl >/dev/null
 inside=$work/keyrum-$version
 mkdir -p "$inside/keyrum/bin"
@@ -130,7 +130,7 @@ sed -i.old -e "s/^Tag: .*/Tag: py3-none-$wheel/" -e 's/^Root-Is-Purelib: .*/Root
 rm "$inside"/*.dist-info/*.old
 wheel pack --dest-dir "$out" "$inside" >/dev/null
 
-echo 'make dist: the npm package'
+echo 'make dist: building the npm package'
 mkdir -p "$work/node/bin"
 cp "$binary" "$beside/THIRD-PARTY-LICENSES" "$work/node/bin/"
 cp LICENSE "$work/node/"
@@ -142,12 +142,12 @@ cp LICENSE "$work/node/"
 mv "$work/keyrum-$version.tgz" "$out/keyrum-$version-npm-$os-$machine.tgz"
 
 if [[ $os == linux && -x /bin/busybox && -x /bin/bash ]]; then
-  echo 'make dist: the image'
+  echo 'make dist: building the container image'
   packages/image/build.sh "$binary" "$out/keyrum-$version-image-$os-$machine.tar"
 fi
 
-echo "make dist: in $out are"
+echo "make dist: wrote these files to $out:"
 (cd "$out" && du -h keyrum[-_][0-9]*)
 if [[ $os == linux && ! -e $out/keyrum-$version-image-$os-$machine.tar ]]; then
-  echo 'make dist: the container image is left out; it needs: apt-get install busybox bash' >&2
+  echo 'make dist: skipped the container image; to build it, first run: apt-get install busybox bash' >&2
 fi

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Print the licence texts of all crates in the program, which whoever passes it on must pass on too.
+"""Print the license texts of the third-party crates in the keyrum binary. Every package must include these texts.
 
 python3 packages/notices.py TARGET      # such as x86_64-unknown-linux-gnu
 """
@@ -13,7 +13,7 @@ NAMES = ("licen", "copying", "copyright", "notice", "unlicense")
 
 
 def crates(target: str) -> list[dict[str, str]]:
-    """List what the program is linked with, by name."""
+    """Return the third-party crates that the binary links, sorted by name."""
     command = ["cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={target}"]
     metadata = json.loads(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout)
     packages = {package["id"]: package for package in metadata["packages"]}
@@ -31,17 +31,17 @@ def crates(target: str) -> list[dict[str, str]]:
 
 
 def texts(crate: dict[str, str]) -> set[str]:
-    """Read its licence files."""
+    """Return the contents of a crate's license files."""
     folder = pathlib.Path(crate["manifest_path"]).parent
     files = (file for file in folder.iterdir() if file.is_file() and file.name.lower().startswith(NAMES))
     return {file.read_text(errors="replace").strip() for file in files}
 
 
 def main(target: str) -> None:
-    """Print each text once, below the crates that come with it."""
+    """Print each license text once, below the list of crates that use it."""
     users: dict[str, list[str]] = {}
     for crate in crates(target):
-        # Where there is no file, the manifest's words are all that there is.
+        # If a crate has no license file, use the license name and repository from its manifest.
         for text in texts(crate) or {f"{crate['license']}: {crate['repository']}"}:
             users.setdefault(text, []).append(f"{crate['name']} {crate['version']}")
     for text, names in sorted(users.items(), key=lambda item: item[1]):

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Install each package of target/dist as a user would, outside the checkout, and call the service that it brings.
+"""Install each package from target/dist outside the checkout, and test that the installed Keyrum serves requests.
 
-    python3 packages/try.py             # once `make dist` has made them
-    python3 packages/try.py source      # builds the last commit, from its git URL, as `cargo install` does
+    python3 packages/try.py             # tests the packages that `make dist` built
+    python3 packages/try.py source      # tests `cargo install` of the latest commit from its git URL
 
-Needs boto3. The Debian package is installed by root alone, where it is not installed yet, and removed again.
+Needs boto3. The Debian package is tested only as root and only if it is not installed yet. It is removed afterwards.
 """
 
 # ruff: noqa: S101, S106, S607
@@ -32,15 +32,15 @@ PATIENCE_S = 60
 
 
 def made(pattern: str) -> pathlib.Path:
-    """Find the one package of that form."""
+    """Return the only package that matches the pattern."""
     found = list(DIST.glob(pattern))
     if len(found) != 1:
-        sys.exit(f"try.py: {pattern} is there {len(found)} times in {DIST}, not once: run `make dist`")
+        sys.exit(f"try.py: expected one file matching {pattern} in {DIST}, found {len(found)}; run `make dist`")
     return found[0]
 
 
 def run(*command: str | pathlib.Path, folder: pathlib.Path | None = None) -> str:
-    """Run a command that must succeed, and give what it prints."""
+    """Run a command that must succeed, and return its standard output."""
     done = subprocess.run(command, check=False, cwd=folder, text=True, capture_output=True)
     if done.returncode != 0:
         sys.exit(f"try.py: {shlex.join(map(str, command))} failed:\n{done.stdout}{done.stderr}")
@@ -48,7 +48,7 @@ def run(*command: str | pathlib.Path, folder: pathlib.Path | None = None) -> str
 
 
 def call(endpoint: str) -> None:
-    """Decrypt in one Region what a new key encrypted in another."""
+    """Create a multi-Region key, encrypt with it in one Region, and decrypt in another."""
 
     def region(name: str) -> Any:
         return boto3.client(
@@ -82,7 +82,7 @@ def serve(command: Sequence[str | pathlib.Path], folder: pathlib.Path, user: str
         while not ready.exists():
             if server.poll() is not None or time.monotonic() > by:
                 server.kill()
-                sys.exit(f"try.py: {shlex.join(map(str, command))} does not get ready:\n{server.communicate()[0]}")
+                sys.exit(f"try.py: {shlex.join(map(str, command))} did not become ready:\n{server.communicate()[0]}")
             time.sleep(0.01)
         call(json.loads(ready.read_text())["endpoint"])
     finally:
@@ -92,7 +92,7 @@ def serve(command: Sequence[str | pathlib.Path], folder: pathlib.Path, user: str
 
 
 def archive(folder: pathlib.Path) -> None:
-    """Unpack the archive, whose checksum is right."""
+    """Verify the archive's checksum, unpack the archive, and test its binary."""
     packed = made("keyrum-*-linux-*.tar.gz")
     for file in (packed, made("keyrum-*-linux-*.tar.gz.sha256")):
         shutil.copy(file, folder)
@@ -102,39 +102,39 @@ def archive(folder: pathlib.Path) -> None:
 
 
 def debian(folder: pathlib.Path) -> None:
-    """Install the Debian package, run its service's command as its user, and remove it: the data stays."""
+    """Install the Debian package, run the service's command as the service user, and check that purging keeps data."""
     if os.geteuid() != 0 or not shutil.which("dpkg"):
-        return print("try.py: the Debian package is left out, since only root can install it", file=sys.stderr)
+        return print("try.py: skipping the Debian package, because installing it needs root and dpkg", file=sys.stderr)
     if DATA.exists() or SERVICE.exists():
-        return print(f"try.py: the Debian package is left out, since it or {DATA} is here already", file=sys.stderr)
+        return print(f"try.py: skipping the Debian package, because it is installed or {DATA} exists", file=sys.stderr)
     try:
         run("apt-get", "install", "-qy", made("keyrum_*.deb"))
         run("systemd-analyze", "verify", SERVICE)
         unit = dict(line.split("=", 1) for line in SERVICE.read_text().splitlines() if "=" in line)
         command = [word for word in shlex.split(unit["ExecStart"]) if not word.startswith("$")]
-        # systemd makes the folder, by the unit's StateDirectory.
+        # Create the directory that systemd would create for the unit's StateDirectory setting.
         DATA.mkdir(mode=0o700)
         for own in (DATA, folder):
             shutil.chown(own, unit["User"], unit["Group"])
         serve(command, folder, unit["User"])
         run("apt-get", "purge", "-qy", "keyrum")
-        assert (DATA / "cluster.json").exists(), "the data is gone with the package"
+        assert (DATA / "cluster.json").exists(), "purging the package removed the data directory"
     finally:
         subprocess.run(["apt-get", "purge", "-qy", "keyrum"], check=False, capture_output=True)
         shutil.rmtree(DATA, ignore_errors=True)
 
 
 def python(folder: pathlib.Path) -> None:
-    """Install the wheel, and use the command and the library."""
+    """Install the wheel, and test the command and the library."""
     run(sys.executable, "-m", "venv", folder / "venv")
     run(folder / "venv/bin/pip", "install", "--disable-pip-version-check", made("keyrum-*.whl"))
     serve([folder / "venv/bin/keyrum", "dev", "--ephemeral"], folder)
-    # The library finds the program that came with it.
+    # The library must find the binary that is bundled in the wheel.
     run(folder / "venv/bin/python", "-c", "import keyrum\nwith keyrum.Cluster(): pass", folder=folder)
 
 
 def npm(folder: pathlib.Path) -> None:
-    """Install the npm package, and use the command and the library."""
+    """Install the npm package, and test the command and the library."""
     run("npm", "init", "--yes", folder=folder)
     run("npm", "install", made("keyrum-*-npm-*.tgz"), folder=folder)
     serve([folder / "node_modules/.bin/keyrum", "dev", "--ephemeral"], folder)
@@ -142,8 +142,8 @@ def npm(folder: pathlib.Path) -> None:
 
 
 def source(folder: pathlib.Path) -> None:
-    """Install from a git URL, and depend on a crate in another workspace, without any flag."""
-    # Cargo looks for settings above the folder that it is called in, and in these.
+    """Install from a git URL, and use a Keyrum crate from another workspace, both without extra compiler flags."""
+    # Cargo reads flags from these variables and from parent directories, so unset them and run outside the checkout.
     for name in ("RUSTFLAGS", "CARGO_ENCODED_RUSTFLAGS"):
         os.environ.pop(name, None)
     url = ROOT.as_uri()
@@ -154,14 +154,14 @@ def source(folder: pathlib.Path) -> None:
     assert simulation.returncode == 1, simulation
     assert "RUSTFLAGS='--cfg tokio_unstable'" in simulation.stderr, simulation
     assert simulation.stderr.count("\n") == 1, simulation
-    # The crate that depends on all the others.
+    # keyrum-lab depends on most of the other crates, so checking it covers them too.
     run("cargo", "new", "--lib", "other", folder=folder)
     run("cargo", "add", "--git", url, "keyrum-sim", folder=folder / "other")
     run("cargo", "check", folder=folder / "other")
 
 
 def main() -> None:
-    """Try each in a folder of its own."""
+    """Test each package in its own temporary directory."""
     for way in [source] if sys.argv[1:] == ["source"] else [archive, debian, python, npm]:
         with tempfile.TemporaryDirectory(prefix="keyrum-") as folder:
             print(f"try.py: {way.__name__}", flush=True)

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Makes the container image from a built program: an archive for `docker load`, `podman load` and `skopeo copy`.
-# Needs no container engine and no root, but Debian's busybox and bash; the programs' libraries are taken
-# from this machine, and THIRD-PARTY-LICENSES from the program's folder, where `make dist` puts it.
+# Builds the container image from a keyrum binary, as an archive for `docker load`, `podman load` or `skopeo copy`.
+#
+# The script needs Debian's busybox and bash, but neither root nor a container engine. It copies shared libraries from
+# this machine, and THIRD-PARTY-LICENSES from the binary's directory, where `make dist` writes that file.
 set -euo pipefail
 
 fail() {
@@ -12,9 +13,9 @@ fail() {
 [[ $# == 2 ]] || fail 'usage: packages/image/build.sh KEYRUM OUT.tar'
 program=$(realpath "$1") out=$(realpath -m "$2")
 here=$(cd "$(dirname "$0")" && pwd)
-[[ -x $program ]] || fail "$1 is no program"
+[[ -x $program ]] || fail "$1 is not an executable file; pass the path of the keyrum binary"
 for needed in busybox bash; do
-  [[ -x /bin/$needed ]] || fail "/bin/$needed is missing: apt-get install busybox bash"
+  [[ -x /bin/$needed ]] || fail "/bin/$needed is missing; install it with: apt-get install busybox bash"
 done
 
 version=$("$program" --version)
@@ -22,9 +23,9 @@ version=${version#keyrum }
 case $(uname -m) in
   x86_64) architecture=amd64 ;;
   aarch64) architecture=arm64 ;;
-  *) fail "no image for $(uname -m)" ;;
+  *) fail "cannot build an image for the architecture $(uname -m); only x86-64 and ARM64 are supported" ;;
 esac
-# The same program gives the same image.
+# Use a fixed timestamp so that the image is reproducible.
 date="@${SOURCE_DATE_EPOCH:-$(git -C "$here" log -1 --format=%ct 2>/dev/null || echo 0)}"
 
 work=$(mktemp -d)
@@ -44,7 +45,7 @@ licences=$(dirname "$program")/THIRD-PARTY-LICENSES
 if [[ -e $licences ]]; then
   gzip --best --no-name --stdout "$licences" >"$root/usr/share/doc/keyrum/THIRD-PARTY-LICENSES.gz"
 else
-  echo "build.sh: $licences is not there: the image is for yourself alone, not to be passed on" >&2
+  echo "build.sh: $licences is missing, so the image lacks license notices; do not redistribute it" >&2
 fi
 
 install -m 755 /bin/bash "$root/usr/bin/bash"
@@ -53,9 +54,9 @@ for applet in $(busybox --list); do
   [[ -e $root/usr/bin/$applet ]] || ln -s busybox "$root/usr/bin/$applet"
 done
 
-# A line is `NAME => PATH (ADDRESS)` or, for the loader, `PATH (ADDRESS)`.
+# Copy the shared libraries. Each line from ldd is `NAME => PATH (ADDRESS)` or, for the loader, `PATH (ADDRESS)`.
 for needed in "$program" /bin/busybox /bin/bash; do
-  # A static one has none.
+  # ldd fails for a static binary, which needs no libraries.
   ldd "$needed" 2>/dev/null || true
 done | grep -o '/[^ ]*' | grep -v ':$' | sort -u | while read -r library; do
   install -D -m 755 "$(realpath "$library")" "$root$library"
@@ -68,7 +69,7 @@ done
 echo 'root:x:0:0:root:/:/bin/sh' >"$root/etc/passwd"
 echo 'root:x:0:' >"$root/etc/group"
 echo 'hosts: files dns' >"$root/etc/nsswitch.conf"
-# Whatever user it runs as: a new volume takes the mode of the folder that it covers.
+# Let the container run as any user. A new volume inherits the mode of its mount point.
 chmod 1777 "$root/tmp" "$root/var/lib/keyrum"
 
 pack() {
@@ -93,7 +94,7 @@ cat >"$work/config.json" <<END
     },
     "Labels": {
       "org.opencontainers.image.title": "keyrum",
-      "org.opencontainers.image.description": "A key management service with the AWS KMS API, for development and CI",
+      "org.opencontainers.image.description": "An AWS KMS emulator for development and CI",
       "org.opencontainers.image.licenses": "Apache-2.0",
       "org.opencontainers.image.version": "$version"
     },

@@ -1,12 +1,12 @@
 #!/bin/sh
-# Starts `keyrum dev` in a container. What is set for LocalStack is taken as it is meant there, or named.
+# Starts `keyrum dev` in a container. Translates LocalStack's settings to Keyrum's, and warns about unsupported ones.
 set -eu
 
 say() {
   echo "keyrum: $*" >&2
 }
 
-# Each of LocalStack's variables counts with this prefix, too.
+# LocalStack also accepts each of its variables with the prefix LOCALSTACK_.
 for name in AWS_DEFAULT_REGION DEBUG DEFAULT_REGION GATEWAY_LISTEN PERSISTENCE SERVICES; do
   eval "value=\${LOCALSTACK_$name-}"
   [ -z "$value" ] || eval "$name=\$value"
@@ -17,7 +17,7 @@ case ${1-} in
   *) exec "$@" ;;
 esac
 
-# Whether a volume is mounted there or above.
+# Succeeds if a volume is mounted at the given path or at one of its parents.
 mounted() {
   awk -v path="$1/" '$5 != "/" && index(path, $5 "/") == 1 { found = 1 } END { exit !found }' /proc/self/mountinfo
 }
@@ -32,14 +32,14 @@ elif [ "${KEYRUM_DATA:=$own}" = $own ] && ! mounted $own; then
   if [ "${PERSISTENCE:-0}" != 0 ] && mounted /var/lib/localstack; then
     KEYRUM_DATA=/var/lib/localstack/keyrum
   else
-    # A container that is started again begins anew, as LocalStack does.
+    # Without a volume, a restarted container starts with no data, as LocalStack does.
     rm -rf ${own:?}/*
-    [ "${PERSISTENCE:-0}" = 0 ] || say "PERSISTENCE has no effect without a volume at $own"
+    [ "${PERSISTENCE:-0}" = 0 ] || say "PERSISTENCE has no effect without a volume; mount one at $own to keep data"
   fi
   export KEYRUM_DATA
 fi
 
-# Later starts have the Regions of their data.
+# Choose the Regions only on the first start. Later starts use the Regions in the existing data directory.
 region=${AWS_DEFAULT_REGION:-${DEFAULT_REGION:-${AWS_REGION-}}}
 if [ -n "$region" ] && [ -z "${KEYRUM_REGIONS-}" ] && [ ! -e "${KEYRUM_DATA-}/cluster.json" ]; then
   KEYRUM_REGIONS=$region
@@ -49,11 +49,11 @@ if [ -n "$region" ] && [ -z "${KEYRUM_REGIONS-}" ] && [ ! -e "${KEYRUM_DATA-}/cl
   export KEYRUM_REGIONS
 fi
 
-# Kubernetes puts the address of a Service of that name here.
+# If a Service is named keyrum, Kubernetes sets KEYRUM_PORT to a tcp:// URL. Use the default ports in that case.
 case ${KEYRUM_PORT-} in
   '' | tcp://*) export KEYRUM_PORT=4566,4599 ;;
 esac
-# As HOST:PORT or :PORT; the address is KEYRUM_BIND here.
+# GATEWAY_LISTEN entries are HOST:PORT or :PORT. Use only the port, because KEYRUM_BIND sets the address.
 for listen in $(echo "${GATEWAY_LISTEN-}" | tr , ' '); do
   case ,$KEYRUM_PORT, in
     *,"${listen##*:}",*) ;;
@@ -69,14 +69,14 @@ esac
 for service in $(echo "${SERVICES-}" | tr , ' '); do
   case ${service%%:*} in
     kms | sts) ;;
-    *) say "SERVICES names ${service%%:*}, which is not here: there are kms and sts" ;;
+    *) say "ignoring ${service%%:*} in SERVICES; Keyrum provides only kms and sts" ;;
   esac
 done
 
 scripts=/etc/localstack/init
 [ -n "${KEYRUM_INIT-}" ] || [ ! -d $scripts/ready.d ] || export KEYRUM_INIT=$scripts/ready.d
 for stage in boot start shutdown; do
-  [ -z "$(ls $scripts/$stage.d 2>/dev/null)" ] || say "the scripts of $scripts/$stage.d are not run, only those of ready.d"
+  [ -z "$(ls $scripts/$stage.d 2>/dev/null)" ] || say "ignoring $scripts/$stage.d; Keyrum runs only scripts in ready.d"
 done
 
 exec "$@"
