@@ -90,7 +90,7 @@ async fn what_an_open_page_costs() {
         return;
     };
     let (server, browser) = (dev.pid(), page.browser.pid());
-    page.says("leads in term").await;
+    page.says("is leader in term").await;
     let leave = json!({ "url": "about:blank" });
     let span = Duration::from_secs(30);
     let cpu = async |who: &dyn Fn() -> f64| {

@@ -33,7 +33,7 @@ async fn a_denied_call_is_explained() {
     page.press("Calls").await;
     page.says("CreateKey").await;
     page.enter("Principal", STRANGER).await;
-    page.says("No call fits").await;
+    page.says("No calls match the filters").await;
     let body = json!({ "KeyId": key.arn(), "Plaintext": "c2VjcmV0", "EncryptionContext": { "team": HOSTILE } });
     let asked = Raw::kms("Encrypt", body.to_string()).signed(STRANGER, REGION);
     let asked = asked
@@ -43,7 +43,7 @@ async fn a_denied_call_is_explained() {
     assert_eq!(asked.unwrap().status.as_u16(), 400);
     page.press("Why was Encrypt denied").await;
     page.says(&format!(
-        "wants kms:EncryptionContext:team \"payments\", and it is {HOSTILE}"
+        "requires kms:EncryptionContext:team \"payments\", and the request has {HOSTILE}"
     ))
     .await;
     page.says(HOSTILE).await;
@@ -52,10 +52,10 @@ async fn a_denied_call_is_explained() {
         false
     );
 
-    page.press("Ask what if").await;
+    page.press("Open in What if").await;
     page.says("Denied").await;
     page.enter("Encryption context", "team=payments").await;
-    page.press("Ask").await;
+    page.press("Evaluate").await;
     page.says("Allowed").await;
     page.says("--encryption-context=team=payments").await;
     let stranger = keyrum_tests::sdk::client(&dev.ready.endpoint, REGION, STRANGER);
@@ -66,8 +66,8 @@ async fn a_denied_call_is_explained() {
         .encryption_context("team", "payments");
     let sealed = encrypted.send().await.unwrap().ciphertext_blob.unwrap();
     page.enter("Encryption context", "team").await;
-    page.press("Ask").await;
-    page.says("is no pair").await;
+    page.press("Evaluate").await;
+    page.says("is not a valid pair").await;
     assert_eq!(
         page.value("window.broken ?? document.getElementById('bold')"),
         Value::Null
@@ -81,9 +81,9 @@ async fn a_denied_call_is_explained() {
     decrypted.send().await.unwrap_err();
     page.press("Calls").await;
     page.press("Why was Decrypt denied").await;
-    page.says("for which StringNotEquals kms:EncryptionContext:team \"ledger\" is not true")
+    page.says("the condition StringNotEquals kms:EncryptionContext:team \"ledger\" is false")
         .await;
-    page.press("Ask what if").await;
+    page.press("Open in What if").await;
     page.sees(
         "the verdict",
         "document.querySelector('.verdict')?.textContent === 'Denied'",
@@ -111,12 +111,12 @@ access_keys = [{ id = "AKIANOBODY0000000001", secret = "the/secret+of=nobody/001
     let Some(mut page) = Page::open(&dev, "/#/calls") else {
         return;
     };
-    page.says("Nobody has called").await;
+    page.says("No calls yet").await;
     let credentials = ("AKIANOBODY0000000001", "the/secret+of=nobody/001", None);
     let kms = keyrum_tests::sdk::signing_client(&dev.ready.endpoint, REGION, credentials);
     kms.create_key().send().await.unwrap_err();
     page.press("Why was CreateKey denied").await;
-    page.press("Ask what if").await;
+    page.press("Open in What if").await;
     page.sees(
         "the verdict",
         "document.querySelector('.verdict')?.textContent === 'Denied'",
@@ -175,7 +175,7 @@ async fn a_key_is_shown_as_it_was() {
             "(document.querySelector('dialog .past')?.innerText.includes({text}) ?? null) === {is}"
         )
     };
-    page.press("The key after entry").await;
+    page.press("View the key after log entry").await;
     page.sees("the newest state", &shown("Last words", true))
         .await;
     page.sees("its state", &shown("Disabled", true)).await;

@@ -46,7 +46,7 @@ async fn a_key_is_made_in_a_custom_key_store() {
         page.press("Disconnect <b>outside</b>").await;
     }
     page.press("Create a key in <b>outside</b>").await;
-    page.enter("External key id", "foo").await;
+    page.enter("External key ID", "foo").await;
     page.press("Next").await;
     page.enter("Alias", "stored").await;
     for _ in 0..3 {
@@ -97,7 +97,7 @@ async fn private_keys_and_hmac_keys_are_imported() {
     );
     page.enter("Material", &pem).await;
     page.press("Import").await;
-    page.says("The material is imported").await;
+    page.says("Key material imported").await;
     let held = kms.get_public_key().key_id(&signer).send().await.unwrap();
     assert_eq!(held.public_key.unwrap().as_ref(), public.as_ref());
 

@@ -173,7 +173,7 @@ async fn material_is_imported() {
     page.press("Import material").await;
     page.enter("Material", &STANDARD.encode(MATERIAL)).await;
     page.press("Import").await;
-    page.says("The material is imported").await;
+    page.says("Key material imported").await;
     page.is_well();
 
     let key = kms.describe_key().key_id("alias/own").send().await.unwrap();
@@ -220,7 +220,7 @@ async fn calls_are_from_whom_the_person_chose() {
         return;
     };
     page.press("Acting as test").await;
-    page.enter("Access key id", "AKIAIOSFODNN7EXAMPLE").await;
+    page.enter("Access key ID", "AKIAIOSFODNN7EXAMPLE").await;
     page.enter("Secret access key", "not hers").await;
     page.press("Use").await;
     page.says("does not match the signature you provided").await;
@@ -230,7 +230,7 @@ async fn calls_are_from_whom_the_person_chose() {
     )
     .await;
     page.press("Use").await;
-    page.says("Calls are from arn:aws:iam::111122223333:user/engineering/ada")
+    page.says("Now calling as arn:aws:iam::111122223333:user/engineering/ada")
         .await;
     // Another account's key is in the table, and is not hers to look at.
     let made = client(&dev).create_key().send().await.unwrap();
@@ -273,27 +273,27 @@ async fn a_family_moves_to_another_region() {
     page.go(&format!("#/keys/eu-west-1/{ACCOUNT}/{id}"));
     page.says("eu-west-1 primary").await;
     page.go("#/families/us-east-1");
-    page.says("Settled").await;
+    page.says("In sync").await;
     let primary = "document.querySelector('[data-member=\"eu-west-1\"] .primary') !== null";
     page.sees("the primary", primary).await;
 
     // What the family's members have to hear waits while a Region is cut off.
     page.go("#/cluster");
-    page.press("Cut off us-east-1").await;
-    page.says("us-east-1 is cut off").await;
+    page.press("Isolate us-east-1").await;
+    page.says("us-east-1 is isolated").await;
     other
         .enable_key_rotation()
         .key_id(&id)
         .send()
         .await
         .unwrap();
-    page.says("To us-east-1: 1 message waits").await;
+    page.says("To us-east-1: 1 message is pending").await;
     page.go("#/families/eu-west-1");
-    page.says("us-east-1 has yet to hear of the last change")
+    page.says("us-east-1 has not received the latest update")
         .await;
     page.go("#/cluster");
     page.press("Heal all").await;
-    page.says("To us-east-1: nothing waits").await;
+    page.says("To us-east-1: no pending messages").await;
     page.is_well();
 }
 
@@ -330,23 +330,23 @@ async fn markup_stays_text() {
 
     page.go(&format!("#/families/{REGION}"));
     page.enter("Search families", HOSTILE).await;
-    page.says("No multi-Region key has all these words").await;
+    page.says("No multi-Region keys match the search").await;
     page.press("Acting as test").await;
-    page.enter("Access key id", HOSTILE).await;
+    page.enter("Access key ID", HOSTILE).await;
     page.enter("Session token", HOSTILE).await;
     page.press("Use").await;
     let answered = "!document.querySelector('dialog') || document.querySelector('dialog .trouble').textContent !== ''";
     page.sees("an answer", answered).await;
-    page.enter("Access key id", "test").await;
+    page.enter("Access key ID", "test").await;
     page.enter("Session token", "").await;
     page.press("Use").await;
-    page.says("Calls are from").await;
+    page.says("Now calling as").await;
     page.go(&format!("#/keys/{REGION}"));
     page.says(HOSTILE).await;
     page.enter("Search keys", HOSTILE).await;
     page.press(&id).await;
     page.says("Allows").await;
-    page.press("The document").await;
+    page.press("Policy JSON").await;
     page.says("Key created").await;
     page.press("Edit the description").await;
     page.enter("Description", &format!("{HOSTILE}2")).await;
@@ -410,10 +410,10 @@ async fn a_leader_is_killed_by_button_while_calls_go_on() {
     )
     .await;
     page.says(&format!("{first} was killed")).await;
-    page.says("after the last one was gone").await;
+    page.says("after the previous leader was lost").await;
     steady.go_on(30).await;
     page.press("Heal all").await;
-    page.says(&format!("{first} runs again")).await;
+    page.says(&format!("{first} has restarted")).await;
     page.sees("all nodes", "!document.querySelector('[data-part=killed]')")
         .await;
     // That none of them fails is for the tests of the cluster to say.
@@ -496,12 +496,12 @@ async fn every_view_fits_its_window() {
     let key = format!("#/keys/{REGION}/{ACCOUNT}/{id}");
     let what_if = format!("#/what-if/{REGION}/444455556666/Encrypt/{id}");
     for (view, place, shown) in [
-        ("cluster", "#/cluster", "leads in term"),
+        ("cluster", "#/cluster", "is leader in term"),
         ("keys", "#/keys/us-east-1", "Seals what the shop sells"),
-        ("key", &key, "the newest first"),
+        ("key", &key, "newest first"),
         ("create", "#/create/us-east-1", "Regionality"),
         ("calls", "#/calls", "CreateKey"),
-        ("what-if", &what_if, "would allow"),
+        ("what-if", &what_if, "How to allow this request"),
         ("stores", "#/stores/us-east-1", "no custom key store"),
         ("families", "#/families/us-east-1", "no multi-Region keys"),
     ] {

@@ -23,15 +23,15 @@ async fn a_guarded_cluster_is_shown_to_who_runs_it() {
     let token = cluster.data().join(REGION).join("node-1/admin.token");
     let token = std::fs::read_to_string(token).unwrap();
     if let Some(mut page) = Page::at(cluster.endpoint(), "/") {
-        page.says("Who runs this cluster?").await;
+        page.says("Operator token required").await;
         page.enter("Operator", "another").await;
         page.press("Open").await;
         page.says("admin.token").await;
         page.enter("Operator", &token).await;
         page.press("Open").await;
-        page.says("Node 1 leads in term").await;
+        page.says("Node 1 is leader in term").await;
         page.press("Acting as test").await;
-        page.enter("Access key id", "AKIAIOSFODNN7EXAMPLE").await;
+        page.enter("Access key ID", "AKIAIOSFODNN7EXAMPLE").await;
         let secret = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
         page.enter("Secret access key", secret).await;
         page.press("Use").await;
@@ -42,7 +42,7 @@ async fn a_guarded_cluster_is_shown_to_who_runs_it() {
         page.press(&format!("Kill {REGION}/1")).await;
         page.says(&format!("{REGION}/1 is killed")).await;
         page.press("Heal all").await;
-        page.says(&format!("{REGION}/1 runs again")).await;
+        page.says(&format!("{REGION}/1 has restarted")).await;
         page.is_well();
     }
     cluster.stop().await;
@@ -111,17 +111,17 @@ async fn a_page_outlives_its_server() {
     let mut second = Page::open(&dev, "/").unwrap();
     page.press(&format!("Pause {REGION}/1")).await;
     second.press(&format!("Resume {REGION}/1")).await;
-    page.says(&format!("{REGION}/1 goes on")).await;
+    page.says(&format!("{REGION}/1 has resumed")).await;
     second.says(&format!("{REGION}/1 is paused")).await;
     let port = dev.ready.endpoint.rsplit(':').next().unwrap().to_owned();
     drop(dev);
-    page.says("Keyrum does not answer").await;
+    page.says("Keyrum is not responding").await;
     let dev = Dev::start(&["--data", &data, "--port", &port]).await;
     for page in [&mut page, &mut second] {
         page.says("Connected").await;
-        page.press("Move the clocks").await;
-        page.press("Move").await;
-        page.says("It is").await;
+        page.press("Advance the clocks").await;
+        page.press("Advance").await;
+        page.says("The time is now").await;
         page.is_well();
     }
     // A new instance of the module starts with the stale token again, and both requests are sent with it.
@@ -138,10 +138,10 @@ async fn a_node_that_is_not_ready_shows_the_cause() {
     let Some(mut page) = Page::at(cluster.endpoint(), "/") else {
         return;
     };
-    page.press(&format!("Cut off {REGION}/2")).await;
+    page.press(&format!("Isolate {REGION}/2")).await;
     page.says("Not ready: no quorum").await;
     page.says("No leader").await;
     page.press("Heal all").await;
-    page.says("leads in term").await;
+    page.says("is leader in term").await;
     page.is_well();
 }

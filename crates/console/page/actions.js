@@ -34,7 +34,7 @@ export function ask({ title, words, body = [], verb, danger, line, run, then }) 
       then?.();
     } catch (error) {
       if (!(error instanceof Refusal)) throw error;
-      fill(trouble, error.unknown ? `${error.message} It may have been done, or may be done later: look before you try again.` : error.message);
+      fill(trouble, error.unknown ? `${error.message} The outcome is unknown: the change may have been applied, or may be applied later. Check before you retry.` : error.message);
     } finally {
       act.disabled = false;
     }
@@ -78,7 +78,7 @@ function askKms({ region, then }, { operation, input, done, ...what }) {
 export function addAlias(subject) {
   const name = h('input', { required: true, value: 'alias/', pattern: 'alias/[a-zA-Z0-9\\/_\\-]+', maxLength: 256, spellcheck: false });
   askKms(subject, {
-    title: 'Add an alias', verb: 'Add', done: 'The alias is there', operation: 'CreateAlias',
+    title: 'Add an alias', verb: 'Add', done: 'Alias created', operation: 'CreateAlias',
     body: field('Alias', name, 'Letters, digits, and / _ -'),
     input: () => ({ AliasName: name.value, TargetKeyId: subject.key }),
   });
@@ -89,15 +89,15 @@ export function addAlias(subject) {
  * @param {string} alias
  */
 export const deleteAlias = (subject, alias) => askKms(subject, {
-  title: `Delete ${alias}?`, words: 'The key stays. Programs that call it by this name will be refused.', verb: 'Delete', danger: true,
-  done: `${alias} is deleted`, operation: 'DeleteAlias', input: () => ({ AliasName: alias }),
+  title: `Delete ${alias}?`, words: 'The key is not deleted. Requests that use this alias will fail.', verb: 'Delete', danger: true,
+  done: `Deleted ${alias}`, operation: 'DeleteAlias', input: () => ({ AliasName: alias }),
 });
 
 /** @param {Subject} subject */
 export function addTag(subject) {
   const [key, value] = [h('input', { required: true, maxLength: 128 }), h('input', { maxLength: 256 })];
   askKms(subject, {
-    title: 'Add a tag', words: 'One with this key gets the value.', verb: 'Add', done: 'The key is tagged', operation: 'TagResource',
+    title: 'Add a tag', words: 'If a tag with this tag key exists, its value is replaced.', verb: 'Add', done: 'Tag saved', operation: 'TagResource',
     body: [field('Key', key), field('Value', value)],
     input: () => ({ KeyId: subject.key, Tags: [{ TagKey: key.value, TagValue: value.value }] }),
   });
@@ -108,7 +108,7 @@ export function addTag(subject) {
  * @param {string} tag
  */
 export const removeTag = (subject, tag) => askKms(subject, {
-  title: `Remove the tag ${tag}?`, verb: 'Remove', done: 'The tag is removed', operation: 'UntagResource',
+  title: `Remove the tag ${tag}?`, verb: 'Remove', done: 'Tag removed', operation: 'UntagResource',
   input: () => ({ KeyId: subject.key, TagKeys: [tag] }),
 });
 
@@ -116,7 +116,7 @@ export const removeTag = (subject, tag) => askKms(subject, {
 export function describe(subject) {
   const text = h('textarea', { rows: 3, maxLength: 8192, value: subject.metadata.Description ?? '' });
   askKms(subject, {
-    title: 'Change the description', verb: 'Save', done: 'The description is changed', operation: 'UpdateKeyDescription',
+    title: 'Change the description', verb: 'Save', done: 'Description updated', operation: 'UpdateKeyDescription',
     body: field('Description', text),
     input: () => ({ KeyId: subject.key, Description: text.value }),
   });
@@ -129,8 +129,8 @@ export function describe(subject) {
 export function putPolicy(subject, policy) {
   const text = h('textarea', { rows: 18, class: 'code', value: policy, spellcheck: false, required: true });
   askKms(subject, {
-    title: 'Change the key policy', words: 'It holds from its place in the Region’s log on, for every node.', verb: 'Save',
-    done: 'The policy is in force', operation: 'PutKeyPolicy', body: field('Policy', text),
+    title: 'Change the key policy', words: 'The new policy takes effect on every node at the same position in the Region’s Raft log.', verb: 'Save',
+    done: 'Key policy updated', operation: 'PutKeyPolicy', body: field('Policy', text),
     input: () => ({ KeyId: subject.key, PolicyName: 'default', Policy: text.value }),
   });
 }
@@ -143,8 +143,8 @@ export function putPolicy(subject, policy) {
 export function addUser(subject, policy) {
   const name = h('input', { required: true, pattern: 'arn:aws[a-z\\-]*:(iam|sts)::[0-9]{12}:.+|[0-9]{12}', spellcheck: false });
   askKms(subject, {
-    title: 'Add a key user', words: 'It joins those who may use the key, in the policy’s own statements.', verb: 'Add', done: 'The policy is in force',
-    operation: 'PutKeyPolicy', body: field('IAM user or role, or another AWS account', name, 'Its ARN, or the account’s 12 digits: its own policies decide who of it may use the key'),
+    title: 'Add a key user', words: 'The principal is added to the key policy statements that allow use of the key.', verb: 'Add', done: 'Key policy updated',
+    operation: 'PutKeyPolicy', body: field('IAM user or role, or another AWS account', name, 'An ARN or a 12-digit account ID. For an account, its IAM policies decide which principals can use the key'),
     input: () => ({ KeyId: subject.key, PolicyName: 'default', Policy: withUser(policy, subject.region, subject.metadata, name.value.trim()) }),
   });
 }
@@ -155,9 +155,9 @@ export function rotateByPeriod(subject) {
   const days = h('input', { type: 'number', min: '90', max: '2560', required: true, value: String(subject.rotation?.RotationPeriodInDays ?? 365) });
   const off = h('input', { type: 'checkbox' });
   askKms(subject, {
-    title: 'Automatic rotation', words: 'The key gets new material by itself. What older material encrypted is still decrypted.',
-    verb: 'Save', done: 'Rotation is set', operation: () => (off.checked ? 'DisableKeyRotation' : 'EnableKeyRotation'),
-    body: [field('Days from one rotation to the next', days, '90 to 2560'), on ? h('label', { class: 'check' }, off, 'Turn it off') : null],
+    title: 'Automatic rotation', words: 'Keyrum generates new key material on a schedule. Data encrypted with older material can still be decrypted.',
+    verb: 'Save', done: 'Rotation settings saved', operation: () => (off.checked ? 'DisableKeyRotation' : 'EnableKeyRotation'),
+    body: [field('Rotation period in days', days, '90 to 2560'), on ? h('label', { class: 'check' }, off, 'Disable automatic rotation') : null],
     input: () => ({ KeyId: subject.key, ...(!off.checked && { RotationPeriodInDays: Number(days.value) }) }),
   });
 }
@@ -167,28 +167,28 @@ export function rotateByPeriod(subject) {
  * @param {string} grant
  */
 export const revokeGrant = (subject, grant) => askKms(subject, {
-  title: 'Revoke the grant?', words: 'Who has it can no longer use the key by it.', verb: 'Revoke', danger: true,
-  done: 'The grant is revoked', operation: 'RevokeGrant', input: () => ({ KeyId: subject.key, GrantId: grant }),
+  title: 'Revoke the grant?', words: 'The grantee loses the permissions that this grant gives.', verb: 'Revoke', danger: true,
+  done: 'Grant revoked', operation: 'RevokeGrant', input: () => ({ KeyId: subject.key, GrantId: grant }),
 });
 
 /** @param {Subject} subject */
 async function scheduleDeletion(subject) {
   const days = h('input', { type: 'number', min: '7', max: '30', required: true, value: '30' });
   const sure = h('input', { type: 'checkbox', required: true });
-  const last = h('span', null, 'Its last use is being looked up.');
+  const last = h('span', null, 'Looking up the key’s last use…');
   askKms(subject, {
-    title: 'Schedule the key’s deletion', verb: 'Schedule', danger: true, done: 'The key is to be deleted, and cannot be used until then',
-    words: h('span', null, 'Once it is deleted, nothing that it encrypted can be decrypted, ever. ', last),
+    title: 'Schedule key deletion', verb: 'Schedule', danger: true, done: 'Deletion scheduled. The key cannot be used during the waiting period',
+    words: h('span', null, 'After the key is deleted, data encrypted with it can never be decrypted. ', last),
     operation: 'ScheduleKeyDeletion',
-    body: [field('Days to wait', days, '7 to 30. Until then it can be canceled'), h('label', { class: 'check' }, sure, 'Nobody needs this key any more')],
+    body: [field('Waiting period in days', days, '7 to 30. You can cancel the deletion during this period'), h('label', { class: 'check' }, sure, 'I confirm that this key is no longer needed')],
     input: () => ({ KeyId: subject.key, PendingWindowInDays: Number(days.value) }),
   });
   try {
     const used = (await kms(subject.region, 'GetKeyLastUsage', { KeyId: subject.key })).KeyLastUsage;
-    fill(last, used?.Timestamp ? `It was last used on ${date(used.Timestamp)}, for ${used.Operation}.` : 'No use of it is known.');
+    fill(last, used?.Timestamp ? `The key was last used on ${date(used.Timestamp)}, for ${used.Operation}.` : 'No use of the key has been recorded.');
   } catch (error) {
     if (!(error instanceof Refusal)) throw error;
-    fill(last, `Its last use is not told: ${error.message}`);
+    fill(last, `Cannot look up the key’s last use: ${error.message}`);
   }
 }
 
@@ -200,8 +200,8 @@ function replicate(subject) {
   const region = h('select', null, free.map((name) => h('option', null, name)));
   const text = h('input', { maxLength: 8192, value: subject.metadata.Description ?? '' });
   askKms(subject, {
-    title: 'Replicate to another Region', verb: 'Replicate', done: 'The replica is on its way', operation: 'ReplicateKey',
-    words: 'The replica has the same id and material. Its policy, aliases, tags and description are its own.',
+    title: 'Replicate to another Region', verb: 'Replicate', done: 'Replication started', operation: 'ReplicateKey',
+    words: 'The replica shares the primary’s key ID and key material. It has its own policy, aliases, tags and description.',
     body: [field('Region', region), field('Description', text)],
     input: () => ({ KeyId: subject.key, ReplicaRegion: region.value, ...(text.value && { Description: text.value }) }),
   });
@@ -214,8 +214,8 @@ function replicate(subject) {
 function becomePrimary(subject) {
   const { Region: primary } = subject.metadata.MultiRegionConfiguration.PrimaryKey;
   askKms({ ...subject, region: primary }, {
-    title: `Make the key in ${subject.region} the primary`, verb: 'Make primary', done: 'The primary moves', operation: 'UpdatePrimaryRegion',
-    words: `The one in ${primary} becomes a replica. Both can be used all the time.`,
+    title: `Make the key in ${subject.region} the primary`, verb: 'Make primary', done: 'Primary Region change started', operation: 'UpdatePrimaryRegion',
+    words: `The key in ${primary} becomes a replica. Both keys remain usable during the change.`,
     input: () => ({ KeyId: subject.metadata.KeyId, PrimaryRegion: subject.region }),
   });
 }
@@ -225,8 +225,8 @@ function movePrimary(subject) {
   const replicas = subject.metadata.MultiRegionConfiguration.ReplicaKeys ?? [];
   const region = h('select', null, replicas.map((/** @type {any} */ key) => h('option', null, key.Region)));
   askKms(subject, {
-    title: 'Make a replica the primary', verb: 'Move', done: 'The primary moves', operation: 'UpdatePrimaryRegion',
-    words: 'This key becomes a replica. Both can be used all the time.', body: field('Region', region),
+    title: 'Make a replica the primary', verb: 'Move', done: 'Primary Region change started', operation: 'UpdatePrimaryRegion',
+    words: 'This key becomes a replica. Both keys remain usable during the change.', body: field('Region', region),
     input: () => ({ KeyId: subject.key, PrimaryRegion: region.value }),
   });
 }
@@ -249,17 +249,17 @@ export function menu(subject) {
     askKms(subject, { title, words, verb, done, operation, input: () => ({ KeyId }) }));
   /** @type {[boolean, string, () => void][]} */
   const all = [
-    [state === 'Disabled', 'Enable', plain('EnableKey', 'Enable the key', 'Enable', 'The key is enabled', 'It can be used again.')],
-    [state === 'Enabled', 'Disable', plain('DisableKey', 'Disable the key', 'Disable', 'The key is disabled',
-      'Until it is enabled again, every use of it is refused: what it encrypted cannot be decrypted.')],
+    [state === 'Disabled', 'Enable', plain('EnableKey', 'Enable the key', 'Enable', 'Key enabled', 'The key can be used for cryptographic operations again.')],
+    [state === 'Enabled', 'Disable', plain('DisableKey', 'Disable the key', 'Disable', 'Key disabled',
+      'Cryptographic operations with this key, including decryption, fail until you enable it again.')],
     [imports && ['Enabled', 'Disabled', 'PendingImport'].includes(state), 'Import material', () => importMaterial(subject)],
     [imports && ['Enabled', 'Disabled'].includes(state), 'Delete material', () => deleteMaterial(subject)],
-    [state === 'Enabled' && rotates, 'Rotate now', plain('RotateKeyOnDemand', 'Rotate the key now', 'Rotate', 'The key is being rotated',
-      `It encrypts with new material from then on, and still decrypts what older material encrypted.${imports ? ' The new material is the one that was imported last for it.' : ''}`)],
+    [state === 'Enabled' && rotates, 'Rotate now', plain('RotateKeyOnDemand', 'Rotate the key now', 'Rotate', 'Key rotation started',
+      `After rotation, the key encrypts with new material. Data encrypted with older material can still be decrypted.${imports ? ' The key rotates to the most recently imported material.' : ''}`)],
     [primary && !goes && regions.length > 1 + replicas, 'Replicate', () => replicate(subject)],
     [primary && !goes && replicas > 0, 'Move the primary', () => movePrimary(subject)],
     [family?.MultiRegionKeyType === 'REPLICA' && state === 'Enabled', 'Make primary', () => becomePrimary(subject)],
-    [goes, 'Cancel deletion', plain('CancelKeyDeletion', 'Cancel the deletion', 'Cancel deletion', 'The key stays, and is disabled', 'The key comes back disabled.')],
+    [goes, 'Cancel deletion', plain('CancelKeyDeletion', 'Cancel the deletion', 'Cancel deletion', 'Deletion canceled. The key is disabled', 'The key remains disabled until you enable it.')],
     [!goes, 'Schedule deletion', () => scheduleDeletion(subject)],
   ];
   return all.filter(([there]) => there).map(([, label, onclick]) => h('button', { type: 'button', onclick }, `${label}…`));

@@ -6,7 +6,7 @@ import { explanation } from './whatif.js';
 
 const ROWS_MAX = 200;
 
-const RESULTS = [['', 'All results'], ['ok', 'Done'], ['failed', 'Failed'], ['denied', 'Denied']];
+const RESULTS = [['', 'All results'], ['ok', 'Succeeded'], ['failed', 'Failed'], ['denied', 'Denied']];
 
 /**
  * Why a call was denied, in a row of its own below it.
@@ -27,8 +27,8 @@ function why(call) {
       const denied = told?.decisions.find((/** @type {any} */ { allowed }) => !allowed)?.resource ?? '';
       const key = call.key || (denied.includes(':key/') ? denied : '');
       const question = [call.region, call.principal, call.operation, key].map(encodeURIComponent).join('/');
-      fill(place, h('p', null, call.message), told ? explanation(told) : h('p', { class: 'soft' }, 'Nobody knows any more: too many calls were denied at once.'),
-        h('a', { href: `#/what-if/${question}` }, 'Ask what if'));
+      fill(place, h('p', null, call.message), told ? explanation(told) : h('p', { class: 'soft' }, 'No explanation was recorded, because too many calls were denied at the same time.'),
+        h('a', { href: `#/what-if/${question}` }, 'Open in What if'));
     } catch (error) {
       if (!(error instanceof Refusal)) throw error;
       fill(place, error.message);
@@ -52,7 +52,7 @@ function rows(call) {
     h('th', { scope: 'row' }, words(call.operation), h('small', null, call.region)),
     h('td', { class: 'text' }, h('code', null, call.key || '–')),
     h('td', { class: 'text' }, call.principal || 'Unknown', h('small', { class: 'agent', title: call.agent }, call.agent)),
-    h('td', { class: 'text' }, call.error ? error : h('span', { class: 'good' }, 'Done')),
+    h('td', { class: 'text' }, call.error ? error : h('span', { class: 'good' }, 'Succeeded')),
     h('td', null, length(call.took_us / 1000))), ...(denied ? [denied.below] : [])];
 }
 
@@ -79,7 +79,7 @@ export function callsView(main, frame) {
       if (holds) end();
       else begin();
     },
-  }, 'Hold');
+  }, 'Pause');
   /** @type {string | number} */
   let after = 0;
   let looked = 0;
@@ -92,9 +92,9 @@ export function callsView(main, frame) {
   function look(page) {
     const now = performance.now();
     const left = page.found - page.calls.length;
-    const pace = after ? `${count(Math.round((page.all * 1000) / (now - looked)))} calls a second` : many(page.all, 'call');
+    const pace = after ? `${count(Math.round((page.all * 1000) / (now - looked)))} calls per second` : many(page.all, 'call');
     const gone = left + page.gone;
-    say(told, gone > 0 ? `${pace}; ${count(gone)} are not shown, only the newest` : pace);
+    say(told, gone > 0 ? `${pace}; ${count(gone)} older calls are not shown` : pace);
     looked = now;
     // A server that was started again counts anew.
     after = page.last;
@@ -103,7 +103,7 @@ export function callsView(main, frame) {
       body.prepend(...page.calls.reverse().flatMap(rows));
       while (body.rows.length > ROWS_MAX) body.lastElementChild?.remove();
     } else if (!body.rows.length) {
-      fill(body, h('tr', null, h('td', { colspan: 6, class: 'none' }, Object.keys(asked()).length ? 'No call fits.' : 'Nobody has called yet.')));
+      fill(body, h('tr', null, h('td', { colspan: 6, class: 'none' }, Object.keys(asked()).length ? 'No calls match the filters.' : 'No calls yet.')));
     }
   }
 
@@ -123,7 +123,7 @@ export function callsView(main, frame) {
     }, 150);
   };
   for (const element of Object.values(filters)) element.addEventListener('input', anew);
-  const headings = ['Time', 'Operation', 'Key', 'Principal', 'Result', 'Took'];
+  const headings = ['Time', 'Operation', 'Key', 'Principal', 'Result', 'Latency'];
   fill(main, h('div', { class: 'title' }, h('h1', { tabIndex: -1 }, 'Calls'), told, hold),
     h('div', { class: 'tools filters', role: 'search' }, Object.values(filters)),
     h('div', { class: 'wide card' }, h('table', { class: 'keys calls' }, h('thead', null, h('tr', null, headings.map((name) => h('th', { scope: 'col' }, name)))), body)));

@@ -32,7 +32,7 @@ const DEEDS = {
     path: 'nodes', request: (node) => ({ do: 'pause', node }), line: 'keyrum cluster pause',
   },
   cut: {
-    label: 'Cut off', at: ['leader', 'deposed', 'follower', 'candidate', 'learner'],
+    label: 'Isolate', at: ['leader', 'deposed', 'follower', 'candidate', 'learner'],
     path: 'links', request: (party) => ({ party }), line: 'keyrum fault cut',
   },
   resume: {
@@ -55,7 +55,7 @@ async function deed(path, request, line, done) {
   try {
     const told = await act(path, request);
     const words = told.done?.join('; ');
-    tell(words === undefined ? done : words || 'There was nothing to heal', { line });
+    tell(words === undefined ? done : words || 'There were no faults to clear', { line });
   } catch (error) {
     if (!(error instanceof Refusal)) throw error;
     tell(error.message, { bad: true, line });
@@ -63,18 +63,18 @@ async function deed(path, request, line, done) {
 }
 
 /** @param {string} party */
-const cutOff = (party) => deed('links', { party }, `keyrum fault cut ${party}`, `${party} is cut off from all other Regions until it is healed`);
+const cutOff = (party) => deed('links', { party }, `keyrum fault cut ${party}`, `${party} is isolated from all other Regions until you choose Heal all`);
 
 /** @param {string} party */
 function slowDown(party) {
   const ms = h('input', { type: 'number', min: '1', max: '300000', required: true, value: '80' });
   ask({
-    title: `Delay ${party}`, verb: 'Delay', body: field('Milliseconds, each way', ms),
-    words: 'Whatever passes between it and other Regions takes this much longer, until it is healed. From about 200 on, no new connections come about.',
+    title: `Delay ${party}`, verb: 'Delay', body: field('One-way delay in milliseconds', ms),
+    words: 'Adds latency to all traffic between this Region and other Regions until you choose Heal all. With about 200 ms or more, new connections cannot be established.',
     line: () => `keyrum fault delay ${ms.value}ms ${party}`,
     run: async () => {
       await act('links', { party, later_by_ms: Number(ms.value) });
-      return `${party} is ${ms.value} ms further away`;
+      return `Traffic to and from ${party} is delayed by ${ms.value} ms`;
     },
   });
 }
@@ -85,15 +85,15 @@ function advance() {
   const choice = h('select', { name: 'by' }, PERIODS.map(([value, label]) => h('option', { value }, label)));
   const days = () => Number(PERIODS.find(([value]) => value === choice.value)?.[2]);
   ask({
-    title: 'Move the clocks ahead',
-    words: 'All Regions’ clocks go ahead at once. What falls due on the way happens: rotations, expiries, deletions. No clock goes back.',
-    body: h('label', null, 'By', choice),
-    verb: 'Move',
+    title: 'Advance the clocks',
+    words: 'Advances the clocks of all Regions together. Rotations, expirations and deletions that become due take place. You cannot move the clocks back.',
+    body: h('label', null, 'Time to add', choice),
+    verb: 'Advance',
     line: () => `keyrum clock advance ${choice.value}`,
     run: async () => {
       const told = await act('clock', { by_ms: days() * 86_400_000 });
       const sum = (/** @type {string} */ name) => told.moved.reduce((/** @type {number} */ all, /** @type {any} */ one) => all + one[name], 0);
-      return `It is ${moment(told.moved[0].now_ms)} now. ${many(sum('keys_rotated'), 'key')} rotated, ${count(sum('keys_deleted'))} deleted`;
+      return `The time is now ${moment(told.moved[0].now_ms)}. ${many(sum('keys_rotated'), 'key')} rotated, ${count(sum('keys_deleted'))} deleted`;
     },
   });
 }
@@ -141,7 +141,7 @@ function nodeRow(region, id) {
     at,
     button: h('button', {
       type: 'button', class: 'quiet', 'data-verb': verb, 'aria-label': `${label} ${name}`,
-      onclick: () => deed(path, request(name), `${line} ${name}`, `${name} is cut off from every other node until it is healed`),
+      onclick: () => deed(path, request(name), `${line} ${name}`, `${name} is isolated from all other nodes until you choose Heal all`),
     }, label),
   }));
   const row = h('li', { class: 'node', 'data-node': name, 'data-nth': ((id - 1) % 6) + 1 },
@@ -180,7 +180,7 @@ function regionCard(region) {
   const head = h('p', { class: 'soft state' });
   const list = h('ul', { class: 'nodes' });
   const channels = h('ul', { class: 'channels' });
-  const apart = h('div', { class: 'apart acts' }, ...[/** @type {const} */ (['Cut off', cutOff]), /** @type {const} */ (['Delay…', slowDown])].map(([label, does]) => (
+  const apart = h('div', { class: 'apart acts' }, ...[/** @type {const} */ (['Isolate', cutOff]), /** @type {const} */ (['Delay…', slowDown])].map(([label, does]) => (
     h('button', { type: 'button', class: 'quiet', 'aria-label': `${label} ${region}`, onclick: () => does(region) }, label))));
   /** @type {Map<number, ReturnType<typeof nodeRow>>} */
   const rows = new Map();
@@ -208,15 +208,15 @@ function regionCard(region) {
       card.classList.toggle('leaderless', !leader);
       const changes = Math.round(changesASecond(region));
       say(head, [
-        leader ? `Node ${leader.id} leads in term ${leader.status?.term}` : 'No leader: changes wait for one',
+        leader ? `Node ${leader.id} is leader in term ${leader.status?.term}` : 'No leader: writes wait for an election',
         status && many(status.keys, 'key'),
-        changes && `${many(changes, 'change')} a second`,
-        status?.clock_offset_ms && `clock moved ${length(status.clock_offset_ms)} ahead`,
+        changes && `${many(changes, 'write')} per second`,
+        status?.clock_offset_ms && `clock advanced by ${length(status.clock_offset_ms)}`,
       ].filter(Boolean).join(' · '));
       const lines = (leader?.status?.channels ?? []).map((channel) => {
         const waits = channel.waiting
-          ? `${many(channel.waiting, 'message')} ${channel.waiting === 1 ? 'waits' : 'wait'}${channel.oldest_ms ? `, the oldest for ${length(channel.oldest_ms)}` : ''}`
-          : `nothing waits, ${count(channel.delivered)} delivered`;
+          ? `${many(channel.waiting, 'message')} ${channel.waiting === 1 ? 'is pending' : 'are pending'}${channel.oldest_ms ? `, the oldest for ${length(channel.oldest_ms)}` : ''}`
+          : `no pending messages, ${count(channel.delivered)} delivered`;
         const why = channel.broken ?? (channel.waiting ? channel.last_error : null);
         return `To ${channel.to}: ${waits}${why ? ` (${why})` : ''}`;
       });
@@ -235,21 +235,21 @@ function regionCard(region) {
  */
 export function clusterView(main) {
   const regions = h('div', { class: 'regions' });
-  const seen = h('ol', { class: 'moments', role: 'log', 'aria-label': 'What happened' },
-    h('li', { class: 'soft' }, 'Nothing has happened. Kill the leader to watch an election.'));
+  const seen = h('ol', { class: 'moments', role: 'log', 'aria-label': 'Cluster events' },
+    h('li', { class: 'soft' }, 'No events yet. Kill the leader to watch an election.'));
   const faults = h('ul', { class: 'faults' });
-  const inForce = h('section', { class: 'card', hidden: true }, h('h2', null, 'Links and disks with faults'), faults);
+  const inForce = h('section', { class: 'card', hidden: true }, h('h2', null, 'Active network and disk faults'), faults);
   const past = h('span');
   const calls = timeline();
   const axis = h('p', { class: 'axis soft', 'aria-hidden': 'true' }, past, h('span', null, 'now'));
   fill(main,
     h('div', { class: 'title' }, h('h1', { tabIndex: -1 }, 'Cluster'),
-      h('button', { type: 'button', class: 'acts', onclick: advance }, 'Move the clocks…'),
+      h('button', { type: 'button', class: 'acts', onclick: advance }, 'Advance the clocks…'),
       h('button', {
         type: 'button', id: 'heal', class: 'acts', onclick: () => deed('nodes', { do: 'heal' }, 'keyrum fault heal', ''),
       }, 'Heal all')),
     regions, inForce,
-    h('section', { class: 'card' }, h('h2', null, 'The last ten minutes'), seen));
+    h('section', { class: 'card' }, h('h2', null, 'Events in the last ten minutes'), seen));
 
   /** @type {Map<string, ReturnType<typeof regionCard>>} */
   const cards = new Map();

@@ -53,7 +53,7 @@ export function say(element, text) {
  */
 export function byId(id) {
   const found = document.getElementById(id);
-  if (!found) throw new Error(`there is no #${id}`);
+  if (!found) throw new Error(`the page has no element #${id}`);
   return found;
 }
 

@@ -22,19 +22,19 @@ export function nextSteps(members) {
   const newest = known.reduce((one, other) => (older(one.family.record, other.family.record) ? other : one));
   const steps = newest.family.members.flatMap((/** @type {{ region: string, lacks_material: boolean }} */ { region, lacks_material: lacks }) => {
     const member = members.get(region);
-    if (!member) return [`${region} has yet to make its replica`];
-    if (member.state === 'Creating') return [`${region} waits for the key’s material`];
-    if (member.family && older(member.family.record, newest.family.record)) return [`${region} has yet to hear of the last change`];
-    return lacks && region !== newest.family.primary ? [`${region} has yet to confirm the key’s material`] : [];
+    if (!member) return [`${region} has not created its replica yet`];
+    if (member.state === 'Creating') return [`${region} is waiting for the key material`];
+    if (member.family && older(member.family.record, newest.family.record)) return [`${region} has not received the latest update yet`];
+    return lacks && region !== newest.family.primary ? [`${region} has not confirmed receipt of the key material yet`] : [];
   });
   for (const [region, { family }] of members) {
     if (!family) continue;
-    if (family.moves === 'requested') steps.push(`${family.with} has to agree to become the primary`);
+    if (family.moves === 'requested') steps.push(`${family.with} has not agreed to become the primary yet`);
     const isDown = members.get(family.with)?.family?.moves === 'stepped-down';
-    if (family.moves === 'reserved' && !isDown) steps.push(`${family.with} has to step down, then ${region} is the primary`);
-    if (family.moves === 'stepped-down') steps.push(`${family.with} has to take over as the primary`);
+    if (family.moves === 'reserved' && !isDown) steps.push(`${family.with} must step down before ${region} becomes the primary`);
+    if (family.moves === 'stepped-down') steps.push(`${family.with} has not taken over as the primary yet`);
   }
-  if ([...members.values()].some(({ state }) => state === 'PendingReplicaDeletion')) steps.push('The primary’s deletion begins once the last replica is gone');
+  if ([...members.values()].some(({ state }) => state === 'PendingReplicaDeletion')) steps.push('The primary’s waiting period starts after the last replica is deleted');
   return [...new Set(steps)];
 }
 
@@ -66,8 +66,8 @@ export async function familiesView(main, frame, region) {
           return h('td', { 'data-member': name }, member ? [h('span', { class: `role ${member.multi_region.toLowerCase()}` }, member.multi_region === 'PRIMARY' ? 'Primary' : 'Replica'), ' ', badge(member.state)]
             : h('span', { class: 'soft' }, '–'));
         }),
-        h('td', { class: 'text next' }, steps.length ? steps.map((step) => h('p', null, step)) : h('span', { class: 'soft' }, members.size > 1 ? 'Settled' : 'No replica'),
-          refused ? h('small', null, `The last move was refused: ${refused}`) : null)),
+        h('td', { class: 'text next' }, steps.length ? steps.map((step) => h('p', null, step)) : h('span', { class: 'soft' }, members.size > 1 ? 'In sync' : 'No replica'),
+          refused ? h('small', null, `The last primary Region change was rejected: ${refused}`) : null)),
     };
   };
 
@@ -88,7 +88,7 @@ export async function familiesView(main, frame, region) {
         settled = lines.every((/** @type {{ settled: boolean }} */ line) => line.settled);
         // What somebody reads or has the focus in stays, unless it changed.
         const made = fill(h('tbody'), lines.length ? lines.map((/** @type {{ line: HTMLElement }} */ { line }) => line)
-          : h('tr', null, h('td', { colspan: frame.regions.length + 2, class: 'none' }, find.asked().search ? 'No multi-Region key has all these words.' : `${region} has no multi-Region keys.`)));
+          : h('tr', null, h('td', { colspan: frame.regions.length + 2, class: 'none' }, find.asked().search ? 'No multi-Region keys match the search.' : `${region} has no multi-Region keys.`)));
         if (made.innerHTML !== body.innerHTML) body.replaceChildren(...made.children);
         find.follow(page, ['family', 'families']);
       }
@@ -103,10 +103,10 @@ export async function familiesView(main, frame, region) {
   fill(main,
     h('div', { class: 'title' }, h('h1', { tabIndex: -1 }, 'Families'),
       tabs(frame.regions, 'families', region)),
-    h('p', { class: 'soft about' }, 'A multi-Region key has one primary and replicas in other Regions, which share its material. Here is what each Region’s log knows.'),
+    h('p', { class: 'soft about' }, 'A family is a multi-Region primary key together with its replicas, which share its key material. This table shows the state that each Region has recorded.'),
     find.part,
     h('div', { class: 'wide card' }, h('table', { class: 'keys families' },
-      h('thead', null, h('tr', null, ['Key', ...frame.regions, 'Next'].map((text) => h('th', { scope: 'col' }, text)))), body)));
+      h('thead', null, h('tr', null, ['Key', ...frame.regions, 'Status'].map((text) => h('th', { scope: 'col' }, text)))), body)));
   await load();
   return () => {
     asked = -1;

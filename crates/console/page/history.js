@@ -35,7 +35,7 @@ function happened(event) {
  */
 export async function history(place, region, id) {
   const list = h('ol', { class: 'history' });
-  const more = h('button', { type: 'button', onclick: () => load() }, 'Look further');
+  const more = h('button', { type: 'button', onclick: () => load() }, 'Load more');
   const told = h('p', { class: 'soft' });
   fill(place, list, told, more);
   let from = 0;
@@ -52,14 +52,14 @@ export async function history(place, region, id) {
         entries.push(entry.index);
         list.prepend(h('li', null,
           h('p', null, h('time', null, moment(entry.at_ms)), ' ', h('b', null, entry.command), ' by ', h('span', { class: 'caller' }, entry.caller ?? 'Keyrum'),
-            h('span', { class: 'soft' }, ` · entry ${entry.index}`),
-            h('button', { type: 'button', class: 'quiet', 'aria-label': `The key after entry ${entry.index}`, onclick: () => pastState(region, id, entries, entry.index) }, 'As it was then')),
+            h('span', { class: 'soft' }, ` · log entry ${entry.index}`),
+            h('button', { type: 'button', class: 'quiet', 'aria-label': `View the key after log entry ${entry.index}`, onclick: () => pastState(region, id, entries, entry.index) }, 'View state')),
           h('ul', null, entry.events.map(happened))));
       }
       from = page.next ?? from;
       more.hidden = page.next === null;
-      const since = page.begins > 1 ? `; the history begins with entry ${page.begins}` : '';
-      fill(told, `${many(found, 'entry', 'entries')}, the newest first${since}`);
+      const since = page.begins > 1 ? `; the history starts at log entry ${page.begins}` : '';
+      fill(told, `${many(found, 'entry', 'entries')}, newest first${since}`);
     } catch (error) {
       if (!(error instanceof Refusal)) throw error;
       fill(told, error.message);

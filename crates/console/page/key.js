@@ -13,12 +13,12 @@ import { Refusal, all, kms } from './server.js';
 /** @param {[string, Part | Part[]][]} pairs */
 export const facts = (pairs) => h('dl', { class: 'facts' }, pairs.map(([name, value]) => h('div', null, h('dt', null, name), h('dd', null, ...[value].flat()))));
 
-const MATERIALS = /** @type {Record<string, string>} */ ({ CURRENT: 'encrypts', NON_CURRENT: 'decrypts', PENDING_ROTATION: 'waits for the next rotation' });
+const MATERIALS = /** @type {Record<string, string>} */ ({ CURRENT: 'current', NON_CURRENT: 'decrypt only', PENDING_ROTATION: 'pending rotation' });
 
 /** What has to happen before a member of a family is settled. */
 const NEXT = /** @type {Record<string, string>} */ ({
-  Creating: 'its material is on the way', Updating: 'the primary is on its way to another Region',
-  PendingReplicaDeletion: 'it waits until the last replica is gone',
+  Creating: 'waiting for key material', Updating: 'the primary Region is changing',
+  PendingReplicaDeletion: 'waiting for all replicas to be deleted',
 });
 
 /**
@@ -52,11 +52,11 @@ const small = (/** @type {string} */ label, /** @type {string} */ about, /** @ty
  */
 function material(subject, { KeyMaterialId: id, KeyMaterialState: state, ImportState: imported, ValidTo: until, RotationDate: at, RotationType: type }) {
   const short = id?.slice(0, 16) ?? '';
-  const since = at ? `${date(at)}, ${type === 'ON_DEMAND' ? 'asked for' : 'by itself'}` : state === 'PENDING_ROTATION' ? '' : 'the first';
-  const button = imported === 'PENDING_IMPORT' ? small('Import again', short, () => importMaterial(subject, id))
+  const since = at ? `${date(at)}, ${type === 'ON_DEMAND' ? 'on demand' : 'automatic'}` : state === 'PENDING_ROTATION' ? '' : 'original';
+  const button = imported === 'PENDING_IMPORT' ? small('Reimport', short, () => importMaterial(subject, id))
     : imported === 'IMPORTED' ? small('Delete', short, () => deleteMaterial(subject, id)) : null;
   return h('li', null,
-    h('span', null, h('code', null, short), ` ${imported === 'PENDING_IMPORT' ? 'is to be imported again' : MATERIALS[state] ?? ''}`, until ? h('small', null, `until ${date(until)}`) : null),
+    h('span', null, h('code', null, short), ` ${imported === 'PENDING_IMPORT' ? 'must be reimported' : MATERIALS[state] ?? ''}`, until ? h('small', null, `expires ${date(until)}`) : null),
     h('span', { class: 'soft' }, since, button));
 }
 
@@ -94,7 +94,7 @@ export function policyInWords(text) {
       return h('li', { class: allows ? 'allows' : 'denies' }, sid ? h('b', null, sid) : null,
         h('p', null, allows ? 'Allows ' : 'Denies ', h('em', null, who), ': ', what, when ? h('span', { class: 'soft' }, ` if ${when}`) : null));
     })),
-    h('details', null, h('summary', null, 'The document'), h('pre', null, text)),
+    h('details', null, h('summary', null, 'Policy JSON'), h('pre', null, text)),
   ];
 }
 
@@ -107,7 +107,7 @@ export function policyInWords(text) {
  */
 export async function keyView(main, frame, region, account, id) {
   const arn = `arn:${partition(region)}:kms:${region}:${account}:key/${id}`;
-  const back = h('p', { class: 'back' }, h('a', { href: `#/keys/${region}` }, `Keys of ${region}`));
+  const back = h('p', { class: 'back' }, h('a', { href: `#/keys/${region}` }, `Keys in ${region}`));
   const key = (await frame.account()) === account ? id : arn;
   const then = () => void keyView(main, frame, region, account, id);
   let metadata;
@@ -137,13 +137,13 @@ export async function keyView(main, frame, region, account, id) {
         facts([
           ['Description', metadata.Description || '–'],
           ['ARN', h('code', null, metadata.Arn)],
-          ['Kind', `${metadata.KeySpec}, ${USAGES[metadata.KeyUsage] ?? metadata.KeyUsage}`],
+          ['Spec and usage', `${metadata.KeySpec}, ${USAGES[metadata.KeyUsage] ?? metadata.KeyUsage}`],
           ['Origin', metadata.Origin],
           ...(/** @type {[string, Part][]} */ (metadata.CustomKeyStoreId ? [['Key store', h('a', { href: `#/stores/${region}` }, metadata.CustomKeyStoreId)]] : [])),
           ...(/** @type {[string, Part][]} */ (metadata.XksKeyConfiguration ? [['External key', metadata.XksKeyConfiguration.Id]] : [])),
-          ...(/** @type {[string, Part][]} */ (metadata.ValidTo ? [['Material until', date(metadata.ValidTo)]] : [])),
+          ...(/** @type {[string, Part][]} */ (metadata.ValidTo ? [['Material expires', date(metadata.ValidTo)]] : [])),
           ['Created', date(metadata.CreationDate)],
-          ...(/** @type {[string, Part][]} */ (metadata.DeletionDate ? [['Deleted on', date(metadata.DeletionDate)]] : [])),
+          ...(/** @type {[string, Part][]} */ (metadata.DeletionDate ? [['Deletion date', date(metadata.DeletionDate)]] : [])),
         ])),
       metadata.MultiRegionConfiguration ? part('Regions', () => family(metadata, account)) : null,
       part('Aliases', async () => {
@@ -163,7 +163,7 @@ export async function keyView(main, frame, region, account, id) {
         rotate.hidden = !own || metadata.Origin !== 'AWS_KMS';
         const materials = own ? await all(region, 'ListKeyRotations', { KeyId: key, IncludeKeyMaterial: 'ALL_KEY_MATERIAL' }, 'Rotations') : [];
         return [
-          h('p', null, status.KeyRotationEnabled ? `Every ${status.RotationPeriodInDays} days, next on ${date(status.NextRotationDate)}` : 'Not by itself'),
+          h('p', null, status.KeyRotationEnabled ? `Every ${status.RotationPeriodInDays} days, next on ${date(status.NextRotationDate)}` : 'Automatic rotation is disabled'),
           h('ul', { class: 'rows' }, materials.reverse().map((one) => material(subject, one))),
         ];
       }, rotate) : null,

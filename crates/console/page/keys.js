@@ -51,7 +51,7 @@ export function finder(label, load) {
   let rows = 50;
   let typing = 0;
   const search = h('input', {
-    type: 'search', placeholder: 'Alias, id, tag, description or account', 'aria-label': label, spellcheck: false,
+    type: 'search', placeholder: 'Alias, ID, tag, description or account', 'aria-label': label, spellcheck: false,
     oninput: () => {
       clearTimeout(typing);
       typing = setTimeout(() => {
@@ -79,7 +79,7 @@ export function finder(label, load) {
     follow(page, names) {
       rows = page.rows;
       const last = from + page.keys.length;
-      const some = search.value.trim() ? ` found of ${many(page.all, 'key')}` : '';
+      const some = search.value.trim() ? ` found among ${many(page.all, 'key')}` : '';
       const all = many(page.found, ...names);
       fill(told, page.found > rows ? `${count(from + 1)} to ${count(last)} of ${all}${some}` : `${all}${some}`);
       back.hidden = forth.hidden = page.found <= rows;
@@ -105,7 +105,7 @@ export async function keysView(main, frame, region) {
       // A later question has overtaken this one.
       if (nth !== asked) return;
       fill(body, page.keys.length ? page.keys.map((/** @type {any} */ key) => row(key, region))
-        : h('tr', null, h('td', { colspan: 7, class: 'none' }, page.all ? 'No key has all these words.' : 'This Region has no keys. Create the first one.')));
+        : h('tr', null, h('td', { colspan: 7, class: 'none' }, page.all ? 'No keys match the search.' : 'This Region has no keys. Create the first one.')));
       find.follow(page, ['key', 'keys']);
     } catch (error) {
       if (!(error instanceof Refusal)) throw error;
@@ -114,7 +114,7 @@ export async function keysView(main, frame, region) {
   }
 
   const find = finder('Search keys', load);
-  const headings = ['Key', 'Description', 'State', 'Kind', 'Regionality', 'Rotation', 'Created'];
+  const headings = ['Key', 'Description', 'State', 'Spec and usage', 'Regionality', 'Rotation', 'Created'];
   fill(main,
     h('div', { class: 'title' }, h('h1', { tabIndex: -1 }, 'Keys'), tabs(frame.regions, 'keys', region),
       h('a', { class: 'button', href: `#/stores/${region}` }, 'Key stores'),

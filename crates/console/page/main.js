@@ -41,7 +41,7 @@ const frame = {
 
 onAnswer((answers) => {
   connection.className = answers ? '' : 'away';
-  say(connection, answers ? 'Connected' : 'Keyrum does not answer');
+  say(connection, answers ? 'Connected' : 'Keyrum is not responding');
 });
 
 /** Ends the view that is shown. */
@@ -88,7 +88,7 @@ async function route() {
     if (!(error instanceof Refusal)) throw error;
     if (shown !== place) return;
     if (error.code === '401') fill(own, operatorForm(error.message));
-    else fill(own, h('h1', { tabIndex: -1 }, 'This cannot be shown now'), h('p', { class: 'trouble' }, error.message),
+    else fill(own, h('h1', { tabIndex: -1 }, 'Cannot load this page'), h('p', { class: 'trouble' }, error.message),
       h('button', { type: 'button', onclick: route }, 'Try again'));
   }
 }
@@ -102,8 +102,8 @@ function operatorForm(why) {
       showOperator(token.value);
       route();
     },
-  }, h('h1', { tabIndex: -1 }, 'Who runs this cluster?'), h('p', null, why),
-  h('div', { class: 'step' }, field('Operator’s token', token, 'It is kept until this tab is closed')), h('div', { class: 'end' }, h('button', { type: 'submit', class: 'main' }, 'Open')));
+  }, h('h1', { tabIndex: -1 }, 'Operator token required'), h('p', null, why),
+  h('div', { class: 'step' }, field('Operator token', token, 'The browser keeps the token until you close this tab')), h('div', { class: 'end' }, h('button', { type: 'submit', class: 'main' }, 'Open')));
 }
 
 const named = () => say(byId('identity'), `Acting as ${identity.accessKey}`);
@@ -113,9 +113,9 @@ byId('identity').addEventListener('click', () => {
   const secret = h('input', { type: 'password', value: identity.secret, autocomplete: 'off' });
   const session = h('input', { value: identity.session, spellcheck: false, autocomplete: 'off' });
   ask({
-    title: 'Who calls', verb: 'Use',
-    words: 'What this page does to keys is signed by this identity, and allowed or refused like any other call. 12 digits are the root user of that account.',
-    body: [field('Access key id', key), field('Secret access key', secret), field('Session token', session, 'Of temporary credentials')],
+    title: 'Choose an identity', verb: 'Use',
+    words: 'The console signs its KMS requests with these credentials, and Keyrum authorizes them like any other request. A 12-digit access key ID stands for the root user of that account.',
+    body: [field('Access key ID', key), field('Secret access key', secret), field('Session token', session, 'Only for temporary credentials')],
     line: () => 'aws sts get-caller-identity',
     run: async () => {
       const before = { ...identity };
@@ -129,7 +129,7 @@ byId('identity').addEventListener('click', () => {
         throw error;
       }
       named();
-      return `Calls are from ${byId('identity').title}`;
+      return `Now calling as ${byId('identity').title}`;
     },
     then: route,
   });
@@ -139,7 +139,7 @@ addEventListener('hashchange', async () => {
   await route();
   /** @type {HTMLElement | null} */ (main.querySelector('h1'))?.focus({ preventScroll: true });
 });
-addEventListener('unhandledrejection', (event) => tell(`This page has an error: ${event.reason?.message ?? event.reason}`, { bad: true }));
+addEventListener('unhandledrejection', (event) => tell(`Unexpected error in the console: ${event.reason?.message ?? event.reason}`, { bad: true }));
 document.body.classList.toggle('looks', !mayAct);
 named();
 route();

@@ -101,7 +101,7 @@ function read(text) {
   try {
     return fromBase64(text.replace(/-----(BEGIN|END) PRIVATE KEY-----/g, '').replace(/\s/g, ''));
   } catch {
-    throw new Refusal('The material is neither in base64 nor a PEM file that begins with BEGIN PRIVATE KEY. Nothing was sent.');
+    throw new Refusal('The key material must be base64, or a PEM file that starts with BEGIN PRIVATE KEY. Nothing was sent.');
   }
 }
 
@@ -120,11 +120,11 @@ export function importMaterial({ region, key: KeyId, metadata, then }, named) {
     type: 'button',
     onclick: async () => {
       // The primes of an RSA key take a while.
-      Object.assign(draw ?? {}, { disabled: true, textContent: 'Making it…' });
+      Object.assign(draw ?? {}, { disabled: true, textContent: 'Generating…' });
       material.value = inBase64(await make());
-      Object.assign(draw ?? {}, { disabled: false, textContent: 'Make some' });
+      Object.assign(draw ?? {}, { disabled: false, textContent: 'Generate' });
     },
-  }, 'Make some');
+  }, 'Generate');
   const file = h('input', {
     type: 'file',
     onchange: async () => {
@@ -138,8 +138,8 @@ export function importMaterial({ region, key: KeyId, metadata, then }, named) {
   // A symmetric key can be rotated to new material; any other has one for good.
   const replica = metadata.MultiRegionConfiguration?.MultiRegionKeyType === 'REPLICA';
   const may = spec === 'SYMMETRIC_DEFAULT' && !named && !replica && state !== 'PendingImport';
-  const kind = may ? h('select', null, h('option', { value: 'NEW_KEY_MATERIAL' }, 'New material, which the next rotation takes'),
-    h('option', { value: 'EXISTING_KEY_MATERIAL' }, 'Material that the key has, with another expiry')) : undefined;
+  const kind = may ? h('select', null, h('option', { value: 'NEW_KEY_MATERIAL' }, 'New material for the next rotation'),
+    h('option', { value: 'EXISTING_KEY_MATERIAL' }, 'Existing material with a new expiration date')) : undefined;
   const until = h('input', { type: 'datetime-local' });
   const terms = () => ({
     ...(until.value ? { ExpirationModel: 'KEY_MATERIAL_EXPIRES', ValidTo: Date.parse(until.value) / 1000 }
@@ -147,26 +147,26 @@ export function importMaterial({ region, key: KeyId, metadata, then }, named) {
     ...(kind && { ImportType: kind.value }),
     ...(named && { KeyMaterialId: named }),
   });
-  const form = isPair ? 'The private key as PKCS #8: a PEM file, or its bytes in base64' : `${SECRETS[spec]} bytes in base64${spec.startsWith('HMAC') ? ', or more' : ''}`;
+  const form = isPair ? 'A PKCS #8 private key, as PEM or as base64-encoded DER' : `${SECRETS[spec]} bytes${spec.startsWith('HMAC') ? ' or more' : ''}, base64-encoded`;
   ask({
-    title: named ? 'Import the material again' : 'Import key material', verb: 'Import', then,
-    words: 'Keep a copy: the service does not give it back, and what the key encrypts is lost with it.',
+    title: named ? 'Reimport key material' : 'Import key material', verb: 'Import', then,
+    words: 'Keep a copy of the key material, because you cannot export it. If the material is lost, data encrypted with it cannot be decrypted.',
     body: [
-      kind ? field('What it is', kind) : null,
+      kind ? field('Import type', kind) : null,
       h('div', { class: 'adding' }, field('Material', material, form), draw),
-      field('Or from a file', file), field('Expires', until, 'Never, if it is empty'),
+      field('Or from a file', file), field('Expires', until, 'Leave empty for material that never expires'),
     ],
     line: () => lines(region, 'ImportKeyMaterial', {
       KeyId, EncryptedKeyMaterial: 'fileb://wrapped', ImportToken: 'fileb://token', ...terms(),
     })['AWS CLI'],
     run: async () => {
-      if (!crypto.subtle) throw new Refusal('This browser wraps material only for pages of this machine or of HTTPS. Nothing was sent: open the console as http://localhost.');
+      if (!crypto.subtle) throw new Refusal('The browser can wrap key material only on localhost or over HTTPS. Nothing was sent. Open the console through http://localhost.');
       const plain = read(material.value);
       const WrappingAlgorithm = isPair ? 'RSA_AES_KEY_WRAP_SHA_256' : 'RSAES_OAEP_SHA_256';
       const { PublicKey, ImportToken } = await kms(region, 'GetParametersForImport', { KeyId, WrappingAlgorithm, WrappingKeySpec: 'RSA_3072' });
       const EncryptedKeyMaterial = inBase64(await wrap(PublicKey, plain, isPair));
       await kms(region, 'ImportKeyMaterial', { KeyId, ImportToken, EncryptedKeyMaterial, ...terms() });
-      return 'The material is imported';
+      return 'Key material imported';
     },
   });
 }
@@ -184,7 +184,7 @@ export function deleteMaterial({ region, key: KeyId, then }, KeyMaterialId) {
     line: () => lines(region, 'DeleteImportedKeyMaterial', input),
     run: async () => {
       await kms(region, 'DeleteImportedKeyMaterial', input);
-      return 'The material is deleted';
+      return 'Key material deleted';
     },
   });
 }

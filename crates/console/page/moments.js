@@ -84,7 +84,7 @@ export const moments = [];
 const led = new Map();
 
 const SAID = {
-  killed: 'was killed', paused: 'is paused', stopped: 'has stopped', deposed: 'leads no more, and does not know it',
+  killed: 'was killed', paused: 'is paused', stopped: 'has stopped', deposed: 'still acts as leader, but has been replaced or has lost its quorum',
 };
 
 /**
@@ -146,7 +146,7 @@ function noteFaults(told, now) {
   for (const [number, words] of faults) {
     if (told.some((fault) => fault.number === number)) continue;
     faults.delete(number);
-    add(now, `${words}: over`, false);
+    add(now, `${words}: cleared`, false);
   }
   for (const { number, what } of told) {
     if (faults.has(number)) continue;
@@ -177,7 +177,7 @@ function noteNode(region, node, now) {
     const reason = part === 'stopped' ? node.trouble ?? node.status?.stopped : undefined;
     add(now, `${name} ${SAID[/** @type {keyof typeof SAID} */ (part)]}${reason ? `: ${reason}` : ''}`, true);
   } else if (away.includes(last.part)) {
-    add(now, `${name} ${last.part === 'paused' ? 'goes on' : 'runs again'}`, false);
+    add(now, `${name} ${last.part === 'paused' ? 'has resumed' : 'has restarted'}`, false);
   }
 }
 
@@ -195,8 +195,8 @@ function noteLeader(region, now) {
     add(now, `${region.name} has no leader`, true);
     return;
   }
-  const after = before.leader === undefined ? `, ${length(now - before.since)} after the last one was gone` : '';
-  add(now, `${region.name}/${leader.id} leads in term ${leader.status?.term}${after}`, false);
+  const after = before.leader === undefined ? `, ${length(now - before.since)} after the previous leader was lost` : '';
+  add(now, `${region.name}/${leader.id} became leader in term ${leader.status?.term}${after}`, false);
 }
 
 /**

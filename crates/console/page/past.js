@@ -20,16 +20,16 @@ function whole(past) {
     facts([
       ['State', badge(key.KeyState)],
       ['Description', key.Description || '–'],
-      ['Kind', `${key.KeySpec}, ${USAGES[key.KeyUsage] ?? key.KeyUsage}`],
-      ...(/** @type {[string, Part][]} */ (key.DeletionDate ? [['Deleted on', date(key.DeletionDate)]] : [])),
+      ['Spec and usage', `${key.KeySpec}, ${USAGES[key.KeyUsage] ?? key.KeyUsage}`],
+      ...(/** @type {[string, Part][]} */ (key.DeletionDate ? [['Deletion date', date(key.DeletionDate)]] : [])),
       ...(/** @type {[string, Part][]} */ (key.MultiRegionConfiguration ? [['Regions', `${key.MultiRegionConfiguration.MultiRegionKeyType.toLowerCase()}; primary in ${key.MultiRegionConfiguration.PrimaryKey.Region}`]] : [])),
-      ['Rotation', rotation.KeyRotationEnabled ? `Every ${rotation.RotationPeriodInDays} days, next on ${date(rotation.NextRotationDate)}` : 'Not by itself'],
+      ['Rotation', rotation.KeyRotationEnabled ? `Every ${rotation.RotationPeriodInDays} days, next on ${date(rotation.NextRotationDate)}` : 'Automatic rotation is disabled'],
     ]),
     part('Aliases', list(past.Aliases, (alias) => alias.AliasName)),
     part('Tags', list(past.Tags, (tag) => h('span', null, h('b', null, tag.TagKey), ` ${tag.TagValue}`))),
-    part('Material', list(past.Materials, (one) => [h('code', null, one.KeyMaterialId.slice(0, 16)), h('span', { class: 'soft' }, one.RotationDate ? date(one.RotationDate) : 'the first')])),
+    part('Material', list(past.Materials, (one) => [h('code', null, one.KeyMaterialId.slice(0, 16)), h('span', { class: 'soft' }, one.RotationDate ? date(one.RotationDate) : 'original')])),
     part('Policy', ...policyInWords(past.Policy)),
-    part('Grants', list(past.Grants, (grant) => `${grant.Name ?? grant.GrantId.slice(0, 12)}: ${grant.GranteePrincipal ?? grant.GranteeServicePrincipal} may ${grant.Operations.join(', ')}`)),
+    part('Grants', list(past.Grants, (grant) => `${grant.Name ?? grant.GrantId.slice(0, 12)}: ${grant.GranteePrincipal ?? grant.GranteeServicePrincipal} can call ${grant.Operations.join(', ')}`)),
   ];
 }
 
@@ -52,14 +52,14 @@ export function pastState(region, id, entries, at) {
     },
   }, label);
   const [earlier, later] = [step('Earlier', -1), step('Later', 1)];
-  const dialog = h('dialog', { class: 'large', 'aria-label': 'The key as it was', onclose: () => dialog.remove() }, title, told, place,
+  const dialog = h('dialog', { class: 'large', 'aria-label': 'Past state of the key', onclose: () => dialog.remove() }, title, told, place,
     h('div', { class: 'end' }, earlier, later, h('button', { type: 'button', class: 'main', onclick: () => dialog.close() }, 'Close')));
 
   async function load() {
     const entry = entries[nth];
     earlier.disabled = nth === 0;
     later.disabled = nth === entries.length - 1;
-    fill(title, `After entry ${entry}`);
+    fill(title, `After log entry ${entry}`);
     try {
       const past = await show('past', { region, key_id: id, at: entry, from: entries[0] });
       if (entry !== entries[nth]) return;

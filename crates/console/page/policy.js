@@ -11,12 +11,12 @@ export function partition(region) {
 
 /** @param {string} principal */
 function who(principal) {
-  if (principal === '*') return 'everybody';
+  if (principal === '*') return 'everyone';
   const [, , , , account, name] = principal.split(':');
   const whole = /^\d{12}$/.test(principal) ? principal : name === 'root' ? account : undefined;
   // The account's own policies say who of it.
   if (whole) return `account ${whole}`;
-  return name ? `${name} of ${account}` : principal;
+  return name ? `${name} in account ${account}` : principal;
 }
 
 /** How conditions read; the others by their own names. */
@@ -32,17 +32,17 @@ const OPERATORS = /** @type {Record<string, string>} */ ({
  */
 export function inWords(statement) {
   const named = statement.Principal ?? statement.NotPrincipal;
-  const people = named === '*' ? ['everybody'] : Object.entries(named ?? {}).flatMap(([kind, names]) => (
+  const people = named === '*' ? ['everyone'] : Object.entries(named ?? {}).flatMap(([kind, names]) => (
     list(names).map((name) => (kind === 'AWS' ? who(String(name)) : String(name)))));
   const actions = list(statement.Action ?? statement.NotAction).map((action) => String(action).replace(/^kms:/, ''));
-  const every = actions.includes('*') ? 'everything' : actions.join(', ');
+  const every = actions.includes('*') ? 'all actions' : actions.join(', ');
   const conditions = Object.entries(statement.Condition ?? {}).flatMap(([operator, keys]) => (
     Object.entries(/** @type {object} */ (keys)).map(([key, values]) => `${key} ${OPERATORS[operator] ?? operator} ${list(values).join(' or ')}`)));
   return {
     sid: String(statement.Sid ?? ''),
     allows: statement.Effect === 'Allow',
-    who: `${statement.NotPrincipal ? 'all but ' : ''}${people.join(', ') || 'nobody'}`,
-    what: `${statement.NotAction ? 'all but ' : ''}${every || 'nothing'}`,
+    who: `${statement.NotPrincipal ? 'everyone except ' : ''}${people.join(', ') || 'nobody'}`,
+    what: `${statement.NotAction ? 'all actions except ' : ''}${every || 'no actions'}`,
     when: conditions.join(' and '),
   };
 }

@@ -51,7 +51,7 @@ async function reach(answer, acts = false) {
   } catch (error) {
     if (!(error instanceof TypeError)) throw error;
     listener(false);
-    throw new Refusal('Keyrum does not answer. Does it still run?', 'NoAnswer', acts);
+    throw new Refusal('Keyrum is not responding. Check that it is still running.', 'NoAnswer', acts);
   }
 }
 
@@ -86,7 +86,7 @@ async function refreshToken() {
  */
 async function read(answer) {
   const body = await answer.json();
-  if (!answer.ok) throw new Refusal(body.error ?? body.message ?? `status ${answer.status}`, String(answer.status));
+  if (!answer.ok) throw new Refusal(body.error ?? body.message ?? `HTTP status ${answer.status}`, String(answer.status));
   return body;
 }
 
@@ -118,7 +118,7 @@ async function hear(answer, tell) {
   const [reader, decoder] = [answer.body.getReader(), new TextDecoder()];
   for (let text = ''; ;) {
     const { done, value } = await reach(reader.read());
-    if (done) throw new Refusal('Keyrum tells no more. It is asked again every second.');
+    if (done) throw new Refusal('Keyrum closed the live connection. The console tries to reconnect every second.');
     const events = (text + decoder.decode(value, { stream: true })).split('\n\n');
     text = events.pop() ?? '';
     for (const event of events) tell(JSON.parse(event.slice('data: '.length)));

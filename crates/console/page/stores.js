@@ -10,20 +10,20 @@ export const KINDS = { AWS_CLOUDHSM: 'CloudHSM key store', EXTERNAL_KEY_STORE: '
 
 /** Source: AWS KMS API Reference, `ConnectionErrorCode`. @type {Record<string, string>} */
 const WHY = {
-  INVALID_CREDENTIALS: 'The password of the cluster’s user kmsuser is another one. Edit the store and enter it.',
-  CLUSTER_NOT_FOUND: 'There is no cluster of this id. Edit the store and name one that is there.',
-  NETWORK_ERRORS: 'Nothing answers there. See that it runs, disconnect, and connect again.',
-  INTERNAL_ERROR: 'Something went wrong inside. Disconnect, and connect again.',
-  INSUFFICIENT_CLOUDHSM_HSMS: 'The cluster has no active module. Add one to it, and connect again.',
-  USER_LOCKED_OUT: 'The cluster’s user kmsuser is locked out after too many wrong passwords. Change its password there and here. For the mock HSM, run “keyrum hsm unlock”.',
-  USER_NOT_FOUND: 'The cluster has no user kmsuser. Make it, and enter its password here.',
-  USER_LOGGED_IN: 'The cluster’s user kmsuser is logged in already. Log it out, and connect again.',
-  XKS_PROXY_ACCESS_DENIED: 'The proxy takes another credential. Edit the store and enter it.',
-  XKS_PROXY_NOT_REACHABLE: 'The proxy does not answer. See that it runs and that the endpoint is right, and connect again.',
-  XKS_PROXY_INVALID_RESPONSE: 'What the proxy answers cannot be understood. See its log.',
-  XKS_PROXY_INVALID_CONFIGURATION: 'The endpoint or the path is not the proxy’s. Edit the store.',
-  XKS_PROXY_TIMED_OUT: 'The proxy takes too long to answer.',
-  XKS_PROXY_INVALID_TLS_CONFIGURATION: 'The proxy’s certificate is not one that is believed, or is for another name.',
+  INVALID_CREDENTIALS: 'The kmsuser password is incorrect. Edit the key store and enter the current password.',
+  CLUSTER_NOT_FOUND: 'No CloudHSM cluster has this ID. Edit the key store and enter an existing cluster ID.',
+  NETWORK_ERRORS: 'The HSM or proxy is unreachable. Check that it is running, then disconnect and reconnect the key store.',
+  INTERNAL_ERROR: 'An internal error occurred. Disconnect and reconnect the key store.',
+  INSUFFICIENT_CLOUDHSM_HSMS: 'The CloudHSM cluster has no active HSM. Add an HSM, then reconnect the key store.',
+  USER_LOCKED_OUT: 'The kmsuser account is locked after too many incorrect passwords. Change its password in the cluster and in the key store. For the mock HSM, run “keyrum hsm unlock”.',
+  USER_NOT_FOUND: 'The cluster has no kmsuser account. Create it, then edit the key store and enter its password.',
+  USER_LOGGED_IN: 'The kmsuser account is already logged in to the cluster. Log it out, then reconnect the key store.',
+  XKS_PROXY_ACCESS_DENIED: 'The proxy rejected the credential. Edit the key store and enter the correct credential.',
+  XKS_PROXY_NOT_REACHABLE: 'The proxy is unreachable. Check that it is running and that the endpoint is correct, then reconnect the key store.',
+  XKS_PROXY_INVALID_RESPONSE: 'The proxy returned an invalid response. Check the proxy’s log.',
+  XKS_PROXY_INVALID_CONFIGURATION: 'The proxy’s URI endpoint or path is incorrect. Edit the key store to correct it.',
+  XKS_PROXY_TIMED_OUT: 'The proxy timed out. Check its load and network latency.',
+  XKS_PROXY_INVALID_TLS_CONFIGURATION: 'The proxy’s TLS certificate is not trusted or does not match the host name. Check the certificate.',
 };
 
 /**
@@ -50,8 +50,8 @@ function place(kind, known, isNew) {
     });
     return {
       fields: [
-        field('Cluster id', cluster, known.stands && isNew ? 'That of the stand-in, which takes any password and certificate' : undefined),
-        field('Password of kmsuser', password, isNew ? '7 to 32 characters' : 'As it is, if it is empty'),
+        field('Cluster ID', cluster, known.stands && isNew ? 'Prefilled for the mock HSM, which accepts any password and certificate' : undefined),
+        field('Password of kmsuser', password, isNew ? '7 to 32 characters' : 'Leave empty to keep the current password'),
         isNew ? field('Trust anchor certificate', anchor, 'The cluster’s customerCA.crt') : null,
       ],
       input: () => ({
@@ -68,11 +68,11 @@ function place(kind, known, isNew) {
   const service = text(known.service, { required: false });
   return {
     fields: [
-      field('Proxy URI endpoint', endpoint, known.stands && isNew ? 'All is filled in for the stand-in' : 'https:// and the proxy’s host'),
-      field('Proxy URI path', path, 'It ends with /kms/xks/v1'),
-      field('Access key id of the proxy’s credential', id, isNew ? undefined : 'The credential stays, if both are empty'),
-      field('Secret access key of the proxy’s credential', secret),
-      h('details', null, h('summary', null, 'Through a VPC'), h('div', { class: 'step' }, field('Connectivity', connectivity), field('VPC endpoint service name', service))),
+      field('Proxy URI endpoint', endpoint, known.stands && isNew ? 'All fields are prefilled for the mock XKS proxy' : 'https:// followed by the proxy’s host name'),
+      field('Proxy URI path', path, 'Must end with /kms/xks/v1'),
+      field('Proxy access key ID', id, isNew ? undefined : 'Leave both fields empty to keep the current credential'),
+      field('Proxy secret access key', secret),
+      h('details', null, h('summary', null, 'VPC connectivity'), h('div', { class: 'step' }, field('Connectivity', connectivity), field('VPC endpoint service name', service))),
     ],
     input: () => ({
       XksProxyConnectivity: connectivity.value, XksProxyUriEndpoint: endpoint.value, XksProxyUriPath: path.value,
@@ -113,7 +113,7 @@ async function create(region, kind, then) {
   const where = place(kind, { ...stand, stands: Boolean(stand.cluster), connectivity: 'PUBLIC_ENDPOINT' }, true);
   askStores({
     title: kind === 'AWS_CLOUDHSM' ? 'Create a CloudHSM key store' : 'Create an external key store', verb: 'Create', region, then,
-    words: 'It holds keys once it is connected.', done: 'The store is there. Connect it to make keys in it',
+    words: 'You can create keys in the key store after you connect it.', done: 'Key store created. Connect it before you create keys in it',
     body: [field('Name', name), ...where.fields], operation: 'CreateCustomKeyStore',
     input: () => ({ CustomKeyStoreName: name.value, CustomKeyStoreType: kind, ...where.input() }),
   });
@@ -132,7 +132,7 @@ function edit(region, store, then) {
   }, false);
   const before = where.input();
   askStores({
-    title: `Edit ${store.CustomKeyStoreName}`, verb: 'Save', done: 'The store is changed', region, then, body: [field('Name', name), ...where.fields],
+    title: `Edit ${store.CustomKeyStoreName}`, verb: 'Save', done: 'Key store updated', region, then, body: [field('Name', name), ...where.fields],
     operation: 'UpdateCustomKeyStore',
     // Some of it may change only while the store is not connected, so what stays is not sent.
     input: () => ({
@@ -163,27 +163,27 @@ function card(region, store, then) {
   };
   const proxy = store.XksProxyConfiguration;
   const facts = [
-    ['Kind', KINDS[kind]], ['Id', id], ...(proxy ? [['Proxy', `${proxy.UriEndpoint}${proxy.UriPath}`], ['Credential', proxy.AccessKeyId]] : [['Cluster', store.CloudHsmClusterId]]),
+    ['Type', KINDS[kind]], ['ID', id], ...(proxy ? [['Proxy', `${proxy.UriEndpoint}${proxy.UriPath}`], ['Credential', proxy.AccessKeyId]] : [['Cluster', store.CloudHsmClusterId]]),
     ['Created', date(store.CreationDate)],
   ];
   /** @type {[boolean, string, () => void][]} */
   const deeds = [
-    [['DISCONNECTED'].includes(state), 'Connect', () => connection('ConnectCustomKeyStore', `${name} is being connected`)],
-    [['CONNECTED', 'FAILED'].includes(state), 'Disconnect', () => (state === 'FAILED' ? connection('DisconnectCustomKeyStore', `${name} is being disconnected`) : askStores({
-      title: `Disconnect ${name}?`, words: 'Its keys are unavailable until it is connected again: what they encrypted cannot be decrypted.', verb: 'Disconnect', danger: true,
-      done: `${name} is being disconnected`, region, then, operation: 'DisconnectCustomKeyStore', input: () => input,
+    [['DISCONNECTED'].includes(state), 'Connect', () => connection('ConnectCustomKeyStore', `Connecting ${name}`)],
+    [['CONNECTED', 'FAILED'].includes(state), 'Disconnect', () => (state === 'FAILED' ? connection('DisconnectCustomKeyStore', `Disconnecting ${name}`) : askStores({
+      title: `Disconnect ${name}?`, words: 'The keys in this key store cannot be used, even for decryption, until you reconnect it.', verb: 'Disconnect', danger: true,
+      done: `Disconnecting ${name}`, region, then, operation: 'DisconnectCustomKeyStore', input: () => input,
     }))],
     [!state.endsWith('ING'), 'Edit', () => edit(region, store, then)],
     [['DISCONNECTED', 'FAILED'].includes(state), 'Delete', () => askStores({
-      title: `Delete ${name}?`, words: 'What is outside stays as it is. A store that still has keys is not deleted.', verb: 'Delete', danger: true,
-      done: `${name} is deleted`, region, then, operation: 'DeleteCustomKeyStore', input: () => input,
+      title: `Delete ${name}?`, words: 'The CloudHSM cluster or external key manager is not affected. You cannot delete a key store that still contains KMS keys.', verb: 'Delete', danger: true,
+      done: `Deleted ${name}`, region, then, operation: 'DeleteCustomKeyStore', input: () => input,
     })],
   ];
   return h('section', { class: 'card store', 'aria-label': name },
     h('header', null, h('h2', null, name), badge(state),
       h('div', { class: 'deeds acts' }, state === 'CONNECTED' ? h('a', { class: 'button', href: `#/create/${region}/${id}`, 'aria-label': `Create a key in ${name}` }, 'Create key') : null,
         deeds.filter(([there]) => there).map(([, label, onclick]) => h('button', { type: 'button', 'aria-label': `${label} ${name}`, onclick }, label)))),
-    error ? h('p', { class: 'trouble' }, `It could not be connected: ${WHY[error] ?? ''} (${error})`) : null,
+    error ? h('p', { class: 'trouble' }, `The connection failed. ${WHY[error] ?? ''} (${error})`) : null,
     h('dl', { class: 'facts' }, facts.map(([label, value]) => h('div', null, h('dt', null, label), h('dd', null, value)))));
 }
 
@@ -200,7 +200,7 @@ export async function storesView(main, frame, region) {
     clearTimeout(looking);
     try {
       const found = await listStores(region);
-      fill(list, found.length ? found.map((store) => card(region, store, load)) : h('p', { class: 'card none' }, 'This account has no custom key store here.'));
+      fill(list, found.length ? found.map((store) => card(region, store, load)) : h('p', { class: 'card none' }, 'This account has no custom key stores in this Region.'));
       // What connects is looked at until it has ended.
       if (found.some((store) => store.ConnectionState.endsWith('ING'))) looking = setTimeout(load, 700);
     } catch (error) {
@@ -209,11 +209,11 @@ export async function storesView(main, frame, region) {
     }
   };
   fill(main,
-    h('p', { class: 'back' }, h('a', { href: `#/keys/${region}` }, `Keys of ${region}`)),
+    h('p', { class: 'back' }, h('a', { href: `#/keys/${region}` }, `Keys in ${region}`)),
     h('div', { class: 'title' }, h('h1', { tabIndex: -1 }, 'Custom key stores'),
       tabs(frame.regions, 'stores', region),
       Object.entries(KINDS).map(([kind, label]) => h('button', { type: 'button', class: 'acts', onclick: () => create(region, kind, load) }, `Create ${label.replace('External', 'external')}`))),
-    h('p', { class: 'soft about' }, 'Keys in such a store have their secret in a CloudHSM cluster, or behind a proxy of your own. Connect the store to use them.'),
+    h('p', { class: 'soft about' }, 'A custom key store keeps key material in a CloudHSM cluster or behind your own external key store (XKS) proxy. Connect a key store to use its keys.'),
     list);
   await load();
   return () => clearTimeout(looking);

@@ -19,13 +19,13 @@ const quick = (ms) => (ms < 10 ? `${ms.toFixed(1)} ms` : length(ms));
  * @type {{ name: string, unit: string, bars: [string, (second: Second) => number][], says: (second: Second | undefined) => string }[]}
  */
 const ROWS = [
-  { name: 'Answered', unit: 'a second', bars: [['calls', ({ done, refused, failed }) => done + refused + failed]], says: (last) => `${count(last ? last.done + last.refused + last.failed : 0)} a second` },
+  { name: 'Requests', unit: 'per second', bars: [['calls', ({ done, refused, failed }) => done + refused + failed]], says: (last) => `${count(last ? last.done + last.refused + last.failed : 0)} per second` },
   {
     name: 'Latency', unit: '', bars: [['slowest', ({ most_ms: most }) => most ?? 0], ['middle', ({ half_ms: half }) => half ?? 0]],
-    says: (last) => (last?.half_ms ? `${quick(last.half_ms)} · 99 % ${quick(last.most_ms ?? 0)}` : '–'),
+    says: (last) => (last?.half_ms ? `${quick(last.half_ms)} · p99 ${quick(last.most_ms ?? 0)}` : '–'),
   },
   {
-    name: 'Refused', unit: 'a second', bars: [['refused', ({ refused, failed }) => refused + failed], ['failed', ({ failed }) => failed]],
+    name: 'Rejected', unit: 'per second', bars: [['refused', ({ refused, failed }) => refused + failed], ['failed', ({ failed }) => failed]],
     says: (last) => (last?.failed ? `${many(last.refused, 'call')}, ${count(last.failed)} failed` : many(last?.refused ?? 0, 'call')),
   },
 ];

@@ -21,7 +21,7 @@ function statement(told) {
 const decision = (told) => h('section', { class: 'decision' },
   h('h3', null, told.action, ' on ', h('code', null, told.resource)),
   h('p', { class: told.allowed ? 'good' : 'trouble' }, told.allowed ? 'Allowed' : `Not allowed: ${told.reason}`),
-  told.grant ? h('p', null, 'A grant allows it: ', h('b', null, told.grant.name ?? told.grant.id), `, for ${told.grant.operations.join(', ')}`) : null,
+  told.grant ? h('p', null, 'Allowed by the grant ', h('b', null, told.grant.name ?? told.grant.id), `, for ${told.grant.operations.join(', ')}`) : null,
   h('ul', { class: 'statements' }, told.statements.map(statement)));
 
 /**
@@ -29,13 +29,13 @@ const decision = (told) => h('section', { class: 'decision' },
  * @param {any} why
  */
 export const explanation = (why) => h('div', { class: 'why' },
-  why.advice.length ? [h('h3', null, 'What would allow it'), h('ul', { class: 'advice' }, why.advice.map((/** @type {string} */ line) => h('li', null, line)))] : null,
+  why.advice.length ? [h('h3', null, 'How to allow this request'), h('ul', { class: 'advice' }, why.advice.map((/** @type {string} */ line) => h('li', null, line)))] : null,
   why.decisions.map(decision));
 
 /** @param {any} told */
 function verdict(told) {
-  const [state, words] = told.allowed === null ? ['open', 'Not decided'] : told.allowed ? ['good', 'Allowed'] : ['bad', 'Denied'];
-  const also = told.allowed === null ? 'The request fails before anybody asks for rights: ' : told.allowed && told.message ? 'But something else is wrong: ' : '';
+  const [state, words] = told.allowed === null ? ['open', 'Not evaluated'] : told.allowed ? ['good', 'Allowed'] : ['bad', 'Denied'];
+  const also = told.allowed === null ? 'The request fails before authorization is checked: ' : told.allowed && told.message ? 'The request is authorized, but fails for another reason: ' : '';
   return [h('p', { class: `verdict ${state}` }, words), told.message ? h('p', null, also, told.message) : null, explanation(told)];
 }
 
@@ -46,7 +46,7 @@ function verdict(told) {
  */
 const pairs = (text) => text.split('\n').map((line) => line.trim()).filter(Boolean).map((line) => {
   const at = line.indexOf('=');
-  if (at < 1) throw new Refusal(`“${line}” is no pair: write it as name=value`);
+  if (at < 1) throw new Refusal(`“${line}” is not a valid pair. Use the form name=value.`);
   return [line.slice(0, at), line.slice(at + 1)];
 });
 
@@ -62,7 +62,7 @@ export async function whatIfView(main, frame, region, [principal = '', operation
   const where = h('select', null, frame.regions.map((name) => h('option', { selected: name === region }, name)));
   const who = input(principal, { required: true, list: 'people' });
   const what = input(operation, { required: true, list: 'operations', placeholder: 'Encrypt' });
-  const which = input(key, { placeholder: 'An id, an ARN or an alias' });
+  const which = input(key, { placeholder: 'Key ID, ARN or alias' });
   const context = lines('team=payments');
   const conditions = lines('aws:SourceIp=192.0.2.1');
   const answer = h('div', { role: 'status', class: 'answer' });
@@ -98,9 +98,9 @@ export async function whatIfView(main, frame, region, [principal = '', operation
     },
   }, field('Region', where), field('Principal', who), field('Operation', what), field('Key', which),
   field('Encryption context', context), field('Condition keys', conditions), people, operations,
-  h('div', { class: 'end' }, h('button', { type: 'submit', class: 'main' }, 'Ask')));
+  h('div', { class: 'end' }, h('button', { type: 'submit', class: 'main' }, 'Evaluate')));
   fill(main, h('div', { class: 'title' }, h('h1', { tabIndex: -1 }, 'What if')),
-    h('p', { class: 'soft lead' }, 'May somebody do something? The operation itself is asked, and stops before it does anything.'),
+    h('p', { class: 'soft lead' }, 'Check whether a principal is allowed to call an operation, and why. Keyrum evaluates the request as a dry run and changes nothing.'),
     h('div', { class: 'asking' }, form, answer));
   const offer = (/** @type {Element} */ list, /** @type {string[]} */ names) => fill(list, names.map((value) => h('option', { value })));
   const [known, named] = await Promise.all([show('people').catch(() => ({ people: [] })), show('operations')]);

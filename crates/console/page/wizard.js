@@ -26,10 +26,10 @@ const SPECS = {
 
 /** Where a key's secret can come from. @type {[string, string, string][]} */
 const ORIGINS = [
-  ['AWS_KMS', 'KMS', 'The service makes it'],
-  ['EXTERNAL', 'External', 'You import your own, once the key is there'],
-  ['AWS_CLOUDHSM', KINDS.AWS_CLOUDHSM, 'It is made in a cluster of hardware security modules'],
-  ['EXTERNAL_KEY_STORE', KINDS.EXTERNAL_KEY_STORE, 'It stays outside, behind a proxy of yours'],
+  ['AWS_KMS', 'KMS', 'Keyrum generates the key material'],
+  ['EXTERNAL', 'External', 'You import the key material after you create the key'],
+  ['AWS_CLOUDHSM', KINDS.AWS_CLOUDHSM, 'A CloudHSM cluster generates and stores the key material'],
+  ['EXTERNAL_KEY_STORE', KINDS.EXTERNAL_KEY_STORE, 'The key material stays in your external key manager, behind a proxy'],
 ];
 
 /** @param {string} origin */
@@ -139,7 +139,7 @@ export async function wizardView(main, frame, region, store) {
   const configure = () => {
     leave = () => {
       if (!isStored(draft.origin) || draft.store) return true;
-      fill(trouble, 'A key of this origin needs a key store that is connected.');
+      fill(trouble, 'This origin requires a connected key store. Connect one, or choose another origin.');
       return false;
     };
     const usages = Object.keys(SPECS[draft.type]);
@@ -155,8 +155,8 @@ export async function wizardView(main, frame, region, store) {
     if (!origins.some(([origin]) => origin === draft.origin)) draft.origin = 'AWS_KMS';
     return [
       choice('Key type', 'type', draft.type, [
-        ['symmetric', 'Symmetric', 'One secret, which never leaves the service'],
-        ['asymmetric', 'Asymmetric', 'A pair, whose public half anybody may have'],
+        ['symmetric', 'Symmetric', 'A single secret key that never leaves Keyrum'],
+        ['asymmetric', 'Asymmetric', 'A private key and a public key that you can share'],
       ], (type) => {
         const usage = Object.keys(SPECS[type]).includes(draft.usage) ? draft.usage : 'ENCRYPT_DECRYPT';
         Object.assign(draft, { type, usage, spec: SPECS[type][usage][0], origin: 'AWS_KMS' });
@@ -173,8 +173,8 @@ export async function wizardView(main, frame, region, store) {
       }) : null,
       isStored(draft.origin) ? inStore() : null,
       isStored(draft.origin) ? null : choice('Regionality', 'regionality', draft.multiRegion ? 'multi' : 'single', [
-        ['single', 'Single-Region key', `It stays in ${region}`],
-        ['multi', 'Multi-Region key', 'It can be replicated into other Regions, now or later'],
+        ['single', 'Single-Region key', `The key exists only in ${region}`],
+        ['multi', 'Multi-Region key', 'You can replicate the key to other Regions'],
       ], (value) => (draft.multiRegion = value === 'multi')),
     ];
   };
@@ -185,14 +185,14 @@ export async function wizardView(main, frame, region, store) {
     const ready = own.filter((one) => one.ConnectionState === 'CONNECTED');
     const link = h('a', { href: `#/stores/${region}` }, 'Custom key stores');
     if (!ready.length) {
-      return h('p', { class: 'note' }, own.length ? 'No key store of this kind is connected. ' : 'There is no key store of this kind. ', link, own.length ? ' connects one.' : ' creates one.');
+      return h('p', { class: 'note' }, own.length ? 'No key store of this type is connected. Open ' : 'There is no key store of this type. Open ', link, own.length ? ' to connect one.' : ' to create one.');
     }
     if (!ready.some((one) => one.CustomKeyStoreId === draft.store)) draft.store = ready[0].CustomKeyStoreId;
     const choose = h('select', { onchange: () => (draft.store = choose.value) }, ready.map((one) => (
       h('option', { value: one.CustomKeyStoreId, selected: one.CustomKeyStoreId === draft.store }, one.CustomKeyStoreName))));
     const outside = h('input', { required: true, maxLength: 128, value: draft.outside, spellcheck: false, oninput: () => (draft.outside = outside.value) });
     return h('div', { class: 'step' }, field('Key store', choose),
-      draft.origin === 'EXTERNAL_KEY_STORE' ? field('External key id', outside, 'As the proxy knows the key; that of keyrum dev has foo and bar') : null);
+      draft.origin === 'EXTERNAL_KEY_STORE' ? field('External key ID', outside, 'The key’s ID in the external key manager. The mock proxy of keyrum dev has the keys foo and bar') : null);
   };
 
   const labels = () => {
@@ -219,27 +219,27 @@ export async function wizardView(main, frame, region, store) {
       return true;
     };
     return [
-      field('Alias', name, 'Programs can call the key alias/… by it. Letters, digits, and / _ -'), field('Description', about),
+      field('Alias', name, 'Applications can refer to the key as alias/NAME. Use letters, digits, and / _ -'), field('Description', about),
       h('fieldset', null, h('legend', null, 'Tags'),
         h('div', { class: 'adding' }, field('Tag key', key), field('Tag value', value), h('button', { type: 'button', onclick: take }, 'Add')), list),
     ];
   };
 
   const administrators = () => {
-    const list = names(draft.administrators, { label: 'IAM user or role', pattern: PERSON, suggested: people, hint: 'Its ARN, such as arn:aws:iam::000000000000:role/Admin' });
+    const list = names(draft.administrators, { label: 'IAM user or role', pattern: PERSON, suggested: people, hint: 'An ARN, such as arn:aws:iam::000000000000:role/Admin' });
     const deletes = h('input', { type: 'checkbox', checked: draft.mayDelete, onchange: () => (draft.mayDelete = deletes.checked) });
     leave = list.take;
     return [
-      h('p', { class: 'soft' }, 'Administrators change the key and its policy through the API. They do not use it. Whom the account’s own policies allow it may do so in any case.'),
+      h('p', { class: 'soft' }, 'Key administrators can manage the key and its policy through the API, but cannot use it for cryptographic operations. The account’s IAM policies can also give access to principals that are not listed here.'),
       list.part, h('label', { class: 'check' }, deletes, 'Allow key administrators to delete this key'),
     ];
   };
 
   const users = () => {
-    const list = names(draft.users, { label: 'IAM user or role', pattern: PERSON, suggested: people, hint: 'Its ARN' });
-    const others = names(draft.accounts, { label: 'Another AWS account', pattern: '[0-9]{12}', hint: '12 digits. Its own policies decide who of it may use the key' });
+    const list = names(draft.users, { label: 'IAM user or role', pattern: PERSON, suggested: people, hint: 'The ARN of the user or role' });
+    const others = names(draft.accounts, { label: 'Another AWS account', pattern: '[0-9]{12}', hint: 'A 12-digit account ID. That account’s IAM policies decide which of its principals can use the key' });
     leave = () => list.take() && others.take();
-    return [h('p', { class: 'soft' }, `Users may use the key: ${USAGES[draft.usage].toLowerCase()}.`), list.part, others.part];
+    return [h('p', { class: 'soft' }, `Key users can use the key for cryptographic operations: ${USAGES[draft.usage].toLowerCase()}.`), list.part, others.part];
   };
 
   const review = () => {
@@ -252,24 +252,24 @@ export async function wizardView(main, frame, region, store) {
         fill(shown, command(lines(region, 'CreateKey', input())),
           command(lines(region, 'CreateAlias', { AliasName: alias(), TargetKeyId: 'KEY_ID' })));
       } catch (error) {
-        wrong = `This is no JSON: ${/** @type {Error} */ (error).message}`;
+        wrong = `The policy is not valid JSON: ${/** @type {Error} */ (error).message}`;
       }
       policy.setCustomValidity(wrong);
     };
     policy.addEventListener('input', renew);
     renew();
     const rows = [
-      ['Alias', alias()], ['Description', draft.description || '–'], ['Kind', `${draft.spec}, ${USAGES[draft.usage]}`],
+      ['Alias', alias()], ['Description', draft.description || '–'], ['Spec and usage', `${draft.spec}, ${USAGES[draft.usage]}`],
       ...(draft.origin === 'EXTERNAL' ? [['Material', 'to be imported']] : []),
       ...(isStored(draft.origin) ? [['Key store', stores.find((one) => one.CustomKeyStoreId === draft.store)?.CustomKeyStoreName]] : []),
       ...(draft.origin === 'EXTERNAL_KEY_STORE' ? [['External key', draft.outside]] : []),
-      ['Regionality', draft.multiRegion ? `Multi-Region, with its primary in ${region}` : `${region} alone`],
+      ['Regionality', draft.multiRegion ? `Multi-Region, with its primary in ${region}` : `Single-Region, in ${region}`],
       ['Tags', draft.tags.map(([key, value]) => `${key}: ${value}`).join(', ') || 'none'],
     ];
     return [
       h('dl', { class: 'facts' }, rows.map(([name, value]) => h('div', null, h('dt', null, name), h('dd', null, value)))),
-      h('label', null, 'Key policy', policy, h('small', null, 'As the real console writes it. What you change here is what counts.')),
-      h('p', { class: 'soft' }, 'The same by a program:'), shown,
+      h('label', null, 'Key policy', policy, h('small', null, 'The AWS console would generate the same policy. If you edit it, the key is created with your version.')),
+      h('p', { class: 'soft' }, 'Equivalent commands:'), shown,
     ];
   };
 
@@ -314,15 +314,15 @@ export async function wizardView(main, frame, region, store) {
       const named = { AliasName: alias(), TargetKeyId: key.KeyId };
       try {
         await kms(region, 'CreateAlias', named);
-        tell(`${alias()} is there`, { line: lines(region, 'CreateKey', asked) });
+        tell(`Created ${alias()}`, { line: lines(region, 'CreateKey', asked) });
       } catch (error) {
         if (!(error instanceof Refusal)) throw error;
-        tell(`The key is made, but not its alias: ${error.message}`, { bad: true, line: lines(region, 'CreateAlias', named) });
+        tell(`The key was created, but creating its alias failed: ${error.message}`, { bad: true, line: lines(region, 'CreateAlias', named) });
       }
       location.hash = `#/keys/${region}/${key.AWSAccountId}/${key.KeyId}`;
     } catch (error) {
       if (!(error instanceof Refusal)) throw error;
-      fill(trouble, error.unknown ? `${error.message} The key may be there: look at the list of keys before you try again.` : error.message);
+      fill(trouble, error.unknown ? `${error.message} The key may have been created. Check the list of keys before you retry.` : error.message);
     } finally {
       next.disabled = false;
     }
@@ -333,7 +333,7 @@ export async function wizardView(main, frame, region, store) {
     if (step < STEPS.length - 1) go(step + 1);
     else finish();
   });
-  fill(main, h('p', { class: 'back' }, h('a', { href: `#/keys/${region}` }, `Keys of ${region}`)),
+  fill(main, h('p', { class: 'back' }, h('a', { href: `#/keys/${region}` }, `Keys in ${region}`)),
     h('div', { class: 'title' }, h('h1', { tabIndex: -1 }, 'Create key')), h('div', { class: 'making' }, steps, form));
   draw(false);
 }

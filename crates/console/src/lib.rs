@@ -191,8 +191,9 @@ impl Console {
                 .own_address
                 .is_some_and(|own| request.from.is_from(own));
         if !here && !self.shared {
-            let words = "The console is for the machine that Keyrum runs on. `--share-console` lets \
-                         others use it, too; for a container that is KEYRUM_SHARE_CONSOLE=1.\n";
+            let words = "The console is available only from the machine that runs Keyrum. To allow other \
+                 machines, start Keyrum with `--share-console` (in a container, set \
+                 KEYRUM_SHARE_CONSOLE=1).\n";
             return ConsoleOutcome::Response(text(403, words));
         }
         let Some(name) = parts.uri.path().strip_prefix(CONSOLE_PATH) else {
@@ -204,8 +205,8 @@ impl Console {
             return ConsoleOutcome::Response(file);
         }
         if !self.is_the_page(parts) {
-            let words =
-                "This is for the console's own page, which shows a token. Nothing was done.";
+            let words = "This route accepts only requests from the console page, which carry the page's \
+                 token. Nothing was done. Reload the console and try again.";
             return ConsoleOutcome::Response(hook_answer(refusal(403, words)));
         }
         if parts.method == Method::POST && name == CALLS {
@@ -220,7 +221,8 @@ impl Console {
             .filter(|own| !is_operator(own, parts))
         {
             let words = format!(
-                "This is for whoever runs Keyrum, who shows the token in {place}. Nothing was done."
+                "This console requires the operator token, which is stored in {place}. Nothing \
+                 was done."
             );
             return ConsoleOutcome::Response(hook_answer(refusal(401, &words)));
         }
@@ -228,7 +230,7 @@ impl Console {
             Method::GET => self.show(name, asked(parts)).await,
             Method::POST if self.only_shows && name != QUESTION => refusal(403, ONLY_SHOWS),
             Method::POST => self.cluster.act(name, &request.body).await,
-            _ => refusal(405, "The console is asked with GET and POST."),
+            _ => refusal(405, "The console accepts only GET and POST requests."),
         };
         ConsoleOutcome::Response(hook_answer(answer))
     }
@@ -258,7 +260,10 @@ impl Console {
                 status: 200,
                 json: self.minutes.tell(since, &*self.world.clock).to_string(),
             },
-            Err(_) => refusal(400, "since is milliseconds since 1970."),
+            Err(_) => refusal(
+                400,
+                "The parameter `since` must be a Unix time in milliseconds.",
+            ),
         }
     }
 
@@ -322,8 +327,8 @@ fn operations() -> Vec<&'static str> {
     names
 }
 
-const ONLY_SHOWS: &str =
-    "This console only shows: nothing was done. `--console-acts` lets it do things, too.";
+const ONLY_SHOWS: &str = "This console is read-only, so nothing was done. To allow changes, start the node with \
+     `--console-acts`.";
 
 fn is_operator((_, secret): &(String, Secret), parts: &Parts) -> bool {
     let shown = parts.headers.get(OPERATOR);

@@ -161,7 +161,10 @@ fn operation(text: &str) -> Result<&'static Operation, String> {
     let mut operations = Model::get().operations().iter();
     let found = operations.find(|operation| plain(operation.name) == wanted);
     found.ok_or_else(|| {
-        format!("KMS has no operation {text:?}; they are called such as Encrypt or CreateGrant")
+        format!(
+            "KMS has no operation {text:?}; use an API operation name such as Encrypt or \
+             CreateGrant"
+        )
     })
 }
 
@@ -178,13 +181,18 @@ fn principal(service: &Service, state: &keyrum_state::State, text: &str) -> Resu
     };
     let name = parse_name(named).ok_or_else(|| {
         format!(
-            "{text:?} names no principal: say 111122223333, 111122223333:user/NAME, 111122223333:role/NAME, or an ARN"
+            "{text:?} is not a valid principal; use 111122223333, 111122223333:user/NAME, \
+             111122223333:role/NAME, or an ARN"
         )
     })?;
     let mut caller = service.caller_named(state, &name, session);
     if let Some(caller) = &mut caller {
         caller.details.at = Some(service.group().shifted_now());
     }
-    caller
-        .ok_or_else(|| format!("there is no {name}; `keyrum identity list` shows who is declared"))
+    caller.ok_or_else(|| {
+        format!(
+            "the principal {name} does not exist; run `keyrum identity list` to see the declared \
+             identities"
+        )
+    })
 }

@@ -90,7 +90,7 @@ impl Asked<'_> {
         if let Some((text, _)) = &named {
             let mut members = KEYS.iter().filter(|member| self.has(member)).peekable();
             if members.peek().is_none() && !self.has("AliasName") {
-                return Err(format!("{name} is done to no key: leave the key out"));
+                return Err(format!("{name} does not operate on a key; omit the key"));
             }
             for member in members {
                 put(&mut request, member, || json!(text));
@@ -130,10 +130,14 @@ impl Asked<'_> {
                 continue;
             }
             if KEYS.contains(&member.name) {
-                return Err(format!("{name} is done to a key: say which"));
+                return Err(format!(
+                    "{name} requires a key; specify a key ID, key ARN or alias"
+                ));
             }
             if member.name == "AliasName" {
-                return Err(format!("{name} is done to an alias: name the key by it"));
+                return Err(format!(
+                    "{name} operates on an alias; specify the key as alias/NAME"
+                ));
             }
             request.insert(member.name.to_owned(), any(member.shape));
         }
@@ -247,13 +251,16 @@ impl Asked<'_> {
             .filter(|member| self.has(member))
             .peekable();
         if members.peek().is_none() {
-            return Err(format!("{} has no encryption context", self.operation.name));
+            return Err(format!(
+                "{} does not accept an encryption context; omit the encryption context",
+                self.operation.name
+            ));
         }
         for member in members {
             let context = request.entry(member).or_insert_with(|| json!({}));
             let context = context
                 .as_object_mut()
-                .ok_or_else(|| format!("{member} is no object"))?;
+                .ok_or_else(|| format!("the request parameter {member} must be a JSON object"))?;
             context.insert(key.to_owned(), json!(value));
         }
         Ok(())
@@ -270,7 +277,7 @@ impl Asked<'_> {
         let lower = key.to_ascii_lowercase();
         let first = values
             .first()
-            .ok_or_else(|| format!("{key} has no value"))?;
+            .ok_or_else(|| format!("the condition key {key} has no value; specify at least one"))?;
         let in_context = "kms:encryptioncontext:";
         if lower.starts_with(in_context) {
             return self.set_context(&key[in_context.len()..], first, request);
@@ -279,7 +286,9 @@ impl Asked<'_> {
         if lower.starts_with(in_tags) && self.has("Tags") {
             let tag = json!({ "TagKey": key[in_tags.len()..], "TagValue": first });
             let tags = request.entry("Tags").or_insert_with(|| json!([]));
-            tags.as_array_mut().ok_or("Tags is no list")?.push(tag);
+            tags.as_array_mut()
+                .ok_or("the request parameter Tags must be a JSON array")?
+                .push(tag);
             return Ok(());
         }
         let own = match self.operation.name {
@@ -292,7 +301,12 @@ impl Asked<'_> {
             members.find(|(known, member)| *known == lower && self.has(member))
         {
             let shape = self.shape(member).expect("it has the member");
-            let value = typed(shape, values).ok_or_else(|| format!("{key} cannot be {first:?}"))?;
+            let value = typed(shape, values).ok_or_else(|| {
+                format!(
+                    "{first:?} is not a valid value for the condition key {key}; use a value of \
+                     the key's type"
+                )
+            })?;
             request.insert((*member).to_owned(), value);
             return Ok(());
         }
@@ -306,10 +320,13 @@ impl Asked<'_> {
         Err(
             match lower.starts_with("aws:") || lower.starts_with("kms:") {
                 true => format!(
-                    "{key} cannot be chosen for {name}: it follows from the principal, the key and the rest of the request, or \
-                 {name} does not have it"
+                    "the condition key {key} cannot be set for {name}: either Keyrum derives it \
+                     from the principal, the KMS key and the request, or {name} does not support \
+                     it; omit this condition key"
                 ),
-                false => format!("{key} is no condition key: they begin with aws: or kms:"),
+                false => {
+                    format!("{key} is not a condition key; condition keys start with aws: or kms:")
+                }
             },
         )
     }

@@ -176,9 +176,8 @@ impl Told<'_> {
             .and_then(|asker| asker.asker().role_arn.map(str::to_owned));
         let who = role.as_ref().unwrap_or(&self.caller.arn);
         let right = format!("allows kms:{} on {place}", evidence.action);
-        let own = format!("a policy of {who} that {right}");
-        let of_key =
-            format!("a statement of the key's policy that allows that to {who}, or a grant");
+        let own = format!("an identity policy for {who} that {right}");
+        let of_key = format!("a key policy statement or a grant that allows this action for {who}");
         let is_foreign = key.is_some_and(|key| key.account != self.caller.account);
         let mut statements = evidence.statements.iter();
         let first = match reason {
@@ -195,34 +194,37 @@ impl Told<'_> {
                 });
                 return vec![match conditions.as_deref() {
                     None | Some("") => format!(
-                        "Nothing, as long as {place} denies it: no Allow and no grant outweighs a Deny."
+                        "Remove or narrow the explicit Deny in {place}. No Allow statement or \
+                         grant overrides a Deny."
                     ),
                     Some(met) => format!(
-                        "It takes a call for which {met} is not true: {place} denies all others, and no Allow and no \
-                         grant outweighs a Deny."
+                        "Send a request for which the condition {met} is false. All other \
+                         requests are denied by {place}, and no Allow statement or grant \
+                         overrides a Deny."
                     ),
                 }];
             }
             DeniedReason::NoIdentityBasedPolicy if key.is_some() && !is_foreign => {
-                format!("It takes {own}; or {of_key}.")
+                format!("Add {own}. Alternatively, add {of_key}.")
             }
-            DeniedReason::NoIdentityBasedPolicy => format!("It takes {own}."),
+            DeniedReason::NoIdentityBasedPolicy => format!("Add {own}."),
             DeniedReason::NoResourceBasedPolicy => {
                 let allows = |of: &Weighed| {
                     matches!(of.policy, PolicyOf::Identity(_)) && !of.denies && of.unmet.is_none()
                 };
                 match is_foreign && !statements.any(allows) {
                     true => format!(
-                        "It takes {of_key}; and, since the key is another account's, {own}."
+                        "Add {of_key}. Because the key belongs to another account, also add \
+                         {own}."
                     ),
-                    false => format!("It takes {of_key}."),
+                    false => format!("Add {of_key}."),
                 }
             }
             DeniedReason::NoSessionPolicy => {
-                format!("It takes a policy of the session, too, that {right}.")
+                format!("Pass a session policy that also {right}.")
             }
             DeniedReason::NoPermissionsBoundary => {
-                format!("It takes a permissions boundary that {right}.")
+                format!("Use a permissions boundary that {right}.")
             }
             DeniedReason::NoCaller | DeniedReason::RegionOnly => return Vec::new(),
         };
@@ -248,7 +250,9 @@ impl Told<'_> {
                 let (_, text) = self.policy(evidence, weighed.policy);
                 let why = unmet_in_words(unmet, &statement(&text, weighed.number));
                 let place = self.place(evidence, weighed);
-                Some(format!("Almost: {place} would allow it, but {why}."))
+                Some(format!(
+                    "Near match: {place} would allow the request, but {why}."
+                ))
             });
         let mut advice: Vec<_> = [first].into_iter().chain(almost).collect();
         advice.extend(self.grants(evidence));
@@ -285,11 +289,13 @@ impl Told<'_> {
                 .is_some_and(|operation| grant.terms.operations.contains(&operation));
             match listed {
                 false => format!(
-                    "Almost: the grant {name} is theirs, but not for {}.",
+                    "Near match: the grant {name} names this principal, but does not include the \
+                     operation {}.",
                     evidence.action
                 ),
                 true => format!(
-                    "Almost: the grant {name} is for that, but the request does not meet its constraints."
+                    "Near match: the grant {name} includes this operation, but the request does \
+                     not meet the grant's constraints."
                 ),
             }
         });
@@ -319,8 +325,8 @@ fn conditions(statement: &Value) -> String {
 
 fn unmet_in_words(unmet: &Unmet, statement: &Value) -> String {
     match unmet {
-        Unmet::Resource => "it is for other resources".to_owned(),
-        Unmet::Unreadable => "its conditions cannot be read".to_owned(),
+        Unmet::Resource => "the statement applies to other resources".to_owned(),
+        Unmet::Unreadable => "the statement's conditions cannot be parsed".to_owned(),
         Unmet::Condition {
             operator,
             key,
@@ -333,10 +339,10 @@ fn unmet_in_words(unmet: &Unmet, statement: &Value) -> String {
                 (name, value.to_string())
             });
             let has = match &values[..] {
-                [] => "the request has none".to_owned(),
-                values => format!("it is {}", values.join(", ")),
+                [] => "the request has no value for that condition key".to_owned(),
+                values => format!("the request has {}", values.join(", ")),
             };
-            format!("its condition {operator} wants {name} {wanted}, and {has}")
+            format!("the {operator} condition requires {name} {wanted}, and {has}")
         }
     }
 }
