@@ -278,9 +278,9 @@ fn nothing_is_shown_as_nothing_and_verdicts_need_no_script() {
     );
     keep("desk-nothing", &browser.picture(true));
     for (selector, words) in [
-        (".summary", "Nothing was judged."),
+        (".summary", "No checks were run."),
         ("#panel-calls .none", "No calls were made."),
-        ("#panel-faults .none", "Nothing was made to go wrong."),
+        ("#panel-faults .none", "No faults were injected."),
     ] {
         assert_eq!(text(&mut browser, selector), words);
     }
@@ -327,18 +327,18 @@ fn the_command_writes_the_page() {
     assert_eq!(String::from_utf8_lossy(&output.stdout), page);
     std::fs::write(at("bad.json"), "{\"title\": 1}").unwrap();
     for (arguments, part) in [
-        (&["none.json"][..], "none.json cannot be read"),
+        (&["none.json"][..], "cannot read none.json"),
         (
             &["bad.json"],
-            "bad.json is not an experiment's history in JSON: invalid type",
+            "bad.json is not a JSON history of an experiment: invalid type",
         ),
         (
             &["run.json", "--out", "run.json"],
-            "name another file with --out",
+            "specify another file with --out",
         ),
         (
             &["run.json", "--out", "no/folder.html"],
-            "no/folder.html cannot be written",
+            "cannot write no/folder.html",
         ),
     ] {
         let output = run(arguments, folder.path());

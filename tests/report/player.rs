@@ -57,7 +57,7 @@ fn a_run_can_be_played() {
         browser.value("location.hash = '#t=12.504'");
         browser.settle();
         assert_eq!(text(&mut browser, "#moment"), "12.504 s");
-        assert!(text(&mut browser, "#now").contains("us-east-1: 1 leads in term"));
+        assert!(text(&mut browser, "#now").contains("us-east-1: node 1 is leader in term"));
         let before = browser.value("document.getElementById('stage').toDataURL()");
         browser.value("document.getElementById('stage').focus()");
         browser.press("ArrowRight");

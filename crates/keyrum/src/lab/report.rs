@@ -18,10 +18,11 @@ pub(crate) fn write(args: &LabReport) -> Result<ExitCode, Failure> {
     let file = &args.file;
     let text = fs::read(file)
         .and_then(|bytes| Ok(text::decode(&bytes)?))
-        .map_err(|error| format!("{} cannot be read: {error}", file.display()))?;
+        .map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     let experiment: Experiment = serde_json::from_str(&text).map_err(|error| {
         format!(
-            "{} is not an experiment's history in JSON: {error}; `keyrum lab sim --history FILE.json` writes one",
+            "{} is not a JSON history of an experiment: {error}; create one with `keyrum lab sim \
+             --history FILE.json`",
             file.display()
         )
     })?;
@@ -34,14 +35,14 @@ pub(crate) fn write(args: &LabReport) -> Result<ExitCode, Failure> {
     }
     if out == *file {
         return Err(format!(
-            "the report would replace the history {}; name another file with --out",
+            "the report would overwrite the history {}; specify another file with --out",
             file.display()
         )
         .into());
     }
     replace(&out, &page).map_err(|error| {
         format!(
-            "{} cannot be written: {error}; name another file with --out",
+            "cannot write {}: {error}; specify another file with --out",
             out.display()
         )
     })?;

@@ -52,21 +52,20 @@ pub(super) fn violation(
     let all = calls.len();
     calls.truncate(CALLS_MAX);
     if calls.is_empty() {
-        html += "<p class=\"note\">No call shows it by itself.</p>\n</article>\n";
+        html += "<p class=\"note\">This violation is not tied to specific calls.</p>\n</article>\n";
         return html;
     }
     if all > calls.len() {
         let _ = writeln!(
             html,
-            "<p class=\"note\">The first {} of {} that show it.</p>",
+            "<p class=\"note\">Showing the first {} of the {} involved in this violation.</p>",
             calls.len(),
             count(all, "call", "calls")
         );
     }
     // A drawing stands for itself: its calls have to be a violation for the checker without any others.
     if all <= CALLS_MAX && !judge::shows(experiment, violation) {
-        html += "<p class=\"note\">These calls show it only together with the rest of the run, in which nothing \
-                 explains them.</p>\n";
+        html += "<p class=\"note\">These calls are a violation only in the context of the whole run: no other call in the run explains their results.</p>\n";
     }
     draw(&mut html, experiment, &calls);
     html += "</article>\n";
@@ -140,7 +139,7 @@ fn draw(html: &mut String, experiment: &Experiment, calls: &[(usize, &Call)]) {
     let behind = behind(&scale, &faults, calls);
     html.push_str("<div class=\"drawing\">\n");
     if !faults.is_empty() {
-        html.push_str("<section class=\"lane faults\"><h4>Faults meanwhile</h4><ul>\n");
+        html.push_str("<section class=\"lane faults\"><h4>Active faults</h4><ul>\n");
         for fault in faults.iter().take(FAULTS_MAX) {
             fault_row(html, &scale, fault);
         }
@@ -173,8 +172,8 @@ fn draw(html: &mut String, experiment: &Experiment, calls: &[(usize, &Call)]) {
         html.push_str("</ol></section>\n");
     }
     let note = match scale.stretched {
-        true => "The order is exact; time is stretched where much happened.",
-        false => "Time is to scale.",
+        true => "The order of calls is exact, but the time axis is stretched around busy periods.",
+        false => "The time axis is to scale.",
     };
     let _ = writeln!(
         html,
@@ -243,7 +242,10 @@ fn call_row(html: &mut String, scale: &Scale, behind: &str, nth: usize, at: usiz
          <span class=\"end {class}\">{word}</span></p>",
         operation = Html(&call.operation),
     );
-    for (label, text) in [("asked", words(&call.input)), ("saw", seen(&call.outcome))] {
+    for (label, text) in [
+        ("input", words(&call.input)),
+        ("result", seen(&call.outcome)),
+    ] {
         if !text.is_empty() {
             let short = whole_lines(&text, TEXT_MAX);
             let _ = write!(
@@ -256,14 +258,14 @@ fn call_row(html: &mut String, scale: &Scale, behind: &str, nth: usize, at: usiz
                 let whole = Html(&whole);
                 let _ = write!(
                     html,
-                    "<details><summary>all of it</summary><p>{whole}</p></details>"
+                    "<details><summary>Show all</summary><p>{whole}</p></details>"
                 );
             }
         }
     }
     let took = match call.end_us {
         Some(end) => format!("took {}", length(end.saturating_sub(call.start_us))),
-        None => "never ended".to_owned(),
+        None => "never completed".to_owned(),
     };
     let _ = write!(
         html,

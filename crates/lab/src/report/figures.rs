@@ -43,11 +43,12 @@ pub(super) fn summary(experiment: &Experiment) -> String {
     let unlike_wishes = of(&|one| !experiment.is_as_wanted(one) && has_wish(one));
     let all = judgements.len();
     let (holds, words) = match (all, wrong, open) {
-        (0, ..) => (Holds::Unknown, "Nothing was judged.".to_owned()),
+        (0, ..) => (Holds::Unknown, "No checks were run.".to_owned()),
         (_, 0, 0) if expected > 0 => (
             Holds::True,
             format!(
-                "All is as expected: {expected} of {} {} not hold, and {} not to.",
+                "All results are as expected: {expected} of {} {} not hold and {} not expected \
+                 to hold.",
                 count(all, "check", "checks"),
                 if expected == 1 { "does" } else { "do" },
                 if expected == 1 { "was" } else { "were" },
@@ -64,14 +65,14 @@ pub(super) fn summary(experiment: &Experiment) -> String {
         (_, 0, 0) => (
             Holds::True,
             match all {
-                1 => "The one check holds.".to_owned(),
+                1 => "The only check holds.".to_owned(),
                 _ => format!("All {all} checks hold."),
             },
         ),
         (_, 0, open) => (
             Holds::Unknown,
             format!(
-                "Nothing wrong was found, but {open} of {} cannot be told.",
+                "No violation was found, but the verdict of {open} of {} is unknown.",
                 count(all, "check", "checks")
             ),
         ),
@@ -79,7 +80,7 @@ pub(super) fn summary(experiment: &Experiment) -> String {
             let does = if wrong == 1 { "does" } else { "do" };
             let rest = match open {
                 0 => String::new(),
-                open => format!(", and {open} cannot be told"),
+                open => format!(", and the verdict of {open} is unknown"),
             };
             let checks = count(all, "check", "checks");
             (
@@ -128,7 +129,7 @@ pub(super) fn facts(experiment: &Experiment) -> String {
                 none => format!("{}, {none} without effect", number(faults as u64)),
             },
         ),
-        ("Length", length(experiment.ended_us)),
+        ("Duration", length(experiment.ended_us)),
     ];
     if faults > 0 {
         let healed = match experiment.healed_at_us {
@@ -138,7 +139,7 @@ pub(super) fn facts(experiment: &Experiment) -> String {
             ),
             None => "not by the end of the run".to_owned(),
         };
-        facts.push(("Healed", healed));
+        facts.push(("Recovered", healed));
     }
     let mut html = String::from("<dl class=\"facts\">");
     for (term, value) in facts {
@@ -148,7 +149,7 @@ pub(super) fn facts(experiment: &Experiment) -> String {
     if !experiment.replay.is_empty() {
         let _ = write!(
             html,
-            "\n<p class=\"replay\"><span>Run it again</span><code>{}</code></p>",
+            "\n<p class=\"replay\"><span>Replay this run</span><code>{}</code></p>",
             Html(&experiment.replay)
         );
     }
@@ -158,11 +159,10 @@ pub(super) fn facts(experiment: &Experiment) -> String {
 /// The verdicts as a table.
 pub(super) fn verdicts(experiment: &Experiment) -> String {
     if experiment.judgements.is_empty() {
-        return "<p class=\"note\">No checker looked at this run.</p>".to_owned();
+        return "<p class=\"note\">No checks were run on this experiment.</p>".to_owned();
     }
     let mut html = String::from(
-        "<table class=\"verdicts\"><thead><tr><th scope=\"col\">Verdict</th>\
-         <th scope=\"col\">Check</th><th scope=\"col\">What it rests on</th></tr></thead>\n<tbody>\n",
+        "<table class=\"verdicts\"><thead><tr><th scope=\"col\">Verdict</th><th scope=\"col\">Check</th><th scope=\"col\">Evidence</th></tr></thead>\n<tbody>\n",
     );
     let mut nth = 1;
     for judgement in &experiment.judgements {
@@ -221,14 +221,14 @@ pub(super) fn violations(experiment: &Experiment) -> String {
         if !told.is_empty() {
             let _ = writeln!(
                 html,
-                "<article class=\"violation\"><h3>More of {}</h3><ol class=\"told\">\n{told}</ol></article>",
+                "<article class=\"violation\"><h3>More violations of {}</h3><ol class=\"told\">\n{told}</ol></article>",
                 Html(&judgement.checker)
             );
         }
         if let Some(more) = found.len().checked_sub(TOLD_MAX).filter(|more| *more > 0) {
             let _ = writeln!(
                 html,
-                "<p class=\"note\">{} more stand in the history.</p>",
+                "<p class=\"note\">{} more violations are in the history file.</p>",
                 number(more as u64)
             );
         }
@@ -238,8 +238,8 @@ pub(super) fn violations(experiment: &Experiment) -> String {
         return html;
     }
     let heading = match all_expected {
-        true => "What was expected to go wrong",
-        false => "What must not be",
+        true => "Expected violations",
+        false => "Violations",
     };
     format!("<section id=\"violations\"><h2>{heading}</h2>\n{html}</section>\n")
 }
@@ -300,7 +300,7 @@ pub(super) fn operations(experiment: &Experiment) -> String {
             "<th scope=\"col\"><span class=\"end {class}\">{word}</span></th>"
         );
     }
-    html += "<th scope=\"col\">p50</th><th scope=\"col\">p99</th><th scope=\"col\">longest</th></tr></thead>\n<tbody>\n";
+    html += "<th scope=\"col\">p50</th><th scope=\"col\">p99</th><th scope=\"col\">max</th></tr></thead>\n<tbody>\n";
     let row = |html: &mut String, name: &str, mut figures: Figures| {
         figures.took_us.sort_unstable();
         let took = &figures.took_us;
@@ -335,7 +335,7 @@ pub(super) fn operations(experiment: &Experiment) -> String {
         row(&mut html, "All", all);
         html += "</tfoot>";
     }
-    html + "</table></div>\n<p class=\"note\">Times are of calls that were done.</p>"
+    html + "</table></div>\n<p class=\"note\">Latencies cover successful calls only.</p>"
 }
 
 /// Faults by kind, as a table.
@@ -361,13 +361,10 @@ pub(super) fn faults(experiment: &Experiment) -> String {
             .saturating_add(until.saturating_sub(fault.from_us));
     }
     if kinds.is_empty() {
-        return "<p class=\"note\">Nothing was made to go wrong.</p>".to_owned();
+        return "<p class=\"note\">No faults were injected.</p>".to_owned();
     }
     let mut html = String::from(
-        "<div class=\"wide\" tabindex=\"0\" role=\"region\" aria-label=\"Faults by kind\">\
-         <table class=\"numbers\"><thead><tr><th scope=\"col\">Fault</th><th scope=\"col\">times</th>\
-         <th scope=\"col\">effects</th><th scope=\"col\">without effect</th>\
-         <th scope=\"col\">lasted in all</th></tr></thead>\n<tbody>\n",
+        "<div class=\"wide\" tabindex=\"0\" role=\"region\" aria-label=\"Faults by kind\"><table class=\"numbers\"><thead><tr><th scope=\"col\">Fault</th><th scope=\"col\">injected</th><th scope=\"col\">effects</th><th scope=\"col\">without effect</th><th scope=\"col\">total duration</th></tr></thead>\n<tbody>\n",
     );
     for (name, kind) in kinds {
         let effects = kind.effects.map_or("not counted".to_owned(), number);
@@ -388,12 +385,12 @@ pub(super) fn faults(experiment: &Experiment) -> String {
     html += "</tbody></table></div>";
     if experiment.faults_until_us > 0 {
         let healed = match experiment.healed_at_us {
-            Some(at) => format!("all groups had healed at {}.", moment(at)),
-            None => "not all groups had healed when the run ended.".to_owned(),
+            Some(at) => format!("all Regions had recovered at {}.", moment(at)),
+            None => "some Regions had not recovered when the run ended.".to_owned(),
         };
         let _ = write!(
             html,
-            "\n<p class=\"note\">The last fault was lifted at {}; {healed}</p>",
+            "\n<p class=\"note\">The last fault was cleared at {}; {healed}</p>",
             moment(experiment.faults_until_us)
         );
     }

@@ -40,7 +40,7 @@ pub fn html(experiment: &Experiment) -> String {
     let columns = columns::columns(experiment);
     let data = serde_json::to_string(&columns).expect("columns are plain data");
     let title = match experiment.title.trim() {
-        "" => "An experiment",
+        "" => "Untitled experiment",
         title => title,
     };
     let empty = |nothing: bool| if nothing { "panel empty" } else { "panel" };
@@ -53,7 +53,7 @@ pub fn html(experiment: &Experiment) -> String {
             "kind",
             match experiment.simulated {
                 true => "simulated run",
-                false => "run on processes",
+                false => "run on real processes",
             }
             .to_owned(),
         ),

@@ -10,7 +10,7 @@
   const { span, strings, calls: columns, faults } = data;
   const count = columns.start.length;
   const DONE = 0, REFUSED = 1, UNDONE = 2, UNKNOWN = 3;
-  const ENDINGS = ['done', 'refused', 'not done', 'unknown'];
+  const ENDINGS = ['succeeded', 'rejected', 'not executed', 'unknown'];
   const CLASSES = ['done', 'refused', 'undone', 'unknown'];
 
   // ---- the run
@@ -118,7 +118,7 @@
   const moment = (us) => `${(us / 1e6).toFixed(3)} s`;
   const placeOf = (i) => strings[columns.region[i]] + (columns.node[i] ? `/${columns.node[i]}` : '');
   const operationOf = (i) => strings[columns.operation[i]];
-  const tookOf = (i) => (columns.took[i] < 0 ? 'never ended' : `took ${length(columns.took[i])}`);
+  const tookOf = (i) => (columns.took[i] < 0 ? 'never completed' : `took ${length(columns.took[i])}`);
   const hitOf = (fault) => {
     if (fault.region === null) return 'several Regions';
     return fault.nodes.length ? fault.nodes.map((node) => nodeKey(fault.region, node)).join(', ') : fault.region;
@@ -337,7 +337,7 @@
       }
       g.strokeStyle = colour.ink;
       g.strokeRect(from + 0.5, 0.5, Math.max(1, to - from - 1), tall - 1);
-      label(g, at, at.left > 100 ? 'The whole run' : 'All', tall / 2);
+      label(g, at, at.left > 100 ? 'Whole run' : 'All', tall / 2);
       // The view's own axis, below: what follows is to this scale.
       const { found, step } = ticks(at);
       g.fillStyle = colour.soft;
@@ -561,7 +561,7 @@
       if (!stack || x < at.left) return null;
       const parts = stack.map((number, ending) => [number, ENDINGS[ending]]).filter(([number]) => number);
       const per = (number) => digits(Number((number / (wide / 1e6)).toFixed(1)));
-      return `${moment((first + nth) * wide)}, for ${length(wide)}\n${parts.map(([number, word]) => `${per(number)}/s ${word}`).join('\n') || 'no call ended'}`;
+      return `${moment((first + nth) * wide)}, for ${length(wide)}\n${parts.map(([number, word]) => `${per(number)}/s ${word}`).join('\n') || 'no call completed'}`;
     },
   };
 
@@ -657,7 +657,7 @@
       const bucket = this.percentiles(at).find(({ from, wide }) => us >= from && us < from + wide);
       if (!bucket || x < at.left) return null;
       const when = `${moment(bucket.from)}, for ${length(bucket.wide)}\n`;
-      if (!bucket.number) return `${when}no call was done`;
+      if (!bucket.number) return `${when}no call succeeded`;
       return `${when}${digits(bucket.number)} done, p50 ${length(bucket.p50)}, p99 ${length(bucket.p99)}`;
     },
   };
@@ -719,7 +719,7 @@
       const row = nodeRows.find((_, nth) => y >= nodeTop(nth) && y < nodeTop(nth) + NODE_TALL);
       const seen = row && stretchAt(at, x, row.seen);
       if (!seen) return null;
-      const what = seen.leader === null ? 'no leader known' : seen.leader === row.node ? 'leads' : `follows ${nodeKey(row.region, seen.leader)}`;
+      const what = seen.leader === null ? 'no leader known' : seen.leader === row.node ? 'leader' : `follower of ${nodeKey(row.region, seen.leader)}`;
       return `${row.name}: ${what}, term ${seen.term}\n${moment(seen.from)} to ${moment(seen.until)}`;
     },
   };
@@ -805,7 +805,7 @@
       const row = familyRows().rows.find(({ top, seen }) => seen && y >= top && y < top + MEMBER_TALL);
       const seen = row && stretchAt(at, x, row.seen);
       if (!seen) return null;
-      const state = seen.state === null ? 'gone' : `${seen.primary ? 'primary' : 'replica'}, ${seen.state}`;
+      const state = seen.state === null ? 'deleted' : `${seen.primary ? 'primary' : 'replica'}, ${seen.state}`;
       return `${shortKey(row.key)} in ${row.region}\n${state}\n${moment(seen.from)} to ${moment(seen.until)}`;
     },
   };
@@ -834,13 +834,13 @@
     const row = (term, text, name) => list.append(element('dt', term), element('dd', text, name));
     row('Call', `${digits(i)}, by ${lanes[laneOf.get(i)].name}${columns.caller[i] < 0 ? '' : ` as ${strings[columns.caller[i]]}`}`);
     row('Sent to', placeOf(i) + (columns.reads[i] < 0 ? '' : `, ${strings[columns.reads[i]]}`));
-    row('Began', `${moment(start[i])}, ${tookOf(i)}`);
-    if (strings[columns.asked[i]]) row('Asked', strings[columns.asked[i]], 'code');
-    if (strings[columns.saw[i]]) row('Saw', strings[columns.saw[i]], 'code');
+    row('Started', `${moment(start[i])}, ${tookOf(i)}`);
+    if (strings[columns.asked[i]]) row('Input', strings[columns.asked[i]], 'code');
+    if (strings[columns.saw[i]]) row('Result', strings[columns.saw[i]], 'code');
     const on = faults.filter((fault) => fault.from <= end[i] && untilOf(fault) >= start[i] && hits(fault, strings[columns.region[i]]));
-    if (on.length) row('Meanwhile', on.slice(0, 5).map((fault) => `${fault.kind} (${hitOf(fault)})`).join(', ') + (on.length > 5 ? `, and ${on.length - 5} more` : ''));
+    if (on.length) row('Active faults', on.slice(0, 5).map((fault) => `${fault.kind} (${hitOf(fault)})`).join(', ') + (on.length > 5 ? `, and ${on.length - 5} more` : ''));
     box.append(close, heading, list);
-    if (data.cut) box.append(element('p', 'Long texts are cut here; the history has them whole.', 'note'));
+    if (data.cut) box.append(element('p', 'Long values are truncated here. The history file contains them in full.', 'note'));
   }
   // Selects a call and sees that it is in view, wide enough to be seen.
   function go(i, closer) {

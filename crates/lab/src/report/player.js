@@ -286,8 +286,8 @@ function player(page) {
     const words = regions.map((region) => {
       const leads = nodes.filter((node) => node.region === region).map((node) => [node, standing(node, state.at)])
         .filter(([, { role }]) => role === 'leader').sort(([, a], [, b]) => b.term - a.term);
-      if (!leads.length) return `${region}: nobody leads`;
-      return `${region}: ${leads.map(([node, { term }]) => `${node.node} leads in term ${term}`).join(', ')}`;
+      if (!leads.length) return `${region}: no leader`;
+      return `${region}: ${leads.map(([node, { term }]) => `node ${node.node} is leader in term ${term}`).join(', ')}`;
     }).join('; ');
     if (words !== told) byId('now').textContent = told = words;
     const faulty = on.map((fault) => `${fault.kind} (${hitOf(fault)})`);

@@ -23,8 +23,7 @@ pub(super) fn printed(experiment: &Experiment) -> String {
         return String::new();
     }
     let mut html = String::from(
-        "<section id=\"program\"><h2>What the program printed</h2>\n<div class=\"printed\" tabindex=\"0\" \
-         role=\"region\" aria-label=\"What the program printed\"><table>\n",
+        "<section id=\"program\"><h2>Application output</h2>\n<div class=\"printed\" tabindex=\"0\" role=\"region\" aria-label=\"Application output\"><table>\n",
     );
     for line in &experiment.printed {
         let class = if line.error { " class=\"error\"" } else { "" };

@@ -156,8 +156,8 @@ fn the_page_needs_nothing_else() {
 #[test]
 fn odd_runs_are_pages() {
     let nothing = html(&Experiment::default());
-    assert!(nothing.contains("Nothing was judged."));
-    assert!(nothing.contains("An experiment"));
+    assert!(nothing.contains("No checks were run."));
+    assert!(nothing.contains("Untitled experiment"));
     assert!(!nothing.contains("{{"));
     let mut odd = hostile();
     odd.calls[0].client = 99;
@@ -174,7 +174,10 @@ fn odd_runs_are_pages() {
         calls: Vec::new(),
     });
     let page = html(&odd);
-    assert!(page.contains("client 99") && page.contains("No call shows it by itself."));
+    assert!(
+        page.contains("client 99")
+            && page.contains("This violation is not tied to specific calls.")
+    );
     assert_eq!(data(&page)["calls"]["took"][1], -1);
 }
 
@@ -189,16 +192,16 @@ fn verdicts_come_first() {
     };
     let mut experiment = Experiment::default();
     let cases: [(&[Holds], &str); 5] = [
-        (&[Holds::True], "The one check holds."),
+        (&[Holds::True], "The only check holds."),
         (&[Holds::True, Holds::True], "All 2 checks hold."),
         (
             &[Holds::True, Holds::Unknown],
-            "Nothing wrong was found, but 1 of 2 checks cannot be told.",
+            "No violation was found, but the verdict of 1 of 2 checks is unknown.",
         ),
         (&[Holds::False, Holds::True], "1 of 2 checks does not hold."),
         (
             &[Holds::False, Holds::False, Holds::Unknown],
-            "2 of 3 checks do not hold, and 1 cannot be told.",
+            "2 of 3 checks do not hold, and the verdict of 1 is unknown.",
         ),
     ];
     for (holds, sentence) in cases {
@@ -225,16 +228,18 @@ fn what_is_expected_is_as_it_should_be() {
     judgement.checker = "linearizable-all".into();
     experiment.expected = [("linearizable-all".to_owned(), Holds::False)].into();
     let page = html(&experiment);
-    assert!(page.contains("class=\"summary true\"") && page.contains("All is as expected"));
+    assert!(
+        page.contains("class=\"summary true\"") && page.contains("All results are as expected")
+    );
     assert!(page.contains("class=\"verdict false expected\"") && page.contains(", as expected"));
-    assert!(page.contains("class=\"violation expected\"") && !page.contains("What must not be"));
+    assert!(page.contains("class=\"violation expected\"") && !page.contains("<h2>Violations</h2>"));
     assert!(page.contains("<p class=\"about\">First line.</p>") && page.contains("Second.</p>"));
     assert!(page.contains("<td>hello from the program</td>"));
     for expected in [Some(Holds::True), None] {
         let expected = expected.map(|holds| ("linearizable-all".to_owned(), holds));
         experiment.expected = expected.into_iter().collect();
         let page = html(&experiment);
-        assert!(page.contains("class=\"summary false\"") && page.contains("What must not be"));
+        assert!(page.contains("class=\"summary false\"") && page.contains("<h2>Violations</h2>"));
         assert!(!page.contains("violation expected"));
     }
 }

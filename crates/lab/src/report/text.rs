@@ -143,9 +143,9 @@ pub(super) fn seen(outcome: &Outcome) -> String {
 /// How a call ended, as the report names it: the class of its bar, the word beside it.
 pub(super) fn ending(outcome: &Outcome) -> (&'static str, &'static str) {
     match outcome {
-        Outcome::Done(_) => ("done", "done"),
-        Outcome::Refused { .. } => ("refused", "refused"),
-        Outcome::NotDone(_) => ("undone", "not done"),
+        Outcome::Done(_) => ("done", "succeeded"),
+        Outcome::Refused { .. } => ("refused", "rejected"),
+        Outcome::NotDone(_) => ("undone", "not executed"),
         Outcome::Unknown(_) => ("unknown", "unknown"),
     }
 }
