@@ -109,13 +109,13 @@ impl Workload {
         let readers = self.readers.as_ref().map(|readers| readers.clients);
         let counts = [self.clients, readers].into_iter().flatten();
         if { counts }.any(|clients| !(1..=CLIENTS_MAX).contains(&clients)) {
-            return Err(format!("clients are 1 to {CLIENTS_MAX}"));
+            return Err(format!("`clients` must be from 1 to {CLIENTS_MAX}"));
         }
         if self
             .objects
             .is_some_and(|count| !(1..=OBJECTS_MAX).contains(&count))
         {
-            return Err(format!("objects are 1 to {OBJECTS_MAX}"));
+            return Err(format!("`objects` must be from 1 to {OBJECTS_MAX}"));
         }
         let nodes = [
             self.node,
@@ -135,18 +135,25 @@ impl Workload {
         let own = self.kind == SESSIONS || self.kind == FAMILIES;
         let about_families = self.kind == FAMILIES || self.known() == Some(Kind::PrimaryMoves);
         if about_families && !several {
-            return Err("its keys live in several Regions, and the topology has one".to_owned());
+            return Err(
+                "this workload uses multi-Region keys, but the topology has only one Region"
+                    .to_owned(),
+            );
         }
         match (stage, own, self.known()) {
             (Stage::Simulation, true, _) => self.check_own(),
             (Stage::Processes { .. }, true, _) => Err(
-                "these clients are the simulation's own, since only there each knows what every answer must be; choose another kind"
+                "this workload runs only in a simulation, where each client can predict every \
+                 response; use `keyrum lab sim` or choose another kind"
                     .to_owned(),
             ),
             (_, false, Some(_)) => Ok(()),
             (_, false, None) => {
                 let kinds = Kind::ALL.map(Kind::name).join(", ");
-                Err(format!("there is no such kind; there are {kinds}, and in a simulation {SESSIONS} and {FAMILIES}"))
+                Err(format!(
+                    "unknown workload kind; the kinds are {kinds}, and in a simulation also \
+                     {SESSIONS} and {FAMILIES}"
+                ))
             }
         }
     }
@@ -154,13 +161,18 @@ impl Workload {
     fn check_own(&self) -> Result<(), String> {
         if let Some(ReadMode::Local | ReadMode::Eventual) = self.reads {
             return Err(
-                "its clients compare each answer with what they know, so they read linearizably or by lease"
+                "this workload checks every response against the latest state, so `reads` must \
+                 be \"linearizable\" or \"lease\""
                     .to_owned(),
             );
         }
         let further = self.node.is_some() || self.region.is_some();
         if further || self.objects.is_some() || self.readers.is_some() {
-            return Err("its clients choose nodes, Regions and keys themselves: it takes kind, clients and reads".to_owned());
+            return Err(
+                "this workload chooses its own nodes, Regions and keys, so it accepts only \
+                 `kind`, `clients` and `reads`"
+                    .to_owned(),
+            );
         }
         Ok(())
     }

@@ -74,7 +74,7 @@ impl Event {
         }
         if !self.is_raft() && topology.regions().len() < 2 {
             return Err(format!(
-                "the event {self} needs two Regions, and the topology has one"
+                "the event {self} requires two Regions, but the topology has only one"
             ));
         }
         Ok(())
@@ -94,7 +94,7 @@ impl<'de> Deserialize<'de> for Event {
             .find(|event| event.name() == text)
             .ok_or_else(|| {
                 let names = NAMES.map(|(_, name)| name).join(", ");
-                de::Error::custom(format!("there is no event {text:?}; there are {names}"))
+                de::Error::custom(format!("unknown event {text:?}; the events are {names}"))
             })
     }
 }

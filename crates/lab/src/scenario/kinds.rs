@@ -345,25 +345,32 @@ impl FaultKind {
     pub fn check(self, stage: Stage, topology: &Topology) -> Result<(), String> {
         let refused = match (stage, self) {
             (Stage::Simulation, Self::Pause) => {
-                "a simulated node cannot stand still while time goes on; `stall` holds back all that it sends and gets, and `keyrum lab run` pauses processes"
+                "a simulated node cannot be paused; use `stall`, which holds back all of the \
+                 node's traffic, or use `keyrum lab run`, which pauses real processes"
             }
             (Stage::Processes { .. }, Self::ClockOff | Self::ClockJump) => {
-                "processes have the machine's clock, which is not the lab's to move; `keyrum lab sim` does it"
+                "real processes use the system clock, which the lab cannot change; use `keyrum \
+                 lab sim`"
             }
             (stage, Self::LostWrites | Self::TornWrites) => {
                 stage.keeps_unsynced().unwrap_or_default()
             }
             (Stage::Processes { .. }, Self::Repeat | Self::Reorder) => {
-                "between processes TCP takes care that nothing comes twice or out of order; `keyrum lab sim` does it above TCP"
+                "TCP prevents duplicated and reordered messages between real processes; use \
+                 `keyrum lab sim`, which injects this fault above TCP"
             }
             (Stage::Processes { .. }, Self::SnapshotNow | Self::PurgeNow) => {
-                "nodes choose themselves when they take a snapshot; `snapshot_every` has them take more, and `keyrum lab sim` chooses the moment"
+                "real processes decide themselves when to take a snapshot; lower \
+                 `snapshot_every` for more frequent snapshots, or use `keyrum lab sim`, which \
+                 can choose the moment"
             }
             (Stage::Processes { .. }, Self::OldDisk | Self::LostDisk) => {
-                "a process's folder is not the lab's to exchange; `keyrum lab sim` does it"
+                "the lab cannot replace the data directory of a real process; use `keyrum lab \
+                 sim`"
             }
             (Stage::Processes { .. }, Self::DomainKeyTurns) => {
-                "only a simulation turns domain keys; `keyrum domain-key rotate` does it by hand"
+                "only a simulation rotates domain keys as a fault; use `keyrum lab sim`, or run \
+                 `keyrum domain-key rotate` manually"
             }
             (stage, Self::Named(named)) => named.refused(stage),
             _ => "",
@@ -374,7 +381,10 @@ impl FaultKind {
         let (regions, nodes) = (topology.regions().len(), topology.nodes());
         let about_links = self.settings().contains(&Setting::BetweenRegions);
         if about_links && regions == 1 && nodes == 1 {
-            return Err("a node alone has no links to others".to_owned());
+            return Err(
+                "this fault affects links between nodes, but the topology has only one node"
+                    .to_owned(),
+            );
         }
         let needs_nodes = match self {
             Self::Isolate | Self::OneWay | Self::Halves | Self::CutPair | Self::Slow => 2,
@@ -385,7 +395,7 @@ impl FaultKind {
         };
         if nodes < needs_nodes {
             return Err(format!(
-                "it takes {needs_nodes} nodes in a Region, and the topology has {nodes}"
+                "this fault requires {needs_nodes} nodes per Region, but the topology has {nodes}"
             ));
         }
         let between = matches!(
@@ -397,7 +407,9 @@ impl FaultKind {
                 | Self::Named(NamedFault::Away)
         );
         if between && regions < 2 {
-            return Err("it is about Regions, and the topology has one".to_owned());
+            return Err(
+                "this fault requires two Regions, but the topology has only one".to_owned(),
+            );
         }
         Ok(())
     }
@@ -436,7 +448,7 @@ impl FaultPlan {
             let names = ["kind", "at", "region"].map(str::to_owned).into_iter();
             let names = names.chain(takes.iter().map(Setting::to_string));
             return Err(format!(
-                "it takes no `{wrong}`; it takes {}, when",
+                "this fault does not accept `{wrong}`; its settings are {}, when",
                 names.collect::<Vec<_>>().join(", ")
             ));
         }
@@ -451,24 +463,28 @@ impl FaultPlan {
         ];
         let needed = needed.into_iter().filter(|setting| takes.contains(setting));
         if let Some(missing) = { needed }.find(|setting| !given.contains(setting)) {
-            return Err(format!("it needs `{missing}`"));
+            return Err(format!("this fault requires `{missing}`"));
         }
         if self
             .percent
             .is_some_and(|percent| !(1..=100).contains(&percent))
         {
-            return Err("percent is 1 to 100".to_owned());
+            return Err("`percent` must be from 1 to 100".to_owned());
         }
         if kind == FaultKind::OneWay
             && !matches!(self.direction, Some(d) if d != super::Direction::Both)
         {
-            return Err("it needs `direction`, \"in\" or \"out\"".to_owned());
+            return Err("this fault requires `direction` to be \"in\" or \"out\"".to_owned());
         }
         if self.client.is_some_and(|client| !(1..=3).contains(&client)) {
-            return Err("hosts of clients are numbered from 1 to 3".to_owned());
+            return Err("`client` must be from 1 to 3, the number of a client host".to_owned());
         }
         if self.between_regions == Some(true) && self.node.is_some() {
-            return Err("`node` names a node's links inside its Region, `between_regions` those between Regions: one of them".to_owned());
+            return Err(
+                "`node` selects a node's links inside its Region, and `between_regions` selects \
+                 the links between Regions; set only one of them"
+                    .to_owned(),
+            );
         }
         Ok(())
     }
@@ -487,7 +503,7 @@ impl<'de> Deserialize<'de> for FaultKind {
         found.map(|(kind, ..)| *kind).ok_or_else(|| {
             let names = TABLE.map(|(_, name, _)| name);
             de::Error::custom(format!(
-                "there is no kind of fault {text:?}; there are {}",
+                "unknown fault kind {text:?}; the kinds are {}",
                 names.join(", ")
             ))
         })

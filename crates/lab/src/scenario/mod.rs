@@ -105,7 +105,7 @@ struct Interval(#[serde(deserialize_with = "time")] Duration);
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(
     untagged,
-    expecting = "regions are a number from 1 to 3, or a list of names"
+    expecting = "`regions` must be a number from 1 to 3, or a list of Region names"
 )]
 enum Regions {
     Count(usize),
@@ -129,7 +129,7 @@ pub struct Random {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(
     untagged,
-    expecting = "events are \"all\" or a list of events, such as [\"vote-won\"]"
+    expecting = "`events` must be \"all\" or a list of events, such as [\"vote-won\"]"
 )]
 enum RandomEvents {
     All(AllKinds),
@@ -137,7 +137,10 @@ enum RandomEvents {
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(untagged, expecting = "kinds are \"all\" or a list of kinds of faults")]
+#[serde(
+    untagged,
+    expecting = "`kinds` must be \"all\" or a list of fault kinds"
+)]
 enum RandomKinds {
     All(AllKinds),
     Some(Vec<FaultKind>),
@@ -288,11 +291,14 @@ impl Stage {
         match self {
             Self::Simulation | Self::Processes { power_loss: true } => None,
             Self::Processes { power_loss: false } if here => Some(
-                "what a killed process had written the kernel still writes; to lose it, `cargo build --package keyrum-powerloss` makes a library \
-                 (target/debug/libkeyrum_powerloss.so) that undoes it, and `keyrum lab run --power-loss LIBRARY` starts the nodes with it; or use `keyrum lab sim`",
+                "the kernel still flushes the unsynced writes of a killed process. To discard \
+                 them, build the power-loss library with `cargo build --package \
+                 keyrum-powerloss` (target/debug/libkeyrum_powerloss.so) and pass it to `keyrum \
+                 lab run --power-loss LIBRARY`, or use `keyrum lab sim`",
             ),
             Self::Processes { power_loss: false } => Some(
-                "what a killed process had written the kernel still writes, and only on Linux with glibc there is a library that undoes it; use `keyrum lab sim`",
+                "the kernel still flushes the unsynced writes of a killed process, and the \
+                 library that discards them requires Linux with glibc; use `keyrum lab sim`",
             ),
         }
     }
@@ -302,7 +308,8 @@ impl Stage {
 #[derive(Debug, thiserror::Error)]
 pub enum ScenarioError {
     /// The file cannot be read.
-    #[error("cannot read the scenario {}: {cause}; name an existing one, such as cluster-config/experiments/all-faults.toml", file.display())]
+    #[error("cannot read the scenario {}: {cause}; specify an existing file, such as \
+         cluster-config/experiments/all-faults.toml", file.display())]
     Unreadable {
         /// Which file.
         file: PathBuf,
@@ -398,7 +405,7 @@ impl Scenario {
     fn check(&self, stage: Stage) -> Result<(), Wrong> {
         if !MINUTES.contains(self.minutes.get_ref()) {
             let (least, most) = (MINUTES.start(), MINUTES.end());
-            let what = format!("minutes are from {least} to {most}");
+            let what = format!("`minutes` must be from {least} to {most}");
             return Err((self.minutes.span().start, what));
         }
         self.topology.check(stage)?;
@@ -428,18 +435,25 @@ impl Scenario {
         let ends = fault.at + fault.lasts.unwrap_or_default();
         if ends >= whole {
             return Err(format!(
-                "it ends {} s after the clients began, and the run lasts {} s; faults end before",
+                "this fault ends {} s after the clients start, but the run lasts only {} s; make \
+                 the fault end earlier or increase `minutes`",
                 ends.as_secs_f64(),
                 whole.as_secs_f64()
             ));
         }
         let between = fault.between_regions == Some(true);
         if between && self.topology.regions().len() < 2 {
-            return Err("there is one Region, and so nothing between Regions".to_owned());
+            return Err(
+                "`between_regions` requires two Regions, but the topology has only one".to_owned(),
+            );
         }
         let about_links = fault.kind.settings().contains(&Setting::BetweenRegions);
         if about_links && !between && self.topology.nodes() < 2 {
-            return Err("a node alone in its Region has links to other Regions only; say between_regions = true".to_owned());
+            return Err(
+                "each Region has only one node, so the only links are between Regions; set \
+                 `between_regions = true`"
+                    .to_owned(),
+            );
         }
         self.check_region(fault.region.as_deref())?;
         self.check_region(fault.to.as_deref())?;
@@ -450,20 +464,25 @@ impl Scenario {
         }
         let follows_event = fault.when.is_some() && fault.region.is_none() && regions.len() > 1;
         if fault.to.as_deref() == Some(hit) && !follows_event {
-            return Err(format!("{hit} cannot be cut off from itself"));
+            return Err(format!(
+                "{hit} cannot be partitioned from itself; set `to` to another Region"
+            ));
         }
         if fault.kind == FaultKind::CutCourier && fault.to.is_none() {
-            return Err("it needs `to`, the other Region".to_owned());
+            return Err("this fault requires `to`, the destination Region".to_owned());
         }
         if let Some(event) = fault.when {
             event.check(stage, &self.topology)?;
             if fault.kind == FaultKind::Named(NamedFault::CertificatesEnd) {
-                return Err("certificates expire at a fixed time, so it takes no `when`".to_owned());
+                return Err(
+                    "certificates expire at a fixed time, so this fault does not accept `when`"
+                        .to_owned(),
+                );
             }
         }
         let loses = !matches!(fault.unsynced, None | Some(Unsynced::Kept));
         if let Some(why) = stage.keeps_unsynced().filter(|_| loses) {
-            return Err(format!("`unsynced` other than \"kept\": {why}"));
+            return Err(format!("`unsynced` must be \"kept\" here: {why}"));
         }
         if let Some(NodeChoice::Number(0)) = fault.node {
             return Err("nodes are numbered from 1".to_owned());
@@ -570,31 +589,39 @@ impl Topology {
             Regions::Names(names) => names.len(),
         };
         if !(1..=REGIONS_MAX).contains(&count) {
-            return Err((at, format!("there are 1 to {REGIONS_MAX} Regions")));
+            return Err((
+                at,
+                format!("the topology must have 1 to {REGIONS_MAX} Regions"),
+            ));
         }
         for (nth, name) in names.iter().enumerate() {
             if name.parse::<Region>().is_err() {
-                return Err((at, format!("{name:?} is no name of a Region")));
+                return Err((
+                    at,
+                    format!("{name:?} is not a valid Region name; use a name such as us-east-1"),
+                ));
             }
             if names[..nth].contains(name) {
-                return Err((at, format!("Region {name} is named twice")));
+                return Err((at, format!("Region {name} is listed twice")));
             }
         }
         if stage == Stage::Simulation && names[..] != REGIONS[..count] {
             let what = format!(
-                "a simulation has these Regions, in this order: {}; name the first ones, or say how many",
+                "a simulation uses these Regions, in this order: {}; set `regions` to the start \
+                 of this list, or to a number",
                 REGIONS.join(", ")
             );
             return Err((at, what));
         }
         if !(1..=NODES_MAX).contains(&self.nodes()) {
-            let what = format!("a Region has 1 to {NODES_MAX} nodes");
+            let what = format!("a Region must have 1 to {NODES_MAX} nodes");
             return Err((self.nodes.span().start, what));
         }
         match &self.snapshot_every {
-            Some(every) if *every.get_ref() == 0 => {
-                Err((every.span().start, "snapshot_every is 1 or more".to_owned()))
-            }
+            Some(every) if *every.get_ref() == 0 => Err((
+                every.span().start,
+                "`snapshot_every` must be at least 1".to_owned(),
+            )),
             Some(_) | None => Ok(()),
         }
     }
@@ -659,7 +686,7 @@ impl Random {
             return match &self.events_per_minute {
                 Some(rate) => Err((
                     rate.span().start,
-                    "events_per_minute needs `events`".to_owned(),
+                    "`events_per_minute` requires `events`".to_owned(),
                 )),
                 None => Ok(()),
             };
@@ -667,7 +694,7 @@ impl Random {
         let at = events.span().start;
         if let RandomEvents::Some(events) = events.get_ref() {
             if events.is_empty() {
-                return Err((at, "`events` needs at least one event".to_owned()));
+                return Err((at, "`events` must list at least one event".to_owned()));
             }
             for event in events {
                 event.check(stage, topology).map_err(|what| (at, what))?;
@@ -678,7 +705,8 @@ impl Random {
             .into_iter()
             .any(FaultKind::lasts)
         {
-            let what = "events trigger faults that have a duration, and `kinds` has none";
+            let what = "`events` can trigger only faults that have a duration, and `kinds` lists no \
+                 such fault";
             return Err((at, what.to_owned()));
         }
         Ok(())
@@ -688,13 +716,15 @@ impl Random {
         let at = self.kinds.span().start;
         if let RandomKinds::Some(kinds) = self.kinds.get_ref() {
             if kinds.is_empty() {
-                let what = "kinds name at least one; without [random] no fault comes by chance";
+                let what = "`kinds` must list at least one fault kind; to disable random faults, remove \
+                     [random]";
                 return Err((at, what.to_owned()));
             }
             for kind in kinds {
                 if let FaultKind::Named(_) = kind {
                     let what = format!(
-                        "fault {kind}: it does not come by chance; give it a time, in a [[fault]]"
+                        "fault {kind}: this fault cannot be injected at random; schedule it in a \
+                         [[fault]] table"
                     );
                     return Err((at, what));
                 }
@@ -709,7 +739,7 @@ impl Random {
             if let Some(rate) = rate
                 && !(*rate.get_ref() > 0.0 && *rate.get_ref() <= PER_MINUTE_MAX)
             {
-                let what = format!("{name} is more than 0 and at most {PER_MINUTE_MAX}");
+                let what = format!("`{name}` must be greater than 0 and at most {PER_MINUTE_MAX}");
                 return Err((rate.span().start, what));
             }
         }
@@ -731,7 +761,11 @@ fn all_regions() -> Spanned<Regions> {
 
 fn time<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
     let text = String::deserialize(from)?;
-    let wrong = |_| de::Error::custom(format!("{text:?} is no time; write 500ms, 10s or 2m"));
+    let wrong = |_| {
+        de::Error::custom(format!(
+            "{text:?} is not a valid duration; use a value such as 500ms, 10s or 2m"
+        ))
+    };
     humantime::parse_duration(&text).map_err(wrong)
 }
 
@@ -756,7 +790,8 @@ impl<'de> Deserialize<'de> for Offset {
             Some(ms) if text.starts_with('-') => Ok(Self(-ms)),
             Some(ms) => Ok(Self(ms)),
             None => Err(de::Error::custom(format!(
-                "{text:?} is no offset of a clock; write 500ms or 1h, or -5s for a clock that is behind"
+                "{text:?} is not a valid clock offset; use a value such as 500ms or 1h, or -5s \
+                 for a clock that is behind"
             ))),
         }
     }

@@ -51,19 +51,24 @@ impl NamedFault {
         match (stage, self) {
             (Stage::Simulation, _) | (_, Self::Answer) => "",
             (_, Self::ClockDrift) => {
-                "processes have the machine's clock, which is not the lab's to move; `keyrum lab sim` does it"
+                "real processes use the system clock, which the lab cannot change; use `keyrum \
+                 lab sim`"
             }
             (_, Self::HalfOpen) => {
-                "between processes TCP sends again what a cut took; `keyrum lab sim` does it below TCP"
+                "between real processes, TCP retransmits the data that a partition drops; use \
+                 `keyrum lab sim`, which injects this fault below TCP"
             }
             (_, Self::SecondStart) => {
-                "a process's folder is not the lab's to share; `keyrum lab sim` does it"
+                "the lab cannot start a second node on the data directory of a real process; use \
+                 `keyrum lab sim`"
             }
             (_, Self::Away) => {
-                "`sever` and `time-passes` together do it with processes; `keyrum lab sim` has it as one fault"
+                "with real processes, combine `sever` and `time-passes` instead; only `keyrum \
+                 lab sim` supports this as a single fault"
             }
             (_, Self::CertificatesEnd) => {
-                "certificates of processes last for days; `keyrum lab sim` has some that end in the middle"
+                "the certificates of real processes are valid for days; use `keyrum lab sim`, \
+                 whose certificates can expire during a run"
             }
         }
     }
@@ -80,11 +85,16 @@ impl NamedFault {
 impl FaultPlan {
     /// What an `answer` does to calls of a Region, fixed by a seed.
     pub fn answers(&self, region: &str, seed: u64) -> Result<AnswerFault, String> {
-        let answer = self.answer.as_deref().ok_or("it needs `answer`")?;
+        let answer = self
+            .answer
+            .as_deref()
+            .ok_or("this fault requires `answer`")?;
         let slow = answer.strip_prefix("slow=").map(humantime::parse_duration);
         let answer = match slow {
             Some(Ok(by)) => Answer::SlowMs(millis(by)),
-            Some(Err(error)) => return Err(format!("{answer:?}: {error}")),
+            Some(Err(error)) => {
+                return Err(format!("invalid duration in `answer` {answer:?}: {error}"));
+            }
             None if answer == "silence" => Answer::Silence,
             None => Answer::Error(answer.to_owned()),
         };
@@ -92,7 +102,11 @@ impl FaultPlan {
             answer,
             after_change: self.after_change.unwrap_or(false),
             operations: self.operations.clone().unwrap_or_default(),
-            region: Some(region.parse().map_err(|_| "there is no such Region")?),
+            region: Some(
+                region
+                    .parse()
+                    .map_err(|_| "`region` is not a valid Region name")?,
+            ),
             key: None,
             caller: None,
             share: self.percent.unwrap_or(100) as f64 / 100.0,

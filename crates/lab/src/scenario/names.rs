@@ -30,7 +30,7 @@ pub(super) fn settle(
     };
     match (&*region, its) {
         (Some(said), Some(its)) if *said != its => Err(format!(
-            "its node is in {its}, and its region is {said}; leave one of them out"
+            "`node` names a node in {its}, but `region` is {said}; remove one of the two Regions"
         )),
         (_, its) => {
             *region = its.or_else(|| region.take());
@@ -55,8 +55,8 @@ impl<'de> Deserialize<'de> for Named {
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str(
-                    "\"leader\", \"follower\" or the number of a node, or one with its Region, such as \
-                     \"us-east-1/leader\"",
+                    "\"leader\", \"follower\" or a node number, optionally with a Region, such \
+                     as \"us-east-1/leader\"",
                 )
             }
 

@@ -131,11 +131,11 @@ fn mistakes_are_told_with_their_line() {
             3,
             "unknown field `colour`, expected one of `title`",
         ),
-        ("[topology]\nregions = 4", 4, "there are 1 to 3 Regions"),
+        ("[topology]\nregions = 4", 4, "must have 1 to 3 Regions"),
         (
             "[topology]\nregions = \"three\"",
             4,
-            "a number from 1 to 3, or a list of names",
+            "a number from 1 to 3, or a list of Region names",
         ),
         (
             "[topology]\nregions = [\"eu-west-1\"]",
@@ -145,64 +145,72 @@ fn mistakes_are_told_with_their_line() {
         (
             "[topology]\nregions = [\"us-east-1\", \"us-east-1\"]",
             4,
-            "named twice",
+            "listed twice",
         ),
         (
             "[topology]\nregions = [\"nowhere\"]",
             4,
-            "\"nowhere\" is no name of a Region",
+            "\"nowhere\" is not a valid Region name",
         ),
-        ("[topology]\nnodes = 0", 4, "a Region has 1 to 5 nodes"),
-        ("[topology]\nnodes = 6", 4, "a Region has 1 to 5 nodes"),
+        (
+            "[topology]\nnodes = 0",
+            4,
+            "a Region must have 1 to 5 nodes",
+        ),
+        (
+            "[topology]\nnodes = 6",
+            4,
+            "a Region must have 1 to 5 nodes",
+        ),
         (
             "[topology]\nsnapshot_every = 0",
             4,
-            "snapshot_every is 1 or more",
+            "`snapshot_every` must be at least 1",
         ),
         (
             "[random]\nkinds = []\nper_minute = 1",
             4,
-            "kinds name at least one",
+            "`kinds` must list at least one",
         ),
         (
             "[random]\nkinds = \"most\"\nper_minute = 1",
             4,
-            "kinds are \"all\" or a list of kinds of faults",
+            "`kinds` must be \"all\" or a list of fault kinds",
         ),
         (
             "[random]\nkinds = [\"ring\"]\nper_minute = 1",
             4,
-            "fault ring: it takes 4 nodes in a Region, and the topology has 3",
+            "fault ring: this fault requires 4 nodes per Region, but the topology has 3",
         ),
         (
             "[random]\nkinds = \"all\"\nper_minute = 0",
             5,
-            "more than 0 and at most 600",
+            "greater than 0 and at most 600",
         ),
         (
             "[[workload]]\nkind = \"dances\"",
             3,
-            "workload dances: there is no such kind; there are key-lifecycle, ",
+            "workload dances: unknown workload kind; the kinds are key-lifecycle, ",
         ),
         (
             "[[workload]]\nkind = \"sessions\"\nclients = 0",
             3,
-            "clients are 1 to 1000",
+            "`clients` must be from 1 to 1000",
         ),
         (
             "[[workload]]\nkind = \"lists\"\nobjects = 0",
             3,
-            "objects are 1 to 1000",
+            "`objects` must be from 1 to 1000",
         ),
         (
             "[[workload]]\nkind = \"sessions\"\nreads = \"local\"",
             3,
-            "they read linearizably or by lease",
+            "`reads` must be \"linearizable\" or \"lease\"",
         ),
         (
             "[[workload]]\nkind = \"sessions\"\nnode = 1",
             3,
-            "it takes kind, clients and reads",
+            "accepts only `kind`, `clients` and `reads`",
         ),
         (
             "[[workload]]\nkind = \"lists\"\nnode = 4",
@@ -217,7 +225,7 @@ fn mistakes_are_told_with_their_line() {
         (
             "[[workload]]\nkind = \"families\"\n[topology]\nregions = 1",
             3,
-            "the topology has one",
+            "the topology has only one Region",
         ),
         (
             "[[expect]]\nchecker = \"c\"\nverdict = \"maybe\"",
@@ -240,14 +248,14 @@ fn mistakes_are_told_with_their_line() {
     assert!(words.contains("line 2: "), "{words}");
     let words = parse("title = \"t\"\nminutes = 0.0", Stage::Simulation).unwrap_err();
     assert!(
-        words.contains("line 2: minutes are from 0.05 to 1440"),
+        words.contains("line 2: `minutes` must be from 0.05 to 1440"),
         "{words}"
     );
     let words = parse("about = \"\"", Stage::Simulation).unwrap_err();
     assert!(words.contains("missing field `title`"), "{words}");
     let missing = Scenario::load(Path::new("no/such.toml"), Stage::Simulation).unwrap_err();
     assert!(
-        missing.to_string().contains("name an existing one"),
+        missing.to_string().contains("specify an existing file"),
         "{missing}"
     );
 }
@@ -258,21 +266,24 @@ fn wrong_faults_are_told() {
     for (settings, part) in [
         (
             "kind = \"meteor\"",
-            "there is no kind of fault \"meteor\"; there are crash, blackout, ",
+            "unknown fault kind \"meteor\"; the kinds are crash, blackout, ",
         ),
-        ("kind = \"crash\"", "fault crash: it needs `for`"),
+        ("kind = \"crash\"", "fault crash: this fault requires `for`"),
         (
             "kind = \"crash\"\nfor = \"soon\"",
-            "\"soon\" is no time; write 500ms, 10s or 2m",
+            "\"soon\" is not a valid duration; use a value such as 500ms, 10s or 2m",
         ),
         (
             "kind = \"crash\"\nfor = \"2s\"\npercent = 3",
-            "fault crash: it takes no `percent`; it takes kind, at, region, for, node, unsynced",
+            "fault crash: this fault does not accept `percent`; its settings are kind, at, region, for, node, unsynced",
         ),
-        ("kind = \"crash\"\nfor = \"55s\"", "faults end before"),
+        (
+            "kind = \"crash\"\nfor = \"55s\"",
+            "make the fault end earlier",
+        ),
         (
             "kind = \"crash\"\nfor = \"2s\"\nnode = \"any\"",
-            "\"leader\", \"follower\" or the number of a node",
+            "\"leader\", \"follower\" or a node number",
         ),
         (
             "kind = \"crash\"\nfor = \"2s\"\nnode = 0",
@@ -288,42 +299,57 @@ fn wrong_faults_are_told() {
         ),
         (
             "kind = \"pause\"\nfor = \"2s\"",
-            "`stall` holds back all that it sends and gets",
+            "`stall`, which holds back all of the node's traffic",
         ),
         (
             "kind = \"one-way\"\nfor = \"2s\"",
-            "it needs `direction`, \"in\" or \"out\"",
+            "this fault requires `direction` to be \"in\" or \"out\"",
         ),
-        ("kind = \"ring\"\nfor = \"2s\"", "it takes 4 nodes"),
-        ("kind = \"lose\"\nfor = \"2s\"", "it needs `percent`"),
+        (
+            "kind = \"ring\"\nfor = \"2s\"",
+            "this fault requires 4 nodes",
+        ),
+        (
+            "kind = \"lose\"\nfor = \"2s\"",
+            "this fault requires `percent`",
+        ),
         (
             "kind = \"lose\"\nfor = \"2s\"\npercent = 101",
-            "percent is 1 to 100",
+            "`percent` must be from 1 to 100",
         ),
         (
             "kind = \"lose\"\nfor = \"2s\"\npercent = 9\nnode = 1\nbetween_regions = true",
-            "one of them",
+            "set only one of them",
         ),
-        ("kind = \"slow\"\nfor = \"2s\"", "it needs `latency`"),
-        ("kind = \"clock-off\"\nfor = \"2s\"", "it needs `by`"),
+        (
+            "kind = \"slow\"\nfor = \"2s\"",
+            "this fault requires `latency`",
+        ),
+        (
+            "kind = \"clock-off\"\nfor = \"2s\"",
+            "this fault requires `by`",
+        ),
         (
             "kind = \"clock-off\"\nfor = \"2s\"\nby = \"5\"",
-            "\"5\" is no offset of a clock",
+            "\"5\" is not a valid clock offset",
         ),
         (
             "kind = \"cut-client\"\nfor = \"2s\"\nclient = 4",
-            "numbered from 1 to 3",
+            "`client` must be from 1 to 3",
         ),
         (
             "kind = \"cut-courier\"\nfor = \"2s\"",
-            "it needs `to`, the other Region",
+            "this fault requires `to`, the destination Region",
         ),
         (
             "kind = \"sever\"\nfor = \"2s\"\nto = \"us-east-1\"",
-            "us-east-1 cannot be cut off from itself",
+            "us-east-1 cannot be partitioned from itself",
         ),
-        ("kind = \"member-added\"\nfor = \"2s\"", "it takes no `for`"),
-        ("kind = \"time-passes\"", "it needs `days`"),
+        (
+            "kind = \"member-added\"\nfor = \"2s\"",
+            "this fault does not accept `for`",
+        ),
+        ("kind = \"time-passes\"", "this fault requires `days`"),
     ] {
         let words = fault(settings).unwrap_err();
         assert!(words.contains("s.toml, line "), "{settings}: {words}");
@@ -333,15 +359,15 @@ fn wrong_faults_are_told() {
     for (settings, part) in [
         (
             "kind = \"isolate\"",
-            "it takes 2 nodes in a Region, and the topology has 1",
+            "this fault requires 2 nodes per Region, but the topology has 1",
         ),
         (
             "kind = \"sever\"",
-            "it is about Regions, and the topology has one",
+            "requires two Regions, but the topology has only one",
         ),
         (
             "kind = \"repeat\"\npercent = 9",
-            "a node alone has no links",
+            "affects links between nodes, but the topology has only one node",
         ),
     ] {
         let words = with(&format!("{one}{settings}")).unwrap_err();
@@ -396,7 +422,7 @@ fn each_stage_takes_what_it_can_play() {
         assert!(parse(&text, WITHOUT_POWER).is_ok(), "{loses}");
         let words = parse(&text, PROCESSES).unwrap_err();
         assert!(
-            words.contains("what a killed process had written"),
+            words.contains("unsynced writes of a killed process"),
             "{words}"
         );
         if cfg!(all(target_os = "linux", target_env = "gnu")) {
@@ -495,29 +521,33 @@ fn triggers_rates_and_timing_are_validated() {
     let lasting = "[[fault]]\nat = \"1s\"\nfor = \"1s\"\n";
     let topology = "[topology]\n";
     for (table, settings, part) in [
-        (lasting, "kind = 'crash'\nwhen = 'x'", "there are vote-won"),
+        (
+            lasting,
+            "kind = 'crash'\nwhen = 'x'",
+            "the events are vote-won",
+        ),
         (
             lasting,
             "kind = 'certificates-end'\nwhen = 'vote-won'",
-            "takes no `when`",
+            "does not accept `when`",
         ),
         (
             lasting,
             "kind = 'crash'\nwhen = 'primary-reserved'\n[topology]\nregions = 1",
-            "needs two Regions",
+            "requires two Regions",
         ),
-        (lasting, "kind = 'bandwidth'", "needs `rate`"),
+        (lasting, "kind = 'bandwidth'", "requires `rate`"),
         (
             lasting,
             "kind = 'bandwidth'\nrate = '1MB'",
             "bits per second",
         ),
         (random, "events = []", "at least one event"),
-        (random, "events_per_minute = 1", "needs `events`"),
+        (random, "events_per_minute = 1", "requires `events`"),
         (
             random,
             "events = 'all'\nevents_per_minute = 0",
-            "more than 0",
+            "greater than 0",
         ),
         (topology, "heartbeat = '1s'", "line 4: the heartbeat"),
         (topology, "election_timeout = '1ms'", "line 4: the election"),
