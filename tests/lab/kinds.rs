@@ -115,7 +115,7 @@ fn play(wanted: &[(FaultKind, Vec<Setting>)], regions: &[String], lasts_ms: usiz
     let head = HEAD.replace("MINUTES", &format!("{:.3}", seconds / 60.0));
     let (output, experiment, _) = run(&(head + &faults), &[]);
     let said = words(&output.stderr);
-    assert!(!said.contains("does not take effect"), "{said}");
+    assert!(!said.contains("could not inject"), "{said}");
     let mut told: Vec<&str> = experiment.faults.iter().map(|fault| &*fault.kind).collect();
     let mut wanted: Vec<&str> = wanted.iter().map(|(kind, _)| kind.name()).collect();
     // One that has to wait lets others go first.

@@ -121,7 +121,7 @@ fn refused(folder: &Path, alone: bool) -> String {
     let said = words(&stderr);
     assert_eq!(status.code(), Some(1), "{said}");
     assert!(said.starts_with("keyrum: --packets: "), "{said}");
-    let instead = "nothing was started; without --packets the nodes";
+    let instead = "nothing was started. Alternatively, run without --packets";
     assert!(said.contains(instead), "{said}");
     assert!(stdout.is_empty() && !kept.exists(), "{said}");
     said
@@ -139,7 +139,7 @@ fn what_is_missing_is_said_before_anything_is_started() {
     };
     let said = refused(folder.path(), true);
     assert!(
-        said.contains("it takes unshare (package util-linux)"),
+        said.contains("install unshare (package util-linux)"),
         "{said}"
     );
 
@@ -147,7 +147,9 @@ fn what_is_missing_is_said_before_anything_is_started() {
     if allowed() {
         let said = refused(folder.path(), false);
         assert!(
-            said.contains("nft add table ip keyrum` says: no such protocol."),
+            said.contains(
+                "nft add table ip keyrum` failed in the network namespace: no such protocol."
+            ),
             "{said}"
         );
     }
@@ -155,7 +157,7 @@ fn what_is_missing_is_said_before_anything_is_started() {
     program("unshare", "echo 'unshare: not permitted' >&2; exit 1");
     let said = refused(folder.path(), true);
     assert!(
-        said.contains("of one's own (unshare: not permitted)"),
+        said.contains("cannot create a network namespace (unshare: not permitted)"),
         "{said}"
     );
     program(
@@ -163,5 +165,8 @@ fn what_is_missing_is_said_before_anything_is_started() {
         "while [ \"$1\" != -- ]; do shift; done; shift; exec \"$@\"",
     );
     let said = refused(folder.path(), true);
-    assert!(said.contains("unshare led to no other network"), "{said}");
+    assert!(
+        said.contains("unshare did not create a new network namespace"),
+        "{said}"
+    );
 }

@@ -92,7 +92,7 @@ fn without_the_library_a_power_loss_is_refused() {
         let output = output.unwrap();
         assert_eq!(output.status.code(), Some(1), "{output:?}");
         let told = words(&output.stderr);
-        assert!(!told.contains("starts 3 nodes"), "{told}");
+        assert!(!told.contains("starting 3 nodes"), "{told}");
         assert!(
             told.contains("cargo build --package keyrum-powerloss"),
             "{told}"
@@ -101,7 +101,9 @@ fn without_the_library_a_power_loss_is_refused() {
     };
     assert!(lab(&[]).contains("--power-loss LIBRARY"));
     assert!(lab(&["--power-loss", "no-such.so"]).contains("no-such.so"));
-    assert!(lab(&["--power-loss", keyrum().to_str().unwrap()]).contains("not the library"));
+    assert!(
+        lab(&["--power-loss", keyrum().to_str().unwrap()]).contains("not the power-loss library")
+    );
 
     // Nor does any other cluster lose writes.
     let config = folder.path().join("topology.toml");

@@ -44,12 +44,12 @@ fn what_a_program_does_and_leaves_behind_is_told() {
     let told = words(&output.stdout);
     assert!(output.status.success(), "{told} {}", words(&output.stderr));
     assert!(
-        told.contains("there are two where the client knows one"),
+        told.contains("two exist and the client knows of only one"),
         "{told}"
     );
     let outcomes: Vec<_> = experiment.calls.iter().map(|call| &call.outcome).collect();
     assert!(
-        matches!(outcomes[..2], [Outcome::Unknown(why), Outcome::Done(_)] if why == "its client gave up"),
+        matches!(outcomes[..2], [Outcome::Unknown(why), Outcome::Done(_)] if why == "the client closed the connection before the response"),
         "{outcomes:?}"
     );
     let mut faults: Vec<_> = experiment.faults.iter().map(|fault| &*fault.kind).collect();
@@ -75,7 +75,10 @@ fn nobody_passes_who_did_nothing() {
     let (output, experiment, _) = run(ONE_NODE, &["--", "true"]);
     let told = words(&output.stdout);
     assert_eq!(output.status.code(), Some(1), "{told}");
-    assert!(told.contains("made no call through the lab"), "{told}");
+    assert!(
+        told.contains("made no calls to the lab's endpoint"),
+        "{told}"
+    );
     assert!(told.contains("AWS_ENDPOINT_URL"), "{told}");
     assert!(experiment.ended_us < 3_000_000, "it waited for nothing");
 
@@ -85,7 +88,7 @@ fn nobody_passes_who_did_nothing() {
     let told = words(&output.stdout);
     assert_eq!(output.status.code(), Some(1), "{told}");
     assert!(
-        told.contains("still ran 100ms after the last fault"),
+        told.contains("was still running 100ms after the last fault"),
         "{told}"
     );
     assert_eq!(experiment.calls.len(), 1);
@@ -119,7 +122,7 @@ fn several_seeds_are_played() {
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(told.contains("seed 4 passed\n"), "{told}");
     assert!(
-        told.contains("again: keyrum lab run one.toml --seed 5 -- bash"),
+        told.contains("replay: keyrum lab run one.toml --seed 5 -- bash"),
         "{told}"
     );
     assert!(
@@ -135,7 +138,7 @@ fn several_seeds_are_played() {
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(said.contains("--report none/page.html: "), "{said}");
     assert!(
-        said.contains("nothing was started") && !said.contains("starts 1"),
+        said.contains("nothing was started") && !said.contains("starting 1"),
         "{said}"
     );
 }

@@ -91,7 +91,10 @@ fn a_deposed_leader_gives_stale_reads() {
     let (output, ..) = run(wrong, &[]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let told = words(&output.stdout);
-    assert!(told.contains("expected false, is true"), "{told}");
+    assert!(
+        told.contains("expected the verdict false, but it is true"),
+        "{told}"
+    );
 }
 
 /// Catches a program whose calls are not noted, that does not find the endpoint, whose credentials are
@@ -117,7 +120,7 @@ fn a_program_is_the_workload() {
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let told = words(&output.stdout);
     assert!(
-        told.contains("the program ended with exit status: 3"),
+        told.contains("the application failed (exit status: 3)"),
         "{told}"
     );
 }
@@ -155,7 +158,10 @@ fn logs_tell_how_many_primaries_there_were() {
     let reigns = steps.filter(|step| matches!(step.what, Logged::Primary(_)));
     assert!(reigns.count() > 2, "no primary moved");
     let told = words(&output.stdout);
-    assert!(told.contains("by the logs of 2 Regions"), "{told}");
+    assert!(
+        told.contains("according to the logs of 2 Regions"),
+        "{told}"
+    );
 }
 
 /// Catches an interrupt that leaves nodes behind, or is taken for a verdict.

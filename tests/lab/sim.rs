@@ -50,7 +50,7 @@ fn a_sweep_is_what_its_seeds_are() {
     assert_eq!(all["figures"]["calls"], calls);
     let sum = words(&many.stderr);
     assert!(sum.starts_with("3 seeds: 3 passed, none failed\n"), "{sum}");
-    assert!(sum.contains(&format!("calls: {calls},")), "{sum}");
+    assert!(sum.contains(&format!("calls: {calls} in total,")), "{sum}");
 }
 
 /// A sweep over long runs, and the first of those.
@@ -84,10 +84,10 @@ async fn a_run_that_breaks_off_is_told() {
     assert!(words(&output.stdout).starts_with(sum), "{output:?}");
     let told = words(&output.stderr);
     assert!(
-        told.starts_with("seed 1 gave no verdict (signal: 9"),
+        told.starts_with("seed 1 ended without a verdict (signal: 9"),
         "{told}"
     );
-    let again = "again: keyrum lab sim --seed 1 --regions 1 --minutes 600\n";
+    let again = "replay: keyrum lab sim --seed 1 --regions 1 --minutes 600\n";
     assert!(told.contains(again), "{told}");
 }
 

@@ -88,7 +88,7 @@ impl TryFrom<u8> for Carries {
 
     fn try_from(number: u8) -> Result<Self, String> {
         let known = Self::ALL.get(usize::from(number)).copied();
-        known.ok_or_else(|| format!("no message carries {number}"))
+        known.ok_or_else(|| format!("{number} is not a known message type"))
     }
 }
 

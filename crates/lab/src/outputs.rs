@@ -54,7 +54,9 @@ impl Outputs {
 
 fn check(file: &Path) -> Result<(), String> {
     match fs::metadata(file) {
-        Ok(there) if there.is_dir() => return Err("it is a folder; name a file".to_owned()),
+        Ok(there) if there.is_dir() => {
+            return Err("the path is a directory; specify a file".to_owned());
+        }
         // A pipe or a terminal.
         Ok(there) if !there.is_file() => return Ok(()),
         _ => {}
@@ -97,7 +99,13 @@ mod tests {
             said.starts_with("--report ") && said.ends_with("nothing was started"),
             "{said}"
         );
-        assert!(at("").check().unwrap_err().to_string().contains("a folder"));
+        assert!(
+            at("")
+                .check()
+                .unwrap_err()
+                .to_string()
+                .contains("a directory")
+        );
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
         let numbered = at("a.b.html").of_seed(7).report.unwrap();
         assert_eq!(numbered, folder.path().join("a.b-7.html"));

@@ -146,7 +146,10 @@ pub async fn play(args: &LabRun) -> Result<ExitCode, Failure> {
             }
             Some(true) => output::print(&format!("seed {seed} passed\n\n"))?,
             Some(false) => {
-                output::print(&format!("seed {seed} FAILED; again: {}\n\n", replay(&args)))?;
+                output::print(&format!(
+                    "seed {seed} FAILED; replay: {}\n\n",
+                    replay(&args)
+                ))?;
                 failed.push(seed.to_string());
             }
         }
@@ -180,7 +183,7 @@ async fn one(
             std::fs::create_dir_all(kept).map_err(held)?;
             if std::fs::read_dir(kept)?.next().is_some() {
                 return Err(format!(
-                    "--keep {}: it is not empty, and an experiment begins with nothing; name a new folder",
+                    "--keep {}: the directory is not empty; specify a new or empty directory",
                     kept.display()
                 )
                 .into());
@@ -189,7 +192,7 @@ async fn one(
         }
     };
     let nodes = scenario.topology.nodes() * scenario.topology.regions().len() as u64;
-    output::remark(&format!("{}: starts {nodes} nodes", scenario.title));
+    output::remark(&format!("{}: starting {nodes} nodes", scenario.title));
     // The library knows files by their paths without symbolic links.
     let root = folder.path().canonicalize()?;
     let played = tokio::select! {
@@ -199,7 +202,7 @@ async fn one(
         () = signals.next() => None,
     };
     let Some(experiment) = played else {
-        output::remark("interrupted: the cluster is stopped, and nothing is judged");
+        output::remark("interrupted: the cluster was stopped, and no checks were run");
         return Ok(None);
     };
     // What a file expects is about the clients that it names, and a program is in their place: but for what only
@@ -227,9 +230,10 @@ fn library(named: &Path) -> Result<PathBuf, Failure> {
         format!("--power-loss {named}: {why}; nothing was started")
     };
     if !cfg!(all(target_os = "linux", target_env = "gnu")) {
-        return Err(trouble("only Linux with glibc can preload it").into());
+        return Err(trouble("this option requires Linux with glibc").into());
     }
-    let how = "`cargo build --package keyrum-powerloss` makes target/debug/libkeyrum_powerloss.so";
+    let how =
+        "build target/debug/libkeyrum_powerloss.so with `cargo build --package keyrum-powerloss`";
     let path = named
         .canonicalize()
         .map_err(|error| trouble(&format!("{error}; {how}")))?;
@@ -237,12 +241,12 @@ fn library(named: &Path) -> Result<PathBuf, Failure> {
         .file_name()
         .is_some_and(|name| name == "libkeyrum_powerloss.so");
     if !known || !path.is_file() {
-        return Err(trouble(&format!("that is not the library; {how}")).into());
+        return Err(trouble(&format!("this file is not the power-loss library; {how}")).into());
     }
     // A loader that cannot find what it is to preload goes on without.
     if path.to_str().is_none_or(|path| path.contains([' ', ':'])) {
-        let why =
-            "the dynamic loader takes no path with a space or a colon; copy the library elsewhere";
+        let why = "the dynamic loader does not accept a path with a space or a colon; copy the library \
+             to another directory";
         return Err(trouble(why).into());
     }
     Ok(path)
@@ -502,7 +506,7 @@ impl Show {
         let all = |what: fn(&Progress) -> bool| {
             move || match workers.iter().all(|worker| what(worker)) {
                 true => None,
-                false => Some("a client's call does not end".to_owned()),
+                false => Some("a client's call has not completed".to_owned()),
             }
         };
         let rested = wait(REST_LIMIT, all(|worker| worker.rests.get())).await;
@@ -544,7 +548,7 @@ async fn wait(limit: Duration, in_the_way: impl Fn() -> Option<String>) -> Resul
     let deadline = Instant::now() + limit;
     while let Some(what) = in_the_way() {
         if Instant::now() > deadline {
-            return Err(format!("{what}, {} s after it should", limit.as_secs()));
+            return Err(format!("{what} (timed out after {} s)", limit.as_secs()));
         }
         sleep(LOOK_EVERY).await;
     }

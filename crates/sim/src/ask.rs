@@ -155,7 +155,10 @@ impl FamilySession {
             let region = place::region(region);
             self.find(
                 ORDER,
-                format_args!("{id} moved, and is primary in {region} still"),
+                format_args!(
+                    "the primary of key {id} moved to another Region, but {region} still reports \
+                     its key as the primary"
+                ),
             );
         }
     }

@@ -321,7 +321,10 @@ impl FamilySession {
                 });
             }
             Outcome::Refused { error, message } => {
-                self.find(ORDER, format_args!("CreateKey: {error} {message}"));
+                self.find(
+                    ORDER,
+                    format_args!("CreateKey was rejected: {error} {message}"),
+                );
             }
             Outcome::NotDone(_) | Outcome::Unknown(_) => {}
         }
@@ -345,7 +348,10 @@ impl FamilySession {
             Outcome::Refused { error, .. } if error == "NotFoundException" => None,
             other => {
                 if let Outcome::Refused { error, message } = &other {
-                    self.find(ORDER, format_args!("DescribeKey: {error} {message}"));
+                    self.find(
+                        ORDER,
+                        format_args!("DescribeKey was rejected: {error} {message}"),
+                    );
                 }
                 return Err(other);
             }
@@ -356,7 +362,7 @@ impl FamilySession {
         let seen = self.families[family].members[region].sees(state);
         if let Err(impossible) = seen {
             let (id, region) = (&self.families[family].id, place::region(region));
-            self.find(ORDER, format_args!("{id} in {region} {impossible}"));
+            self.find(ORDER, format_args!("key {id} in {region} {impossible}"));
         }
         let shown = metadata.as_ref();
         self.families[family].there[region] = shown.is_some();
@@ -379,7 +385,13 @@ impl FamilySession {
             Outcome::Done(answer) => {
                 self.book.borrow_mut().answered += 1;
                 if usable == Some(false) {
-                    self.find(ORDER, format_args!("Encrypt works with {id} in {shown}"));
+                    self.find(
+                        ORDER,
+                        format_args!(
+                            "Encrypt succeeded with key {id} in {shown}, where the key must be \
+                             unusable"
+                        ),
+                    );
                 }
                 let blob = answer["CiphertextBlob"].as_str().unwrap_or_default();
                 self.ciphertexts.push(Ciphertext {
@@ -397,7 +409,9 @@ impl FamilySession {
                 if usable == Some(true) || !LEGITIMATE.contains(&error.as_str()) {
                     self.find(
                         ORDER,
-                        format_args!("Encrypt with {id} in {shown}: {error} {message}"),
+                        format_args!(
+                            "Encrypt with key {id} in {shown} was rejected: {error} {message}"
+                        ),
                     );
                 }
             }
@@ -434,7 +448,7 @@ impl FamilySession {
             Outcome::NotDone(_) | Outcome::Unknown(_) => Decrypted::Nothing,
         };
         let name = format!(
-            "{}: ciphertext {which} of key {}, made in {}, in {}",
+            "{}: ciphertext {which} of key {} (encrypted in {}, decrypted in {})",
             self.name,
             self.families[family].id,
             place::region(made_in),

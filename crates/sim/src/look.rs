@@ -60,7 +60,7 @@ impl FamilySession {
             }
         }
         let region = place::region(region);
-        self.find("healed", format_args!("{region} does not answer"));
+        self.find("healed", format_args!("{region} does not respond"));
         None
     }
 
@@ -115,7 +115,10 @@ impl FamilySession {
         };
         let primaries = members.iter().filter(|shown| role(shown)).count();
         if !members.is_empty() && primaries != 1 {
-            self.find(CHECK, format_args!("{id} shows {primaries} primaries"));
+            self.find(
+                CHECK,
+                format_args!("multi-Region key {id} reports {primaries} primaries instead of one"),
+            );
         }
         let shared = |shown: &Shown| {
             let configuration = &shown.metadata["MultiRegionConfiguration"];
@@ -136,7 +139,8 @@ impl FamilySession {
             if a != b || !rotation {
                 let (here, there) = (place::region(one.region), place::region(other.region));
                 let what = format!(
-                    "{id} in {here} is {a} {}, in {there} {b} {}",
+                    "multi-Region key {id} differs between Regions: {here} reports {a} {}, but \
+                     {there} reports {b} {}",
                     one.rotation, other.rotation
                 );
                 self.find(CHECK, what);
@@ -161,13 +165,17 @@ impl FamilySession {
         if let Some(period) = period
             && seen != *period
         {
-            let what = format_args!("{id} in {region}: period {seen:?}, must be {period:?}");
+            let what = format_args!(
+                "key {id} in {region}: the rotation period is {seen:?}, but must be {period:?}"
+            );
             self.find(CHECK, what);
         }
         let on_demand = |rotation: &Value| rotation["RotationType"] == "ON_DEMAND";
         let rotations = shown.rotations["Rotations"].as_array();
         if *rotated && !rotations.is_some_and(|rotations| rotations.iter().any(on_demand)) {
-            let what = format_args!("{id} in {region} knows of no rotation on demand");
+            let what = format_args!(
+                "key {id} in {region} does not list the on-demand rotation that was acknowledged"
+            );
             self.find(CHECK, what);
         }
     }
@@ -177,7 +185,7 @@ impl FamilySession {
         while !self.decrypt(which, region).await {
             if Instant::now() > deadline {
                 let region = place::region(region);
-                self.find("healed", format_args!("{region} does not answer"));
+                self.find("healed", format_args!("{region} does not respond"));
                 return false;
             }
             sleep(Duration::from_millis(50)).await;

@@ -164,13 +164,21 @@ impl RightsSession {
                 });
                 match id.parse() {
                     Ok(id) => Ending::Acknowledged(id),
-                    Err(_) => return self.find(ONCE, format_args!("CreateKey answers {answer}")),
+                    Err(_) => {
+                        return self.find(
+                            ONCE,
+                            format_args!("CreateKey returned an invalid response: {answer}"),
+                        );
+                    }
                 }
             }
             Outcome::Unknown(_) => Ending::Unknown,
             Outcome::NotDone(_) => Ending::NotDone,
             Outcome::Refused { error, message } => {
-                return self.find(ONCE, format_args!("CreateKey: {error} {message}"));
+                return self.find(
+                    ONCE,
+                    format_args!("CreateKey was rejected: {error} {message}"),
+                );
             }
         };
         let creation = Creation {
@@ -198,7 +206,10 @@ impl RightsSession {
             Outcome::Unknown(_) => key.allowed = None,
             Outcome::NotDone(_) => {}
             Outcome::Refused { error, message } => {
-                let what = format_args!("PutKeyPolicy {}: {error} {message}", key.id);
+                let what = format_args!(
+                    "PutKeyPolicy on key {} was rejected: {error} {message}",
+                    key.id
+                );
                 self.find(AUTHORIZATION, what);
             }
         }
@@ -210,7 +221,8 @@ impl RightsSession {
             Outcome::Done(_) => {
                 key.rotated += 1;
                 if !allowed && self.obeys {
-                    let what = format_args!("{id} was rotated, and that is forbidden");
+                    let what =
+                        format_args!("key {id} was rotated although its policy denies rotation");
                     self.find(AUTHORIZATION, what);
                 }
             }
@@ -219,7 +231,8 @@ impl RightsSession {
                 self.book.borrow_mut().forbidden += 1;
             }
             Outcome::Refused { error, message } => {
-                let what = format_args!("{id} cannot be rotated: {error} {message}");
+                let what =
+                    format_args!("RotateKeyOnDemand on key {id} was rejected: {error} {message}");
                 match error == "LimitExceededException" {
                     true => self.find(ONCE, what),
                     false => self.find(AUTHORIZATION, what),
@@ -241,7 +254,9 @@ impl RightsSession {
         let most = key.rotated + key.unknown;
         if !(key.rotated..=most).contains(&seen) {
             let (id, least) = (&key.id, key.rotated);
-            let what = format_args!("{id} was rotated {seen} times, must be {least} to {most}");
+            let what = format_args!(
+                "key {id} was rotated {seen} times, but the expected count is {least} to {most}"
+            );
             self.find(ONCE, what);
         }
     }

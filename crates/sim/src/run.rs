@@ -89,7 +89,7 @@ pub fn record(options: SimOptions) -> (Verdict, Experiment) {
 
 fn play(options: SimOptions, recorded: bool) -> (Verdict, Experiment) {
     if !CAN_RUN {
-        panic!("no seed fixes a simulation that is built without `--cfg tokio_unstable`");
+        panic!("the simulation is deterministic only when built with `--cfg tokio_unstable`");
     }
     let SimOptions {
         seed,
@@ -139,7 +139,7 @@ fn play(options: SimOptions, recorded: bool) -> (Verdict, Experiment) {
     let switches = plant.map(Plant::switches).unwrap_or_default();
     let _planted = planted::plant(&switches);
     if _planted.is_none() && !switches.is_empty() {
-        let what = "this build has no bugs to plant: build without --release";
+        let what = "planted bugs are available only in debug builds; build without --release";
         verdict.findings.push(Finding::new(RUN, what));
         return (verdict, Experiment::default());
     }
@@ -180,7 +180,7 @@ fn play(options: SimOptions, recorded: bool) -> (Verdict, Experiment) {
     match trace.finish() {
         Ok(written) => verdict.trace = written,
         Err(error) => {
-            let finding = Finding::new(RUN, format_args!("the trace cannot be written: {error}"));
+            let finding = Finding::new(RUN, format_args!("cannot write the trace: {error}"));
             verdict.findings.push(finding);
         }
     }
@@ -334,7 +334,10 @@ impl Run {
         };
         while !looked(self) {
             if self.time.ms() > deadline {
-                return Err(Finding::new(RUN, "the clients do not come to an end"));
+                return Err(Finding::new(
+                    RUN,
+                    "the clients did not finish their final checks in time",
+                ));
             }
             self.step()?;
         }
@@ -357,7 +360,7 @@ impl Run {
         }
         self.sim
             .step()
-            .map_err(|error| Finding::new(RUN, format_args!("a host failed: {error}")))?;
+            .map_err(|error| Finding::new(RUN, format_args!("a simulated host failed: {error}")))?;
         self.time.set_ms(self.time.ms() + STEP_MS);
         self.jump();
         self.watch_nodes()?;
@@ -418,7 +421,7 @@ impl Run {
             let tampered = self.damaged.contains_key(&place) || self.failing.contains_key(&place);
             match &life.ended {
                 Some(End::Refused(reason)) if !tampered => {
-                    let what = format!("node {place} does not start: {reason}");
+                    let what = format!("node {place} failed to start: {reason}");
                     return Err(Finding::new(RUN, what));
                 }
                 Some(End::Stopped(reason)) => no_self_stop::check(place, reason, tampered)?,
@@ -477,11 +480,11 @@ impl Run {
             let calls = book.borrow().calls;
             return Err(Finding::new(
                 "healed",
-                format_args!("a call does not end: #{calls}"),
+                format_args!("call #{calls} did not complete"),
             ));
         }
         if !self.workers.iter().all(|worker| worker.rests.get()) {
-            return Err(Finding::new("healed", "a call of a workload does not end"));
+            return Err(Finding::new("healed", "a workload call did not complete"));
         }
         self.members_rest()?;
         for region in 0..self.watched.len() {
@@ -502,7 +505,7 @@ fn member(machine: &Machine) -> Member {
     let life = machine.life.borrow();
     let running = match (&life.ended, &life.running) {
         (Some(end), _) => Err(format!("{end:?}")),
-        (None, None) => Err("it is not up".to_owned()),
+        (None, None) => Err("the node has not started".to_owned()),
         (None, Some(_)) => Ok(()),
     };
     let (leader, log): (_, (Option<LogIndex>, Option<LogIndex>)) = match &life.running {

@@ -238,7 +238,7 @@ impl Session {
             }
             Outcome::Refused { error, message } => {
                 let why = format!(
-                    "{operation} #{} is refused: {error} {message}",
+                    "{operation} #{} was rejected: {error} {message}",
                     self.calls()
                 );
                 self.find("session-order", why);
@@ -295,7 +295,10 @@ impl Session {
             Ending::Acknowledged(answer) => match key_id(&answer) {
                 Some(id) => Ending::Acknowledged(id),
                 None => {
-                    self.find("session-order", format_args!("CreateKey answers {answer}"));
+                    self.find(
+                        "session-order",
+                        format_args!("CreateKey returned an invalid response: {answer}"),
+                    );
                     return;
                 }
             },
@@ -475,7 +478,7 @@ impl Session {
                 if enabled == Some(false) {
                     self.find(
                         "session-order",
-                        "Encrypt works though the key is not enabled",
+                        "Encrypt succeeded although the key is not enabled",
                     );
                 }
                 let blob = answer["CiphertextBlob"]
@@ -491,7 +494,9 @@ impl Session {
             Outcome::Refused { error, message } if enabled == Some(true) => {
                 self.find(
                     "session-order",
-                    format_args!("Encrypt is refused: {error} {message}"),
+                    format_args!(
+                        "Encrypt was rejected although the key is enabled: {error} {message}"
+                    ),
                 );
             }
             Outcome::Refused { .. } => self.book.borrow_mut().answered += 1,
@@ -573,7 +578,7 @@ impl Session {
             if Instant::now() > deadline {
                 self.find(
                     "healed",
-                    format_args!("call #{} has no answer", self.calls()),
+                    format_args!("call #{} received no response", self.calls()),
                 );
                 return false;
             }

@@ -45,7 +45,9 @@ impl Sweep {
             more => format!(" (and {more} more)"),
         };
         let (seed, again) = (verdict.seed, verdict.replay());
-        Some(format!("seed {seed} FAILED: {first}{more}; again: {again}"))
+        Some(format!(
+            "seed {seed} FAILED: {first}{more}; replay: {again}"
+        ))
     }
 
     /// Notes a run that ended without a verdict.
@@ -172,8 +174,8 @@ impl fmt::Display for Sweep {
         let (minutes, wall) = (self.simulated_ms as f64 / 60_000.0, self.wall.as_secs_f64());
         writeln!(
             f,
-            "  time: {minutes:.1} simulated minutes in {wall:.1} s: {:.1} of them a minute; healed \
-             after {} ms at most",
+            "  time: {minutes:.1} simulated minutes in {wall:.1} s ({:.1} simulated minutes per \
+             minute); the slowest recovery took {} ms",
             minutes / (wall / 60.0),
             self.longest_healing_ms,
         )?;
@@ -239,7 +241,7 @@ mod tests {
         let line = sweep.note(&verdict(5, &["a", "b"])).unwrap();
         assert_eq!(
             line,
-            "seed 5 FAILED: a: wrong (and 1 more); again: keyrum lab sim --seed 5 --regions 1 \
+            "seed 5 FAILED: a: wrong (and 1 more); replay: keyrum lab sim --seed 5 --regions 1 \
              --minutes 0.5"
         );
         sweep.note_broken(6);
@@ -248,9 +250,9 @@ mod tests {
         for part in [
             "3 seeds: 1 passed, 1 FAILED (5), 1 ended without a verdict (6)",
             "1.0 simulated minutes",
-            "healed after 5 ms",
-            "faults: 9 isolate (4 in vain)",
-            "calls: 20,",
+            "the slowest recovery took 5 ms",
+            "faults: 9 isolate (4 without effect)",
+            "calls: 20 in total,",
         ] {
             assert!(text.contains(part), "{part:?} is not in: {text}");
         }

@@ -105,7 +105,7 @@ impl fmt::Display for Verdict {
         if let Some(faults) = &self.faults {
             writeln!(
                 f,
-                "  of {} faults in the plan {} came",
+                "  the plan has {} faults, of which {} were selected",
                 self.plan.len(),
                 faults.len()
             )?;
@@ -117,8 +117,8 @@ impl fmt::Display for Verdict {
         }
         tell(&self.figures, self.regions, f)?;
         let healed = match self.healed_after_ms {
-            Some(ms) => format!("healed after {ms} ms"),
-            None => "not healed".to_owned(),
+            Some(ms) => format!("recovered after {ms} ms"),
+            None => "not recovered".to_owned(),
         };
         writeln!(
             f,
@@ -134,7 +134,7 @@ impl fmt::Display for Verdict {
             self.simulated_ms % 1000,
         )?;
         if !self.passed() {
-            writeln!(f, "  again: {}", self.replay())?;
+            writeln!(f, "  replay: {}", self.replay())?;
         }
         Ok(())
     }
@@ -146,7 +146,7 @@ pub(crate) fn tell(figures: &Figures, regions: usize, f: &mut fmt::Formatter<'_>
         let effective = figures.took_effect.get(kind).copied().unwrap_or(0);
         match *count - effective.min(*count) {
             0 => String::new(),
-            vain => format!(" ({vain} in vain)"),
+            vain => format!(" ({vain} without effect)"),
         }
     };
     let faults: Vec<_> = figures
@@ -181,8 +181,8 @@ pub(crate) fn tell(figures: &Figures, regions: usize, f: &mut fmt::Formatter<'_>
     )?;
     writeln!(
         f,
-        "  calls: {}, of these {} mutations acknowledged, {} reads answered, {} not done, {} unknown; \
-         {} ciphertexts decrypted, {} calls forbidden by a policy",
+        "  calls: {} in total, {} mutations acknowledged, {} reads served, {} not executed, {} \
+         with unknown outcome; {} ciphertexts decrypted, {} calls denied by a policy",
         figures.calls,
         figures.acknowledged,
         figures.answered,
@@ -196,7 +196,7 @@ pub(crate) fn tell(figures: &Figures, regions: usize, f: &mut fmt::Formatter<'_>
     }
     writeln!(
         f,
-        "  domain keys: {} versions rotated away, {} of them destroyed",
+        "  domain keys: {} versions retired by rotation, {} of them destroyed",
         figures.domain_keys_rotated, figures.domain_keys_destroyed
     )
 }
@@ -204,8 +204,9 @@ pub(crate) fn tell(figures: &Figures, regions: usize, f: &mut fmt::Formatter<'_>
 fn tell_of_families(figures: &Figures, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     writeln!(
         f,
-        "  families: {} replicas, {} of them again after a deletion; {} moves, {} refused; {} \
-         rotations, {} of them due; {} members deleted; {} ciphertexts decrypted in another Region",
+        "  multi-Region keys: {} replicas created, {} of them recreated after a deletion; {} \
+         primary moves, {} rejected; {} rotations, {} of them automatic; {} keys deleted; {} \
+         ciphertexts decrypted in another Region",
         figures.replicas,
         figures.replicas_again,
         figures.moves,
@@ -217,8 +218,8 @@ fn tell_of_families(figures: &Figures, f: &mut fmt::Formatter<'_>) -> fmt::Resul
     )?;
     writeln!(
         f,
-        "  between Regions: {} messages, {} segments lost; cuts held up {} moves and {} \
-         rotations; {} cuts of the logs looked at",
+        "  between Regions: {} messages, {} segments lost; partitions delayed {} primary moves \
+         and {} rotations; {} consistent cuts checked",
         figures.messages,
         figures.lost_between,
         figures.moves_held,

@@ -25,18 +25,20 @@ pub(super) async fn shorten(args: &LabSim) -> Result<ExitCode, Failure> {
         serde_json::from_slice::<Verdict>(&output.ok()?.stdout).ok()
     };
     let whole = tokio::select! {
-        verdict = run(args.faults.clone()) => verdict.ok_or("the run ended without a verdict; without --shorten it says why")?,
+        verdict = run(args.faults.clone()) => verdict.ok_or("the run ended without a verdict; rerun it without --shorten to see the cause")?,
         () = signals.next() => return Ok(ExitCode::from(INTERRUPTED)),
     };
     let best = RefCell::new(whole.clone());
     let better = |verdict: &Verdict, runs: usize| {
         let left = verdict.faults.as_ref().map_or(0, BTreeSet::len);
-        output::remark(&format!("{left} faults do it, too (after {runs} runs)"));
+        output::remark(&format!(
+            "the failure still occurs with {left} faults (after {runs} runs)"
+        ));
         *best.borrow_mut() = verdict.clone();
     };
     if let Some(first) = whole.findings.first() {
         let count = whole.plan.len();
-        output::remark(&format!("with all {count} faults of the plan: {first}"));
+        output::remark(&format!("failure with all {count} planned faults: {first}"));
     }
     let cores = std::thread::available_parallelism()?.get();
     let interrupted = tokio::select! {

@@ -56,8 +56,9 @@ fn built_in() -> Result<(), Failure> {
     match sim::CAN_RUN {
         true => Ok(()),
         false => Err(
-            "this build cannot simulate, all else works: the packages can, and so can `cargo install --force` \
-             with RUSTFLAGS='--cfg tokio_unstable' set"
+            "this build does not support simulation, although all other commands work. Install a \
+             prebuilt package, or rerun `cargo install --force` with RUSTFLAGS='--cfg \
+             tokio_unstable' set"
                 .into(),
         ),
     }

@@ -55,7 +55,7 @@ pub(super) async fn sweep(args: &LabSim) -> Result<ExitCode, Failure> {
                 let (status, words) = (output.status, words.trim_end());
                 let again = format!("keyrum lab sim {}", options(args, seed).join(" "));
                 output::remark(&format!(
-                    "seed {seed} gave no verdict ({status}); again: {again}\n{words}"
+                    "seed {seed} ended without a verdict ({status}); replay: {again}\n{words}"
                 ));
             }
         }

@@ -80,18 +80,20 @@ pub fn check(
         match (ending, there) {
             (Ending::Acknowledged(id), None) => {
                 find(format!(
-                    "key {id} ({description}) was acknowledged and is gone"
+                    "the creation of key {id} ({description}) was acknowledged, but the key is \
+                     missing"
                 ));
             }
             (Ending::Acknowledged(id), Some(key)) if key.id != *id => {
                 find(format!(
-                    "key {id} ({description}) was acknowledged, {} is there",
+                    "the creation of key {id} ({description}) was acknowledged, but key {} \
+                     exists in its place",
                     key.id
                 ));
             }
             (Ending::NotDone, Some(key)) => {
                 find(format!(
-                    "{description} was not to be made, and key {} is there",
+                    "the request to create {description} failed, but key {} exists",
                     key.id
                 ));
             }
@@ -101,7 +103,7 @@ pub fn check(
     for key in &held.keys {
         if !tried.contains_key(key.description.as_str()) {
             find(format!(
-                "nobody asked for key {} ({:?})",
+                "key {} ({:?}) exists, but no client requested it",
                 key.id, key.description
             ));
         }
@@ -123,7 +125,7 @@ pub fn check(
     }
     for alias in held.aliases.keys() {
         if !aliases.iter().any(|(asked, _)| asked == alias) {
-            find(format!("nobody asked for {alias}"));
+            find(format!("{alias} exists, but no client requested it"));
         }
     }
     findings

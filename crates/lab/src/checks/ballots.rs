@@ -26,7 +26,9 @@ impl Ballots {
         }
         let words = |ballot: Ballot| format!("node {} in term {}", ballot.candidate, ballot.term);
         let (had, has) = (words(*last), words(ballot));
-        let what = format_args!("node {node} voted for {had}, and shows a vote for {has} after it");
+        let what = format_args!(
+            "node {node} voted for {had}, but later reported an older vote, for {has}"
+        );
         Err(Finding::new(CHECK, what))
     }
 }

@@ -16,16 +16,20 @@ pub fn at_an_instant(cut: &[&State]) -> Result<(), Finding> {
     for (sender, receiver) in pairs(cut) {
         let there = receiver.channel(sender.region()).cursor;
         let here = sender.channel(receiver.region());
-        let channel = format!("{} to {}", sender.region(), receiver.region());
+        let channel = format!("channel from {} to {}", sender.region(), receiver.region());
         if here.delivered > there {
             let what = format_args!(
-                "{channel}: all through {} is said to be delivered, only {there} was taken",
+                "{channel}: the sender marked messages up to {} as delivered, but the receiver \
+                 applied messages only up to {there}",
                 here.delivered
             );
             return Err(Finding::new(CHECK, what));
         }
         if there > here.sent {
-            let what = format_args!("{channel}: {there} was taken, {} sent", here.sent);
+            let what = format_args!(
+                "{channel}: the receiver applied message {there}, but only {} messages were sent",
+                here.sent
+            );
             return Err(Finding::new(CHECK, what));
         }
     }
@@ -40,8 +44,9 @@ pub fn at_rest(cut: &[&State]) -> Result<(), Finding> {
         let cursor = receiver.channel(sender.region()).cursor;
         if waiting > 0 || delivered != cursor {
             let what = format_args!(
-                "{} to {}: {waiting} messages wait; delivered through {delivered}, taken through \
-                 {cursor}",
+                "channel from {} to {}: {waiting} messages are pending; the sender marked \
+                 messages up to {delivered} as delivered, and the receiver applied messages up \
+                 to {cursor}",
                 sender.region(),
                 receiver.region(),
             );
@@ -174,26 +179,34 @@ where
             continue;
         };
         let mut find = |what: String| {
-            findings.push(Finding::new(CHECK, format_args!("{from} to {to}: {what}")));
+            findings.push(Finding::new(
+                CHECK,
+                format_args!("channel from {from} to {to}: {what}"),
+            ));
         };
         let outbox = here.outboxes.get(to).unwrap_or(&nothing.0);
         let taken = there.taken.get(from).unwrap_or(&nothing.1);
         if outbox.sent != sender.channel(to).sent {
             let known = sender.channel(to).sent;
             find(format!(
-                "the history tells of {} messages, {known} were sent",
+                "the history records {} messages, but {known} were sent",
                 outbox.sent
             ));
         }
         for pair in taken.windows(2).filter(|pair| pair[0] >= pair[1]) {
-            find(format!("{} was taken after {}", pair[1], pair[0]));
+            find(format!(
+                "message {} was applied after message {}",
+                pair[1], pair[0]
+            ));
         }
         if let Some(last) = taken.last().filter(|last| **last > outbox.sent) {
-            find(format!("{last} was taken and never sent"));
+            find(format!("message {last} was applied but never sent"));
         }
         let taken: BTreeSet<u64> = taken.iter().copied().collect();
         for lost in outbox.delivered.difference(&taken) {
-            find(format!("{lost} was forgotten as delivered and never taken"));
+            find(format!(
+                "message {lost} was discarded as delivered but never applied"
+            ));
         }
     }
     findings
@@ -276,7 +289,7 @@ mod tests {
         let ends = [State::new(here), State::new(there)];
         let mut found = exactly_once(histories, &[&ends[0], &ends[1]]);
         // These states were never told of anything.
-        found.retain(|finding| !finding.what.contains("the history tells"));
+        found.retain(|finding| !finding.what.contains("the history records"));
         found.into_iter().map(|finding| finding.what).collect()
     }
 

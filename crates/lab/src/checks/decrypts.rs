@@ -24,12 +24,14 @@ pub fn check(
     ended: &Decrypted,
 ) -> Result<(), Finding> {
     let what = match ended {
-        Decrypted::Plaintext(seen) if seen != plaintext => "decrypts to something else".to_owned(),
+        Decrypted::Plaintext(seen) if seen != plaintext => {
+            "decrypts to the wrong plaintext".to_owned()
+        }
         Decrypted::Plaintext(_) if enabled == Some(false) => {
-            "decrypts though its key is not enabled".to_owned()
+            "decrypts although its key is not enabled".to_owned()
         }
         Decrypted::Refused(error) if enabled == Some(true) => {
-            format!("does not decrypt though its key is enabled: {error}")
+            format!("fails to decrypt although its key is enabled: {error}")
         }
         _ => return Ok(()),
     };
@@ -45,7 +47,9 @@ pub fn never_lacks_material(ciphertext: &str, ended: &Decrypted) -> Result<(), F
                 .iter()
                 .any(|wrong| error.starts_with(wrong)) =>
         {
-            let what = format_args!("{ciphertext} is not known as its key's: {error}");
+            let what = format_args!(
+                "{ciphertext} was rejected as invalid for the key that encrypted it: {error}"
+            );
             Err(Finding::new(CHECK, what))
         }
         _ => Ok(()),

@@ -107,18 +107,39 @@ pub struct Figures {
 /// long as usual have that much less time for what only they bring about.
 pub fn check_families(figures: &Figures, pace: u64) -> Vec<Finding> {
     let needed = [
-        (figures.messages / 50, "fewer than 50 messages crossed"),
-        (figures.replicas / 5, "fewer than 5 replicas came to be"),
-        (figures.moves / 2, "fewer than 2 primaries moved"),
-        (figures.family_rotations, "no family rotated"),
-        (figures.moves_held, "no cut held a move up"),
-        (figures.rotations_held, "no cut held a rotation up"),
-        (figures.lost_between, "no courier sent into a cut"),
+        (
+            figures.messages / 50,
+            "fewer than 50 messages were delivered between Regions",
+        ),
+        (
+            figures.replicas / 5,
+            "fewer than 5 replica keys were created",
+        ),
+        (
+            figures.moves / 2,
+            "fewer than 2 primary keys moved to another Region",
+        ),
+        (figures.family_rotations, "no multi-Region key was rotated"),
+        (
+            figures.moves_held,
+            "no network partition delayed a change of primary Region",
+        ),
+        (
+            figures.rotations_held,
+            "no network partition delayed a key rotation",
+        ),
+        (
+            figures.lost_between,
+            "no message between Regions was lost to a network partition",
+        ),
         (
             figures.crossed * pace / 10,
-            "hardly a ciphertext was decrypted in another Region",
+            "too few ciphertexts were decrypted in another Region",
         ),
-        (figures.cuts / 100, "fewer than 100 cuts were looked at"),
+        (
+            figures.cuts / 100,
+            "fewer than 100 consistent cuts of the Regions' logs were checked",
+        ),
     ];
     missing(&needed)
 }
@@ -133,26 +154,29 @@ fn missing(needed: &[(u64, &str)]) -> Vec<Finding> {
 pub fn check(figures: &Figures, nodes: NodeId) -> Vec<Finding> {
     let mut needed = vec![
         (figures.crashes, "no node crashed"),
-        (figures.restarts, "no node came up again"),
-        (figures.not_done + figures.unknown, "no call suffered"),
+        (figures.restarts, "no node restarted"),
+        (
+            figures.not_done + figures.unknown,
+            "no call failed or had an unknown outcome",
+        ),
         (
             figures.acknowledged / 20,
             "fewer than 20 mutations were acknowledged",
         ),
-        (figures.answered / 20, "fewer than 20 reads were answered"),
+        (
+            figures.answered / 20,
+            "fewer than 20 reads received a response",
+        ),
         (figures.decrypted, "no ciphertext was decrypted"),
         (figures.domain_keys_rotated, "no domain key was rotated"),
-        (figures.forbidden, "no policy forbade a call"),
+        (figures.forbidden, "no call was denied by a policy"),
     ];
     if nodes >= 2 {
         needed.extend([
-            (
-                figures.lost,
-                "no link was cut while something was sent over it",
-            ),
+            (figures.lost, "no traffic was lost to a network partition"),
             (
                 figures.digests_compared / 20,
-                "fewer than 20 digests were compared",
+                "fewer than 20 state digests were compared between nodes",
             ),
         ]);
     }
@@ -172,10 +196,13 @@ pub fn check_scenario(
 ) -> Vec<Finding> {
     let mut found = missing(&[
         (figures.acknowledged, "no mutation was acknowledged"),
-        (figures.answered, "no read was answered"),
+        (figures.answered, "no read received a response"),
     ]);
     if nodes >= 2 {
-        let compared = (figures.digests_compared, "no digests were compared");
+        let compared = (
+            figures.digests_compared,
+            "no state digests were compared between nodes",
+        );
         found.extend(missing(&[compared]));
     }
     let in_vain =

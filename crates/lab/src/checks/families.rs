@@ -52,7 +52,7 @@ pub fn at_an_instant(members: &Members<'_>) -> Result<(), Finding> {
         let primaries = primaries(members);
         if primaries.len() > 1 {
             return find(format_args!(
-                "{id} has more than one primary: {primaries:?}"
+                "multi-Region key {id} has more than one primary, in {primaries:?}"
             ));
         }
         let using = || members.iter().filter(|(_, key)| usable(key));
@@ -66,7 +66,8 @@ pub fn at_an_instant(members: &Members<'_>) -> Result<(), Finding> {
                 };
                 if let Some(missing) = key.materials.iter().find(|material| !has(material)) {
                     return find(format_args!(
-                        "{id} in {} uses material {}, which the usable member in {} lacks",
+                        "multi-Region key {id} in {} uses key material {}, which is missing from \
+                         the usable related key in {}",
                         one.region(),
                         missing.id,
                         other.region(),
@@ -84,20 +85,27 @@ pub fn at_rest(members: &Members<'_>) -> Result<(), Finding> {
         for (state, key) in members {
             let region = state.region();
             if matches!(key.state, KeyState::Creating | KeyState::Updating) {
-                return find(format_args!("{id} is still {} in {region}", key.state));
+                return find(format_args!(
+                    "multi-Region key {id} is still in state {} in {region}",
+                    key.state
+                ));
             }
             let family = state.family(key.reference());
             if let Some(family) = family
                 && family.transit != Transit::Settled
             {
                 let transit = &family.transit;
-                return find(format_args!("{id} is on the move in {region}: {transit:?}"));
+                return find(format_args!(
+                    "the primary Region change of key {id} has not finished in {region}: \
+                     {transit:?}"
+                ));
             }
         }
         let primaries = primaries(members);
         if primaries.len() != 1 {
             return find(format_args!(
-                "{id} has {} primaries: {primaries:?}",
+                "multi-Region key {id} must have exactly one primary, but has {} primaries: \
+                 {primaries:?}",
                 primaries.len()
             ));
         }
@@ -115,14 +123,14 @@ fn agree(id: KeyId, members: &[(&State, &Arc<Key>)]) -> Result<(), Finding> {
         let shared = Shared::of(state, key);
         if shared.pending {
             return find(format_args!(
-                "{id} still has a rotation pending in {region}"
+                "multi-Region key {id} still has a pending rotation in {region}"
             ));
         }
         let listed: BTreeSet<&Region> = shared.roster.keys().collect();
         // A primary that never had a replica keeps no roster.
         if !(listed == here || listed.is_empty() && here.len() == 1) {
             return find(format_args!(
-                "{id} has members in {here:?}; {region} knows of {listed:?}"
+                "multi-Region key {id} exists in {here:?}, but {region} lists it in {listed:?}"
             ));
         }
         match &first {
@@ -130,7 +138,8 @@ fn agree(id: KeyId, members: &[(&State, &Arc<Key>)]) -> Result<(), Finding> {
             Some((_, same)) if *same == shared => {}
             Some((other, different)) => {
                 return find(format_args!(
-                    "{id} is {different:?} in {other}, and {shared:?} in {region}"
+                    "the shared properties of multi-Region key {id} differ between Regions: \
+                     {different:?} in {other}, but {shared:?} in {region}"
                 ));
             }
         }

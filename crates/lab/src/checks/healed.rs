@@ -24,11 +24,11 @@ pub struct Member {
 pub fn check(members: &[Member]) -> Result<(), Finding> {
     let missing = |what: String| Err(Finding::new(CHECK, what));
     let Some(first) = members.first() else {
-        return missing("there are no nodes".into());
+        return missing("the Region has no nodes".into());
     };
     for member in members {
         if let Err(reason) = &member.running {
-            return missing(format!("node {} does not run: {reason}", member.node));
+            return missing(format!("node {} is not running: {reason}", member.node));
         }
     }
     if first.leader.is_none() || members.iter().any(|member| member.leader != first.leader) {
@@ -36,7 +36,9 @@ pub fn check(members: &[Member]) -> Result<(), Finding> {
             .iter()
             .map(|member| (member.node, member.leader))
             .collect();
-        return missing(format!("the nodes follow no one leader: {leaders:?}"));
+        return missing(format!(
+            "the nodes do not agree on a leader; each node and its leader: {leaders:?}"
+        ));
     }
     let (last, applied) = first.log;
     if last != applied || members.iter().any(|member| member.log != first.log) {
@@ -45,7 +47,8 @@ pub fn check(members: &[Member]) -> Result<(), Finding> {
             .map(|member| (member.node, member.log))
             .collect();
         return missing(format!(
-            "the nodes have not applied one whole log: {logs:?}"
+            "the nodes have not all applied the same complete log; each node with its last and \
+             applied log index: {logs:?}"
         ));
     }
     Ok(())

@@ -61,11 +61,17 @@ pub fn merge(nodes: &[Told]) -> (BTreeMap<LogIndex, HistoryEntry>, Vec<Finding>)
                 Some(same) if *same == entry => {}
                 Some(other) => findings.push(Finding::new(
                     CHECK,
-                    format_args!("at log index {index} node {node} has {other:?}, not {entry:?}"),
+                    format_args!(
+                        "the nodes' histories differ at log index {index}: node {node} has \
+                         {other:?}, but another node has {entry:?}"
+                    ),
                 )),
                 None => findings.push(Finding::new(
                     CHECK,
-                    format_args!("node {node} has no event at log index {index}: {entry:?}"),
+                    format_args!(
+                        "node {node} has no event at log index {index}, where another node has \
+                         {entry:?}"
+                    ),
                 )),
             }
         }

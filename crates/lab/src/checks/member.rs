@@ -24,7 +24,7 @@ pub struct Impossible {
 impl fmt::Display for Impossible {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let must = if self.usable { "usable" } else { "unusable" };
-        write!(f, "is shown {}, and must be {must}", self.shown)
+        write!(f, "was returned as {}, but must be {must}", self.shown)
     }
 }
 

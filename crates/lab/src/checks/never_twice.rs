@@ -24,7 +24,10 @@ pub fn check<'a>(
     let mut descriptions = BTreeMap::new();
     for key in &held.keys {
         if let Some(other) = descriptions.insert(key.description.as_str(), key.id) {
-            let what = format!("{:?} is on keys {other} and {}", key.description, key.id);
+            let what = format!(
+                "one request created two keys: the description {:?} is on keys {other} and {}",
+                key.description, key.id
+            );
             findings.push(Finding::new(CHECK, what));
         }
     }
@@ -32,7 +35,10 @@ pub fn check<'a>(
     for entry in history {
         for mark in entry.events.iter().flat_map(marks) {
             if let Some(first) = seen.insert(mark.clone(), entry.index) {
-                let what = format!("{mark} happened at log indexes {first} and {}", entry.index);
+                let what = format!(
+                    "{mark} was applied twice, at log indexes {first} and {}",
+                    entry.index
+                );
                 findings.push(Finding::new(CHECK, what));
             }
         }

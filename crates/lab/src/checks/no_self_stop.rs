@@ -11,6 +11,6 @@ pub fn check(node: impl Display, reason: &str, tampered: bool) -> Result<(), Fin
     if tampered {
         return Ok(());
     }
-    let what = format!("node {node} stopped itself though its disk is intact: {reason}");
+    let what = format!("node {node} stopped itself although its disk is intact: {reason}");
     Err(Finding::new(CHECK, what))
 }

@@ -23,7 +23,11 @@ pub struct Impossible {
 
 impl fmt::Display for Impossible {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "shows {}, must be {}", self.seen, self.expected)
+        write!(
+            f,
+            "was read as {}, but must be {}",
+            self.seen, self.expected
+        )
     }
 }
 

@@ -30,7 +30,8 @@ impl Replicas {
         Err(Finding::new(
             CHECK,
             format_args!(
-                "at log index {index} node {whose} had digest {first}, node {node} has {digest}"
+                "the nodes' states diverged at log index {index}: node {whose} had digest \
+                 {first}, but node {node} has {digest}"
             ),
         ))
     }

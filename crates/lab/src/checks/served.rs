@@ -52,8 +52,8 @@ impl Served {
             Some((group, since)) => Err(Finding::new(
                 "served",
                 format_args!(
-                    "nodes {group:?} are a majority and have reached each other for {} ms, and no node that \
-                     a majority reaches leads",
+                    "nodes {group:?} form a quorum and have been connected for {} ms, but there \
+                     is no leader that a quorum can reach",
                     now_ms - since
                 ),
             )),

@@ -66,8 +66,9 @@ where
             let Some((due, days)) = due else { continue };
             if due < end.plus_days(days.into()) {
                 let what = format_args!(
-                    "{}: its replica in {region} ended at {end}, and it is to go at {due}, which is \
-                     less than {days} days later",
+                    "primary key {}: its replica in {region} was deleted at {end}, and the \
+                     primary's deletion is scheduled for {due}, before the waiting period of \
+                     {days} days has passed",
                     key.id
                 );
                 findings.push(Finding::new(CHECK, what));

@@ -100,19 +100,19 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
                 .max_by_key(|(end, _)| experiment.calls[*end].end_us)
                 .map(|(end, _)| *end);
             let evidence = put.chain(last).chain([number]);
-            let who = stranger.map_or("everybody".to_owned(), |account| {
+            let who = stranger.map_or("any caller".to_owned(), |account| {
                 format!("account {account}")
             });
             let what = format_args!(
-                "#{number} {} was done for a caller that had no right to it: neither a policy nor a \
-                 grant allowed it to {who} any more",
+                "#{number} {} succeeded after its permission was revoked: no policy or grant \
+                 still allowed it for {who}",
                 call.operation
             );
             sight.find(what, evidence.collect());
         }
     }
     sight.remark(format!(
-        "{done} calls were done whose right could be judged"
+        "checked the authorization of {done} successful calls"
     ));
     sight.judgement()
 }

@@ -42,7 +42,7 @@ impl fmt::Display for Reign<'_> {
         write!(f, "{} from log index {first}", self.region)?;
         match last {
             Some(last) => write!(f, " to {last}"),
-            None => f.write_str(" on"),
+            None => f.write_str(" onward"),
         }
     }
 }
@@ -51,7 +51,7 @@ impl fmt::Display for Reign<'_> {
 pub(super) fn reigns(logs: &[RegionLog]) -> Result<Vec<Reign<'_>>, String> {
     if let Some(log) = logs.iter().find(|log| log.begins > 1) {
         return Err(format!(
-            "the log of {} was read from index {} on, and what came before is not known",
+            "the log of {} is available only from index {}, so earlier entries cannot be checked",
             log.region, log.begins
         ));
     }
@@ -79,7 +79,8 @@ pub(super) fn reigns(logs: &[RegionLog]) -> Result<Vec<Reign<'_>>, String> {
             Some(_) if moved => {}
             Some((log, at)) => {
                 return Err(format!(
-                    "the log of {} takes a message at index {} that no log that was read has sent",
+                    "the log of {} applies a message at index {}, but none of the available logs \
+                     sent that message",
                     log.region, log.steps[*at].index
                 ));
             }

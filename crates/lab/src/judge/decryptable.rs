@@ -62,7 +62,8 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
                 {
                     sight.find(
                         format_args!(
-                            "#{number}: what #{} encrypted decrypts to something else",
+                            "call #{number}: the ciphertext from call #{} decrypts to the wrong \
+                             plaintext",
                             from.made_by
                         ),
                         calls,
@@ -73,7 +74,8 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
                 if let Some(why) = wrong(error, message, call, from, &deleted) {
                     sight.find(
                         format_args!(
-                            "#{number}: what #{} encrypted {why}: {error} {message}",
+                            "call #{number}: the ciphertext from call #{} {why}: {error} \
+                             {message}",
                             from.made_by
                         ),
                         calls,
@@ -85,7 +87,7 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
     }
     if !known.is_empty() {
         sight.remark(format!(
-            "{} ciphertexts, {decrypted} times decrypted",
+            "{} ciphertexts, {decrypted} successful decryptions",
             known.len()
         ));
     }
@@ -162,10 +164,11 @@ fn wrong(
     let kept = !deleted.contains(&from.key);
     // A member may be gone or of no use, but must never take a ciphertext for another key's.
     if ["InvalidCiphertextException", "IncorrectKeyException"].contains(&error) {
-        return kept.then_some("is not known as its key's");
+        return kept.then_some("was rejected as invalid for the key that encrypted it");
     }
     let missing = error == "NotFoundException"
         || error == "AccessDeniedException" && message.contains("the resource does not exist");
     let there = call.region == from.region && call.caller == from.caller && kept;
-    (missing && there).then_some("is of a key that is not there, though nothing has deleted it")
+    (missing && there)
+        .then_some("belongs to a key that was reported missing although it was never deleted")
 }

@@ -38,7 +38,7 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
             && let Some(first) = made.insert(key.clone(), number)
         {
             let what =
-                format_args!("#{first} and #{number} are both told that they made key {key}");
+                format_args!("calls #{first} and #{number} both reported creating key {key}");
             sight.find(what, vec![first, number]);
         }
     }
@@ -69,8 +69,11 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
             let names: Vec<_> = ids.iter().map(|(id, _)| id.as_str()).collect();
             let there = names.join(" and ");
             let what = match may {
-                0 => format!("{what} was not to be made, and {there} is there"),
-                _ => format!("{what} was asked for {may} times, and there are {there}"),
+                0 => format!("no request to create {what} can have succeeded, but {there} exists"),
+                _ => format!(
+                    "{what} was created more often than requested: at most {may} expected, found \
+                     {there}"
+                ),
             };
             let evidence = calls
                 .iter()
@@ -84,13 +87,16 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
         let mut before = BTreeSet::new();
         for name in &walk.shown {
             if !before.insert(name) {
-                let what = format_args!("one walk in {} shows {name} twice", walk.region);
+                let what = format_args!(
+                    "one paginated listing in {} returned {name} twice",
+                    walk.region
+                );
                 sight.find(what, walk.pages.clone());
             }
         }
     }
     sight.remark(format!(
-        "{} creations told by a name of their own",
+        "checked {} creations identified by their description or name",
         asked.len()
     ));
     sight.judgement()

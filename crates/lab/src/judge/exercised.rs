@@ -29,7 +29,7 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
                     "several times"
                 };
                 let what = format_args!(
-                    "not exercised: {kind} was put in force {times} and never took effect"
+                    "not exercised: {kind} was injected {times} but never took effect"
                 );
                 sight.find(what, Vec::new());
             }
@@ -49,7 +49,7 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
     if !uncounted.is_empty() {
         let uncounted = uncounted.join(", ");
         sight.remark(format!(
-            "cannot be counted, or met nothing by chance: {uncounted}"
+            "effects not measurable, or injected at random with nothing to affect: {uncounted}"
         ));
     }
     sight.judgement()

@@ -25,7 +25,10 @@ pub fn judge(experiment: &mut Experiment, expected: &[Expectation]) -> Vec<Findi
     experiment.expected = wanted.map(|e| (e.checker.clone(), e.wants())).collect();
     let mut judgements = all(experiment);
     if experiment.calls.is_empty() {
-        let nothing = Finding::new("calls", "no client made a call, so nothing can be judged");
+        let nothing = Finding::new(
+            "calls",
+            "no client made a call, so there is nothing to check",
+        );
         judgements.push(Judgement::of("calls", vec![nothing]));
     }
     let mut findings = Vec::new();
@@ -39,7 +42,8 @@ pub fn judge(experiment: &mut Experiment, expected: &[Expectation]) -> Vec<Findi
             Some(checker) => judgements.push(checker.judge(experiment)),
             None => findings.push(Finding::new(
                 expectation.checker.clone(),
-                "no checker has this name",
+                "there is no checker with this name; correct the name in the scenario's \
+                 [[expect]] table",
             )),
         }
     }
@@ -57,8 +61,8 @@ pub fn judge(experiment: &mut Experiment, expected: &[Expectation]) -> Vec<Findi
         }
         let holds = judgement.holds;
         let what = match experiment.expected.get(judgement.checker.as_ref()) {
-            Some(wanted) => format!("expected {wanted}, is {holds}"),
-            None => "is false".to_owned(),
+            Some(wanted) => format!("expected the verdict {wanted}, but it is {holds}"),
+            None => "the check failed".to_owned(),
         };
         let first = judgement.findings.first();
         let first = first.map(|violation| &*violation.finding.what);

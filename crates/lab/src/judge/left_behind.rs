@@ -49,7 +49,10 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
             let mut later = experiment.calls[number + 1..].iter();
             if !later.any(is_same) {
                 let (operation, outcome) = (&call.operation, &call.outcome);
-                sight.unknown(format!("#{number} {operation} has no answer: {outcome:?}"));
+                sight.unknown(format!(
+                    "#{number} {operation} did not succeed, so orphaned keys and grants cannot \
+                     be checked: {outcome:?}"
+                ));
             }
             continue;
         };
@@ -84,19 +87,26 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
             let region = &call.region;
             let story = match (maker, &again) {
                 (Some(maker), Some((again, other))) => format!(
-                    "{what} in {region} was made by #{maker}, of which its client never heard; #{again} made {other} \
-                     in its place: there are two where the client knows one"
+                    "{what} in {region} was created by call #{maker}, whose client never learned \
+                     the outcome; the retry #{again} created {other}, so two exist and the \
+                     client knows of only one"
                 ),
                 (Some(maker), None) => format!(
-                    "{what} in {region} was made by #{maker}, of which its client never heard; nobody knows of it"
+                    "{what} in {region} was created by call #{maker}, whose client never learned \
+                     the outcome, so no client knows that it exists"
                 ),
-                (None, _) => format!("{what} is in {region}, and no client was told of it"),
+                (None, _) => {
+                    format!("{what} exists in {region}, but was never returned to a client")
+                }
             };
             let evidence = maker.into_iter().chain(again.map(|(again, _)| again));
             sight.find(story, evidence.chain([number]).collect());
         }
     }
-    sight.remark(format!("{} makings of unknown outcome", sight.looked));
+    sight.remark(format!(
+        "{} create calls with an unknown outcome",
+        sight.looked
+    ));
     sight.judgement()
 }
 

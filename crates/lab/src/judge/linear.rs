@@ -67,7 +67,7 @@ pub(super) fn durable(experiment: &Experiment) -> Judgement {
     });
     if never_read > 0 {
         sight.remark(format!(
-            "{never_read} objects were not read after their last change"
+            "{never_read} objects were not read after their last write"
         ));
     }
     sight.judgement()
@@ -107,5 +107,8 @@ fn no_order(object: &Object, part: &[Entry], experiment: &Experiment) -> String 
         .map(|number| format!("#{number} {}", experiment.calls[*number].operation))
         .collect();
     let more = if calls.len() > SHOWN_MAX { ", ..." } else { "" };
-    format!("{object}: no order explains {}{more}", shown.join(", "))
+    format!(
+        "{object}: no valid order explains the calls {}{more}",
+        shown.join(", ")
+    )
 }

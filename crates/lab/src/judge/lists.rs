@@ -32,10 +32,12 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
                 List::Keys => "the keys".to_owned(),
                 List::Aliases => "the aliases".to_owned(),
             };
-            let place = format!("a walk through {of} in {}", walk.region);
+            let place = format!("a paginated listing of {of} in {}", walk.region);
             if shown.contains(name) {
                 if existence.surely_missing(from, until) {
-                    let what = format_args!("{place} shows {name}, which was not there");
+                    let what = format_args!(
+                        "{place} returned {name}, which did not exist during the listing"
+                    );
                     let ended = existence.calls();
                     sight.find(what, ended.chain(walk.pages.iter().copied()).collect());
                 }
@@ -43,7 +45,7 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
                 let mut evidence = walk.pages.clone();
                 evidence.push(made);
                 let what =
-                    format_args!("{place} does not show {name}, which was there all the time");
+                    format_args!("{place} omitted {name}, which existed throughout the listing");
                 sight.find(what, evidence);
             }
         }

@@ -29,11 +29,16 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
                 continue;
             }
             let what = format_args!(
-                "{key}: #{number} counts {value}, and #{first} had counted {before} before it"
+                "lost update on key {key}: call #{number} wrote the counter value {value}, but \
+                 call #{first} had already written {before}"
             );
             sight.find(what, vec![*first, number]);
         }
     }
-    sight.remark(format!("{} counts in {} tags", sight.looked, counted.len()));
+    sight.remark(format!(
+        "{} counter increments in {} tags",
+        sight.looked,
+        counted.len()
+    ));
     sight.judgement()
 }

@@ -62,109 +62,117 @@ pub struct Checker {
 pub static CHECKERS: [Checker; 18] = [
     Checker {
         name: "linearizable",
-        about: "changes, linearizable reads and lease reads seem to happen one after the other",
+        about: "writes, linearizable reads and lease reads appear to execute one at a time, in \
+             real-time order",
         promised: true,
         judge: linear::promised,
     },
     Checker {
         name: "monotonic-reads",
-        about: "local and eventual reads of one client from one running node never go back",
+        about: "a client's local and eventual reads from one node never return older state, unless \
+             the node restarts",
         promised: true,
         judge: session::monotonic_reads,
     },
     Checker {
         name: "one-primary",
-        about: "no family has two primaries at a time",
+        about: "no multi-Region key has two primaries at the same time",
         promised: true,
         judge: one_primary::judge,
     },
     Checker {
         name: "decryptable",
-        about: "what was encrypted decrypts to the same, or is refused for its key's state",
+        about: "every ciphertext decrypts to its plaintext, unless the key's state prevents \
+             decryption",
         promised: true,
         judge: decryptable::judge,
     },
     Checker {
         name: "durable",
-        about: "what was acknowledged is what reads show after the last change",
+        about: "reads after the last write return the acknowledged state",
         promised: true,
         judge: linear::durable,
     },
     Checker {
         name: "exactly-once",
-        about: "no creation is there twice, and none that was refused is there",
+        about: "no request creates a key or grant twice, and a rejected request creates nothing",
         promised: true,
         judge: exactly_once::judge,
     },
     Checker {
         name: "authorization-order",
-        about: "no call is done by a right that was taken away before it began",
+        about: "no call succeeds with a permission that was revoked before the call started",
         promised: true,
         judge: authorization_order::judge,
     },
     Checker {
         name: "lists",
-        about: "a walk through a list shows all that was there throughout, and nothing that never was",
+        about: "a paginated listing returns every item that existed throughout the listing, and no \
+             item that did not exist",
         promised: true,
         judge: lists::judge,
     },
     Checker {
         name: "exercised",
-        about: "every kind of fault that can be counted took effect",
+        about: "every injected fault kind with measurable effects took effect",
         promised: true,
         judge: exercised::judge,
     },
     Checker {
         name: "linearizable-all",
-        about: "as linearizable, with local and eventual reads, which are not promised to be",
+        about: "like linearizable, but including local and eventual reads, which are not guaranteed \
+             to be linearizable",
         promised: false,
         judge: linear::all,
     },
     Checker {
         name: "stale-reads",
-        about: "no local or eventual read shows what was over when it began; counts those that do",
+        about: "no local or eventual read returns state that was overwritten before the read \
+             started; counts stale reads",
         promised: false,
         judge: stale::judge,
     },
     Checker {
         name: "read-your-writes",
-        about: "local and eventual reads show the changes that their own client was told are done",
+        about: "local and eventual reads reflect the client's own acknowledged writes",
         promised: false,
         judge: session::read_your_writes,
     },
     Checker {
         name: "monotonic-reads-anywhere",
-        about: "local and eventual reads of one client never go back, whatever node they come from",
+        about: "a client's local and eventual reads never return older state, even across nodes",
         promised: false,
         judge: session::monotonic_reads_anywhere,
     },
     Checker {
         name: "monotonic-writes",
-        about: "a client's changes are seen in the order in which it made them",
+        about: "a client's writes become visible in the order in which the client made them",
         promised: false,
         judge: session::monotonic_writes,
     },
     Checker {
         name: "writes-follow-reads",
-        about: "a client's changes come after what it had read before, for all who see both",
+        about: "a write by a client is ordered after the state that the client had read, for every \
+             client that sees both",
         promised: false,
         judge: session::writes_follow_reads,
     },
     Checker {
         name: "lost-updates",
-        about: "who counts in a tag of a key of its own counts every number once",
+        about: "a client that increments a counter in a tag of its own key never writes the same \
+             value twice",
         promised: false,
         judge: lost_updates::judge,
     },
     Checker {
         name: "usable",
-        about: "who makes a key and tries to use it does so in the end",
+        about: "a client that creates a key and tries to use it eventually succeeds",
         promised: false,
         judge: usable::judge,
     },
     Checker {
         name: LEFT_BEHIND,
-        about: "no key or grant is there that was made and whose maker was never told of it",
+        about: "no key or grant is orphaned: its creator always received its ID",
         promised: false,
         judge: left_behind::judge,
     },
@@ -185,7 +193,7 @@ pub fn by_name(name: &str) -> Option<&'static Checker> {
 }
 
 /// How the line begins in which a judgement says that there was nothing to judge.
-const NOTHING_SEEN: &str = "nothing to judge";
+const NOTHING_SEEN: &str = "nothing to check";
 
 impl Judgement {
     /// A judgement on what a check found elsewhere, such as in the states of a simulated run: true
@@ -202,7 +210,7 @@ impl Judgement {
             } else {
                 Holds::False
             },
-            about: "looked at while it ran".to_owned(),
+            about: "checked during the run".to_owned(),
             findings: findings.into_iter().map(found).collect(),
         }
     }
@@ -276,7 +284,7 @@ impl Sight {
         if let Some(first) = self.given_up.first() {
             let objects = self.given_up.len();
             self.unknown.push(format!(
-                "the search gave up on {objects} objects, such as {first}"
+                "the search reached its step limit on {objects} objects, such as {first}"
             ));
         }
         let nothing = self.looked == 0 && self.findings.is_empty();

@@ -45,7 +45,10 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
             } else if told.insert((*key, of.clone())) {
                 let at = member.at_us;
                 sight.find(
-                    format_args!("{key} has primaries in {} at {at} \u{b5}s", words(of)),
+                    format_args!(
+                        "multi-Region key {key} has primaries in {} at {at} \u{b5}s",
+                        words(of)
+                    ),
                     Vec::new(),
                 );
             }
@@ -55,20 +58,23 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
         let lasting = primaries.iter().filter(|(_, of)| of.len() > 1);
         for (key, of) in lasting.filter(|_| experiment.healed_at_us.is_some()) {
             for_a_while.remove(*key);
-            let what = format_args!("{key} has primaries in {} when all has healed", words(of));
+            let what = format_args!(
+                "multi-Region key {key} has primaries in {} after the cluster recovered",
+                words(of)
+            );
             sight.find(what, Vec::new());
         }
         if !for_a_while.is_empty() {
             let keys: Vec<_> = for_a_while.into_iter().collect();
             sight.unknown(format!(
-                "{} had two primaries for a while, which may be because Regions are looked at one \
-                 after the other",
+                "{} briefly appeared to have two primaries, possibly because the Regions are \
+                 polled one after the other",
                 keys.join(", ")
             ));
         }
     }
     sight.remark(format!(
-        "{} changes of members of {} families",
+        "{} state changes of {} multi-Region keys",
         seen.len(),
         primaries.len()
     ));
@@ -90,7 +96,8 @@ fn judge_logs(sight: &mut Sight, experiment: &Experiment) {
             for other in &reigns[..nth] {
                 if one.may_be_seen_with(other) {
                     let what = format_args!(
-                        "{key} has primaries in {other} and in {one}, and neither log had heard that the other steps down"
+                        "multi-Region key {key} has primaries in {other} and in {one}, and \
+                         neither Region had been notified that the other stepped down"
                     );
                     sight.find(what, Vec::new());
                 }
@@ -99,7 +106,7 @@ fn judge_logs(sight: &mut Sight, experiment: &Experiment) {
     }
     sight.looked(reigns.len());
     sight.remark(format!(
-        "{} primaries of {} families, by the logs of {} Regions",
+        "{} primaries of {} multi-Region keys, according to the logs of {} Regions",
         reigns.len(),
         families.len(),
         experiment.logs.len()

@@ -122,9 +122,7 @@ pub(super) fn monotonic_reads(experiment: &Experiment) -> Judgement {
         vec![entries]
     });
     if anywhere > 0 {
-        sight.remark(format!(
-            "{anywhere} reads from no certain node were left out"
-        ));
+        sight.remark(format!("ignored {anywhere} reads whose node is unknown"));
     }
     sight.judgement()
 }
@@ -267,7 +265,7 @@ fn judge(
         }
     }
     if changes_alone > 0 {
-        let why = "the changes alone are in no order that explains them, so that reads say nothing";
+        let why = "the writes alone have no valid order, so the reads cannot be checked";
         sight.unknown(format!("{changes_alone} objects: {why}"));
     }
     sight.remark(model.about());
@@ -286,7 +284,10 @@ fn what_of(calls: &[usize], experiment: &Experiment) -> String {
         format!("#{number} {} by {client}{node}", call.operation)
     });
     let shown: Vec<String> = shown.collect();
-    format!("no such order explains {}", shown.join(", "))
+    format!(
+        "no order that satisfies this guarantee explains the calls {}",
+        shown.join(", ")
+    )
 }
 
 #[cfg(test)]

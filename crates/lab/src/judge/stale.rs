@@ -44,7 +44,10 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
         let firm = history.ops.iter().filter(|op| !op.weak);
         let firm: Vec<Entry> = firm.map(entry).collect();
         if sight.search(spec, &firm, object) != Found::Order {
-            sight.unknown(format!("{object}: no order explains what is linearizable"));
+            sight.unknown(format!(
+                "{object}: the writes and linearizable reads have no valid order, so staleness \
+                 cannot be measured"
+            ));
             continue;
         }
         let mut shrunk = 0;
@@ -59,9 +62,12 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
                     let what = match late {
                         Lateness::By(us) => {
                             longest_us = longest_us.max(us);
-                            format!("shows what was over {us} \u{b5}s before it began")
+                            format!(
+                                "returned a value that was overwritten {us} \u{b5}s before the \
+                                 read started"
+                            )
                         }
-                        _ => "shows what never was".to_owned(),
+                        _ => "returned a value that never existed".to_owned(),
                     };
                     let number = read.call;
                     let evidence = match shrunk {
@@ -86,7 +92,7 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
             us => format!(", by up to {us} \u{b5}s"),
         };
         sight.remark(format!(
-            "{} of {} weaker reads were late{longest}",
+            "{} of {} local or eventual reads were stale{longest}",
             stale.len(),
             reads.len()
         ));

@@ -49,12 +49,14 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
         }
         sight.looked(1);
         if !uses.done {
-            let what = format_args!("{key}: its client was told to the end that it does not exist");
+            let what = format_args!(
+                "key {key} was still reported as not found when its creator last tried to use it"
+            );
             sight.find(what, vec![uses.created, uses.last]);
         }
     }
     sight.remark(format!(
-        "{} new keys that their makers tried to use",
+        "{} new keys that their creators tried to use",
         sight.looked
     ));
     sight.judgement()

@@ -76,7 +76,8 @@ struct UnderWay<'n> {
 impl Drop for UnderWay<'_> {
     fn drop(&mut self) {
         let outcome = self.outcome.take();
-        let gave_up = || Outcome::Unknown("its client gave up".to_owned());
+        let gave_up =
+            || Outcome::Unknown("the client closed the connection before the response".to_owned());
         let outcome = outcome.unwrap_or_else(gave_up);
         self.noting.recorder.ended(self.number, &outcome);
         self.noting.lanes()[self.lane].busy = false;
@@ -149,7 +150,7 @@ impl Handler for Noting {
             let value = serde_json::from_slice(&body).unwrap_or(Value::Null);
             let outcome = match parts.headers.contains_key(FAULT) && !unknown {
                 // It says nothing about the cluster.
-                true => Outcome::NotDone("answered by a fault".to_owned()),
+                true => Outcome::NotDone("an injected fault produced the response".to_owned()),
                 false => outcome_of(parts.status.as_u16(), unknown, value),
             };
             under_way.outcome = Some(outcome);

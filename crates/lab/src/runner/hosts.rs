@@ -38,9 +38,9 @@ pub(super) fn check(scenario: &Scenario, stage: Stage) -> Result<(), Failure> {
     match listed.chain(random).find(joins) {
         None => Ok(()),
         Some(kind) => Err(format!(
-            "--hosts: the fault {kind} changes which nodes there are, and each host keeps its own; nothing was started. \
-             Play it without --hosts, or take {kind} out of the file (faults by chance are all kinds unless `kinds` names \
-             some)"
+            "--hosts: the fault {kind} changes cluster membership, but each host has a fixed set \
+             of nodes; nothing was started. Run without --hosts, or remove {kind} from the \
+             scenario (random faults include every kind unless `kinds` lists specific ones)"
         )
         .into()),
     }
@@ -83,8 +83,10 @@ impl Hosts {
             let told = keeper.stdout.as_mut().map(|said| said.read_exact(&mut [0]));
             let host = Host { keeper };
             // It has a network of its own once it says something.
-            told.transpose()
-                .map_err(|_| "--hosts: a host got no network of its own; nothing was started")?;
+            told.transpose().map_err(|_| {
+                "--hosts: cannot create a network namespace for a host; nothing was started. \
+                 Check that `unshare --net` works, or run without --hosts"
+            })?;
             let pid = host.keeper.id();
             ip(&format!(
                 "link add port{node} type veth peer name eth0 netns {pid}"
@@ -123,6 +125,10 @@ fn run(program: &Path, line: &str) -> Result<(), Failure> {
     let done = carry_out(Command::new(program).args(line.split(' ')));
     let program = program.display();
     done.map_err(|cause| {
-        format!("--hosts: `{program} {line}` says: {cause}; nothing was started").into()
+        format!(
+            "--hosts: `{program} {line}` failed: {cause}; nothing was started. Fix this error, \
+             or run without --hosts"
+        )
+        .into()
     })
 }

@@ -132,7 +132,7 @@ impl Inflict {
             if window.effects == Some(0) {
                 // Chance put it where it met nothing, which is nobody's failure.
                 window.effects = None;
-                window.what += ", which met nothing";
+                window.what += ", which had no effect";
             }
         }
         std::mem::take(&mut self.windows)
@@ -198,7 +198,7 @@ impl Inflict {
     async fn end_or_tell(&mut self, number: usize) {
         if let Err(failure) = self.end(number).await {
             output::remark(&format!(
-                "a fault is over and has left something: {failure}"
+                "the cluster did not fully recover after a fault was cleared: {failure}"
             ));
             self.broken.push(failure.to_string());
         }
@@ -244,7 +244,7 @@ impl Inflict {
             Err(_) if may_wait => return Ok(false),
             // Another fault may have taken the node away.
             Err(failure) => {
-                output::remark(&format!("{} does not take effect: {failure}", window.what));
+                output::remark(&format!("could not inject {}: {failure}", window.what));
                 (window.effects, window.until_us) = (Some(0), Some(window.from_us));
             }
         }
@@ -273,7 +273,12 @@ impl Inflict {
             injector.stores.put(held, &trouble, None, None)?;
             return Ok(Some(Undo::Outside(held)));
         }
-        let node = || target.node.clone().ok_or("the Region has no leader now");
+        let node = || {
+            target
+                .node
+                .clone()
+                .ok_or("the Region currently has no leader")
+        };
         let ms = |duration: Option<Duration>| {
             let ms = duration.unwrap_or_default().as_millis();
             u64::try_from(ms).unwrap_or(u64::MAX)
@@ -436,7 +441,12 @@ impl Inflict {
                 self.noticed.lab_puts(number);
                 return Ok(Some(Undo::Answers(number)));
             }
-            other => return Err(format!("processes know no fault {other}").into()),
+            other => {
+                return Err(format!(
+                    "the fault {other} is not supported on real processes; use `keyrum lab sim`"
+                )
+                .into());
+            }
         };
         let stops = matches!(fault.kind, FaultKind::SyncFails | FaultKind::DiskFull);
         let (drops, held) = self.put(number, faults, injector).await?;
@@ -503,7 +513,12 @@ impl Inflict {
         };
         let nodes = match fault.kind {
             FaultKind::Blackout => injector.of(&target.region),
-            _ => vec![target.node.clone().ok_or("the Region has no leader now")?],
+            _ => vec![
+                target
+                    .node
+                    .clone()
+                    .ok_or("the Region currently has no leader")?,
+            ],
         };
         let at_sync = matches!(fault.kind, FaultKind::LostWrites | FaultKind::TornWrites);
         let loss = PowerLoss {
@@ -583,7 +598,9 @@ impl Inflict {
                 }
                 for node in dark.nodes {
                     if let Err(refused) = self.ask(again, &node).await {
-                        output::remark(&format!("{node} has power again: {refused}"));
+                        output::remark(&format!(
+                            "{node} failed to restart after the power loss: {refused}"
+                        ));
                         self.broken.push(refused.to_string());
                     }
                 }
@@ -616,7 +633,9 @@ impl Inflict {
     async fn replace(&self, node: &NodeName) -> Result<(), Failure> {
         let again = self.ask(|node| Request::Restart { node }, node).await;
         let Err(refused) = again else { return Ok(()) };
-        output::remark(&format!("{node} is replaced: {refused}"));
+        output::remark(&format!(
+            "replacing {node}, which failed to restart: {refused}"
+        ));
         let injector = processes::injector(&self.data)?;
         self.ask_patiently(|node| Request::Remove { node }, node)
             .await?;

@@ -22,24 +22,24 @@ const PROGRAMS: [(&str, &str); 3] = [
 const ALSO: &str = "/usr/sbin:/sbin";
 
 /// What every refusal ends with.
-const INSTEAD: &str = "nothing was started; without --packets the nodes hold and lose what they send each \
-                       other themselves: the same faults, which take none of this";
+const INSTEAD: &str = "nothing was started. Alternatively, run without --packets: the nodes then inject the same \
+     faults themselves, with none of these requirements";
 
 /// Why packets cannot be dropped here.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refused {
-    #[error("--packets: it takes {missing}; {INSTEAD}")]
+    #[error("--packets: install {missing}; {INSTEAD}")]
     Missing { missing: String },
     #[error(
-        "--packets: the system gives no network of one's own ({cause}). It takes root, or user namespaces: \
-         kernel.unprivileged_userns_clone=1 and user.max_user_namespaces above 0 where there are such \
-         settings, kernel.apparmor_restrict_unprivileged_userns=0 on Ubuntu, and in a container the right \
-         to make them (docker run --privileged); {INSTEAD}"
+        "--packets: cannot create a network namespace ({cause}). This requires root or user \
+         namespaces: set kernel.unprivileged_userns_clone=1 and user.max_user_namespaces above 0 \
+         where these settings exist, set kernel.apparmor_restrict_unprivileged_userns=0 on \
+         Ubuntu, and start a container with `docker run --privileged`; {INSTEAD}"
     )]
     NoNetwork { cause: String },
     #[error(
-        "--packets: in a network of one's own, `{command}` says: {cause}. It takes a kernel with nf_tables \
-         (CONFIG_NF_TABLES, the module nf_tables); {INSTEAD}"
+        "--packets: `{command}` failed in the network namespace: {cause}. The kernel must \
+         support nf_tables (CONFIG_NF_TABLES, the module nf_tables); {INSTEAD}"
     )]
     NotSetUp { command: String, cause: String },
 }
@@ -83,7 +83,10 @@ pub(super) fn enter() -> Result<Programs, keyrum_control::Failure> {
     })?;
     let outside = std::env::var_os(OUTSIDE);
     if outside.as_ref() == Some(&own) {
-        let cause = format!("{} led to no other network", programs.unshare.display());
+        let cause = format!(
+            "{} did not create a new network namespace",
+            programs.unshare.display()
+        );
         return Err(Refused::NoNetwork { cause }.into());
     }
     if outside.is_none() {
@@ -177,7 +180,7 @@ mod tests {
         }
         let words = refused(&path).unwrap();
         assert!(
-            words.contains("it takes nft (package nftables); nothing was"),
+            words.contains("install nft (package nftables); nothing was"),
             "{words}"
         );
         assert!(words.contains("without --packets"), "{words}");

@@ -107,7 +107,7 @@ impl Noticed {
         let by = humantime::format_duration(Duration::from_millis(more));
         inner.windows.push(FaultWindow {
             kind: FaultKind::TimePasses.name().into(),
-            what: format!("the program moved the clock of {region} ahead by {by}"),
+            what: format!("the application advanced the clock of {region} by {by}"),
             region: Some(region.to_owned()),
             nodes: Vec::new(),
             from_us: now_us,
@@ -146,7 +146,10 @@ impl Inner {
                 let node = fault.holder.parse::<NodeName>().ok();
                 windows.push(FaultWindow {
                     kind: kind(fault).into(),
-                    what: format!("by the program, {}: {}", fault.holder, fault.description),
+                    what: format!(
+                        "injected by the application, {}: {}",
+                        fault.holder, fault.description
+                    ),
                     region: node.as_ref().map(|node| node.region.to_string()),
                     nodes: node.iter().map(|node| node.id).collect(),
                     from_us: now_us.saturating_sub(fault.since_ms * 1_000),
@@ -189,7 +192,7 @@ impl Inner {
                 self.downs.insert(which.clone(), self.windows.len());
                 self.windows.push(FaultWindow {
                     kind: kind.name().into(),
-                    what: format!("{kind} of {node} by the program"),
+                    what: format!("{kind} of {node} by the application"),
                     region: Some(node.region.to_string()),
                     nodes: vec![node.id],
                     from_us: now_us,
@@ -252,10 +255,6 @@ mod tests {
             told,
             [("crash", 30, Some(50)), ("time-passes", 70, Some(70))]
         );
-        assert!(
-            windows[1].what.ends_with("ahead by 3s"),
-            "{}",
-            windows[1].what
-        );
+        assert!(windows[1].what.ends_with(" by 3s"), "{}", windows[1].what);
     }
 }

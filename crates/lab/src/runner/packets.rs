@@ -136,7 +136,7 @@ async fn carry_out(mut nft: Command, script: &str) -> Result<String, Failure> {
         true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
         false => {
             let said = String::from_utf8_lossy(&output.stderr);
-            Err(format!("no packets are dropped, since nft says: {}", said.trim()).into())
+            Err(format!("cannot drop packets because nft failed: {}", said.trim()).into())
         }
     }
 }
@@ -156,7 +156,13 @@ impl Addresses {
                 };
                 match node.peer.parse()? {
                     SocketAddr::V4(at) => addresses.insert(name, *at.ip()),
-                    SocketAddr::V6(at) => return Err(format!("{name} listens on {at}").into()),
+                    SocketAddr::V6(at) => {
+                        return Err(format!(
+                            "{name} listens on the IPv6 address {at}, but --packets supports \
+                             only IPv4"
+                        )
+                        .into());
+                    }
                 };
             }
         }
@@ -165,7 +171,7 @@ impl Addresses {
 
     fn of(&self, node: &NodeName) -> Result<Ipv4Addr, String> {
         let address = self.0.get(node).copied();
-        address.ok_or_else(|| format!("there is no node {node} now"))
+        address.ok_or_else(|| format!("node {node} is not currently in the cluster"))
     }
 
     /// The network of a Region, those of its nodes included that are yet to come.
@@ -196,7 +202,12 @@ fn rules(node: &NodeName, fault: &Fault, nodes: &Addresses) -> Result<Vec<String
             direction,
             share,
         } => (with, *direction, *share),
-        other => return Err(format!("{other:?} is not made by dropping packets")),
+        other => {
+            return Err(format!(
+                "the fault {other:?} cannot be injected by dropping packets; run without \
+                 --packets"
+            ));
+        }
     };
     let own = nodes.of(node)?;
     let [here, outside] = OTHERS;
@@ -210,7 +221,13 @@ fn rules(node: &NodeName, fault: &Fault, nodes: &Addresses) -> Result<Vec<String
             let parties: Result<Vec<_>, _> = parties.iter().map(|p| nodes.party(p)).collect();
             format!("{{ {} }}", parties?.join(", "))
         }
-        With::Clients => return Err("clients have no addresses of their own".to_owned()),
+        With::Clients => {
+            return Err(
+                "clients have no IP addresses of their own, so their packets cannot be dropped; \
+                 run without --packets"
+                    .to_owned(),
+            );
+        }
     };
     let chance = match share < 1.0 {
         true => format!(
@@ -294,7 +311,7 @@ mod tests {
         );
 
         let gone = rules(name("us-east-1", 4), &far).unwrap_err();
-        assert_eq!(gone, "there is no node us-east-1/4 now");
+        assert_eq!(gone, "node us-east-1/4 is not currently in the cluster");
         let clients = cut(With::Clients, Direction::Both);
         assert!(!carry(&clients) && rules(two(), &clients).is_err());
         assert!(carry(&far) && carry(&share(1.0)) && !carry(&Fault::SlowDisk { by_ms: 1 }));

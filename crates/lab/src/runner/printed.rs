@@ -82,7 +82,7 @@ impl Ears {
             let before = Printed {
                 at_us: first.at_us,
                 error: true,
-                line: format!("({} lines before these are left out)", heard.left_out),
+                line: format!("({} earlier lines omitted)", heard.left_out),
             };
             lines.insert(0, before);
         }

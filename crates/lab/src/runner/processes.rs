@@ -28,12 +28,12 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Why an experiment's cluster does not run.
 #[derive(Debug, thiserror::Error)]
 enum Trouble {
-    #[error("the experiment's cluster ended before it was up ({status}); {} says why", output.display())]
+    #[error("the experiment's cluster exited during startup ({status}); see {} for the cause", output.display())]
     Ended {
         status: std::process::ExitStatus,
         output: PathBuf,
     },
-    #[error("the experiment's cluster is not up after {} s; {} says more", START_LIMIT.as_secs(), output.display())]
+    #[error("the experiment's cluster did not start within {} s; see {} for details", START_LIMIT.as_secs(), output.display())]
     Late { output: PathBuf },
 }
 

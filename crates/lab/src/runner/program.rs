@@ -100,7 +100,7 @@ impl Program {
         };
         let server = Server::start(world, "127.0.0.1:0", noting, options).await?;
         let url = format!("http://{}", server.local_addr());
-        output::remark(&format!("the program finds the endpoint at {url}"));
+        output::remark(&format!("the endpoint for your application is {url}"));
         let mut started = Command::new(&command[0]);
         started.args(&command[1..]);
         let surroundings = Surroundings {
@@ -122,7 +122,10 @@ impl Program {
             .kill_on_drop(true);
         let mut child = started.spawn().map_err(|error| {
             let name = command[0].to_string_lossy();
-            io::Error::new(error.kind(), format!("{name} cannot be started: {error}"))
+            io::Error::new(
+                error.kind(),
+                format!("cannot start {name}: {error}; check the command after `--`"),
+            )
         })?;
         let mut ears = Ears::new();
         if let Some(out) = child.stdout.take() {
@@ -199,20 +202,23 @@ impl Ended {
     pub(super) fn judge(&self, experiment: &Experiment) -> Judgement {
         let mut wrong = Vec::new();
         match self.status {
-            Some(status) if !status.success() => wrong.push(format!("the program ended with {status}")),
+            Some(status) if !status.success() => {
+                wrong.push(format!("the application failed ({status})"))
+            }
             Some(_) => {}
             None => wrong.push(format!(
-                "the program still ran {} after the last fault and was ended; it has to end by itself, and \
-                 --program-limit gives it longer",
+                "the application was still running {} after the last fault and was terminated; \
+                 make it exit on its own, or raise --program-limit",
                 humantime::format_duration(self.limit)
             )),
         }
         let calls = &experiment.calls;
         if calls.is_empty() {
             wrong.push(format!(
-                "the program made no call through the lab, so there is nothing to judge; its clients are to call {}, \
-                 which AWS_ENDPOINT_URL, AWS_ENDPOINT_URL_KMS and KEYRUM_ENDPOINT name: an endpoint_url in its code \
-                 counts more than these, and some old clients ignore them",
+                "the application made no calls to the lab's endpoint, so there is nothing to \
+                 check. Its clients must call {}, which the lab sets in AWS_ENDPOINT_URL, \
+                 AWS_ENDPOINT_URL_KMS and KEYRUM_ENDPOINT. An endpoint_url in the code overrides \
+                 these variables, and some old clients ignore them",
                 self.url
             ));
         }
@@ -223,7 +229,8 @@ impl Ended {
         if judgement.holds == Holds::True && first > last {
             judgement.holds = Holds::Unknown;
             judgement.about =
-                "its last call was before the first fault: this says nothing of it under faults"
+                "the application made its last call before the first fault, so the run did not \
+                 test it under faults"
                     .to_owned();
         }
         judgement

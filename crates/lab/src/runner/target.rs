@@ -69,7 +69,7 @@ impl Target {
 
     pub(super) fn leader(&self, seen: &Seen) -> Result<NodeName, &'static str> {
         let id = seen.leader(self.region.as_str());
-        let id = id.ok_or("the Region has no leader now")?;
+        let id = id.ok_or("the Region currently has no leader")?;
         Ok(NodeName {
             region: self.region.clone(),
             id,

@@ -71,7 +71,7 @@ impl Seen {
         let inner = self.0.borrow();
         for (name, status) in &inner.nodes {
             let Some(status) = status else {
-                return Some(format!("{name} does not answer"));
+                return Some(format!("{name} does not respond"));
             };
             if let Some(why) = status
                 .stopped
@@ -81,11 +81,11 @@ impl Seen {
                 return Some(format!("{name} has stopped: {why}"));
             }
             if status.leader.is_none() {
-                return Some(format!("{name} knows no leader"));
+                return Some(format!("{name} has no known leader"));
             }
             let waits = status.channels.iter().any(|channel| channel.waiting > 0);
             if waits {
-                return Some(format!("{name} has messages for other Regions"));
+                return Some(format!("{name} has undelivered messages for other Regions"));
             }
             let others = inner.nodes.iter();
             let others = others.filter(|(other, _)| other.region == name.region);
@@ -93,7 +93,9 @@ impl Seen {
                 others.filter_map(|(other, status)| Some((other, status.as_ref()?)))
             {
                 if theirs.leader != status.leader || theirs.applied != status.applied {
-                    return Some(format!("{name} and {other} are not level"));
+                    return Some(format!(
+                        "{name} and {other} differ in their leader or applied log index"
+                    ));
                 }
             }
         }
@@ -111,7 +113,8 @@ impl Seen {
             let (first, digest) = digests.entry(at).or_insert((name, &status.digest));
             if *digest != status.digest {
                 found.push(format!(
-                    "{first} and {name} differ at log index {}: {digest} and {}",
+                    "{first} and {name} have diverged at log index {}: their state digests are \
+                     {digest} and {}",
                     status.digest_index, status.digest
                 ));
             }

@@ -128,7 +128,7 @@ impl Recorder {
             caller: asked.caller.map(str::to_owned),
             reads: asked.reads,
             input: inner.without_secrets(asked.input),
-            outcome: Outcome::Unknown("the run ended first".to_owned()),
+            outcome: Outcome::Unknown("the run ended before the call completed".to_owned()),
         };
         let mut notes = inner.notes();
         notes.calls.push(call);

@@ -173,7 +173,9 @@ impl Owner<'_> {
         if let Outcome::Done(answer) = self.call("CreateCustomKeyStore", input).await {
             let id = answer["CustomKeyStoreId"].as_str().map(str::to_owned);
             if id.is_none() {
-                self.find(format_args!("CreateCustomKeyStore answers {answer}"));
+                self.find(format_args!(
+                    "CreateCustomKeyStore returned an invalid response: {answer}"
+                ));
             }
             self.stores[which].id = id;
         }
@@ -244,7 +246,7 @@ impl Owner<'_> {
                 && self.reads_truly()
             {
                 self.find(format_args!(
-                    "a store is there after it was deleted: {answer}"
+                    "a custom key store still exists after it was deleted: {answer}"
                 ));
             }
         }
@@ -289,7 +291,7 @@ impl Owner<'_> {
                 .to_owned();
             if self.stores[which].off {
                 self.find(format_args!(
-                    "{id} was made in a store that is not connected"
+                    "key {id} was created in a disconnected custom key store"
                 ));
             }
             self.one.shared.keys.borrow_mut().push(id.clone());
@@ -310,7 +312,7 @@ impl Owner<'_> {
         let Key { id, store, .. } = &self.keys[key];
         if self.stores[*store].off && self.reads_truly() {
             self.find(format_args!(
-                "{id} was used while its store was not connected"
+                "key {id} was used while its custom key store was disconnected"
             ));
         }
         Some(answer)
@@ -334,7 +336,9 @@ impl Owner<'_> {
         };
         let plaintext = input["Plaintext"].as_str().or(answer["Plaintext"].as_str());
         let (Some(plaintext), Some(blob)) = (plaintext, answer["CiphertextBlob"].as_str()) else {
-            return self.find(format_args!("{operation} answers {answer}"));
+            return self.find(format_args!(
+                "{operation} returned an invalid response: {answer}"
+            ));
         };
         if self.sealed.len() == SEALED_MAX {
             let one = self.client.dice.index(SEALED_MAX);
@@ -370,7 +374,7 @@ impl Owner<'_> {
         if answer["Plaintext"] != json!(plaintext) {
             let id = &self.keys[key].id;
             self.find(format_args!(
-                "a ciphertext of {id} decrypts to something else"
+                "a ciphertext of key {id} decrypts to the wrong plaintext"
             ));
         }
         Ok(())
@@ -397,7 +401,8 @@ impl Owner<'_> {
         };
         if let Outcome::Done(_) = self.call("Decrypt", input).await {
             self.find(format_args!(
-                "{key} opened what another key over the same external key has encrypted"
+                "key {key} decrypted a ciphertext of another KMS key that uses the same external \
+                 key"
             ));
         }
     }
@@ -409,7 +414,7 @@ impl Owner<'_> {
             let state = &answer["KeyMetadata"]["KeyState"];
             if off && state == "Enabled" {
                 self.find(format_args!(
-                    "{id} is {state} while its store is not connected"
+                    "key {id} is {state} while its custom key store is disconnected"
                 ));
             }
         }
@@ -429,7 +434,8 @@ impl Owner<'_> {
                 if Instant::now() > deadline {
                     let key = &self.keys[self.sealed[which].key].id;
                     return self.find(format_args!(
-                        "a ciphertext of {key} does not decrypt, though its store is back: {outcome:?}"
+                        "a ciphertext of key {key} fails to decrypt although its custom key \
+                         store has recovered: {outcome:?}"
                     ));
                 }
                 self.client.move_on();
@@ -454,7 +460,8 @@ impl Owner<'_> {
             if Instant::now() > deadline {
                 let name = &self.stores[which].name;
                 self.find(format_args!(
-                    "{name} cannot be connected any more: {state:?}"
+                    "the custom key store {name} can no longer be connected; its state is \
+                     {state:?}"
                 ));
                 return false;
             }

@@ -104,7 +104,7 @@ impl Run {
                 // It says what is damaged when it reads that.
                 Err(reason) if named.is_some_and(|damaged| damaged.is_named_in(&reason)) => {}
                 Err(reason) => {
-                    let what = format!("node {node} has no history: {reason}");
+                    let what = format!("cannot read the history of node {node}: {reason}");
                     found.push(Finding::new(RUN, what));
                 }
             }
@@ -240,7 +240,7 @@ fn told(node: NodeId, live: &Live) -> Result<Told, String> {
     // Before it is read: all through this entry is there.
     let through = *live.applied.borrow();
     let read = now_or_never(live.group.history(0, usize::MAX));
-    let entries = read.ok_or("reading history waits")?;
+    let entries = read.ok_or("the history read did not complete immediately")?;
     Ok(Told {
         node,
         begins: live.group.history_begins(),

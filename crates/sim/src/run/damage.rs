@@ -119,7 +119,11 @@ impl Run {
                     continue;
                 }
                 if !hit.is_named_in(reason) {
-                    let what = format!("node {place} does not say {:?} but: {reason}", hit.what);
+                    let what = format!(
+                        "node {place} did not name the corruption {:?} in its error, which was: \
+                         {reason}",
+                        hit.what
+                    );
                     return Err(Finding::new(RUN, what));
                 }
                 lost.push(place);

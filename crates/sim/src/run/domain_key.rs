@@ -50,16 +50,21 @@ fn rests(machine: &Machine, state: &State) -> Result<(), String> {
             DomainKeyStage::Announced | DomainKeyStage::Withdrawn => {
                 let (stage, confirmed) = (known.stage.name(), &known.confirmed);
                 return Err(format!(
-                    "version {version} is {stage}, {confirmed:?} confirmed"
+                    "domain key version {version} is still {stage}; confirmed by nodes \
+                     {confirmed:?}"
                 ));
             }
             DomainKeyStage::Destroyed if kept.is_some() => {
-                return Err(format!("node {node} still has version {version}"));
+                return Err(format!(
+                    "node {node} still has the destroyed domain key version {version}"
+                ));
             }
             DomainKeyStage::Active | DomainKeyStage::Retired { .. }
                 if kept != Some(known.fingerprint) =>
             {
-                return Err(format!("node {node} does not have version {version}"));
+                return Err(format!(
+                    "node {node} does not have domain key version {version}"
+                ));
             }
             DomainKeyStage::Active | DomainKeyStage::Retired { .. } | DomainKeyStage::Destroyed => {
             }
@@ -69,7 +74,8 @@ fn rests(machine: &Machine, state: &State) -> Result<(), String> {
     let old = old.find(|version| *version != seals && state.sealings_under(*version) > 0);
     match old {
         Some(version) => Err(format!(
-            "there are secrets under version {version}, {seals} seals"
+            "secrets are still sealed under domain key version {version}, but the active version \
+             is {seals}"
         )),
         None => Ok(()),
     }

@@ -68,7 +68,10 @@ impl Run {
     pub(crate) fn members_rest(&self) -> Result<(), Finding> {
         match self.changes.iter().all(|all| all.waiting.is_empty()) {
             true => Ok(()),
-            false => Err(Finding::new("healed", "a change of nodes is not done")),
+            false => Err(Finding::new(
+                "healed",
+                "a membership change has not finished",
+            )),
         }
     }
 

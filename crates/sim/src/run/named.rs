@@ -120,7 +120,8 @@ impl Run {
         let opened = Store::open(disk, Path::new(&node.host()), StoreConfig::default());
         self.effects.add(number, 1);
         if !matches!(opened, Err(StoreError::Locked { .. })) {
-            let what = format!("a second process could start on the folder of node {node}");
+            let what =
+                format!("a second process was able to start on the data directory of node {node}");
             self.named.finding = Some(Finding::new(RUN, what));
         }
     }

@@ -45,7 +45,7 @@ pub(super) enum Thing {
 impl fmt::Display for Object {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.thing {
-            Thing::Life(key) => write!(f, "the life of key {key}")?,
+            Thing::Life(key) => write!(f, "the state of key {key}")?,
             Thing::Description(key) => write!(f, "the description of key {key}")?,
             Thing::Policy(key) => write!(f, "the policy of key {key}")?,
             Thing::Tag(key, tag) => write!(f, "tag {tag} of key {key}")?,
@@ -162,7 +162,7 @@ impl Model {
                 .iter()
                 .map(|(kind, n)| format!("{n} {kind}"))
                 .collect();
-            about += &format!("; left out: {}", ignored.join(", "));
+            about += &format!("; ignored: {}", ignored.join(", "));
         }
         about
     }

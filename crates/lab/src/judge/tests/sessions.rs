@@ -138,7 +138,7 @@ fn late_reads_are_counted() {
     assert!(
         judgement
             .about
-            .starts_with("2 of 3 weaker reads were late, by up to 24"),
+            .starts_with("2 of 3 local or eventual reads were stale, by up to 24"),
         "{judgement:#?}"
     );
     let invented = judged("stale-reads", reads(&[(1, "7")]));
@@ -146,7 +146,7 @@ fn late_reads_are_counted() {
         invented.findings[0]
             .finding
             .what
-            .ends_with("shows what never was")
+            .ends_with("returned a value that never existed")
     );
     // Where what is linearizable has no order, nothing can be said.
     let mut broken = reads(&[(1, "1")]);

@@ -223,7 +223,7 @@ fn what_retries_left_behind_is_told() {
     assert_eq!(violation.calls, [0, 1, 2]);
     let said = &violation.finding.what;
     assert!(
-        said.contains("#1 made key k2 in its place: there are two"),
+        said.contains("the retry #1 created key k2, so two exist"),
         "{said}"
     );
     assert_eq!(
