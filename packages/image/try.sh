@@ -118,7 +118,7 @@ expect '"version"' "$(ask plain 4566 /_localstack/info --fail)"
 expect '"completed":true' "$(ask plain 4566 /_localstack/init/ready --fail)"
 expect '"KeyState":"Enabled"' "$(kms plain CreateKey)"
 expect 'has kms and sts, not DynamoDB' "$(ask plain 4566 / --header 'X-Amz-Target: DynamoDB_20120810.ListTables' --data '{}')"
-expect 'is well' "$(engine exec keyrum-try-plain keyrum health)"
+expect 'is ready' "$(engine exec keyrum-try-plain keyrum health)"
 engine exec keyrum-try-plain keyrum clock advance 1d >/dev/null || fail 'keyrum clock advance failed'
 
 step 'the container stops quickly, and restarts empty if it has no volume'
@@ -159,7 +159,7 @@ expect 'arn:aws:kms:ap-south-1:.*from a script' "$log"
 expect 'awslocal gave 127' "$log"
 expect 'ignoring s3 in SERVICES' "$log"
 expect 'KEYRUM_PROT has no effect' "$log"
-expect 'is well' "$(engine exec keyrum-try-scripts keyrum health http://127.0.0.1:4570)"
+expect 'is ready' "$(engine exec keyrum-try-scripts keyrum health http://127.0.0.1:4570)"
 
 step 'keys persist in a volume'
 start first --volume keyrum-try:/var/lib/keyrum --env KEYRUM_PORT=tcp://10.0.0.1:4566
@@ -186,7 +186,7 @@ refused() {
 
 step 'startup errors state their cause'
 refused stranger "it is user 0's, and this is user 1234" --user 1234 --volume keyrum-try:/var/lib/keyrum
-refused variable 'port is from KEYRUM_PORT' --env KEYRUM_PORT=x
+refused variable 'port was set by KEYRUM_PORT' --env KEYRUM_PORT=x
 refused taken 'cannot listen on 0.0.0.0:4566' --env KEYRUM_PORT=4566,4566
 
 echo 'try.sh: all image tests passed'

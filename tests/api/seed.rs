@@ -141,7 +141,7 @@ async fn fixtures_are_there_from_the_start() {
     stop(dev).await;
     let dev = start(&data, &file).await;
     assert!(
-        dev.output().contains("0 were made and 3 were there"),
+        dev.output().contains("0 created, 3 already existed"),
         "{}",
         dev.output()
     );
@@ -247,7 +247,7 @@ async fn a_family_that_has_moved_stays_one() {
         format!("line 3: alias/moved in {HERE} names key {other} instead of {AES}, and stays so");
     let output = dev.output();
     assert!(
-        output.contains("1 were made and 1 were there") && output.contains(&told),
+        output.contains("1 created, 1 already existed") && output.contains(&told),
         "{output}"
     );
 }
@@ -296,7 +296,7 @@ async fn a_wrong_file_starts_nothing() {
     let wrong = fails(&data, &file);
     let says = String::from_utf8_lossy(&wrong.stderr);
     let expected = format!(
-        "the seed file {}, line 2: key {AES}: the field `material` is no material of a SYMMETRIC_DEFAULT key; nothing was started: correct the file and start again",
+        "the seed file {}, line 2: key {AES}: the field `material` is not valid material for a SYMMETRIC_DEFAULT key; nothing was started. Correct the file and start again",
         file.display()
     );
     assert!(says.contains(&expected), "{says}");

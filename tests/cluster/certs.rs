@@ -138,7 +138,10 @@ async fn who_was_away_comes_back() {
     cluster.command(&["kill", "us-east-1/2"]).await;
     let rotated = cluster.command(&["certs", "rotate"]).await;
     let words = said(&rotated);
-    assert!(words.contains("us-east-1/2: killed; it takes"), "{words}");
+    assert!(
+        words.contains("us-east-1/2: killed; it will load"),
+        "{words}"
+    );
     let report = cluster.certificates().await;
     assert_eq!(line(&report, 2)["state"], "killed");
     cluster.command(&["restart", "us-east-1/2"]).await;
@@ -163,7 +166,10 @@ async fn who_was_away_comes_back() {
     );
     assert_eq!(files(&certs(&cluster)), before);
     let words = said(&cluster.command(&["certs", "rotate", "us-east-1/1"]).await);
-    assert!(words.contains("us-east-1/1: paused; it takes"), "{words}");
+    assert!(
+        words.contains("us-east-1/1: paused; it will load"),
+        "{words}"
+    );
     cluster.command(&["resume", "us-east-1/1"]).await;
     wait::until_true(
         "TLS credentials of the frozen node",
@@ -179,7 +185,7 @@ async fn who_was_away_comes_back() {
     cluster.stop().await;
     let words = said(&cluster.command(&["certs", "rotate", "--authority"]).await);
     assert!(
-        words.contains("us-east-1/2: not running; it takes"),
+        words.contains("us-east-1/2: not running; it will load"),
         "{words}"
     );
     cluster.start().await;
@@ -234,12 +240,12 @@ async fn an_interrupted_rotation_is_finished_by_the_next() {
     let pids = cluster.status().await;
     let third = Pid::from_raw(pids[2].pid.unwrap().try_into().unwrap()).unwrap();
     for (signal, said) in [
-        (Signal::INT, "the same command again finishes"),
+        (Signal::INT, "run the same command again to finish"),
         (Signal::KILL, ""),
     ] {
         kill_process(third, Signal::STOP).unwrap();
         let rotating = Rotating::start(&cluster, &[]);
-        let (words, status) = rotating.stop_at("us-east-1/1: its new", signal).await;
+        let (words, status) = rotating.stop_at("us-east-1/1: switched all", signal).await;
         assert!(!status.success() && words.contains(said), "{words}");
         kms.create_key().send().await.unwrap();
         kill_process(third, Signal::CONT).unwrap();
@@ -252,9 +258,9 @@ async fn an_interrupted_rotation_is_finished_by_the_next() {
 
     let stolen = copy(&certs(&cluster));
     for part in [
-        "trusts the new authority",
-        "us-east-1/1: its new",
-        "us-east-1/2: its new",
+        "trusts the new certificate authority",
+        "us-east-1/1: switched all",
+        "us-east-1/2: switched all",
     ] {
         // The command may be quicker than the signal; then it is begun again.
         wait::until_true("an interruption on the way", wait::LONG, async || {
@@ -264,10 +270,10 @@ async fn an_interrupted_rotation_is_finished_by_the_next() {
         })
         .await;
         let report = cluster.certificates().await;
-        assert!(warnings(&report).contains("--authority` finishes it"));
+        assert!(warnings(&report).contains("--authority` to finish it"));
         refused(
             &cluster.try_command(&["certs", "rotate"]).await,
-            &["nothing was changed", "--authority` finishes it"],
+            &["nothing was changed", "--authority` to finish it"],
         );
         kms.create_key().send().await.unwrap();
         cluster.command(&["restart", "us-east-1/2"]).await;
@@ -300,16 +306,18 @@ async fn what_is_wrong_is_said_and_not_used() {
     let good = std::fs::read(&file).unwrap();
     std::fs::write(&file, "-----BEGIN CERTIFICATE-----\nAAAA\n").unwrap();
     wait::until_true("a warning", wait::LONG, async || {
-        warnings(&cluster.certificates().await)
-            .contains("us-east-1/2: the certificate that lies there")
+        warnings(&cluster.certificates().await).contains("us-east-1/2: the certificate on disk")
     })
     .await;
     let report = cluster.certificates().await;
     let state = line(&report, 2)["state"].as_str().unwrap().to_owned();
-    assert_eq!(state, format!("in use is {}", &shown["us-east-1/2"][..16]));
+    assert_eq!(
+        state,
+        format!("the node still uses {}", &shown["us-east-1/2"][..16])
+    );
     let status = said(&cluster.command(&["status"]).await);
     assert!(
-        status.contains("us-east-1/2: the certificate that lies there"),
+        status.contains("us-east-1/2: the certificate on disk"),
         "{status}"
     );
     assert_eq!(cluster.shown().await, shown);
@@ -332,7 +340,7 @@ async fn what_is_wrong_is_said_and_not_used() {
     cluster
         .command(&["certs", "rotate", "us-east-1/2", "--days", "10"])
         .await;
-    let ends = "us-east-1/2: its certificate ends in ";
+    let ends = "us-east-1/2: its certificate expires in ";
     assert!(warnings(&cluster.certificates().await).contains(ends));
     let status = said(&cluster.command(&["status"]).await);
     assert!(status.contains(ends), "{status}");

@@ -45,7 +45,7 @@ fn a_command_finds_its_cluster() {
     let output = command.envs(theirs).output().unwrap();
     let (out, words) = text(&output);
     assert_eq!(output.status.code(), Some(7), "{out}{words}");
-    let expected = "us-east-1 eu-west-1 http://other test\n1\nwell: eu-west-1, us-east-1\neu-west-1/1 is killed\n";
+    let expected = "us-east-1 eu-west-1 http://other test\n1\nready: eu-west-1, us-east-1\neu-west-1/1 is killed\n";
     assert_eq!(out, expected, "{words}");
 }
 
@@ -57,7 +57,10 @@ fn a_status_is_that_of_a_shell() {
     let output = missing.output().unwrap();
     let (out, words) = text(&output);
     assert_eq!((output.status.code(), &*out), (Some(127), ""), "{words}");
-    assert!(words.contains("no-such-command: there is no"), "{words}");
+    assert!(
+        words.contains("no-such-command: command not found"),
+        "{words}"
+    );
     let killed = beside(&[], "kill -KILL $$").status().unwrap();
     assert_eq!(killed.code(), Some(137));
 }

@@ -82,7 +82,7 @@ async fn it_is_found_where_localstack_is() {
     assert!(!asked.status.success(), "{asked:?}");
     let words = String::from_utf8_lossy(&asked.stderr).into_owned();
     assert!(
-        words.contains(&first) && words.contains("does not answer"),
+        words.contains(&first) && words.contains("does not respond"),
         "{words}"
     );
 }
@@ -93,5 +93,5 @@ fn wrong_variables_end_the_start() {
     let output = run(&["dev", "--ephemeral"], &[("KEYRUM_PORT", "x")]);
     let words = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(2), "{words}");
-    assert!(words.contains("--port is from KEYRUM_PORT"), "{words}");
+    assert!(words.contains("--port was set by KEYRUM_PORT"), "{words}");
 }

@@ -72,7 +72,7 @@ async fn a_copy_is_whole_and_a_cluster_of_its_own() {
     let to = cluster.folder().join("copy");
     let args = ["copy", "--to", to.to_str().unwrap()];
     let said = words(&cluster.command(&args).await);
-    says(&said, &["as it was at one moment", "cluster up --config"]);
+    says(&said, &["a consistent copy", "cluster up --config"]);
     says(
         &words(&cluster.try_command(&args).await),
         &["nothing was copied"],

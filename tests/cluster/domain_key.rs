@@ -161,8 +161,11 @@ async fn a_rotation_waits_for_every_node_and_disturbs_nobody() {
     let away = *nodes.iter().find(|node| **node != leader).unwrap();
     cluster.command(&["kill", away]).await;
     let output = domain_key(&cluster, &["rotate", "--wait", "2s"]).await;
-    let waits = format!("waits until it is on nodes {}", &away[away.len() - 1..]);
-    says(&output, false, &[&waits, "goes on by itself"]);
+    let waits = format!(
+        "is waiting for nodes {} to store it",
+        &away[away.len() - 1..]
+    );
+    says(&output, false, &[&waits, "continues in the background"]);
     let before = versions(&cluster, HERE).await.unwrap();
     assert_eq!(before[&1]["stage"], "active");
     assert_eq!(
@@ -228,7 +231,7 @@ async fn a_rotation_waits_for_every_node_and_disturbs_nobody() {
         &output,
         false,
         &[
-            "have forgotten the log of its time",
+            "to purge the log entries that use it",
             &away[away.len() - 1..],
         ],
     );
@@ -265,7 +268,7 @@ async fn a_rotation_waits_for_every_node_and_disturbs_nobody() {
     says(
         &again,
         true,
-        &["version 3", "seals", "version 2 may be destroyed from"],
+        &["version 3", "is active", "version 2 can be destroyed after"],
     );
     witness.check(&cluster).await;
     // As if the first command had been interrupted before it could say so.

@@ -95,7 +95,7 @@ async fn a_whole_life_is_told() {
         "KeyDeleted",
     ];
     assert_eq!(names, expected);
-    assert!(beside.contains("the history is whole"), "{beside}");
+    assert!(beside.contains("the history is complete"), "{beside}");
     let last = past(&cluster, &id, "1000000").unwrap();
     assert_eq!(last["deleted"], true);
     let before = last["entry"]["index"].as_u64().unwrap() - 1;

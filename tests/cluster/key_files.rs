@@ -171,7 +171,10 @@ async fn a_passphrase_opens_the_domain_key() {
     let refused = domain_key(&cluster, &["unlock", "--unlock", &wrong]).unwrap_err();
     says(&refused, &["the passphrase is wrong"]);
     let said = domain_key(&cluster, &["unlock", "--unlock", &good]).unwrap();
-    says(&said, &["us-east-1: the domain key is plain", "ap-south-1"]);
+    says(
+        &said,
+        &["us-east-1: the domain key is now unencrypted", "ap-south-1"],
+    );
     let again: Vec<_> = files.iter().map(|file| fs::read(file).unwrap()).collect();
     assert!(again == plain, "the files are as they were");
     cluster.reshape(&shape);
@@ -190,7 +193,7 @@ async fn two_of_three_shares_open_the_domain_key() {
     let make = ["lock", "--shares", "2/3", "--out", out.to_str().unwrap()];
     // The cluster runs, and goes on.
     let said = domain_key(&cluster, &make).unwrap();
-    says(&said, &["2 of 3 shares open it", "start it with --unlock"]);
+    says(&said, &["requires 2 of 3 shares", "start it with --unlock"]);
     decrypts(&sdk::client(cluster.endpoint(), HERE, "test"), &blob).await;
     cluster.stop().await;
     let share = |number: u8| {
@@ -205,7 +208,7 @@ async fn two_of_three_shares_open_the_domain_key() {
     let unlock = |text: &str| fs::write(&given, text).unwrap();
 
     let refused = cluster.try_start().await.unwrap_err();
-    says(&refused, &["2 of its 3 shares open it", "--unlock"]);
+    says(&refused, &["requires 2 of its 3 shares", "--unlock"]);
     cluster.reshape(&unlocked_by(&shape, &given));
     unlock(&shares[1]);
     let refused = cluster.try_start().await.unwrap_err();
@@ -263,7 +266,7 @@ async fn a_backup_brings_a_lost_domain_key_back() {
     let how = ["--passphrase-file", &good];
     says(
         &back_up(&locked, &how).unwrap(),
-        &["its passphrase opens it"],
+        &["requires the passphrase"],
     );
     says(
         &back_up(&plain, &["--plain"]).unwrap_err(),
@@ -271,7 +274,7 @@ async fn a_backup_brings_a_lost_domain_key_back() {
     );
     let shares = cluster.folder().join("shares").display().to_string();
     let how = ["--shares", "2/2", "--out", &shares];
-    says(&back_up(&third, &how).unwrap(), &["2 of 2 shares open it"]);
+    says(&back_up(&third, &how).unwrap(), &["requires 2 of 2 shares"]);
     let all = domain_key(&cluster, &["backup", "--plain", "--to", "never"]).unwrap_err();
     says(&all, &["--region", HERE, THERE]);
     cluster.stop().await;
@@ -287,11 +290,14 @@ async fn a_backup_brings_a_lost_domain_key_back() {
     };
     says(
         &restore(&cluster, &plain, &[]).unwrap(),
-        &["stays as it is"],
+        &["and was not changed"],
     );
     assert!(files.clone().map(|file| fs::read(file).unwrap()) == before);
     let elsewhere = restore(&cluster, &plain, &["--region", THERE]).unwrap_err();
-    says(&elsewhere, &["nothing was changed", "is of us-east-1"]);
+    says(
+        &elsewhere,
+        &["nothing was changed", "is a backup of us-east-1"],
+    );
 
     files.iter().for_each(|file| fs::remove_file(file).unwrap());
     let refused = cluster.try_start().await.unwrap_err();
@@ -301,7 +307,7 @@ async fn a_backup_brings_a_lost_domain_key_back() {
     );
     says(
         &restore(&cluster, &plain, &[]).unwrap(),
-        &["the domain key is back", "Region key is back"],
+        &["restored the domain key", "restored the Region key"],
     );
     assert!(files.clone().map(|file| fs::read(file).unwrap()) == before);
     cluster.start().await;
@@ -314,7 +320,7 @@ async fn a_backup_brings_a_lost_domain_key_back() {
     says(&refused, &["the backup is locked", "--unlock"]);
     says(
         &restore(&cluster, &locked, &["--unlock", &good]).unwrap(),
-        &["locked as the backup is"],
+        &["locked with the backup's passphrase or shares"],
     );
     let given = cluster.folder().join("given").display().to_string();
     let parts = [1, 2].map(|number| {
@@ -324,7 +330,7 @@ async fn a_backup_brings_a_lost_domain_key_back() {
     fs::write(&given, parts.concat() + PASSPHRASE).unwrap();
     says(
         &restore(&cluster, &third, &["--unlock", &given]).unwrap(),
-        &["stays as it is"],
+        &["and was not changed"],
     );
     fs::write(&files[0], "damaged").unwrap();
     let refused = restore(&cluster, &plain, &[]).unwrap_err();
@@ -332,7 +338,7 @@ async fn a_backup_brings_a_lost_domain_key_back() {
     fs::remove_file(&files[0]).unwrap();
     says(
         &restore(&cluster, &third, &["--unlock", &given]).unwrap(),
-        &["the domain key is back"],
+        &["restored the domain key"],
     );
     let refused = cluster.try_start().await.unwrap_err();
     says(&refused, &["locked", "2 of its 2 shares"]);
@@ -371,7 +377,7 @@ async fn a_backup_from_before_a_reset_is_refused() {
     fs::remove_file(&path).unwrap();
     let refused = run(&["restore", "--from", &backup]);
     assert!(!refused.0 && !path.exists(), "{}", refused.1);
-    says(&refused.1, &["nothing was changed", "was sealed under"]);
+    says(&refused.1, &["nothing was changed", "is encrypted under"]);
 }
 
 /// Catches `keyrum dev` that does not open a locked domain key, and a reset that leaves a Region key
@@ -502,19 +508,19 @@ async fn a_terminal_is_asked_and_shows_nothing() {
     };
     for (second, locks) in [("correct horse batterie", false), (PASSPHRASE, true)] {
         let mut child = terminal.run(cluster.keyrum("domain-key", &["lock"]));
-        terminal.shows("(not shown)").await;
+        terminal.shows("(input is hidden)").await;
         terminal.types(&format!("{PASSPHRASE}\n"));
         terminal.shows("again").await;
         terminal.types(&format!("{second}\n"));
         terminal
-            .shows(if locks { "is locked" } else { "not the same" })
+            .shows(if locks { "is locked" } else { "do not match" })
             .await;
         assert_eq!(child.wait().unwrap().success(), locks);
         assert_eq!(fs::read(&path).unwrap() == plain, !locks);
         assert!(echoes(&terminal));
     }
     let mut child = terminal.run(cluster.keyrum("domain-key", &["unlock"]));
-    terminal.shows("(not shown)").await;
+    terminal.shows("(input is hidden)").await;
     assert!(!echoes(&terminal));
     let pid = i32::try_from(child.id()).unwrap();
     let pid = rustix::process::Pid::from_raw(pid).unwrap();
@@ -524,9 +530,9 @@ async fn a_terminal_is_asked_and_shows_nothing() {
     assert!(echoes(&terminal));
 
     let mut child = terminal.run(cluster.keyrum("domain-key", &["unlock"]));
-    terminal.shows("(not shown)").await;
+    terminal.shows("(input is hidden)").await;
     terminal.types(&format!("{PASSPHRASE}\n"));
-    terminal.shows("is plain").await;
+    terminal.shows("is now unencrypted").await;
     assert!(child.wait().unwrap().success());
     assert!(!terminal.seen.contains("horse"), "{}", terminal.seen);
     assert_eq!(fs::read(&path).unwrap(), plain);

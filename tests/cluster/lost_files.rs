@@ -45,13 +45,13 @@ async fn an_older_record_is_made_up_for() {
     ] {
         assert!(said.contains(node), "{said}");
     }
-    let advice = "us-east-1/1: has left its Region's group; `keyrum cluster remove us-east-1/1` takes it out";
+    let advice = "us-east-1/1: has left its Region's Raft group; run `keyrum cluster remove us-east-1/1` to remove it";
     wait::until_true("a word of who has left", wait::SHORT, async || {
         words(&cluster.command(&["status"]).await).contains(advice)
     })
     .await;
     let again = words(&cluster.try_command(&["add", "us-east-1/1"]).await);
-    assert!(again.contains("its id is used up"), "{again}");
+    assert!(again.contains("node IDs cannot be reused"), "{again}");
     cluster.command(&["remove", "us-east-1/1"]).await;
     let lines = cluster.agree().await;
     assert_eq!(lines.len(), 3);
@@ -90,14 +90,14 @@ async fn the_same_addition_again_finishes_it() {
     let text = words(&added);
     // It may have got its vote before the end.
     assert!(
-        added.status.success() || text.contains("has a vote"),
+        added.status.success() || text.contains("is already a voter"),
         "{text}"
     );
     let lines = cluster.agree().await;
     assert_eq!(lines.len(), 4);
     assert_eq!(lines[3].say("voters"), &json!([1, 2, 3, 4]));
     let again = cluster.try_command(&["add", "us-east-1/4"]).await;
-    assert!(words(&again).contains("has a vote in its Region's group already"));
+    assert!(words(&again).contains("is already a voter in its Region's Raft group"));
 }
 
 /// Catches certificates that are lost while the cluster runs, and that no command makes anew.
@@ -112,7 +112,10 @@ async fn lost_certificates_are_made_anew() {
         let first = cluster.shown().await;
         fs::remove_dir_all(cluster.data().join("certs")).unwrap();
         let said = words(&cluster.command(args).await);
-        assert!(said.contains("the authority was gone"), "{said}");
+        assert!(
+            said.contains("the certificate authority (CA) was missing"),
+            "{said}"
+        );
         let report = cluster.certificates().await;
         assert_eq!(report["warnings"], json!([]), "{report:#}");
         let now = cluster.shown().await;

@@ -85,7 +85,7 @@ async fn running_nodes_write_their_keys_again() {
     says(
         &domain_key(&cluster, &["restore", "--from", &first]).await,
         true,
-        &["nodes that run"],
+        &["running nodes add"],
     );
     has_versions(&cluster, 2).await;
     says(&back_up(&cluster, &second).await, true, &["versions 1, 2"]);
@@ -99,7 +99,11 @@ async fn running_nodes_write_their_keys_again() {
     // With nobody there to write them.
     fs::remove_file(&file).unwrap();
     let older = domain_key(&cluster, &["restore", "--from", &first]).await;
-    says(&older, true, &["version 2 is still missing"]);
+    says(
+        &older,
+        true,
+        &["version 2 of the domain key, which encrypts the Region's keys, is still missing"],
+    );
     says(
         &back_up(&cluster, &third).await,
         false,
@@ -140,7 +144,7 @@ async fn keys_in_memory_alone_are_not_thrown_away() {
     let file = key_file(&cluster, HERE);
     let good = fs::read_to_string(&file).unwrap();
     fs::write(&file, "damaged").unwrap();
-    let alone = "in the memory of its running nodes alone";
+    let alone = "only in the memory of its running nodes";
     wait::until_true("a warning", wait::SHORT, async || {
         words(&cluster.command(&["status"]).await).contains(alone)
     })
@@ -163,7 +167,7 @@ async fn keys_in_memory_alone_are_not_thrown_away() {
     wait::until_true("a word before the end", wait::SHORT, async || {
         cluster
             .output()
-            .contains("Asked again, it stops all the same")
+            .contains("To stop anyway, press Ctrl-C or send the signal again")
     })
     .await;
     assert_eq!(cluster.node_pids(), pids);
@@ -234,7 +238,7 @@ async fn the_same_rotation_again_finishes_it() {
         &output,
         true,
         &[
-            "no node that answers has it",
+            "no reachable node has that version",
             "version 2 of the domain key (",
         ],
     );
@@ -250,7 +254,8 @@ async fn the_same_rotation_again_finishes_it() {
         "{output:?}"
     );
     // The first command was about both Regions, and one was done then.
-    let done = "eu-west-1: version 2 of the domain key seals since this command was given before";
+    let done =
+        "eu-west-1: an earlier run of this command already rotated the domain key to version 2";
     says(&domain_key(&cluster, &["rotate"]).await, true, &[done]);
 }
 
@@ -275,7 +280,11 @@ async fn another_regions_files(cluster: &Cluster) {
             &changes_nothing,
         );
         fs::remove_file(&there).unwrap();
-        says(&domain_key(cluster, &restore).await, true, &["is back"]);
+        says(
+            &domain_key(cluster, &restore).await,
+            true,
+            &["restored the"],
+        );
         assert_eq!(fs::read(&there).unwrap(), own);
     }
 }
@@ -303,8 +312,8 @@ async fn each_regions_lock_is_told_of() {
             "us-east-1: the domain key is locked",
             "ap-south-1: the domain key is locked",
             "eu-west-1: nothing was changed",
-            "Name another folder with --out",
-            "us-east-1, ap-south-1: locked, as said above: keep what opens it",
+            "Choose another directory with --out",
+            "us-east-1, ap-south-1: the domain key was locked successfully, so keep its passphrase or shares",
         ],
     );
     let locked = |region: &str| {

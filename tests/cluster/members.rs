@@ -93,7 +93,10 @@ async fn an_addition_that_fails_is_taken_back() {
     let (added, ()) = tokio::join!(cluster.try_command(&["add", "us-east-1/5"]), kill);
     failed(
         &added,
-        &["no node of us-east-1 answers", "cluster remove us-east-1/5"],
+        &[
+            "no node of us-east-1 responds",
+            "cluster remove us-east-1/5",
+        ],
     );
     for id in 1..=3 {
         let node = format!("{HERE}/{id}");

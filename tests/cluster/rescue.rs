@@ -24,17 +24,22 @@ async fn a_region_begins_again_with_its_last_node() {
         assert!(!done && words.contains(part), "{part:?} is not in: {words}");
     };
     let both = "us-east-1/1,us-east-1/2";
-    refused(&cluster, both, "the cluster runs here").await;
+    refused(
+        &cluster,
+        both,
+        "the cluster is running on this data directory",
+    )
+    .await;
     cluster.stop().await;
     refused(&cluster, both, "us-east-1/1 is not lost").await;
     for id in [1, 2] {
         let data = cluster.data().join(HERE).join(format!("node-{id}"));
         std::fs::remove_dir_all(data).unwrap();
         if id == 1 {
-            refused(&cluster, "us-east-1/1", "2 of 3 voters are left").await;
+            refused(&cluster, "us-east-1/1", "2 of 3 voters remain").await;
         }
     }
-    refused(&cluster, "us-east-1/7", "us-east-1/7 has no vote").await;
+    refused(&cluster, "us-east-1/7", "us-east-1/7 is not a voter").await;
     let (done, words) = rescue(&cluster, both).await;
     assert!(done, "{words}");
 

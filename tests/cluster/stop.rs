@@ -199,7 +199,7 @@ async fn stop_waits_for_the_end() {
     let again = cluster.try_command(&["stop"]).await;
     let words = String::from_utf8_lossy(&again.stderr).into_owned();
     assert!(
-        !again.status.success() && words.contains("no cluster runs"),
+        !again.status.success() && words.contains("no cluster is running"),
         "{words}"
     );
 }
@@ -212,7 +212,7 @@ async fn a_killed_cluster_is_not_taken_for_running() {
         let output = command.args(args).arg("--data").arg(data).output().unwrap();
         let words = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(!output.status.success(), "{args:?}: {output:?}");
-        for part in ["no cluster runs", "in order"] {
+        for part in ["no cluster is running", "without a graceful shutdown"] {
             assert!(words.contains(part), "{args:?}: {words}");
         }
     };

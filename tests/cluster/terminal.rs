@@ -110,7 +110,7 @@ async fn answers_say_what_is_the_matter() {
         let words = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(!output.status.success(), "{words}");
         assert!(
-            words.contains("cluster restart us-east-1/2` first"),
+            words.contains("first with `keyrum cluster restart us-east-1/2`"),
             "{words}"
         );
     }
@@ -121,7 +121,7 @@ async fn answers_say_what_is_the_matter() {
         .unwrap();
     let words = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(
-        words.contains(&format!("no entry tells of a key {id}")),
+        words.contains(&format!("no log entry mentions the key {id}")),
         "{words}"
     );
 }

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use super::site::{Mode, Site};
 
-const NEEDS_SUPERVISOR: &str = "needs `keyrum dev` or `keyrum cluster up`";
-const IN_LAB: &str = "`keyrum lab run` checks one history";
+const NEEDS_SUPERVISOR: &str = "requires `keyrum dev` or `keyrum cluster up`";
+const IN_LAB: &str = "`keyrum lab run` checks one continuous history";
 
 /// Catches an operation that `keyrum dev` accepts without an effect.
 #[tokio::test(flavor = "multi_thread")]
@@ -98,7 +98,9 @@ async fn api_faults(site: &Site) {
 
 async fn key_store_faults(site: &Site) {
     if site.mode == Mode::Standalone {
-        return site.rejects("fault store garbage", "no stand-ins").await;
+        return site
+            .rejects("fault store garbage", "no mock key stores")
+            .await;
     }
     let way = if site.over_http { "http" } else { "data" };
     let store = json!({
@@ -130,7 +132,10 @@ async fn clock(site: &Site) {
         error_of(site, "DescribeKey", &key).await,
         "NotFoundException"
     );
-    assert_eq!(site.run("clock level").await, "no clock is behind\n");
+    assert_eq!(
+        site.run("clock level").await,
+        "no Region's clock is behind; nothing was changed\n"
+    );
 }
 
 async fn client_faults(site: &Site) {
@@ -241,7 +246,7 @@ async fn console_heals_all(site: &Site) {
     heal.body = br#"{"do":"heal"}"#.into();
     let healed = heal.send(&site.endpoint).await.unwrap();
     assert_eq!(healed.status, 200, "{}", healed.text());
-    assert_eq!(site.run("fault status").await, "no fault is in force\n");
+    assert_eq!(site.run("fault status").await, "no active faults\n");
     site.is_ready().await;
 }
 
@@ -256,7 +261,7 @@ async fn corruption_and_membership(site: &Site) {
         }
         return;
     }
-    site.rejects("fault error us-east-1/3 --flip", "nothing was damaged")
+    site.rejects("fault error us-east-1/3 --flip", "nothing was corrupted")
         .await;
     site.run("fault kill us-east-1/3").await;
     let mark = site.data.join(HERE).join("node-3/store/mark");
@@ -287,7 +292,10 @@ async fn regions(site: &Site) {
                 200
             );
             // The new Region has the clock that was moved before.
-            assert_eq!(site.run("clock level").await, "no clock is behind\n");
+            assert_eq!(
+                site.run("clock level").await,
+                "no Region's clock is behind; nothing was changed\n"
+            );
         }
     }
 }
@@ -333,7 +341,7 @@ async fn reset(site: &Site) {
         let keys = site.call_in(region, "ListKeys", &json!({})).await;
         assert_eq!(keys.json()["Keys"], json!([]), "{}", keys.text());
     }
-    assert_eq!(site.run("fault status").await, "no fault is in force\n");
+    assert_eq!(site.run("fault status").await, "no active faults\n");
     // The node that was added is a member again.
     site.is_ready().await;
 }

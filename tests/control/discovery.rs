@@ -41,7 +41,7 @@ async fn commands_find_an_ephemeral_cluster_of_their_directory() {
     let named = command("fault status --data .keyrum", temporary).output();
     for output in [elsewhere.unwrap(), named.unwrap()] {
         let error = String::from_utf8_lossy(&output.stderr);
-        assert!(error.contains("no cluster runs"), "{output:?}");
+        assert!(error.contains("no cluster is running"), "{output:?}");
     }
 }
 

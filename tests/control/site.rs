@@ -65,7 +65,7 @@ impl Site {
                     site.spawn(&[&node[..], &place].concat());
                 }
                 site.spawn(&[&["endpoint"][..], &place].concat());
-                site.endpoint = site.printed("the endpoint takes calls at ").await;
+                site.endpoint = site.printed("the endpoint accepts requests at ").await;
             }
             Mode::Lab => {
                 let scenario = site.cluster.folder().join("scenario.toml");
@@ -184,7 +184,7 @@ impl Site {
     /// Clears all faults, and waits until every node is ready again.
     pub(super) async fn heal(&self) {
         self.run("fault heal").await;
-        assert_eq!(self.run("fault status").await, "no fault is in force\n");
+        assert_eq!(self.run("fault status").await, "no active faults\n");
         self.is_ready().await;
     }
 

@@ -49,7 +49,7 @@ async fn clients_are_told_what_was_asked_for() {
     );
     let said = said.await;
     assert!(
-        said.contains("to Decrypt of alias/app, the next 3 calls"),
+        said.contains("for Decrypt on the key alias/app, the next 3 requests"),
         "{said}"
     );
     assert_eq!(open(&of_other).await, "ok");
@@ -59,12 +59,12 @@ async fn clients_are_told_what_was_asked_for() {
     assert_eq!(open(&of_app).await, "ok");
     let told = fault(&cluster, &["status"]).await;
     assert!(
-        told.contains("no call left") && told.contains("3 of 4 calls"),
+        told.contains("no requests left") && told.contains("3 of 4 requests"),
         "{told}"
     );
     let healed = fault(&cluster, &["heal"]).await;
     assert!(
-        healed.contains("of answers is lifted: 3 of 4 calls"),
+        healed.contains("cleared fault 1 on API responses: 3 of 4 requests"),
         "{healed}"
     );
 
@@ -132,7 +132,7 @@ async fn a_silent_region_accepts_and_says_nothing() {
     });
     wait::until_true("the call that waits", wait::LONG, async || {
         let told = fault(&cluster, &["status"]).await;
-        told.contains("2 calls")
+        told.contains("2 requests")
     })
     .await;
     fault(&cluster, &["heal"]).await;

@@ -27,10 +27,10 @@ async fn what_is_not_there_is_named() {
         (&["cut", "us-east-1"], "the only Region"),
         (
             &["cut", "us-east-1/1", "us-east-1/1"],
-            "no connections with itself",
+            "specify two different nodes",
         ),
-        (&["cut", "us-east-1", "--shape", "ring"], "takes 4 nodes"),
-        (&["heal", "7"], "none is in force"),
+        (&["cut", "us-east-1", "--shape", "ring"], "requires 4 nodes"),
+        (&["heal", "7"], "no fault is active"),
     ] {
         let why = refused(&cluster, args).await;
         assert!(why.contains(words), "{args:?}: {why}");
@@ -47,7 +47,11 @@ async fn what_is_not_there_is_named() {
     assert_eq!(in_force(&cluster).await, 1);
     fault(&cluster, &["heal"]).await;
     assert_eq!(in_force(&cluster).await, 0);
-    assert!(fault(&cluster, &["heal"]).await.contains("nothing to heal"));
+    assert!(
+        fault(&cluster, &["heal"])
+            .await
+            .contains("no faults to clear")
+    );
 }
 
 /// Catches a process that stays killed or paused beyond its time, one that is not counted, and a
@@ -81,10 +85,10 @@ async fn processes_come_back() {
     );
     let healed = fault(&cluster, &["heal"]).await;
     assert!(
-        healed.contains("us-east-1/1 runs again; it was killed"),
+        healed.contains("us-east-1/1 has restarted; it was killed"),
         "{healed}"
     );
-    assert!(healed.contains("us-east-1/2 goes on"), "{healed}");
+    assert!(healed.contains("us-east-1/2 has resumed"), "{healed}");
     cluster.agree().await;
 }
 
@@ -128,12 +132,12 @@ async fn dev_has_links_and_files() {
     assert!(done && text.contains("cut from every other node"), "{text}");
     let (done, text) = ask(&["error", "us-east-1/1", "--flip"]).await;
     assert!(
-        !done && text.contains("`keyrum fault kill us-east-1/1` first"),
+        !done && text.contains("first with `keyrum fault kill us-east-1/1`"),
         "{text}"
     );
     let (done, text) = ask(&["heal"]).await;
     assert!(
-        done && text.contains("fault 1 on us-east-1/1 is lifted"),
+        done && text.contains("cleared fault 1 on us-east-1/1"),
         "{text}"
     );
 }

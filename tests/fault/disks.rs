@@ -30,7 +30,7 @@ async fn a_node_stops_at_a_failed_sync() {
     assert!(last.contains("nothing more is accepted"), "{last}");
     make_progress(&writers).await;
     let healed = fault(&cluster, &["heal"]).await;
-    assert!(healed.contains("runs again; it was ended"), "{healed}");
+    assert!(healed.contains("has restarted; it was ended"), "{healed}");
     nothing_is_lost(cluster, writers).await;
 }
 
@@ -51,7 +51,7 @@ async fn a_node_goes_on_when_its_disk_has_room() {
         make_progress(&writers).await;
         fault(&cluster, &["heal"]).await;
         wait::until_true("the node", wait::LONG, async || {
-            cluster.node_output(&node).contains("goes on\n")
+            cluster.node_output(&node).contains("has restarted\n")
         })
         .await;
         cluster.agree().await;
@@ -169,7 +169,7 @@ async fn a_slow_disk_holds_up_its_syncs() {
     assert!(begun.elapsed() >= Duration::from_millis(300));
     wait_for_effect(&cluster, &node, "disk_operations").await;
     let healed = fault(&cluster, &["heal"]).await;
-    assert!(healed.contains("operations of the disk"), "{healed}");
+    assert!(healed.contains("disk operations"), "{healed}");
     let mut least = Duration::MAX;
     for _ in 0..20 {
         let begun = Instant::now();
@@ -191,11 +191,14 @@ async fn a_damaged_node_tells_nothing_wrong() {
     for (node, how) in [(1, "--flip"), (2, "--tear"), (3, "--flip=mark")] {
         let node = format!("{HERE}/{node}");
         let why = refused(&cluster, &["error", &node, how]).await;
-        assert!(why.contains("nothing was damaged"), "{why}");
+        assert!(why.contains("nothing was corrupted"), "{why}");
         assert!(why.contains("is running"), "{why}");
         fault(&cluster, &["kill", &node]).await;
         let told = fault(&cluster, &["error", &node, how]).await;
-        assert!(told.contains("healing does not undo this"), "{told}");
+        assert!(
+            told.contains("`keyrum fault heal` does not repair the file"),
+            "{told}"
+        );
         let healed = cluster.ask("fault", &["heal"]).await;
         if healed.status.success() {
             continue;

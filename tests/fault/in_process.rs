@@ -65,7 +65,10 @@ async fn a_killed_node_is_gone_and_comes_back_from_its_disk() {
     done(&dev, &["cluster", "kill", "us-east-1/leader"]);
     // The last one cannot be elected.
     let (led, words) = ask(&dev, &["cluster", "kill", "us-east-1/leader"]);
-    assert!(!led && words.contains("has no leader now"), "{words}");
+    assert!(
+        !led && words.contains("has no leader at the moment"),
+        "{words}"
+    );
     // It takes the one that comes back to make a majority.
     let back = format!("us-east-1/{leader}");
     done(&dev, &["cluster", "restart", &back]);
@@ -74,7 +77,7 @@ async fn a_killed_node_is_gone_and_comes_back_from_its_disk() {
     })
     .await;
     let healed = done(&dev, &["fault", "heal"]);
-    assert!(healed.contains("runs again; it was killed"), "{healed}");
+    assert!(healed.contains("has restarted; it was killed"), "{healed}");
     assert_eq!(dev.health().await["status"], "ok");
 }
 
@@ -109,7 +112,7 @@ async fn a_stopped_node_is_started_again() {
     })
     .await;
     let healed = done(&dev, &["fault", "heal"]);
-    assert!(healed.contains("us-east-1/2 runs again"), "{healed}");
+    assert!(healed.contains("us-east-1/2 has restarted"), "{healed}");
     wait::until_true("node 2", wait::LONG, async || {
         dev.health().await["status"] == "ok"
     })
@@ -132,7 +135,7 @@ async fn a_reset_brings_all_nodes_back() {
     assert_eq!(answer.status, 200, "{}", answer.text());
     assert_eq!(dev.health().await["status"], "ok");
     let status = done(&dev, &["fault", "status"]);
-    assert!(status.contains("no fault is in force"), "{status}");
+    assert!(status.contains("no active faults"), "{status}");
 }
 
 /// Catches a kill that is an orderly stop: a leader that hands over has a successor before the command ends.

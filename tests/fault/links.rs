@@ -31,7 +31,10 @@ async fn a_leader_is_cut_off() {
     cluster.agree().await;
     let told = fault(&cluster, &["cut", &old]).await;
     assert!(told.contains("cut from every other node"), "{told}");
-    assert!(told.contains("`keyrum fault heal 1` lifts it"), "{told}");
+    assert!(
+        told.contains("`keyrum fault heal 1` to clear the fault"),
+        "{told}"
+    );
     let new = another_leader(&cluster, &old).await;
     let after = client(&cluster, &new).await;
     let update = after.update_key_description().key_id(&key);
@@ -170,7 +173,7 @@ async fn a_fault_lifts_itself() {
     let cluster = Cluster::up(&Shape::one_region(3)).await;
     let leader = cluster.leader().await;
     let told = fault(&cluster, &["cut", &leader, "--for", "8s"]).await;
-    assert!(told.contains("it lifts itself in 8s"), "{told}");
+    assert!(told.contains("the fault expires in 8s"), "{told}");
     another_leader(&cluster, &leader).await;
     let gone = async || in_force(&cluster).await == 0;
     wait::until_true("end of the fault", wait::LONG, gone).await;

@@ -56,10 +56,13 @@ async fn stores_of_a_cluster_break_and_are_mended() {
     let decrypt = json!({ "CiphertextBlob": sealed["CiphertextBlob"] });
 
     let only = refused(&cluster, &["store", "locks-out", "--only", "proxy"]).await;
-    assert!(only.contains("only an HSM has a crypto user"), "{only}");
+    assert!(
+        only.contains("only the mock HSM can lock out its crypto user"),
+        "{only}"
+    );
     let told = fault(&cluster, &["store", "forgets=foo", "--for", "10m"]).await;
     assert!(
-        told.contains("fault 1: key store proxy: does not find foo"),
+        told.contains("fault 1: key store proxy: reports foo as not found"),
         "{told}"
     );
     let (status, answer) = call(&cluster, "Decrypt", decrypt.clone()).await;
@@ -85,7 +88,7 @@ async fn stores_of_a_cluster_break_and_are_mended() {
     fault(&cluster, &["heal", "2"]).await;
     let healed = fault(&cluster, &["heal", "1"]).await;
     assert!(
-        healed.contains("fault 1 on key store proxy is lifted"),
+        healed.contains("cleared fault 1 on key store proxy"),
         "{healed}"
     );
     done_in_time(&cluster, "Decrypt", decrypt).await;

@@ -211,12 +211,12 @@ async fn lose_hosts() {
     wait::until_true("a word of the full disk", wait::LONG, async || {
         site.hosts[2]
             .said(node)
-            .contains("it goes on by itself once")
+            .contains("it restarts automatically once")
     })
     .await;
     all_go_on().await;
     std::fs::remove_file(filler).unwrap();
-    says(&site.hosts[2], node, "node us-east-1/3 goes on").await;
+    says(&site.hosts[2], node, "node us-east-1/3 has restarted").await;
 
     site.hosts[0].cut_power();
     all_go_on().await;

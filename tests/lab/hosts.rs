@@ -74,7 +74,9 @@ fn programs_leave_every_host_its_nodes() {
     let refused = |change: &str| {
         let keyrum = keyrum();
         let keyrum = keyrum.display();
-        format!("'{keyrum}' cluster {change} 2>&1 | grep -q 'keeps its own nodes' || exit 8\n")
+        format!(
+            "'{keyrum}' cluster {change} 2>&1 | grep -q 'does not support adding or removing' || exit 8\n"
+        )
     };
     let changes = [
         "add us-east-1/4",

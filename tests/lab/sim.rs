@@ -134,7 +134,7 @@ fn faults_can_be_chosen() {
         "{output:?}"
     );
     for (options, part) in [
-        ("--faults 1;2", "such as 0,3,7; or none"),
+        ("--faults 1;2", "such as 0,3,7, or none"),
         ("--faults 1 --seeds 2", "--seeds"),
         ("--shorten --trace -", "--trace"),
         ("--seeds 0", "--seeds"),

@@ -154,7 +154,7 @@ async fn a_region_that_is_down_is_waited_for() {
     wait::until_true("waiting message", wait::SHORT, async || {
         let status = cluster.command(&["status"]).await;
         let text = String::from_utf8(status.stdout).expect("text");
-        let start = format!("{east} -> {ireland}: 1 waiting, the oldest for ");
+        let start = format!("{east} -> {ireland}: 1 waiting for delivery, the oldest message for ");
         let line = text.lines().find(|line| line.starts_with(&start));
         line.is_some_and(|line| line.contains("cannot reach node"))
     })

@@ -159,8 +159,8 @@ async fn identities_reach_every_region() {
     cluster.start().await;
     let printed = cluster.output();
     for part in [
-        "user bob of account 111122223333 was deleted and stays so",
-        "user ada of account 111122223333 is otherwise than in the file (access_keys)",
+        "user bob of account 111122223333 was deleted earlier and was not recreated",
+        "user ada of account 111122223333 differs from the file (access_keys)",
     ] {
         assert!(printed.contains(part), "{part:?} is not in: {printed}");
     }

@@ -274,7 +274,7 @@ async fn what_cannot_join_is_refused() {
         std::fs::write(file, "nonsense").unwrap();
     }
     let args = ["add-region", west, "--nodes", "1"];
-    refused_with(&cluster, &args, &[&format!("{west}/1 ended")]).await;
+    refused_with(&cluster, &args, &[&format!("{west}/1 exited")]).await;
     assert_eq!(record(&cluster), before);
     assert!(!cluster.data().join(west).exists());
     let lines = cluster.status().await;
@@ -312,7 +312,7 @@ async fn what_cannot_join_is_refused() {
     refused_with(
         &cluster,
         &["add-region", "ap-south-1"],
-        &["no cluster runs"],
+        &["no cluster is running"],
     )
     .await;
     // A file that names one Region more has it join, too.

@@ -187,7 +187,7 @@ impl Month {
         let args = ["show", "--json", "--region", region];
         let output = run(self.cluster.keyrum("log", &args)).await;
         let remark = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(remark.contains("the history is whole"), "{remark}");
+        assert!(remark.contains("the history is complete"), "{remark}");
         let text = String::from_utf8(output.stdout).expect("text");
         let lines = text.lines().map(serde_json::from_str);
         lines.collect::<Result<_, _>>().expect("lines of JSON")
@@ -379,7 +379,7 @@ async fn a_region_that_was_down_for_a_month_catches_up() {
     let again = month.clock(&["level"]).await;
     assert_eq!(
         String::from_utf8_lossy(&again.stdout),
-        "no clock is behind\n"
+        "no Region's clock is behind; nothing was changed\n"
     );
     // What was due there in the month that it missed.
     wait::until_true("a rotation that was due", wait::LONG, async || {

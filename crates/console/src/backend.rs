@@ -133,7 +133,7 @@ impl Backend {
         admin.ok_or_else(|| {
             HttpError(
                 503,
-                format!("no node of {region} answers: restart one first"),
+                format!("no node of {region} responds; restart one of its nodes first"),
             )
         })
     }
@@ -160,7 +160,7 @@ impl Backend {
             let arns: Vec<_> = principals.map(|principal| &principal["arn"]).collect();
             return Ok(json!({ "people": arns }));
         }
-        let message = "no node answers that knows the identities";
+        let message = "cannot list the identities, because no node responds";
         Err(HttpError(503, message.to_owned()))
     }
 
@@ -214,7 +214,7 @@ fn show_node(report: &NodeReport, running: &str) -> Value {
     json!({
         "id": id,
         "condition": if is_running { "running" } else { &report.process },
-        "trouble": report.said.as_deref().or(is_silent.then_some("it does not answer")),
+        "trouble": report.said.as_deref().or(is_silent.then_some("the node does not respond")),
         "status": report.status,
     })
 }
@@ -238,5 +238,8 @@ fn region(query: &Query) -> Result<Region, HttpError> {
 }
 
 fn not_found(name: &str) -> HttpError {
-    HttpError(404, format!("the console has no {name}"))
+    HttpError(
+        404,
+        format!("the console has no view or action named {name}"),
+    )
 }

@@ -44,7 +44,8 @@ enum Door {
 #[derive(Debug, thiserror::Error)]
 pub enum AdminError {
     /// The token cannot be read.
-    #[error("{}: {cause}; only the user that runs the cluster can read it", file.display())]
+    #[error("cannot read the admin token {}: {cause}; run the command as \
+             the user that runs the cluster", file.display())]
     Token {
         /// Which file.
         file: PathBuf,
@@ -52,7 +53,7 @@ pub enum AdminError {
         cause: std::io::Error,
     },
     /// There is no answer.
-    #[error("the node at {addr} does not answer: {cause}")]
+    #[error("the node at {addr} does not respond: {cause}")]
     NoAnswer {
         /// Its admin address.
         addr: String,
@@ -66,7 +67,7 @@ pub enum AdminError {
         message: String,
     },
     /// The answer is not what this version understands.
-    #[error("the node at {addr} answers something unknown: {cause}")]
+    #[error("the node at {addr} returned an unexpected response: {cause}")]
     Unknown {
         /// Its admin address.
         addr: String,
@@ -303,7 +304,7 @@ impl Admin {
         limit: Duration,
     ) -> Result<T, AdminError> {
         let answer = tokio::time::timeout(limit, self.exchange(method, path, body)).await;
-        let late = || self.no_answer(format!("nothing within {} s", limit.as_secs()));
+        let late = || self.no_answer(format!("timed out after {} s", limit.as_secs()));
         let (status, body) = answer.map_err(|_| late())??;
         let unknown = |cause: String| AdminError::Unknown {
             addr: self.addr.clone(),

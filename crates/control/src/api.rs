@@ -58,7 +58,7 @@ impl ControlServer {
         let disabled = if !topology.test_clock {
             Some("this is not a test cluster (`test_clock = true` in the topology file)")
         } else if topology.credentials != Credentials::Any {
-            Some("this cluster has declared credentials")
+            Some("this cluster accepts only declared credentials")
         } else if !topology.bind.to_canonical().is_loopback() || topology.is_spread() {
             Some("this cluster is reachable from other machines")
         } else {
@@ -140,8 +140,9 @@ impl ControlServer {
                 }
             },
             _ => {
-                let message =
-                    format!("there is no such operation; below /_keyrum/ there are {PATHS}");
+                let message = format!(
+                    "there is no such operation; the operations under /_keyrum/ are {PATHS}"
+                );
                 return Err(HttpError(404, message));
             }
         })

@@ -27,8 +27,8 @@ impl ClockReport {
         let mut lines: Vec<String> = self.failed.iter().map(describe).collect();
         if !self.moved.is_empty() {
             lines.push(
-                "The other Regions' clocks were moved. When the Region is back, `keyrum clock level` moves its clock \
-                 to theirs"
+                "The other Regions' clocks were moved. When every Region is available again, run `keyrum clock \
+                 level` to align the clocks"
                     .to_owned(),
             );
         }
@@ -98,5 +98,5 @@ async fn move_one(
 }
 
 fn unreachable(region: &Region) -> String {
-    format!("no node of {region} answers; `keyrum cluster status` shows them")
+    format!("no node of {region} responds; check the nodes with `keyrum cluster status`")
 }

@@ -60,7 +60,8 @@ impl<'de, T: FromStr<Err: fmt::Display>> Deserialize<'de> for OrLeader<T> {
 /// A Region has no leader.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "nothing was changed: {0} has no leader now; a majority of its nodes that reach each other elects one within some seconds, and `keyrum cluster status` shows them"
+    "nothing was changed: {0} has no leader at the moment. A quorum of connected nodes elects one within a few \
+     seconds; check the nodes with `keyrum cluster status`"
 )]
 struct NoLeader(Region);
 

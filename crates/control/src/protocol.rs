@@ -120,8 +120,8 @@ impl ApiFaultRequest {
     pub fn execute(self, faults: Option<&Arc<Answers>>) -> Reply {
         match (self, faults) {
             (Self::Put(_), None) => Reply::Failed(
-                "nothing was changed: faults can be put into test clusters only: those whose topology file says \
-                 `test_clock = true`, and `keyrum dev`"
+                "nothing was changed: faults can be injected into test clusters only; use `keyrum dev`, or set \
+                 `test_clock = true` in the topology file"
                     .to_owned(),
             ),
             (_, None) => Reply::Answers(Vec::new()),

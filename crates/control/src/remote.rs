@@ -70,7 +70,7 @@ impl EndpointUrl {
         let stream = timeout(CONNECT_LIMIT.min(limit), network.connect(&self.address)).await;
         let stream = stream.unwrap_or_else(|elapsed| Err(elapsed.into()));
         let stream = stream.map_err(|error| {
-            format!("{self} does not answer: {error}; check the URL, and that Keyrum is running")
+            format!("{self} does not respond: {error}; check the URL, and that Keyrum is running")
         })?;
         let outcome = match method {
             Method::GET => "",
@@ -80,10 +80,10 @@ impl EndpointUrl {
         let request = request.header(header::HOST, &self.address).body(body)?;
         match timeout(limit, http::exchange(stream, request, RESPONSE_BYTES_MAX)).await {
             Ok(Ok(response)) => Ok(response),
-            Ok(Err(error)) => Err(format!("{self} does not answer: {error}{outcome}").into()),
+            Ok(Err(error)) => Err(format!("{self} does not respond: {error}{outcome}").into()),
             Err(_) => {
                 let limit = limit.as_secs();
-                Err(format!("{self} does not answer within {limit} s{outcome}").into())
+                Err(format!("{self} did not respond within {limit} s{outcome}").into())
             }
         }
     }

@@ -148,7 +148,7 @@ impl Addresses {
             io::Error::new(
                 error.kind(),
                 format!(
-                    "--ready-file {} cannot be written: {error}; name another file",
+                    "--ready-file {} cannot be written: {error}; choose another file",
                     file.display()
                 ),
             )
@@ -197,7 +197,7 @@ pub fn remove_ready_file(file: Option<&Path>) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io::Error::new(
             error.kind(),
             format!(
-                "--ready-file {} is there and cannot be removed: {error}; name another file",
+                "--ready-file {} already exists and cannot be removed: {error}; choose another file",
                 file.display()
             ),
         )),
@@ -209,13 +209,15 @@ pub fn remove_ready_file(file: Option<&Path>) -> io::Result<()> {
 #[derive(Debug, thiserror::Error)]
 pub enum NotRunning {
     /// There is nothing to find it by.
-    #[error("no cluster runs on the data folder {}: start one with `keyrum cluster up` or `keyrum dev`, or name its folder with --data", folder.display())]
+    #[error("no cluster is running on the data directory {}; start one with `keyrum cluster up` or `keyrum dev`, or \
+             pass another data directory with --data", folder.display())]
     NoRunFile {
         /// Which folder.
         folder: PathBuf,
     },
     /// It ended without removing what it is found by.
-    #[error("no cluster runs on the data folder {}: process {pid} ended without stopping it in order; start it again with `keyrum cluster up` or `keyrum dev`", folder.display())]
+    #[error("no cluster is running on the data directory {}: process {pid} exited without a graceful shutdown; \
+             start the cluster again with `keyrum cluster up` or `keyrum dev`", folder.display())]
     Ended {
         /// Which folder.
         folder: PathBuf,

@@ -23,23 +23,25 @@ use crate::run_file::{Addresses, Node, Nodes, NotRunning, RunFile};
 #[derive(Debug, thiserror::Error)]
 enum ConnectError {
     #[error(
-        "nothing was changed: this `keyrum dev` has no control socket, and printed the cause when it started; use \
-         --endpoint"
+        "nothing was changed: the running `keyrum dev` has no control socket (its startup output gives the cause); \
+         use --endpoint"
     )]
     NoSocket,
     #[error(
-        "nothing was changed: this needs `keyrum dev` or `keyrum cluster up`, but each node of this cluster is run by \
-         itself (`keyrum node`), and is stopped and started on its host"
+        "nothing was changed: this operation requires `keyrum dev` or `keyrum cluster up`, but this cluster \
+         consists of standalone nodes (`keyrum node`); stop and start each node on its own host"
     )]
     NoSupervisor,
-    #[error("the cluster on {} does not answer ({cause}): it has ended without tidying up; start it again with `keyrum cluster up`", directory.display())]
+    #[error("the cluster on {} does not respond ({cause}), because it exited without a graceful shutdown; start it \
+             again with `keyrum cluster up` or `keyrum dev`", directory.display())]
     Gone {
         directory: PathBuf,
         cause: std::io::Error,
     },
     #[error(
-        "{cause}: without the operators' certificate this machine cannot speak to the cluster's nodes. A bundle brings \
-         it (`keyrum cluster bundle`), or copy operator.pem and operator.key from `certs` on another machine of the cluster"
+        "{cause}. This machine needs the operator certificate to connect to the cluster's nodes. Unpack a bundle \
+         from `keyrum cluster bundle`, or copy operator.pem and operator.key from the `certs` directory of another \
+         machine of the cluster"
     )]
     NoOperator { cause: LinksError },
 }

@@ -121,12 +121,12 @@ async fn report_node(
     if let Some(other) = other.filter(|other| pid.is_some_and(|own| own != *other)) {
         status = None;
         said = Some(format!(
-            "process {other} answers on its ports, and is not its own"
+            "another process (PID {other}) responds on this node's ports; stop that process"
         ));
     }
     if is_running && status.is_none() && !cluster.is_spread() && !node.data.is_dir() {
         said = Some(format!(
-            "its folder {} is gone: `keyrum cluster remove {name}`, then add a node with another id",
+            "its directory {} is missing; run `keyrum cluster remove {name}`, then add a node with a new ID",
             node.data.display()
         ));
     }
@@ -157,8 +157,8 @@ fn clocks_apart(theirs: UnixMillis, ours: UnixMillis) -> Option<String> {
     };
     (by > CLOCKS_APART_MAX).then(|| {
         format!(
-            "its machine's clock is {} {side} this one's; set the wrong one, best by NTP: nodes refuse callers whose \
-             signatures are five minutes off",
+            "the clock of the node's machine is {} {side} this machine's clock; correct the wrong clock, preferably \
+             with NTP. Nodes reject requests whose signature time is off by five minutes or more",
             humantime::format_duration(by)
         )
     })
@@ -177,7 +177,15 @@ mod tests {
             clocks_apart(UnixMillis(theirs), now)
         };
         assert_eq!([apart(0), apart(60), apart(-60)], [None, None, None]);
-        assert!(apart(600).unwrap().contains("10m ahead of this one's"));
-        assert!(apart(-600).unwrap().contains("10m behind this one's"));
+        assert!(
+            apart(600)
+                .unwrap()
+                .contains("10m ahead of this machine's clock")
+        );
+        assert!(
+            apart(-600)
+                .unwrap()
+                .contains("10m behind this machine's clock")
+        );
     }
 }

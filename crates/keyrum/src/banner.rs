@@ -21,7 +21,7 @@ pub(crate) fn print(
     console: bool,
 ) {
     if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
-        tracing::warn!(%error, "systemd cannot be told that the cluster is ready");
+        tracing::warn!(%error, "cannot notify systemd that the cluster is ready");
     }
     let first = addresses.first_region();
     let ready = match io::stdout().is_terminal() {
@@ -29,11 +29,7 @@ pub(crate) fn print(
         false => "keyrum is ready",
     };
     let endpoint = &addresses.endpoint;
-    let kept = if ephemeral {
-        ", removed at the end"
-    } else {
-        ""
-    };
+    let kept = if ephemeral { " (removed on exit)" } else { "" };
     let console = match console {
         true => format!("\n  console  {endpoint}{CONSOLE_PATH}"),
         false => String::new(),
@@ -45,13 +41,13 @@ pub(crate) fn print(
 : {held}
   endpoint {endpoint}   data {data}{kept}{open}{console}
 
-Point AWS clients at it:
+Point your AWS clients at the cluster:
 
   export AWS_ENDPOINT_URL_KMS={endpoint} AWS_ENDPOINT_URL_STS={endpoint}
   export AWS_REGION={first} AWS_DEFAULT_REGION={first}
   export AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test
 
-and try:
+Then try these commands:
 
   aws kms create-key --description 'my first key'
   aws kms create-alias --alias-name alias/first --target-key-id KEY_ID

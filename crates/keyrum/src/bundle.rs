@@ -18,9 +18,10 @@ pub(crate) fn make(args: &MakeBundle) -> Result<(), Failure> {
     let world = World::real();
     if args.to.exists() {
         let to = args.to.display();
-        return Err(
-            format!("nothing was bundled: {to} is there already; name another file").into(),
-        );
+        return Err(format!(
+            "nothing was bundled: {to} already exists; choose another file with --to"
+        )
+        .into());
     }
     let config = match &args.config {
         Some(config) => config.clone(),
@@ -42,16 +43,16 @@ pub(crate) fn make(args: &MakeBundle) -> Result<(), Failure> {
     files::replace(&args.to, text.as_bytes()).map_err(io_at(&args.to))?;
     if !before.is_empty() {
         output::remark(&format!(
-            "keyrum: there was a bundle for {} before. Where that is in use, unpack this one nowhere else: a node is on \
-             one machine only",
+            "keyrum: a bundle was already created for {}. If that bundle is in use, do not unpack the new one on a \
+             different machine: a node must run on one machine only",
             names(&before)
         ));
     }
     // Whoever has the code has the keys, so it is said only once the nodes are the other machine's.
     folder.hand_over(&args.nodes)?;
     output::remark(&format!(
-        "keyrum: {} is for the machine that runs {}, which unpacks it within {}: `keyrum cluster unpack {}`. It asks for \
-         this code; send that another way than the file:",
+        "keyrum: created the bundle {} for the machine that runs {}. Within {}, run `keyrum cluster unpack {}` on \
+         that machine. The command prompts for the following code. Send the code separately from the file:",
         args.to.display(),
         names(&args.nodes),
         humantime::format_duration(args.valid),
@@ -60,7 +61,7 @@ pub(crate) fn make(args: &MakeBundle) -> Result<(), Failure> {
     output::print(&format!("{}\n", *code.show()))?;
     let own = folder.own_nodes();
     if !own.is_empty() {
-        output::remark(&format!("keyrum: this machine has {}", names(&own)));
+        output::remark(&format!("keyrum: this machine keeps {}", names(&own)));
     }
     Ok(())
 }
@@ -72,7 +73,8 @@ pub(crate) async fn unpack(args: &UnpackBundle) -> Result<(), Failure> {
     let data = args.data.clone().unwrap_or_else(cli::running_data);
     let bundle = Bundle::read(&args.file, &data, &*world.clock)?;
     let nodes = bundle.about().nodes.join(" and ");
-    let question = format!("The code that was printed with the bundle for {nodes} (not shown):");
+    let question =
+        format!("Enter the code that was printed with the bundle for {nodes} (input is hidden):");
     let code = unlock::code(&world, &question, &mut signals).await?;
     let folder = bundle.unpack(&code, &*world.entropy)?;
     let (root, mut text) = (folder.root(), String::new());
@@ -85,7 +87,7 @@ pub(crate) async fn unpack(args: &UnpackBundle) -> Result<(), Failure> {
         );
     }
     output::print(&format!(
-        "this machine has all that its nodes need; each runs with\n\n{text}"
+        "unpacked the bundle. Start each of this machine's nodes with its command:\n\n{text}"
     ))?;
     Ok(())
 }

@@ -49,44 +49,44 @@ enum Trouble {
     #[error("nothing was changed: there is no node {node}; the cluster has {have}")]
     NoSuchNode { node: NodeName, have: String },
     #[error(
-        "nothing was changed: {} is missing, which every machine of the cluster has: copy it from another one",
+        "nothing was changed: the certificate authority (CA) file {} is missing; copy it from another machine of \
+         the cluster",
         file.display()
     )]
     NoAuthority { file: PathBuf },
     #[error(
-        "nothing was changed: the replacement of the authority was begun and is not finished; \
-         `keyrum cluster certs rotate --authority` finishes it, and gives every node a new \
-         certificate"
+        "nothing was changed: a replacement of the certificate authority (CA) is unfinished; run `keyrum cluster \
+         certs rotate --authority` to finish it and give every node a new certificate"
     )]
     Replacing,
     #[error(
-        "nothing was changed now: the authority is replaced only when every node that runs says \
-         that it follows, and {}; have it go on, or stop it (`keyrum cluster kill`): a node \
-         without a process follows when it starts", silent.join(", ")
+        "nothing was changed by this command: every running node must confirm the replacement of the certificate \
+         authority (CA), but {}. Resume each of these nodes, or stop it with `keyrum cluster kill`, and run the \
+         command again. A stopped node loads the new CA when it starts", silent.join(", ")
     )]
     Silent { silent: Vec<String> },
     #[error(
-        "nothing was changed now: the authority is replaced only when every node says that it follows, and {}. Start \
-         these on their machines and give the same command again; what will not come back is taken out with `keyrum \
-         cluster remove`", silent.join(", ")
+        "nothing was changed by this command: every node must confirm the replacement of the certificate authority \
+         (CA), but {}. Start these nodes on their machines and run the command again. Remove a permanently lost \
+         node with `keyrum cluster remove`", silent.join(", ")
     )]
     Unreached { silent: Vec<String> },
     #[error(
-        "these have no new certificate, since nobody answers there: {}. They go on with the ones they have. Once they \
-         run and can be reached: `keyrum cluster certs rotate {}`", silent.join(", "), left.join(" ")
+        "some nodes did not get a new certificate: {}. They keep using their current certificates. When they are \
+         reachable, run `keyrum cluster certs rotate {}`", silent.join(", "), left.join(" ")
     )]
     Skipped {
         silent: Vec<String>,
         left: Vec<String>,
     },
     #[error(
-        "{node} was not told: its program is older and does not know how. Replace that first; the cluster goes on with \
-         what it has"
+        "{node} runs an older version of Keyrum that does not support this request. Upgrade that node first. The \
+         cluster keeps using its current certificates"
     )]
     OldProgram { node: NodeName },
     #[error(
-        "{node} does not use its new certificate alone after {} s: {why}. In use: {}. Not begun: \
-         {}. The cluster goes on with what it has; run the same command again to finish",
+        "{node} has not fully switched to its new certificate after {} s: {why}. Finished nodes: {}. Remaining \
+         nodes: {}. The cluster keeps using its current certificates; run the same command again to finish",
         TAKE_LIMIT.as_secs(), list(done), list(left)
     )]
     NotTaken {
@@ -96,8 +96,8 @@ enum Trouble {
         left: Vec<NodeName>,
     },
     #[error(
-        "{node} does not follow after {} s: {why}. {state}; the cluster goes on, and the same \
-         command again finishes", TAKE_LIMIT.as_secs()
+        "{node} has not confirmed the change of certificate authority (CA) after {} s: {why}. {state}. The cluster \
+         stays available; run the same command again to finish", TAKE_LIMIT.as_secs()
     )]
     NotFollowed {
         node: NodeName,
@@ -126,8 +126,8 @@ pub(crate) async fn run(verb: Certs) -> Result<ExitCode, Failure> {
                 done = rotate(&args) => done.map(|()| ExitCode::SUCCESS),
                 () = signals.next() => {
                     output::remark(
-                        "keyrum: interrupted; the cluster goes on with what it has, and the same \
-                         command again finishes",
+                        "keyrum: interrupted. The cluster keeps using its current certificates; run the same \
+                         command again to finish",
                     );
                     Ok(ExitCode::from(INTERRUPTED))
                 }
@@ -233,16 +233,16 @@ impl Site {
         let admin = self.admin(node);
         match admin.look_at_certificates().await {
             Ok(Some(credentials)) => Presence::Runs(credentials),
-            Ok(None) => Presence::Silent("without protected links".to_owned()),
+            Ok(None) => Presence::Silent("running without TLS between nodes".to_owned()),
             // It may run there, and nobody get through.
             Err(AdminError::NoAnswer { cause, .. }) if !self.folder.is_own(node) => {
-                Presence::Silent(format!("silent: {cause}"))
+                Presence::Silent(format!("unreachable: {cause}"))
             }
             Err(AdminError::NoAnswer { .. }) if !admin.listens().await => match condition {
                 Some(_) => Presence::Silent("starting".to_owned()),
                 None => Presence::Away("not running".to_owned()),
             },
-            Err(error) => Presence::Silent(format!("silent: {error}")),
+            Err(error) => Presence::Silent(format!("unreachable: {error}")),
         }
     }
 
@@ -268,9 +268,12 @@ impl Site {
                 }
                 Presence::Away(condition) => return Ok(Presence::Away(condition)),
                 Presence::Runs(credentials) => credentials.problem.unwrap_or_else(|| {
-                    format!("{} links use the former one", credentials.former_links)
+                    format!(
+                        "{} connections still use the previous certificate",
+                        credentials.former_links
+                    )
                 }),
-                Presence::Silent(condition) => format!("it is {condition}"),
+                Presence::Silent(condition) => format!("the node is {condition}"),
             };
             if Instant::now() > deadline {
                 return Err(why);
@@ -284,7 +287,7 @@ impl Site {
     async fn make_anew(&self, nodes: &[NodeName]) -> Result<(), Failure> {
         self.folder.ensure_certs()?;
         output::print(
-            "the authority was gone: there is another one, which has signed for every node\n",
+            "the certificate authority (CA) was missing: created a new CA, and issued a certificate for every node\n",
         )?;
         // Each takes its own up now, and not when it next looks.
         join_all(nodes.iter().map(|node| self.presence(node))).await;
@@ -315,7 +318,7 @@ impl Site {
             let short = status::short(&new.fingerprint);
             if frozen {
                 output::print(&format!(
-                    "{node}: paused; it takes its new certificate {short} up when it goes on\n"
+                    "{node}: paused; it will load its new certificate {short} when it resumes\n"
                 ))?;
                 continue;
             }
@@ -324,9 +327,9 @@ impl Site {
             };
             let line = match self.wait_for(node, is_done).await {
                 Ok(Presence::Away(condition)) => {
-                    format!("{condition}; it takes its new certificate {short} up when it starts")
+                    format!("{condition}; it will load its new certificate {short} when it starts")
                 }
-                Ok(_) => format!("its new certificate {short} is in use, the former one is not"),
+                Ok(_) => format!("switched all connections to its new certificate {short}"),
                 Err(why) => {
                     return Err(Trouble::NotTaken {
                         node: node.clone(),
@@ -369,10 +372,10 @@ impl Site {
         changes.trust_next_too()?;
         self.share_trust(changes).await?;
         let trusts = |credentials: &TlsStatus| credentials.trusted.contains(&next);
-        let both = "Both authorities are trusted";
+        let both = "Nodes are configured to trust both the old and the new CA";
         self.all_follow(&nodes, trusts, both).await?;
         output::print(&format!(
-            "every node trusts the new authority {short}, too\n"
+            "every node now also trusts the new certificate authority (CA) {short}\n"
         ))?;
 
         let renew = async |node: &NodeName| self.renew(changes, node, days).await;
@@ -384,11 +387,11 @@ impl Site {
         let only = std::slice::from_ref(&next);
         let trusts_only =
             |credentials: &TlsStatus| credentials.trusted == only && credentials.former_links == 0;
-        let all_new = "Every node has a certificate of the new authority";
+        let all_new = "Every node has a certificate from the new CA";
         self.all_follow(&nodes, trusts_only, all_new).await?;
         changes.settle()?;
         output::print(&format!(
-            "every node trusts the new authority {short} alone\n"
+            "every node now trusts only the new certificate authority (CA) {short}\n"
         ))?;
         Ok(())
     }

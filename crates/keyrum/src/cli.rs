@@ -57,13 +57,22 @@ pub(crate) fn running_data() -> PathBuf {
     data_variable().unwrap_or_else(|| PathBuf::from(DEFAULT_DATA))
 }
 
-/// A key management service with the AWS KMS API, on Raft.
+/// A KMS emulator with the AWS KMS API, replicated with Raft
 #[derive(Debug, Parser)]
 #[command(
     name = "keyrum",
     version,
     max_term_width = 100,
-    arg_required_else_help = true
+    arg_required_else_help = true,
+    after_help = "Examples:
+  # Start a local cluster at http://127.0.0.1:4599
+  keyrum dev
+
+  # Run a test suite against a temporary cluster
+  keyrum dev -- pytest
+
+  # Show the nodes of a running cluster
+  keyrum cluster status"
 )]
 pub(crate) struct Cli {
     #[command(subcommand)]
@@ -72,55 +81,152 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Run every Region and node in one process
+    /// Run a local cluster with all Regions and nodes in one process
     ///
-    /// Each flag is an environment variable, too: --allow-origin is KEYRUM_ALLOW_ORIGIN.
+    /// Every flag can also be set with an environment variable. For example, KEYRUM_ALLOW_ORIGIN sets --allow-origin. A
+    /// flag on the command line overrides its variable.
+    #[command(after_help = "Examples:
+  # Start two Regions of three nodes each, and keep their data in .keyrum
+  keyrum dev
+
+  # Start a single node on a free port, and discard its data on exit
+  keyrum dev --regions us-east-1 --nodes 1 --port 0 --ephemeral
+
+  # Run a command against a temporary cluster
+  keyrum dev -- aws kms create-key
+
+  # Emulate eventual consistency and request quotas
+  keyrum dev --propagation-delay 2s --request-quotas")]
     Dev(Box<Dev>),
-    /// Run one node in one process
+    /// Run a single node of a cluster in this process
+    #[command(after_help = "Examples:
+  # Run one node from the data directory .keyrum, which `cluster unpack` or `cluster up` created
+  keyrum node --config .keyrum/topology.toml --region us-east-1 --node 1")]
     Node(Node),
-    /// Run the endpoint for all Regions by itself, such as one on each machine
+    /// Run a standalone endpoint that forwards API requests to the nodes of all Regions
     ///
-    /// It passes calls on to nodes that live, follows nodes and Regions that come and go, and keeps nothing: any
-    /// number may run, and each may end at any time.
+    /// The endpoint routes requests to available nodes, and follows changes to the cluster's nodes and Regions. It is
+    /// stateless, so you can run any number of endpoints, such as one per machine, and stop each at any time.
+    #[command(after_help = "Examples:
+  # Forward requests from port 4600 to the nodes recorded in the data directory .keyrum
+  keyrum endpoint --config .keyrum/topology.toml --port 4600")]
     Endpoint(Endpoint),
-    /// Run and handle a local cluster, one process per node
+    /// Start and manage a cluster with one process per node
+    #[command(after_help = "Examples:
+  # Start two Regions of three nodes each
+  keyrum cluster up --config cluster-config/two-regions.toml
+
+  # In another terminal, crash a node, check the cluster, and restart the node
+  keyrum cluster kill us-east-1/1
+  keyrum cluster status
+  keyrum cluster restart us-east-1/1")]
     #[command(subcommand)]
     Cluster(Cluster),
-    /// Read the event history
+    /// Read a Region's event history
+    #[command(after_help = "Examples:
+  # Show every event in us-east-1
+  keyrum log show --region us-east-1")]
     #[command(subcommand)]
     Log(Log),
-    /// Move the Regions' clocks
+    /// Move the clocks of a test cluster forward
+    #[command(after_help = "Examples:
+  # Skip a year, which triggers automatic key rotation
+  keyrum clock advance 365d
+
+  # Align the clock of a Region that was down during the advance
+  keyrum clock level")]
     #[command(subcommand)]
     Clock(Clock),
-    /// Declare and change accounts, users, roles and access keys
+    /// Manage accounts, users, roles and access keys
+    ///
+    /// A NAME is an account (111122223333), a user (111122223333:user/ada), a role (111122223333:role/ops) or an ARN.
+    #[command(after_help = "Examples:
+  # Create the identities in a file, and list them
+  keyrum identity apply cluster-config/identities.toml
+  keyrum identity list
+
+  # Create an access key for a user
+  keyrum identity create-access-key 111122223333:user/ada")]
     #[command(subcommand)]
     Identity(Identity),
-    /// Ask who may do what
+    /// Explain authorization decisions
+    #[command(after_help = "Examples:
+  # Check whether a user may decrypt with a key
+  keyrum policy explain 111122223333:user/ada Decrypt alias/app --region us-east-1")]
     #[command(subcommand)]
     Policy(Policy),
-    /// Handle the domain keys, which seal everything secret
+    /// Manage the domain keys, which encrypt each Region's key material and other secrets
+    ///
+    /// Each Region has one domain key, stored in a file outside the Raft log. A secret that is encrypted under the
+    /// domain key is called sealed. The active version of the domain key seals new secrets.
+    #[command(after_help = "Examples:
+  # Show the domain key versions of a running cluster
+  keyrum domain-key status
+
+  # Rotate one Region's domain key, then back it up under a passphrase
+  keyrum domain-key rotate --region us-east-1
+  keyrum domain-key backup --region us-east-1 --to us-east-1.backup")]
     #[command(subcommand)]
     DomainKey(DomainKey),
-    /// Run experiments with faults
+    /// Run fault experiments, and check the results for consistency violations
+    #[command(after_help = "Examples:
+  # Run one simulation with random faults
+  keyrum lab sim --seed 1
+
+  # Run an experiment on real processes, and write an HTML report
+  keyrum lab run cluster-config/experiments/stale-read-local.toml --report stale.html")]
     #[command(subcommand)]
     Lab(Lab),
-    /// Break a running test cluster by hand: links, disks, processes
+    /// Inject network, disk, process and API faults into a running test cluster
+    ///
+    /// A test cluster is `keyrum dev`, or a cluster with `test_clock = true` in its topology file. Network faults apply
+    /// to a PARTY, which is a node (us-east-1/2), a Region's current leader (us-east-1/leader) or a whole Region
+    /// (us-east-1).
+    #[command(after_help = "Examples:
+  # Isolate the leader of us-east-1 for 30 seconds
+  keyrum fault cut us-east-1/leader --for 30s
+
+  # Throttle 10% of Decrypt requests
+  keyrum fault answer ThrottlingException Decrypt --share 10%
+
+  # List the active faults, then clear them all
+  keyrum fault status
+  keyrum fault heal")]
     #[command(subcommand)]
     Fault(Fault),
-    /// Run a stand-in for an external key store proxy: to test a KMS against, or to learn the protocol
+    /// Run a mock external key store (XKS) proxy, to test a KMS against it or to explore the XKS protocol
+    #[command(after_help = "Examples:
+  # Start the mock proxy on port 8443
+  keyrum xks-proxy
+
+  # In another terminal, delay its responses, then clear the fault
+  keyrum xks-proxy fault --delay 300ms
+  keyrum xks-proxy fault")]
     XksProxy(XksProxy),
     /// Manage the mock HSMs of a test cluster
+    #[command(after_help = "Examples:
+  # Unlock the mock HSM's crypto user after too many wrong passwords
+  keyrum hsm unlock")]
     #[command(subcommand)]
     Hsm(Hsm),
-    /// Answer for a token of a PKCS#11 module; nodes start this
+    /// Serve one token of a PKCS#11 library; only nodes start this command
     #[command(hide = true)]
     HsmModule(HsmModule),
     /// Check that an endpoint or a node is ready for requests; exit with status 1 if not
+    #[command(after_help = "Examples:
+  # Check whether the local `keyrum dev` is ready
+  keyrum health
+
+  # Check only that the process at a URL responds
+  keyrum health --live http://127.0.0.1:4599")]
     Health(Health),
-    /// Print what lets a shell complete these commands, such as for bash in
-    /// ~/.local/share/bash-completion/completions/keyrum
+    /// Print a shell completion script
+    #[command(after_help = "Examples:
+  # Install the completion script for bash
+  mkdir -p ~/.local/share/bash-completion/completions
+  keyrum completions bash > ~/.local/share/bash-completion/completions/keyrum")]
     Completions {
-        /// Which shell
+        /// Shell to generate the script for
         shell: clap_complete::Shell,
     },
 }
@@ -130,68 +236,75 @@ pub(crate) struct Health {
     /// Check only that the process responds (liveness), whether or not it is ready
     #[arg(long)]
     pub(crate) live: bool,
-    /// Such as http://127.0.0.1:4599 [default: where `keyrum dev` listens in this environment]
+    /// URL of the endpoint or node, such as http://127.0.0.1:4599 [default: $KEYRUM_ENDPOINT, or the address that
+    /// `keyrum dev` would listen on in this environment]
     pub(crate) url: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Node {
-    /// Topology file
+    /// Topology file that describes the cluster's Regions and nodes
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// The node's Region
+    /// Region that the node belongs to
     #[arg(long, value_name = "NAME")]
     pub(crate) region: Region,
-    /// The node's id
+    /// ID of the node within its Region
     #[arg(long, value_name = "ID")]
     pub(crate) node: NodeId,
-    /// Data folder; else the topology file's, else .keyrum
+    /// Data directory [default: the topology file's `data`, or .keyrum]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) console: Console,
-    /// Let the console change keys, and not only show them
+    /// Allow changes to keys from this node's web console, which is read-only by default
     #[arg(long, conflicts_with = "no_console")]
     pub(crate) console_acts: bool,
     #[command(flatten)]
     pub(crate) opener: Opener,
-    /// Read what opens the domain key from standard input, up to an empty line, and stop when that
-    /// closes: how `cluster up` takes its nodes along when it dies
+    /// Read the keys that unlock the domain key from standard input, up to an empty line, and exit when standard input
+    /// closes. `cluster up` uses this flag so that its nodes exit when it dies
     #[arg(long, hide = true)]
     pub(crate) supervised: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Endpoint {
-    /// Topology file, the nodes' own
+    /// Topology file; use the same file as the nodes
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// Data folder, which says where the nodes are; else the topology file's, else .keyrum
+    /// Data directory, which records the nodes' addresses [default: the topology file's `data`, or .keyrum]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
-    /// Address to listen on [default: the topology file's]
+    /// Address to listen on [default: the topology file's `bind`]
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) bind: Option<IpAddr>,
-    /// Port to listen on; 0 takes a free one [default: the topology file's]
+    /// Port to listen on; 0 picks a free port [default: the topology file's `port`]
     #[arg(long, value_name = "PORT")]
     pub(crate) port: Option<u16>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Log {
-    /// Show a Region's events, oldest first, and where the history begins
+    /// Show a Region's events, oldest first, and the log index at which its history begins
+    #[command(after_help = "Examples:
+  # Show every event in us-east-1
+  keyrum log show --region us-east-1
+
+  # Show the events of one key as JSON
+  keyrum log show --region us-east-1 --key-id 1234abcd-12ab-34cd-56ef-1234567890ab --json")]
     Show(LogShow),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct LogShow {
-    /// Whose events
+    /// Region whose events to show
     #[arg(long, value_name = "NAME")]
     pub(crate) region: Region,
-    /// Only the events of this key
+    /// Show only the events of this key
     #[arg(long, value_name = "ID")]
     pub(crate) key_id: Option<KeyId>,
-    /// Show that key as it was after this entry, as JSON
+    /// Print the key given by --key-id as JSON, in the state it had after the log entry with this index
     #[arg(long, value_name = "INDEX", requires = "key_id")]
     pub(crate) at: Option<u64>,
     #[command(flatten)]
@@ -203,21 +316,21 @@ pub(crate) struct LogShow {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Clock {
-    /// Move the clock of every Region ahead, for good; test clusters only
+    /// Move every Region's clock forward permanently (test clusters only)
     ///
-    /// Of a Region that does not answer or has no quorum, the clock stays behind, and the command
-    /// says so and fails. `keyrum clock level` moves it once the Region is back.
+    /// If a Region is unreachable or has no quorum, its clock stays behind, and the command reports that Region and
+    /// fails. Run `keyrum clock level` when the Region is available again.
     Advance(ClockAdvance),
-    /// Move the clocks that stayed behind to the one furthest ahead; test clusters only
+    /// Move lagging Region clocks forward to match the most advanced one (test clusters only)
     ///
-    /// Needed after `keyrum clock advance` while a Region was down. What was due there in the time
-    /// that is skipped happens then.
+    /// Use this command if a Region was down during `keyrum clock advance`. Rotations, expirations and deletions that
+    /// fall due in the skipped time happen immediately.
     Level(Target),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ClockAdvance {
-    /// How far, such as 8d, 90s, 500ms or 1h30m
+    /// Amount of time to skip, such as 8d, 90s, 500ms or 1h30m
     #[arg(value_parser = whole_millis, value_name = "DURATION")]
     pub(crate) by: Duration,
     #[command(flatten)]
@@ -237,82 +350,82 @@ pub(crate) struct IdentityPlace {
 /// A NAME is 111122223333, 111122223333:user/ada, 111122223333:role/ops, or an ARN.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Identity {
-    /// List accounts, users, roles and the ids of their access keys
+    /// List accounts, users, roles and their access key IDs
     List {
-        /// Only this account
+        /// List only this account
         #[arg(long, value_name = "12 DIGITS")]
         account: Option<AccountId>,
         #[command(flatten)]
         place: IdentityPlace,
     },
-    /// Show one with its policies, as JSON
+    /// Print an account, user or role as JSON, including its policies
     Show {
-        /// An account, user or role
+        /// Account, user or role, such as 111122223333, 111122223333:user/ada or an ARN
         name: String,
         #[command(flatten)]
         place: IdentityPlace,
     },
-    /// Make what a TOML file describes, or replace it; what the file does not describe stays
+    /// Create or replace the identities in a TOML file; identities not in the file are kept
     Apply {
-        /// As for `--identities`
+        /// Identities file, in the same format as for `keyrum dev --identities`
         file: PathBuf,
         #[command(flatten)]
         place: IdentityPlace,
     },
-    /// Delete a user, a role, or an account without any
+    /// Delete a user, a role, or an account that has no users or roles
     ///
-    /// Its access keys and sessions are worth nothing from then on. One made later under the same
-    /// name is another: what named this one does not name that.
+    /// The identity's access keys and sessions stop working. An identity that you create later with the same name is a
+    /// different principal, so policies and grants that named the deleted identity do not apply to it.
     Delete {
-        /// An account, user or role
+        /// Account, user or role, such as 111122223333, 111122223333:user/ada or an ARN
         name: String,
         #[command(flatten)]
         place: IdentityPlace,
     },
-    /// Make an access key for a user, or for an account's root, and show its secret this once
+    /// Create an access key for a user or an account's root user, and print its secret once
     CreateAccessKey {
-        /// An account or user
+        /// Account or user, such as 111122223333, 111122223333:user/ada or an ARN
         name: String,
         #[command(flatten)]
         place: IdentityPlace,
     },
-    /// Let a disabled access key be used again
+    /// Enable a disabled access key
     EnableAccessKey {
-        /// Such as AKIA...
+        /// Access key ID, such as AKIA...
         id: String,
         #[command(flatten)]
         place: IdentityPlace,
     },
-    /// Stop an access key from being used
+    /// Disable an access key, so that requests signed with it are rejected
     DisableAccessKey {
-        /// Such as AKIA...
+        /// Access key ID, such as AKIA...
         id: String,
         #[command(flatten)]
         place: IdentityPlace,
     },
     /// Delete an access key
     DeleteAccessKey {
-        /// Such as AKIA...
+        /// Access key ID, such as AKIA...
         id: String,
         #[command(flatten)]
         place: IdentityPlace,
     },
-    /// Give a user or role a policy, or replace the one of that name
+    /// Attach a policy to a user or role, replacing any policy with the same name
     PutPolicy {
-        /// A user or role
+        /// User or role, such as 111122223333:user/ada, 111122223333:role/ops or an ARN
         name: String,
-        /// What the policy is called
+        /// Name of the policy
         policy: String,
-        /// Its JSON
+        /// File that contains the policy document in JSON
         file: PathBuf,
         #[command(flatten)]
         place: IdentityPlace,
     },
-    /// Take a policy away from a user or role
+    /// Remove a policy from a user or role
     DeletePolicy {
-        /// A user or role
+        /// User or role, such as 111122223333:user/ada, 111122223333:role/ops or an ARN
         name: String,
-        /// What the policy is called
+        /// Name of the policy
         policy: String,
         #[command(flatten)]
         place: IdentityPlace,
@@ -324,15 +437,15 @@ pub(crate) enum Identity {
 pub(crate) struct DomainKeyPlace {
     #[command(flatten)]
     pub(crate) cluster: Place,
-    /// Which Region's [default: all; `abandon` and `destroy` act on one, which is the default where
-    /// there is no other]
+    /// Region whose domain key to use [default: all Regions; `abandon` and `destroy` require this flag if the cluster
+    /// has several Regions]
     #[arg(long, value_name = "NAME")]
     pub(crate) region: Option<Region>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyVersions {
-    /// Show the versions, and what each waits for
+    /// Show the versions of each Region's domain key, and the progress of any rotation or destruction
     Status {
         #[command(flatten)]
         place: DomainKeyPlace,
@@ -340,35 +453,38 @@ pub(crate) enum KeyVersions {
         #[arg(long)]
         json: bool,
     },
-    /// Make a new version, and have everything sealed under it
+    /// Create a new domain key version, and re-encrypt all of the Region's secrets under it
     ///
-    /// It seals once every node has it on its disk. What was sealed before is sealed anew in the
-    /// background; the old version stays, to open what callers hold of its time, until it is
-    /// destroyed.
+    /// The new version becomes active once every node has stored it on disk. Existing secrets are then re-encrypted in
+    /// the background. The old version is kept until you destroy it, so that tokens that callers received earlier stay
+    /// valid.
     Rotate {
         #[command(flatten)]
         place: DomainKeyPlace,
-        /// How long to wait for the end; it goes on without
+        /// How long to wait for the rotation to finish. After this time, the command fails and the rotation continues
+        /// in the background
         #[arg(long, default_value = "60s", value_parser = humantime::parse_duration, value_name = "DURATION")]
         wait: Duration,
     },
-    /// Take a version back that does not seal yet
+    /// Cancel the rotation to a domain key version that is not active yet
     Abandon {
-        /// Which version
+        /// Number of the version to abandon
         version: u32,
         #[command(flatten)]
         place: DomainKeyPlace,
     },
-    /// Destroy a version that nothing needs any more
+    /// Destroy an old domain key version that is no longer needed
     ///
-    /// Once every node has forgotten the log of its time, each takes it from its file: whatever was
-    /// deleted before is beyond recovery then, wherever copies of disks may be.
+    /// Each node removes the version from its domain key file once every node has purged the log entries from the time
+    /// when the version was active. Key material that was deleted earlier is then unrecoverable, even from copies of
+    /// the nodes' data, unless a copy of the old domain key file exists.
     Destroy {
-        /// Which version
+        /// Number of the version to destroy
         version: u32,
         #[command(flatten)]
         place: DomainKeyPlace,
-        /// How long to wait for the end; it goes on without
+        /// How long to wait for the destruction to finish. After this time, the command fails and the destruction
+        /// continues in the background
         #[arg(long, default_value = "60s", value_parser = humantime::parse_duration, value_name = "DURATION")]
         wait: Duration,
     },
@@ -385,7 +501,7 @@ pub(crate) enum DomainKey {
 fn whole_millis(text: &str) -> Result<Duration, String> {
     let by = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     if by.subsec_nanos() % 1_000_000 != 0 || by.is_zero() {
-        return Err("a clock moves by whole milliseconds, at least one".to_owned());
+        return Err("expected a duration in whole milliseconds, at least 1ms".to_owned());
     }
     Ok(by)
 }

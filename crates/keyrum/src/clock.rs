@@ -27,7 +27,7 @@ pub(crate) async fn run(verb: cli::Clock) -> Result<ExitCode, Failure> {
 
 fn describe(report: &ClockReport) -> String {
     if report.moved.is_empty() && report.failed.is_empty() {
-        return "no clock is behind\n".to_owned();
+        return "no Region's clock is behind; nothing was changed\n".to_owned();
     }
     let keys = |count: u64, done: &str| match count {
         0 => String::new(),
@@ -37,8 +37,8 @@ fn describe(report: &ClockReport) -> String {
     let lines = report.moved.iter().map(|(region, clock)| {
         let waiting = match clock.rotations_waiting {
             0 => String::new(),
-            1 => ", 1 rotation waits for other Regions".to_owned(),
-            count => format!(", {count} rotations wait for other Regions"),
+            1 => ", 1 rotation is waiting for other Regions".to_owned(),
+            count => format!(", {count} rotations are waiting for other Regions"),
         };
         format!(
             "{region}: {}{}{}{waiting}\n",

@@ -34,18 +34,22 @@ const STOP_LIMIT: Duration = Duration::from_secs(10);
 #[derive(Debug, thiserror::Error)]
 enum ClusterError {
     #[error(
-        "nothing was changed: this cluster has all of its nodes on this machine, where its supervisor runs the new one, too; leave {flag} out"
+        "nothing was changed: {flag} is only for clusters on several machines, and this cluster runs all of its \
+         nodes on this machine; omit {flag}"
     )]
     OneMachine { flag: &'static str },
     #[error(
-        "nothing was copied: this `keyrum dev` has no control socket; stop it (`kill {pid}`), and the same command copies it"
+        "nothing was copied: the running `keyrum dev` has no control socket; stop it with `kill {pid}`, then run \
+         this command again"
     )]
     CopyLater { pid: u32 },
     #[error(
-        "not waited for what came of it: see whether the folder is there before you give the command again"
+        "interrupted before the outcome of the copy was known; check whether the target directory exists before you \
+         run the command again"
     )]
     NotWaited,
-    #[error("the cluster was told to stop but still runs after {} s", STOP_LIMIT.as_secs())]
+    #[error("the cluster is still running {} s after the stop request; \
+             check its output for the cause", STOP_LIMIT.as_secs())]
     StillThere,
 }
 

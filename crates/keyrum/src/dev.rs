@@ -90,7 +90,10 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
         ..World::real()
     };
     if args.until_stdin_closes && args.opener.is_standard_input() {
-        return Err("--until-stdin-closes and --unlock - both need standard input: name a file with --unlock".into());
+        return Err(
+            "`--until-stdin-closes` and `--unlock -` both need standard input; pass a file to --unlock instead"
+                .into(),
+        );
     }
     let regions = regions(&args)?;
     let scripts = Arc::new(InitScripts::find(args.init.as_deref())?);
@@ -138,7 +141,8 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
         let discoverable = args.command.is_empty() && !args.until_stdin_closes;
         Some(ephemeral::create(discoverable).map_err(|error| {
             format!(
-                "--ephemeral finds no room ({error}): name a folder that can be written in the environment variable TMPDIR, or use --data"
+                "cannot create a temporary directory for --ephemeral ({error}); set the environment variable TMPDIR \
+                 to a writable directory, or use --data"
             )
         })?)
     } else {
@@ -226,7 +230,7 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
     // Not every file system has sockets, and the cluster is useful without one.
     let socket = Socket::bind(&root, &cluster_id).inspect_err(|error| {
         output::remark(&format!(
-            "keyrum: {error}: commands can kill or pause nodes only with --endpoint"
+            "keyrum: {error}. Without this control socket, commands that kill or pause nodes require --endpoint"
         ));
     });
     let socket = socket.ok();
@@ -260,7 +264,7 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
         Some(folder) => {
             let path = folder.path().to_owned();
             folder.close()?;
-            format!("the data in {} is removed", path.display())
+            format!("removed the temporary data in {}", path.display())
         }
     };
     // Whoever runs a command is told of what is left.

@@ -30,26 +30,31 @@ enum Trouble {
     #[error("the running cluster has no Region {region}; it has {have}")]
     NoSuchRegion { region: Region, have: String },
     #[error(
-        "{have} have domain keys of their own; say which one with --region. Nothing was changed"
+        "nothing was changed: each Region ({have}) has its own domain key; choose one with --region"
     )]
     WhichRegion { have: String },
     #[error(
-        "no node of {region} answers; `keyrum cluster status` shows them. Nothing was changed there"
+        "no node of {region} responds, so nothing was changed in that Region; check the nodes with `keyrum cluster \
+         status`"
     )]
     NobodyAnswers { region: Region },
     #[error(
-        "{region}: {cause}; `keyrum domain-key status` shows what each version waits for. Nothing was changed"
+        "{region}: {cause}. Nothing was changed; check the state of each version with `keyrum domain-key status`"
     )]
     Refused { region: Region, cause: String },
     #[error(
-        "{region}: callers may hold import tokens that only version {version} of the domain key opens, until {at} by the Region's clock. Nothing was changed; ask again then"
+        "{region}: version {version} of the domain key cannot be destroyed before {at} on the Region's clock, \
+         because callers may hold import tokens that only this version can decrypt. Nothing was changed; try again \
+         after that time"
     )]
     TooEarly {
         region: Region,
         version: u32,
         at: String,
     },
-    #[error("{region}: version {version} of the domain key {waits} after {} s. Nothing is lost, and it goes on by itself; `keyrum domain-key status` shows how far it is", waited.as_secs())]
+    #[error("{region}: version {version} of the domain key {waits}. The command stopped waiting after {} s. No data \
+             is lost, and the operation continues in the background; follow it \
+             with `keyrum domain-key status`", waited.as_secs())]
     Late {
         region: Region,
         version: u32,
@@ -127,7 +132,7 @@ impl Asked<'_> {
         let answer = self.ask(None).await?;
         serde_json::from_value(answer).map_err(|error| Trouble::Refused {
             region: self.region.clone(),
-            cause: format!("the node answers something unknown: {error}"),
+            cause: format!("the node returned an unexpected response: {error}"),
         })
     }
 
@@ -152,7 +157,13 @@ impl Asked<'_> {
                 return Err(Trouble::Late {
                     region: self.region.clone(),
                     version,
-                    waits: format!("is destroyed, and still in the files of nodes {have:?}"),
+                    waits: format!(
+                        "is destroyed, but is still in the key files of nodes {}",
+                        have.iter()
+                            .map(ToString::to_string)
+                            .collect::<Vec<_>>()
+                            .join(", ")
+                    ),
                     waited: limit,
                 });
             }
@@ -177,7 +188,7 @@ impl Asked<'_> {
             let known = status.as_ref().and_then(|status| status.version(version));
             if known.is_some_and(|known| known.here || known.in_file) {
                 output::remark(&format!(
-                    "{region}: version {version} was begun before; this finishes it"
+                    "{region}: resuming the unfinished rotation to version {version} of the domain key"
                 ));
                 return Ok(Some(version));
             }
@@ -187,8 +198,8 @@ impl Asked<'_> {
             let change = json!({ "do": "abandon", "version": version });
             self.ask(Some(change)).await?;
             output::remark(&format!(
-                "{region}: version {version} was begun before, and no node that answers has it. Nothing was \
-                 sealed under it; another one takes its place"
+                "{region}: abandoned the unfinished rotation to version {version} of the domain key, because no \
+                 reachable node has that version. Nothing was encrypted under it; rotating to a new version instead"
             ));
         }
         Ok(None)
@@ -214,7 +225,7 @@ impl Asked<'_> {
             let waits = match self.status().await {
                 Ok(status) if done(&status) => return Ok(status),
                 Ok(status) => waits_for(&status, version),
-                Err(error) => format!("cannot be asked for ({error})"),
+                Err(error) => format!("cannot be queried ({error})"),
             };
             if Instant::now() > deadline {
                 return Err(Trouble::Late {
@@ -226,7 +237,7 @@ impl Asked<'_> {
             }
             if waits != said {
                 let region = self.region;
-                output::remark(&format!("{region}: version {version} {waits}"));
+                output::remark(&format!("{region}: domain key version {version} {waits}"));
                 said = waits;
             }
             sleep(LOOK).await;
@@ -237,16 +248,18 @@ impl Asked<'_> {
 /// What is to happen next to a version.
 fn waits_for(status: &Status, version: u32) -> String {
     let Some(known) = status.version(version) else {
-        return "is not known".to_owned();
+        return "is unknown to the node".to_owned();
     };
     let nodes: Vec<_> = known.waits_for.iter().map(ToString::to_string).collect();
     let nodes = nodes.join(", ");
     match known.stage.as_str() {
-        "announced" | "withdrawn" if nodes.is_empty() => "goes on in a moment".to_owned(),
-        "announced" => format!("waits until it is on nodes {nodes}"),
-        "withdrawn" => format!("waits until nodes {nodes} have forgotten the log of its time"),
+        "announced" | "withdrawn" if nodes.is_empty() => {
+            "is about to enter its next stage".to_owned()
+        }
+        "announced" => format!("is waiting for nodes {nodes} to store it"),
+        "withdrawn" => format!("is waiting for nodes {nodes} to purge the log entries that use it"),
         "active" => format!(
-            "seals; {} secrets are sealed otherwise",
+            "is active; {} secrets remain to be re-encrypted",
             rounded(status.left())
         ),
         stage => format!("is {stage}"),
@@ -330,8 +343,7 @@ pub(crate) async fn run(verb: KeyVersions) -> Result<ExitCode, Failure> {
             asked.ask(Some(change)).await?;
             let region = asked.region;
             output::print(&format!(
-                "{region}: version {version} of the domain key is not waited for any more; nothing \
-                 was sealed under it\n"
+                "{region}: abandoned version {version} of the domain key; nothing was encrypted under it\n"
             ))?;
         }
         KeyVersions::Destroy { version, wait, .. } => {
@@ -362,14 +374,14 @@ pub(crate) async fn run(verb: KeyVersions) -> Result<ExitCode, Failure> {
             let silent = asked.taken_out(*version, *wait).await?;
             let region = asked.region;
             let mut text = format!(
-                "{region}: version {version} of the domain key is destroyed. What only it could \
-                 open is beyond recovery, except with a copy of its file: destroy backups that have \
-                 it too\n"
+                "{region}: version {version} of the domain key is destroyed. Data encrypted under it can now be \
+                 recovered only with an old copy of the domain key file, so also destroy any backups that contain \
+                 this version\n"
             );
             if !silent.is_empty() {
                 let silent: Vec<_> = silent.iter().map(ToString::to_string).collect();
                 text += &format!(
-                    "  nodes {} do not answer, and take it out of their files when they start\n",
+                    "  nodes {} do not respond; they will remove the version from their key files when they start\n",
                     silent.join(", ")
                 );
             }
@@ -390,8 +402,8 @@ async fn rotate(
         let status = asked.status().await?;
         if status.seals >= version && status.left() == 0 {
             return Ok(output::print(&format!(
-                "{region}: version {version} of the domain key seals since this command was given before; it is \
-                 not rotated once more\n"
+                "{region}: an earlier run of this command already rotated the domain key to version {version}; \
+                 skipping this Region\n"
             ))?);
         }
     }
@@ -400,7 +412,7 @@ async fn rotate(
         None => {
             let made = asked.ask(Some(json!({ "do": "rotate" }))).await?;
             let version = made["version"].as_u64().and_then(|v| u32::try_from(v).ok());
-            version.ok_or("the node did not say which version it made")?
+            version.ok_or("the node did not report the new domain key version; check with `keyrum domain-key status`")?
         }
     };
     if let Some(begun) = &mut several {
@@ -411,8 +423,8 @@ async fn rotate(
     let known = status.version(version);
     let (count, print) = known.map_or((0, ""), |known| (known.sealings, &known.fingerprint[..]));
     let mut text = format!(
-        "{region}: version {version} of the domain key ({print}) seals, and all {count} secrets \
-         are sealed under it\n"
+        "{region}: version {version} of the domain key ({print}) is active, and all {count} secrets are encrypted \
+         under it\n"
     );
     let old = status.versions.iter().filter_map(|known| {
         let at = known.destroyable_at_ms?;
@@ -420,12 +432,13 @@ async fn rotate(
     });
     for (old, at) in old {
         text += &format!(
-            "  version {old} may be destroyed from {} on, by the Region's clock: callers may hold \
-             import tokens until then\n",
+            "  version {old} can be destroyed after {} on the Region's clock; until then, callers may hold import \
+             tokens that need it\n",
             time(at)
         );
     }
-    text += "  back up the domain key now: earlier backups do not have the new version\n";
+    text +=
+        "  back up the domain key now, because earlier backups do not contain the new version\n";
     Ok(output::print(&text)?)
 }
 
@@ -454,7 +467,7 @@ fn names<'r>(regions: impl Iterator<Item = &'r Region>) -> String {
 
 fn table(region: &Region, status: &Status) -> String {
     let mut text = format!(
-        "{region}  domain key {}  Region's clock {}\n",
+        "{region}  domain key {}  Region clock {}\n",
         status.fingerprint,
         time(status.region_clock_ms)
     );
@@ -468,26 +481,26 @@ fn table(region: &Region, status: &Status) -> String {
             known.version, known.fingerprint, known.stage, known.sealings
         );
         if !waits.is_empty() {
-            line += &format!("  waits for nodes {}", waits.join(", "));
+            line += &format!("  waiting for nodes {}", waits.join(", "));
         }
         line += match (&*known.stage, known.here, known.in_file) {
             ("destroyed", ..) | (_, _, true) => "",
             (_, true, false) => {
-                "  in the memory of running nodes, NOT in the domain key file: no node that is started \
-                 again has it"
+                "  in the memory of running nodes but NOT in the domain key file; a node that restarts loses this \
+                 version"
             }
             ("announced", false, false) => {
-                "  not here: if no node has it, `keyrum domain-key rotate` makes another one"
+                "  missing on this node; if no node has this version, run `keyrum domain-key rotate` to replace it"
             }
             (_, false, false) => {
-                "  NEITHER in memory nor in the domain key file: what it sealed cannot be used; restore a \
-                 backup that has it with `keyrum domain-key restore`"
+                "  NEITHER in memory nor in the domain key file, so its secrets are unusable; run `keyrum \
+                 domain-key restore` with a backup that contains this version"
             }
         };
         if let Some(at) = known.destroyable_at_ms {
             line += &match (known.sealings, at <= status.region_clock_ms) {
-                (0, true) => "  may be destroyed".to_owned(),
-                (0, false) => format!("  may be destroyed from {} on", time(at)),
+                (0, true) => "  can be destroyed".to_owned(),
+                (0, false) => format!("  can be destroyed after {}", time(at)),
                 _ => String::new(),
             };
         }

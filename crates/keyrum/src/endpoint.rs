@@ -52,13 +52,13 @@ pub(crate) async fn run(args: cli::Endpoint) -> Result<ExitCode, Failure> {
     };
     exposure.warn(&[server.local_addr()]);
     output::say(&format!(
-        "keyrum: the endpoint takes calls at {}://{} for {}; Ctrl-C stops it\n",
+        "keyrum: the endpoint accepts requests at {}://{} for {}; Ctrl-C stops it\n",
         topology.scheme(),
         server.local_addr(),
         folder.record().describe_now()
     ));
     if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
-        tracing::warn!(%error, "systemd cannot be told that the endpoint is ready");
+        tracing::warn!(%error, "cannot notify systemd that the endpoint is ready");
     }
     tokio::select! {
         () = follow(&world, &front, folder.root().to_owned()) => {}
@@ -88,7 +88,8 @@ async fn follow(world: &World, front: &Front, root: PathBuf) {
                 let text = error.to_string();
                 if told.as_ref() != Some(&text) {
                     output::remark(&format!(
-                        "keyrum: the endpoint goes on with the nodes it knows: {text}"
+                        "keyrum: cannot read the data directory, so the endpoint keeps using its last known list of \
+                         nodes: {text}"
                     ));
                 }
                 told = Some(text);

@@ -84,7 +84,8 @@ fn told(path: &Path, metadata: &Metadata, rights: u32) -> Option<String> {
     };
     let path = path.display();
     Some(format!(
-        "keyrum: every user of this machine may {may} {path} (mode {mode:04o}): `chmod o-rwx {path}` keeps them out"
+        "keyrum: every user of this machine can {may} {path} (mode {mode:04o}); run `chmod o-rwx {path}` to \
+         restrict access"
     ))
 }
 
@@ -113,7 +114,7 @@ mod tests {
             assert_eq!(found.len(), expected.len(), "{found:?}");
             for (words, (path, may)) in found.iter().zip(expected) {
                 let path = root.join(path).display().to_string();
-                assert!(words.contains(&format!("may {may} {path} (")), "{words}");
+                assert!(words.contains(&format!("can {may} {path} (")), "{words}");
                 assert!(words.contains(&format!("`chmod o-rwx {path}`")), "{words}");
             }
         };

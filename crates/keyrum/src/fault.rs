@@ -107,7 +107,8 @@ fn disk_fault(args: &cli::DiskError) -> Result<FaultSpec, Failure> {
         (Some(DiskTrouble::Full), ..) => FaultSpec::DiskFull { node, after },
         (Some(DiskTrouble::Read), ..) => FaultSpec::ReadFails { node, after },
         (Some(DiskTrouble::Slow(_)), ..) if after > 0 => {
-            return Err("nothing was changed: a slow disk is slow from its first sync on: leave --after out".into());
+            return Err("nothing was changed: --after does not apply to a slow disk, which is slow from its first \
+                        sync; omit --after".into());
         }
         (Some(DiskTrouble::Slow(by)), ..) => FaultSpec::SlowDisk {
             node,
@@ -123,7 +124,7 @@ async fn inject(controller: &Controller, request: FaultRequest) -> Result<ExitCo
     let injected = controller.inject(request).await?;
     if injected.number.is_some() && signals.next().now_or_never().is_some() {
         controller.heal(injected.number).await?;
-        output::remark("keyrum: interrupted; no fault is left in force by this command");
+        output::remark("keyrum: interrupted; this command left no fault active");
         return Ok(ExitCode::from(INTERRUPTED));
     }
     output::print(&format!("{}\n", injected.message))?;
@@ -133,7 +134,7 @@ async fn inject(controller: &Controller, request: FaultRequest) -> Result<ExitCo
 async fn heal(controller: &Controller, number: Option<u64>) -> Result<ExitCode, Failure> {
     let report = controller.heal(number).await?;
     if report.done.is_empty() && report.failed.is_empty() {
-        output::print("there was nothing to heal\n")?;
+        output::print("there were no faults to clear\n")?;
     }
     for line in &report.done {
         output::print(&format!("{line}\n"))?;
@@ -189,7 +190,7 @@ fn table(report: &FaultReport) -> String {
         .filter(|node| !node.running || !node.responds)
     {
         let condition = match node.running {
-            true => "does not answer".to_owned(),
+            true => "not responding".to_owned(),
             false => node.process.clone(),
         };
         let counts = format!("{} kills, {} pauses", node.kills, node.pauses);
@@ -210,10 +211,18 @@ fn table(report: &FaultReport) -> String {
         rows.push((fault.number, row));
     }
     if rows.is_empty() {
-        return "no fault is in force\n".to_owned();
+        return "no active faults\n".to_owned();
     }
     rows.sort();
-    let headings = ["FAULT", "NODE", "WHAT", "FOR", "LEFT", "HAS DONE"].map(str::to_owned);
+    let headings = [
+        "FAULT",
+        "NODE",
+        "DESCRIPTION",
+        "AGE",
+        "REMAINING",
+        "EFFECTS",
+    ]
+    .map(str::to_owned);
     let rows = rows.into_iter().map(|(_, row)| row);
     output::columns(&std::iter::once(headings).chain(rows).collect::<Vec<_>>())
 }

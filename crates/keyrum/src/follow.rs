@@ -59,14 +59,14 @@ async fn compare(world: &World, root: &Path, other: &Admin) -> bool {
     let told = match other.compare_nodes(&own).await {
         Ok(told) => told,
         Err(error) => {
-            tracing::debug!(%error, "another machine was not asked for the cluster's nodes");
+            tracing::debug!(%error, "cannot fetch the list of nodes from another machine");
             return false;
         }
     };
     let root = root.to_owned();
     let heard = world.blocking.run(move || DataFolder::hear(&root, &told));
     if let Err(error) = heard.await {
-        tracing::warn!(%error, "what another machine tells of the cluster's nodes is not noted");
+        tracing::warn!(%error, "cannot save the list of nodes received from another machine");
     }
     true
 }
@@ -88,7 +88,7 @@ pub(crate) async fn follow(world: &World, root: &Path, node: &NodeName) {
         };
         if folder.node(node).is_none() {
             output::remark(&format!(
-                "keyrum: node {node} was removed from the cluster, and ends; an id is never used twice"
+                "keyrum: node {node} was removed from the cluster and is exiting; its ID cannot be reused"
             ));
             return;
         }
@@ -105,7 +105,7 @@ pub(crate) async fn follow(world: &World, root: &Path, node: &NodeName) {
             let (root, region) = (root.to_owned(), node.region.clone());
             let note = move || DataFolder::note_region_founded(&root, &region);
             if let Err(error) = world.blocking.run(note).await {
-                tracing::warn!(%error, "that this Region has begun is not noted; this is tried again");
+                tracing::warn!(%error, "cannot record that this Region has bootstrapped; will retry");
             }
         }
         if own.look_for_regions().await.is_ok() {

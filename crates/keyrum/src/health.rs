@@ -26,7 +26,8 @@ pub(crate) async fn run(args: cli::Health) -> Result<ExitCode, Failure> {
         None => own_url()?,
     };
     let endpoint: EndpointUrl = url.parse().map_err(|_| {
-        format!("{url:?} is no URL to ask: write http://HOST:PORT. On the endpoint's own machine that serves for HTTPS, too")
+        format!("{url:?} is not a valid URL for a health check; use http://HOST:PORT. On the endpoint's own \
+                 machine, this also works for an HTTPS endpoint")
     })?;
     let path = if args.live {
         LIVENESS_PATH
@@ -45,12 +46,12 @@ pub(crate) async fn run(args: cli::Health) -> Result<ExitCode, Failure> {
         }
         (StatusCode::OK, Some(regions)) => {
             let names: Vec<_> = regions.keys().map(String::as_str).collect();
-            output::print(&format!("{url} is well: {}\n", names.join(", ")))?;
+            output::print(&format!("{url} is ready: {}\n", names.join(", ")))?;
             Ok(ExitCode::SUCCESS)
         }
         _ => {
             let body = String::from_utf8_lossy(&body);
-            Err(format!("{url} is not well ({status}): {}", body.trim()).into())
+            Err(format!("{url} is not ready ({status}): {}", body.trim()).into())
         }
     }
 }

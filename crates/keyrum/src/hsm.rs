@@ -20,7 +20,7 @@ pub(crate) fn unlock(place: &cli::Place) -> Result<ExitCode, Failure> {
     if hsms.is_empty() {
         let data = data.display();
         return Err(format!(
-            "{data} has no mock HSM: name a test cluster's data directory with --data"
+            "{data} has no mock HSM; pass a test cluster's data directory with --data"
         )
         .into());
     }
@@ -36,8 +36,10 @@ pub(crate) fn unlock(place: &cli::Place) -> Result<ExitCode, Failure> {
 fn unlock_one(directory: &Path) -> io::Result<String> {
     let hsm = StandIn::open(&World::real(), directory)?;
     let mut report = String::from(match hsm.unlock_user()? {
-        true => "unlocked. If a store is FAILED, disconnect it and connect it again.",
-        false => "not locked.",
+        true => {
+            "unlocked the crypto user. If a key store is in the FAILED state, disconnect it and connect it again."
+        }
+        false => "the crypto user is not locked.",
     });
     if !hsm.troubles()?.is_empty() {
         report += " An injected fault is still active: clear it with `keyrum fault heal`.";

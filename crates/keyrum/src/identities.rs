@@ -53,7 +53,8 @@ pub(crate) enum IdentitiesError {
         cause: std::io::Error,
     },
     /// It is not what it should be.
-    #[error("the identities file {}, line {line}: {what}; nothing was changed: correct the file (cluster-config/identities.toml explains every field)", file.display())]
+    #[error("the identities file {}, line {line}: {what}; nothing was changed. Correct the file \
+             (cluster-config/identities.toml explains every field)", file.display())]
     Malformed {
         /// Which file.
         file: PathBuf,
@@ -63,7 +64,8 @@ pub(crate) enum IdentitiesError {
         what: String,
     },
     /// Not all of it could be declared.
-    #[error("the identities file {}: {cause}; what was declared stays: correct the file if need be, and start again", file.display())]
+    #[error("cannot apply the identities file {}: {cause}. Identities that were already created are kept; correct \
+             the file if necessary, and start again", file.display())]
     NotDeclared {
         /// Which file.
         file: PathBuf,
@@ -72,17 +74,18 @@ pub(crate) enum IdentitiesError {
     },
     /// There is nobody to ask.
     #[error(
-        "no node of {region} answers, where identities are changed; `keyrum cluster status` shows them"
+        "no node of {region} responds, and identities can be changed only in that Region; check the nodes with \
+         `keyrum cluster status`"
     )]
     NobodyAnswers {
         /// Which Region.
         region: Region,
     },
     /// Nobody at all.
-    #[error("no node of the cluster answers; `keyrum cluster status` shows them")]
+    #[error("no node of the cluster responds; check the nodes with `keyrum cluster status`")]
     NoNodeAnswers,
     /// There is none of that name.
-    #[error("there is no {0}; `keyrum identity list` shows all")]
+    #[error("there is no identity {0}; list the identities with `keyrum identity list`")]
     NoSuch(String),
 }
 
@@ -119,7 +122,7 @@ impl IdentitiesFile {
 
     /// Has a node apply it, and tells meanwhile how far that is.
     async fn apply(&self, node: &Admin, replace: bool) -> Result<Value, AdminError> {
-        let what = format!("identities of {} are looked at", self.file.display());
+        let what = format!("identities in {} processed", self.file.display());
         let progress = Progress::new(self.count, what);
         let ask = json!({ "do": "apply", "identities": self.form, "replace": replace });
         let watch = async {
@@ -141,7 +144,7 @@ impl IdentitiesFile {
 
     /// Declares what is absent, through the first of these nodes that answers; what to tell about it.
     pub(crate) async fn declare(&self, home: &[Admin]) -> Result<String, IdentitiesError> {
-        let mut failure = "no node answers".to_owned();
+        let mut failure = "no node responds".to_owned();
         for node in home {
             if let Err(error) = node.status().await {
                 failure = error.to_string();
@@ -181,7 +184,7 @@ fn texts(value: &Value) -> Vec<&str> {
 fn declared(file: &Path, applied: &Value) -> String {
     let count = |name: &str| applied[name].as_array().map_or(0, Vec::len);
     let mut text = format!(
-        "keyrum: of the identities of {}, {} were made and {} were there\n",
+        "keyrum: identities in {}: {} created, {} already existed\n",
         file.display(),
         count("made"),
         applied["same"].as_u64().unwrap_or(0) + count("differs") as u64,
@@ -197,18 +200,19 @@ fn remarks(applied: &Value) -> String {
         let name = differs["name"].as_str().unwrap_or_default();
         let what = texts(&differs["in"]).join(", ");
         text += &format!(
-            "  {name} is otherwise than in the file ({what}) and stays so; `keyrum identity apply` \
-             takes the file's\n"
+            "  {name} differs from the file ({what}) and was left unchanged; run `keyrum identity apply` to \
+             overwrite it\n"
         );
     }
     for name in texts(&applied["deleted"]) {
-        text +=
-            &format!("  {name} was deleted and stays so; `keyrum identity apply` makes it again\n");
+        text += &format!(
+            "  {name} was deleted earlier and was not recreated; run `keyrum identity apply` to create it again\n"
+        );
     }
     for key in applied["access_keys"].as_array().into_iter().flatten() {
         let part = |name: &str| key[name].as_str().unwrap_or_default();
         text += &format!(
-            "  access key {} signs with {} (shown this once)\n",
+            "  access key {} has the secret {} (shown only once)\n",
             part("id"),
             part("secret")
         );
@@ -221,11 +225,11 @@ fn spread(changed: &Value) -> String {
     let (has, waits) = (texts(&changed["has"]), texts(&changed["waits"]));
     match (&has[..], &waits[..]) {
         ([], _) => {
-            "  which Regions have it is not known; every one takes it when it can\n".to_owned()
+            "  the replication status is unknown; every Region receives the change when it is reachable\n".to_owned()
         }
-        (_, []) => format!("  every Region has it: {}\n", has.join(", ")),
+        (_, []) => format!("  replicated to every Region: {}\n", has.join(", ")),
         _ => format!(
-            "  {} has it; {} not yet, and will when it can be reached: nothing is lost\n",
+            "  applied in {}; not yet replicated to {}, which will receive the change when reachable\n",
             has.join(", "),
             waits.join(", ")
         ),
@@ -308,9 +312,10 @@ pub(crate) async fn run(verb: Identity) -> Result<ExitCode, Failure> {
     let told = tell(&place, &node.change_identities(ask).await?)?;
     for id in taken_from_strangers(&gone) {
         output::remark(&format!(
-            "keyrum: {id} was chosen, not drawn: where undeclared access keys are taken (credentials = \"any\", \
-             as on `keyrum dev`), who shows it is a stranger from now on, who may be a root. Declare it again \
-             and disable it to keep it out"
+            "keyrum: warning: a cluster that accepts undeclared access keys (credentials = \"any\", as in `keyrum \
+             dev`) still accepts {id}, because Keyrum did not generate that ID. A caller who uses it now counts as \
+             undeclared, and may act as an account's root user. To block the access key, declare it again and \
+             disable it"
         ));
     }
     Ok(told)
@@ -340,18 +345,18 @@ fn tell(place: &IdentityPlace, changed: &Value) -> Result<ExitCode, Failure> {
 /// What came of a change.
 fn words(changed: &Value) -> String {
     let mut text = String::new();
-    for (list, verb) in [("made", "made"), ("replaced", "replaced")] {
+    for (list, verb) in [("made", "created"), ("replaced", "replaced")] {
         for name in texts(&changed[list]) {
             text += &format!("{verb} {name}\n");
         }
     }
     if let Some(same) = changed["same"].as_u64() {
-        text += &format!("{same} were as in the file\n");
+        text += &format!("{same} already matched the file\n");
     }
     let key = &changed["access_key"];
     if let (Some(id), Some(secret)) = (key["id"].as_str(), key["secret"].as_str()) {
         text +=
-            &format!("access key  {id}\nsecret      {secret}\nThe secret is shown this once.\n");
+            &format!("access key  {id}\nsecret      {secret}\nThe secret is shown only once.\n");
     }
     if text.is_empty() {
         text = "done\n".to_owned();
@@ -471,7 +476,7 @@ fn table(accounts: &[Value]) -> String {
         }
     }
     match text.is_empty() {
-        true => "no account is declared\n".to_owned(),
+        true => "no accounts are declared\n".to_owned(),
         false => text,
     }
 }
@@ -556,11 +561,11 @@ mod tests {
         let changed = json!({ "has": ["us-east-1"], "waits": ["eu-west-1"], "made": ["user a"] });
         assert_eq!(
             words(&changed),
-            "made user a\n  us-east-1 has it; eu-west-1 not yet, and will when it can be reached: \
-             nothing is lost\n"
+            "created user a\n  \
+             applied in us-east-1; not yet replicated to eu-west-1, which will receive the change when reachable\n"
         );
         let key = json!({ "has": ["r"], "waits": [], "access_key": { "id": "A", "secret": "s" } });
         assert!(words(&key).contains("secret      s\n"));
-        assert!(words(&key).contains("every Region has it: r"));
+        assert!(words(&key).contains("replicated to every Region: r"));
     }
 }

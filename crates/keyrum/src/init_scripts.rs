@@ -50,7 +50,7 @@ impl InitScripts {
         if let Some(folder) = folder {
             find(folder, 0, &mut found).map_err(|error| {
                 format!(
-                    "--init {}: {error}; name a folder with scripts",
+                    "--init {}: {error}; pass a directory that contains scripts",
                     folder.display()
                 )
             })?;
@@ -173,9 +173,9 @@ async fn run(script: &Path, endpoint: &str, region: &str) -> io::Result<ExitStat
     }
     let mut running = Group(started.map_err(|error| match error.kind() {
         ErrorKind::NotFound => io::Error::other(match is_python {
-            true => "there is no python3 here",
+            true => "python3 was not found on the PATH",
             false => {
-                "its first line names a program that is not here (or ends as lines do on Windows)"
+                "the interpreter in its #! line was not found, or the script has Windows line endings"
             }
         }),
         _ => error,

@@ -23,8 +23,8 @@ use keyrum_control::running::RunningCluster;
 #[derive(Debug, thiserror::Error)]
 enum Trouble {
     #[error(
-        "nothing was changed: the cluster has several machines; say where the nodes of {region} are to be reached, such as \
-         --at host1.example,host2.example,host3.example"
+        "nothing was changed: this cluster runs on several machines, so the nodes of {region} need addresses; pass \
+         them with --at, such as --at host1.example,host2.example,host3.example"
     )]
     Where { region: Region },
 }
@@ -80,9 +80,9 @@ pub(crate) async fn add_region(root: &Path, args: &cli::AddRegion) -> Result<Str
     let untold = untold(&world, &reached, region).await;
     let nodes = reached.nodes_of(region).len();
     let told = match untold.is_empty() {
-        true => "every node of the other Regions knows it".to_owned(),
+        true => "every node of the other Regions knows about it".to_owned(),
         false => format!(
-            "these nodes of other Regions do not answer, and learn of it when they are back: {}",
+            "these nodes of other Regions do not respond, and will learn about it when they are reachable: {}",
             untold.join(", ")
         ),
     };
@@ -95,7 +95,9 @@ pub(crate) async fn add_region(root: &Path, args: &cli::AddRegion) -> Result<Str
 fn next_steps(folder: &DataFolder, region: &Region, missing: &[NodeName]) -> String {
     let names: Vec<_> = missing.iter().map(NodeName::to_string).collect();
     if names.is_empty() {
-        return format!("all nodes of {region} run, and are about to begin it; ask again");
+        return format!(
+            "all nodes of {region} are running and are about to bootstrap the Region; run this command again to check"
+        );
     }
     let own = missing.iter().find(|node| folder.is_own(node));
     let (example, root) = (
@@ -103,20 +105,24 @@ fn next_steps(folder: &DataFolder, region: &Region, missing: &[NodeName]) -> Str
         folder.root().display(),
     );
     let here = match certs::can_sign(&folder.certs()) {
-        true => "here",
-        false => "on the machine where the cluster was made",
+        true => "on this machine",
+        false => "on the machine where the cluster was created",
     };
     let start = own.map_or_else(String::new, |node| {
         format!(
-            "\n3. what is left runs here: `keyrum node --region {region} --node {} --config {root}/{TOPOLOGY} --data {root}`",
+            "\n3. start the remaining nodes on this machine: `keyrum node --region {region} --node {} --config \
+             {root}/{TOPOLOGY} --data {root}`",
             node.id
         )
     });
     format!(
-        "{region} is noted, and begins once all its nodes have been there at the same time. These do not answer yet: {}\n\
-         1. for each other machine, {here}: `keyrum cluster bundle {example} --to FILE`\n\
-         2. on that machine: `keyrum cluster unpack FILE`, and start its nodes as that says{start}\n\
-         The other Regions hear of it by themselves then; `keyrum cluster add-region {region}` tells how far that is.",
+        "{region} is registered, and bootstraps once all of its nodes are online at the same time. These nodes do \
+         not respond yet: {}\n\
+         1. for each other machine, run `keyrum cluster bundle {example} --to FILE` {here}\n\
+         2. on the other machine, run `keyrum cluster unpack FILE`, and start its nodes with the printed \
+         commands{start}\n\
+         The other Regions then discover the new Region automatically. Run `keyrum cluster add-region {region}` to \
+         check the progress.",
         names.join(", ")
     )
 }
@@ -126,7 +132,8 @@ async fn level_clock(reached: &RunningCluster, region: &Region) -> String {
     if clock::level(reached, Some(region)).await.failed.is_empty() {
         return String::new();
     }
-    "\nIts clock is behind the others', which were moved by hand: `keyrum clock level` moves it"
+    "\nThe new Region's clock is behind the other Regions' clocks, which were advanced manually; run `keyrum clock \
+     level` to align it"
         .to_owned()
 }
 

@@ -43,8 +43,9 @@ pub(crate) fn name_missing(folder: &DataFolder) {
         // What is wrong with a file otherwise is said by the node that needs it.
         if let Ok(Some(version)) = keyrum_crypto::missing_version(&file) {
             output::remark(&format!(
-                "keyrum: {} lacks version {version} of the domain key, under which the keys of {region} are \
-                 sealed: they cannot be used until `keyrum domain-key restore` gets a backup that has it",
+                "keyrum: {} lacks version {version} of the domain key, which encrypts the keys of {region}. Those \
+                 keys are unusable until you run `keyrum domain-key restore` with a backup that contains this \
+                 version",
                 file.display()
             ));
         }
@@ -129,13 +130,17 @@ async fn lock(args: KeyFilesLock) -> Result<(), Failure> {
     }
     if !done.is_empty() && !failed.is_empty() {
         let done = list(&done);
-        failed.push(format!("{done}: locked, as said above: keep what opens it").into());
+        failed.push(
+            format!(
+                "{done}: the domain key was locked successfully, so keep its passphrase or shares"
+            )
+            .into(),
+        );
     }
     if RunFile::find(folder.root()).is_ok() {
         output::remark(
-            "the cluster that runs goes on, but a node that is started again cannot open the \
-             domain key, and no node can change it: stop the cluster when it suits, and start it \
-             with --unlock",
+            "the running cluster stays available, but it cannot restart a node or change the domain key; at a \
+             convenient time, stop the cluster and start it with --unlock",
         );
     }
     crate::conclude(failed)
@@ -187,13 +192,21 @@ fn new_lock(
     let (lock, shares, by) = match (with.shares, passphrase) {
         (Some(ShareCounts { needed, of }), _) => {
             let (lock, shares) = FileLock::with_shares(needed, of, region, name, entropy)?;
-            (lock, shares, format!("{needed} of {of} shares open it"))
+            (
+                lock,
+                shares,
+                format!("unlocking it requires {needed} of {of} shares"),
+            )
         }
         (None, passphrase) => {
             let passphrase = passphrase.unwrap_or_default();
             let lock = FileLock::with_passphrase(passphrase, region, name, entropy)
                 .map_err(|error| format!("nothing was changed: {error}"))?;
-            (lock, Vec::new(), "its passphrase opens it".to_owned())
+            (
+                lock,
+                Vec::new(),
+                "unlocking it requires the passphrase".to_owned(),
+            )
         }
     };
     Ok(New {
@@ -275,7 +288,7 @@ async fn unlock(args: KeyFilesUnlock) -> Result<(), Failure> {
         }
         let said = match by {
             OpenedBy::Anyone => "is not locked",
-            _ => "is plain: whoever may read the data folder has it",
+            _ => "is now unencrypted; anyone who can read the data directory can read it",
         };
         output::print(&format!("{region}: the domain key {said}\n"))?;
     }
@@ -296,7 +309,7 @@ async fn back_up(args: KeyFilesBackup) -> Result<(), Failure> {
             let opened = open(&world, &folder, region, &mut source).await;
             let (file, _) = opened.map_err(|error| match RunFile::find(folder.root()) {
                 Ok(_) => format!(
-                    "{error}. With --running, the backup is made of what running nodes have in memory"
+                    "{error}. Use --running to back up the keys from the memory of the running nodes"
                 )
                 .into(),
                 Err(_) => error,
@@ -331,7 +344,10 @@ async fn back_up(args: KeyFilesBackup) -> Result<(), Failure> {
     };
     let kept = new.as_ref().map(|new| new.keep("backup-")).transpose()?;
     let (lock, by) = match new {
-        None => (None, "whoever may read it has the keys".to_owned()),
+        None => (
+            None,
+            "the backup is unencrypted, so anyone who can read it has the keys".to_owned(),
+        ),
         Some(new) => (Some(new.lock), new.by),
     };
     let versions = backup.write(lock, &args.to, &*world.entropy);
@@ -340,7 +356,7 @@ async fn back_up(args: KeyFilesBackup) -> Result<(), Failure> {
         kept.for_each(|path| drop(std::fs::remove_file(path)));
     })?;
     output::print(&format!(
-        "{region}: {} has the domain key {}, {}, and the Region key; {by}\n",
+        "{region}: the backup {} contains the domain key {} ({}) and the Region key; {by}\n",
         args.to.display(),
         name,
         versions_in_words(&versions.into_keys().collect()),
@@ -429,7 +445,7 @@ async fn restore(args: KeyFilesRestore) -> Result<(), Failure> {
         Ok(by) => {
             let open =
                 |unlock: &Unlock| DomainKeyFile::open(&domain_key, unlock, world.entropy.clone());
-            let what = format!("the domain key of {region} that is there");
+            let what = format!("the existing domain key of {region}");
             let (file, _) = source.open(&what, by, open).await?;
             file.pass_key_on(&mut there);
         }
@@ -443,13 +459,13 @@ async fn restore(args: KeyFilesRestore) -> Result<(), Failure> {
     output::print(&say(&region, &backup, &restored))?;
     if RunFile::find(folder.root()).is_ok() {
         output::remark(
-            "nodes that run add what they have in memory and the files lack; `keyrum domain-key status` \
-             tells of every version",
+            "running nodes add any versions that they hold in memory to the restored file; check all versions with \
+             `keyrum domain-key status`",
         );
     } else if let Some(version) = keyrum_crypto::missing_version(&domain_key)? {
         output::remark(&format!(
-            "{region}: version {version} is still missing, under which its keys are sealed: look for a later \
-             backup before you start the cluster"
+            "{region}: version {version} of the domain key, which encrypts the Region's keys, is still missing; \
+             restore a newer backup before you start the cluster"
         ));
     }
     Ok(())
@@ -516,7 +532,7 @@ fn check_own<T: PartialEq>(
 fn in_the_way(error: KeyFileError) -> Failure {
     match error {
         KeyFileError::Unusable { path, problem, .. } => format!(
-            "nothing was changed: {} is there and cannot be used ({problem}); move it away, and restore again",
+            "nothing was changed: {} exists but is unusable ({problem}); move it away, and restore again",
             path.display()
         )
         .into(),
@@ -527,32 +543,32 @@ fn in_the_way(error: KeyFileError) -> Failure {
 fn say(region: &Region, backup: &Backup, restored: &Restored) -> String {
     let had: BTreeSet<u32> = backup.versions().into_keys().collect();
     let locked = match backup.is_locked() && restored.made_domain_key {
-        true => ", locked as the backup is",
+        true => " (locked with the backup's passphrase or shares)",
         false => "",
     };
     let domain_key = match (restored.made_domain_key, restored.added.is_empty()) {
         (true, _) => format!(
-            "the domain key is back{locked}, with {}; if there were later versions, a later backup \
-             has them",
+            "restored the domain key{locked} with {}; if newer versions existed, also restore a newer backup",
             versions_in_words(&had)
         ),
         (false, true) => {
-            "the domain key file has all that the backup has, and stays as it is".to_owned()
+            "the domain key file already contains every version in the backup, and was not changed"
+                .to_owned()
         }
         (false, false) => format!(
-            "the domain key file works and was kept; it got {} from the backup",
+            "kept the existing domain key file, and added {} from the backup",
             versions_in_words(&restored.added)
         ),
     };
     let mut text = format!("{region}: {domain_key}\n");
     if !restored.kept.is_empty() {
         text.push_str(&format!(
-            "{region}: the backup is older than the file: it lacks {}, which stays\n",
+            "{region}: the backup is older than the domain key file and lacks {}, which the file keeps\n",
             versions_in_words(&restored.kept)
         ));
     }
     if restored.made_region_key {
-        text.push_str(&format!("{region}: the Region key is back\n"));
+        text.push_str(&format!("{region}: restored the Region key\n"));
     }
     text
 }

@@ -12,7 +12,8 @@ use keyrum_server::http::{Options, Server};
 /// A port of the endpoint cannot be had.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "cannot listen on {addr} ({cause}): choose another port with --port (0 takes a free one), or another address with --bind"
+    "cannot listen on {addr} ({cause}); choose another port with --port (0 picks a free port), or another address \
+     with --bind"
 )]
 pub(crate) struct CannotListen {
     pub(crate) addr: SocketAddr,

@@ -22,7 +22,7 @@ const BEYOND: LogIndex = i64::MAX as u64;
 enum Trouble {
     #[error("the running cluster has no Region {region}; it has {have}")]
     NoSuchRegion { region: Region, have: String },
-    #[error("no node of {region} answers; `keyrum cluster status` shows them")]
+    #[error("no node of {region} responds; check the nodes with `keyrum cluster status`")]
     NobodyAnswers { region: Region },
 }
 
@@ -65,13 +65,16 @@ pub(crate) async fn show(args: LogShow) -> Result<ExitCode, Failure> {
     }
     out.flush()?;
     if let Some(id) = key_id.filter(|_| shown == 0) {
-        output::remark(&format!("no entry tells of a key {id} in {}", args.region));
+        output::remark(&format!(
+            "no log entry mentions the key {id} in {}",
+            args.region
+        ));
     }
     // Beside the entries, so that a program that reads those is not disturbed.
     match begins {
-        0 => output::remark(&format!("{shown} entries; the history is whole")),
+        0 => output::remark(&format!("{shown} entries; the history is complete")),
         _ => output::remark(&format!(
-            "{shown} entries; the history begins at log entry {begins}, what was before is cut"
+            "{shown} entries; the history begins at log entry {begins}, and earlier entries are no longer stored"
         )),
     }
     Ok(ExitCode::SUCCESS)

@@ -101,7 +101,7 @@ fn allow_files() {
     // macOS starts with 256, names no highest limit, and takes none above this one. Source: its setrlimit(2),
     // OPEN_MAX.
     if let Err(error) = raise(limit.maximum).or_else(|_| raise(Some(10_240))) {
-        tracing::debug!(%error, "the limit of open files stays as it is");
+        tracing::debug!(%error, "cannot raise the limit on open files");
     }
 }
 
@@ -127,7 +127,7 @@ fn write_no_core_files() {
         ..limit
     };
     if let Err(error) = setrlimit(Resource::Core, lowered) {
-        tracing::warn!(%error, "a crash may leave a core file, which holds secrets");
+        tracing::warn!(%error, "cannot disable core dumps; a crash may write secrets to a core file");
     }
 }
 

@@ -19,20 +19,23 @@ use keyrum_control::supervisor::{check_majority, has_left};
 #[derive(Debug, thiserror::Error)]
 enum Trouble {
     #[error(
-        "nothing was changed: the cluster has several machines; say where {node} is to be reached with --address HOST"
+        "nothing was changed: this cluster runs on several machines, so {node} needs an address; pass it with \
+         --address HOST"
     )]
     Where { node: NodeName },
     #[error(
-        "nothing was changed: {node} has a vote in its Region's group already; a new node takes an id that none had"
+        "nothing was changed: {node} is already a voter in its Region's Raft group; choose an ID that has never \
+         been used"
     )]
     Votes { node: NodeName },
     #[error(
-        "nothing was changed: {node} has left its Region's group, and an id is never used twice: add a node with another"
+        "nothing was changed: {node} has left its Region's Raft group, and node IDs cannot be reused; add a node \
+         with a new ID"
     )]
     HasLeft { node: NodeName },
     #[error("nothing was changed: there is no node {node}; the cluster has {have}")]
     NoSuchNode { node: NodeName, have: String },
-    #[error("nothing was changed: {node} is the last node of its Region")]
+    #[error("nothing was changed: {node} is the last node of its Region, and cannot be removed")]
     LastNode { node: NodeName },
 }
 
@@ -118,21 +121,21 @@ pub(crate) async fn add(root: &Path, args: &cli::NewNode) -> Result<String, Fail
     let record = folder.node(node).expect("it is noted");
     admin.add_learner(node.id, record.peer_at()).await?;
     admin.promote(node.id).await?;
-    Ok(format!("{node} is a voter of its Region's group"))
+    Ok(format!("{node} is now a voter in its Region's Raft group"))
 }
 
 /// How a node that is noted comes to run.
 fn next_steps(folder: &DataFolder, node: &NodeName) -> String {
     let record = folder.node(node).expect("it is noted");
     let here = match certs::can_sign(&folder.certs()) {
-        true => "here",
-        false => "on the machine where the cluster was made",
+        true => "on this machine",
+        false => "on the machine where the cluster was created",
     };
     format!(
-        "{node} is noted at {} and does not run yet. To have it join:\n\
-         1. {here}: `keyrum cluster bundle {node} --to FILE`\n\
-         2. on its machine: `keyrum cluster unpack FILE`, and start it as that says\n\
-         3. `keyrum cluster add {node}` again gives it a vote",
+        "{node} is registered at {} but is not running yet. To finish adding it:\n\
+         1. run `keyrum cluster bundle {node} --to FILE` {here}\n\
+         2. on the node's machine, run `keyrum cluster unpack FILE`, and start the node with the printed command\n\
+         3. run `keyrum cluster add {node}` again to promote the node to voter",
         record.api_at(),
     )
 }
@@ -157,8 +160,8 @@ pub(crate) async fn remove(root: &Path, node: &NodeName) -> Result<String, Failu
     let folder = DataFolder::note_removed(root, node)?;
     tell_all(&reached, &folder).await;
     Ok(match runs {
-        true => format!("{node} is removed, and ends by itself"),
-        false => format!("{node} is removed; should its machine come back, it ends by itself"),
+        true => format!("{node} is removed, and will exit automatically"),
+        false => format!("{node} is removed; if it ever starts again, it will exit automatically"),
     })
 }
 

@@ -74,7 +74,9 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
             .await
             .map_err(|error| no_stand_ins(folder.root(), &error))?;
     }
-    let record = folder.node(&name).ok_or("the node was removed")?;
+    let record = folder
+        .node(&name)
+        .ok_or("this node was removed from the cluster; add a node with a new ID instead")?;
     let listens_at = record.listens_at(record.api);
     // Under a supervisor, the endpoint in front of all nodes has it.
     if !args.supervised {
@@ -113,14 +115,14 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
         let console = match (&topology.console, args.console.share_console) {
             (None, _) => String::new(),
             (Some(_), false) => {
-                format!("; on this machine its console is {scheme}://{local}{CONSOLE_PATH}")
+                format!("; its console is {scheme}://{local}{CONSOLE_PATH} (this machine only)")
             }
             (Some(_), true) => format!(
-                "; its console is {scheme}://{local}{CONSOLE_PATH}, and open to other machines"
+                "; its console is {scheme}://{local}{CONSOLE_PATH} (open to other machines)"
             ),
         };
         output::say(&format!(
-            "keyrum: node {name} takes calls at {api}{console}; Ctrl-C stops it\n"
+            "keyrum: node {name} accepts requests at {api}{console}; Ctrl-C stops it\n"
         ));
     }
 
@@ -169,7 +171,7 @@ async fn until_told(
             return Ok(Some((node, Some(reason))));
         };
         output::remark(&format!(
-            "keyrum: node {name} stopped: {reason}; it goes on by itself once {once}"
+            "keyrum: node {name} stopped: {reason}; it restarts automatically once {once}"
         ));
         let storage = node.storage.clone();
         tokio::select! {
@@ -181,7 +183,7 @@ async fn until_told(
             () = &mut told => return Ok(None),
             started = start_again(&storage, world, folder, topology, &name, unlock) => started?,
         };
-        output::remark(&format!("keyrum: node {name} goes on"));
+        output::remark(&format!("keyrum: node {name} has restarted"));
     }
 }
 
@@ -197,7 +199,7 @@ async fn start_again(
     loop {
         match Running::start_again(storage, world, folder, topology, name, unlock).await {
             Err(error) if storage.is_full_again(&error).await => {
-                output::remark(&format!("keyrum: node {name} cannot go on yet: {error}"));
+                output::remark(&format!("keyrum: node {name} cannot restart yet: {error}"));
                 storage.room().await;
             }
             started => return started,
@@ -219,6 +221,7 @@ fn wake_when_orphaned() {
     if let Err(error) =
         rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::CONT))
     {
-        tracing::warn!(%error, "a frozen node would not notice the end of its supervisor");
+        tracing::warn!(%error, "cannot set the parent-death signal; if this node is paused when its supervisor \
+             dies, it will not exit");
     }
 }

@@ -18,9 +18,9 @@ use keyrum_control::running::RunningCluster;
 enum Trouble {
     #[error("the running cluster has no Region {region}; it has {have}")]
     NoSuchRegion { region: Region, have: String },
-    #[error("say in which Region with --region: the running cluster has {have}")]
+    #[error("choose a Region with --region; the running cluster has {have}")]
     WhichRegion { have: String },
-    #[error("no node of {region} answers; `keyrum cluster status` shows them")]
+    #[error("no node of {region} responds; check the nodes with `keyrum cluster status`")]
     NobodyAnswers { region: Region },
 }
 
@@ -102,10 +102,12 @@ fn describe(told: &Value) -> String {
     );
     match (told["allowed"].as_bool(), told["message"].as_str()) {
         (Some(true), Some(message)) => {
-            out += &format!("  Something else is wrong, though: {message}\n");
+            out += &format!(
+                "  The request is authorized, but would fail for another reason: {message}\n"
+            );
         }
         (None, Some(message)) => {
-            out += &format!("  It would be refused before anybody asks for rights: {message}\n");
+            out += &format!("  The request would be rejected before authorization: {message}\n");
         }
         (Some(false), Some(message)) => out += &format!("  {message}\n"),
         (_, None) => {}
@@ -142,7 +144,7 @@ fn describe(told: &Value) -> String {
     }
     let advice = list(&told["advice"]);
     if !advice.is_empty() {
-        out += "\nWhat would allow it:\n";
+        out += "\nHow to allow this request:\n";
         for line in advice {
             out += &format!("  {}\n", text(&line));
         }
@@ -175,10 +177,12 @@ mod tests {
         });
         assert_eq!(
             describe(&told),
-            "DENIED: Encrypt in us-east-1 by arn:aws:iam::111122223333:user/ada\n  no\n\n\
+            "DENIED: Encrypt in us-east-1 by arn:aws:iam::111122223333:user/ada\n  \
+             no\n\n\
              kms:Encrypt on arn:k: no resource-based policy allows it\n  \
              statement 2 of the key policy \"Use\" would allow it, but it is Monday\n\n\
-             What would allow it:\n  It takes a grant.\n"
+             How to allow this request:\n  \
+             It takes a grant.\n"
         );
     }
 }

@@ -22,29 +22,38 @@ use keyrum_control::running::RunningCluster;
 #[derive(Debug, thiserror::Error)]
 enum Trouble {
     #[error(
-        "nothing was changed: the cluster runs here; stop it first (`keyrum cluster stop`), so that nobody writes to the node's data"
+        "nothing was changed: the cluster is running on this data directory, and may write to the node's data; stop \
+         it first with `keyrum cluster stop`"
     )]
     ClusterRuns,
-    #[error("nothing was changed: {node} runs; stop it first")]
+    #[error("nothing was changed: {node} is running; stop it first")]
     Runs { node: NodeName },
-    #[error("nothing was changed: the data of {node} is not here; give the command on its machine")]
+    #[error(
+        "nothing was changed: this data directory has no data of {node}; run the command on that node's machine"
+    )]
     NoData { node: NodeName },
-    #[error("nothing was changed: {node} has no vote in its Region's group, which has {voters}")]
+    #[error(
+        "nothing was changed: {node} is not a voter in its Region's Raft group; the voters are {voters}"
+    )]
     NoVote { node: NodeName, voters: String },
     #[error(
-        "nothing was changed: {node} is not lost: {why}. With it the Region may have all that was acknowledged"
+        "nothing was changed: {node} is not lost, because {why}. It may hold acknowledged writes that a rescue \
+         would discard; remove it from --lost"
     )]
     NotLost { node: NodeName, why: &'static str },
     #[error(
-        "nothing was changed: {left} of {voters} voters are left, which is a majority: start them, and `keyrum cluster remove` the others"
+        "nothing was changed: {left} of {voters} voters remain, which is still a quorum; start them, and remove the \
+         lost nodes with `keyrum cluster remove`"
     )]
     Majority { left: usize, voters: usize },
     #[error(
-        "nothing was changed: {node} neither answers nor is named as lost. Start it, so that it shows how much it has; if it will never come back, name it with --lost"
+        "nothing was changed: {node} does not respond and is not listed in --lost. Start it so that its log can be \
+         compared, or add it to --lost if it is permanently lost"
     )]
     Silent { node: NodeName },
     #[error(
-        "nothing was changed: {node} has more, its log through entry {last}: have the Region begin again with that one"
+        "nothing was changed: {node} has a more recent log (through entry {last}); rescue the Region with that node \
+         instead"
     )]
     Newer { node: NodeName, last: LogIndex },
     #[error(
@@ -92,11 +101,11 @@ pub(crate) async fn run(args: &cli::Rescue) -> Result<(), Failure> {
     }
     let ends = ends(&world, &folder, &others).await?;
     if lost.contains(node) {
-        let (node, why) = (node.clone(), "its data is here");
+        let (node, why) = (node.clone(), "its data is in this data directory");
         return Err(Trouble::NotLost { node, why }.into());
     }
     if let Some(node) = lost.iter().find(|node| ends.contains_key(node)) {
-        let why = "it answers, or its data is here";
+        let why = "it responds or its data is in this data directory";
         return Err(Trouble::NotLost {
             node: node.clone(),
             why,
@@ -130,10 +139,10 @@ pub(crate) async fn run(args: &cli::Rescue) -> Result<(), Failure> {
     }
     let last = own.last_log.unwrap_or(0);
     output::print(&format!(
-        "{node} is the only node of its Region from now on, with all of its log through entry {last}. Changes that only \
-         the others had are gone, though callers were told of them.\n\
-         Start it, and add nodes with ids that none had (`keyrum cluster add`). What is left of the others' data must \
-         never be started again: remove it.\n"
+        "{node} is now the only node of its Region, with its log through entry {last}. Acknowledged writes that \
+         were not replicated to it are lost.\n\
+         Start the node, then add nodes with new IDs using `keyrum cluster add`. Delete any remaining data of the \
+         other nodes, which must never start again.\n"
     ))?;
     Ok(())
 }

@@ -15,7 +15,8 @@ enum Trouble {
     #[error("nothing was changed: there is no Region {region}; the cluster has {have}")]
     NoSuchRegion { region: Region, have: String },
     #[error(
-        "{region} does not go on with {other} yet: {cause}. The same command again, once that is mended, finishes"
+        "cannot resume replication between {region} and {other}: {cause}. Fix the cause, and run the same command \
+         again to finish"
     )]
     NotYet {
         region: Region,
@@ -47,12 +48,13 @@ pub(crate) async fn run(args: &cli::Reunite) -> Result<(), Failure> {
             cause,
         })?;
         output::print(&format!(
-            "{region} and {other} go on with each other; {other} tells {region} again of the {keys} keys that both have\n"
+            "replication between {region} and {other} has resumed; {other} is resending the state of {keys} shared \
+             keys to {region}\n"
         ))?;
     }
     output::print(&format!(
-        "What {region} had lost and no other Region knows stays lost. Look at keys and identities that were changed at \
-         that time: docs/guides/cluster.md says what may differ\n"
+        "Writes that {region} lost and that no other Region received remain lost. Review the keys and identities \
+         that changed around the time of the loss; docs/guides/recovery.md lists what may differ\n"
     ))?;
     Ok(())
 }
@@ -70,5 +72,5 @@ async fn any_node(
             return Ok(admin);
         }
     }
-    Err(format!("no node of {region} answers"))
+    Err(format!("no node of {region} responds"))
 }

@@ -55,7 +55,7 @@ pub(crate) enum SeedsError {
         cause: std::io::Error,
     },
     /// It says what cannot be.
-    #[error("the seed file {}, {at}: {problem}; nothing was started: correct the file and start again", file.display())]
+    #[error("the seed file {}, {at}: {problem}; nothing was started. Correct the file and start again", file.display())]
     Wrong {
         /// Which file.
         file: PathBuf,
@@ -65,7 +65,8 @@ pub(crate) enum SeedsError {
         problem: String,
     },
     /// Something else is there, or the Region would refuse it.
-    #[error("the seed file {}, {at}: {problem}; nothing was changed: correct the file, or start with another data folder (--data, --ephemeral)", file.display())]
+    #[error("the seed file {}, {at}: {problem}; nothing was changed. Correct the file, or use another data \
+             directory (--data or --ephemeral)", file.display())]
     Differs {
         /// Which file.
         file: PathBuf,
@@ -75,7 +76,8 @@ pub(crate) enum SeedsError {
         problem: String,
     },
     /// A key could not be made.
-    #[error("the seed file {}, {at}: {cause}; what stands before it in the file is made and stays: correct the file if need be, and start again", file.display())]
+    #[error("the seed file {}, {at}: {cause}. The keys before this line were created and are kept; correct the file \
+             if necessary, and start again", file.display())]
     NotMade {
         /// Which file.
         file: PathBuf,
@@ -184,7 +186,7 @@ fn parse(text: &str, place: &Place<'_>) -> Result<Vec<Seeded>, Problem> {
         (true, true) => {
             return Err(Problem(
                 1,
-                "`keys` and `Keys` belong to two forms".to_owned(),
+                "the file mixes Keyrum's format (`keys`) with the format of local-kms (`Keys`, `Aliases`)".to_owned(),
             ));
         }
     };
@@ -198,13 +200,13 @@ fn parse(text: &str, place: &Place<'_>) -> Result<Vec<Seeded>, Problem> {
         let regions = std::iter::once(region).chain(&key.seed.replicas);
         for region in regions {
             if !ids.insert((region.clone(), name)) {
-                let problem = format!("key {} is described twice for {region}", name.id);
+                let problem = format!("key {} is defined twice for {region}", name.id);
                 return Err(Problem(line, problem));
             }
         }
         for alias in &key.seed.aliases {
             if !names.insert((region.clone(), name.account, alias.clone())) {
-                let problem = format!("{alias} names two keys in {region}");
+                let problem = format!("{alias} is assigned to two keys in {region}");
                 return Err(Problem(line, problem));
             }
         }
@@ -229,7 +231,7 @@ fn seeded(entry: Entry, place: &Place<'_>) -> Result<Seeded, Problem> {
     };
     let known = |field: &str, text: &str| {
         let found = place.regions.iter().find(|region| region.as_str() == text);
-        let problem = format!("names {text}, which is not among --regions");
+        let problem = format!("names {text}, which is not listed in --regions");
         found.cloned().ok_or_else(|| wrong(field, &problem))
     };
     let region = match &entry.region {
@@ -246,7 +248,7 @@ fn seeded(entry: Entry, place: &Place<'_>) -> Result<Seeded, Problem> {
     let key_id: KeyId = id.parse().map_err(|_| {
         wrong(
             "id",
-            "must be a UUID in lower case, or mrk- and 32 hexadecimal digits",
+            "must be a lowercase UUID, or mrk- followed by 32 hexadecimal digits",
         )
     })?;
     let origin = match entry.origin.as_deref() {
@@ -259,7 +261,12 @@ fn seeded(entry: Entry, place: &Place<'_>) -> Result<Seeded, Problem> {
         None => entry.kinds.to_vec(),
         Some(text) => {
             let spec = KeySpec::from_name(text);
-            vec![spec.ok_or_else(|| wrong("spec", &format!("cannot be {text}")))?]
+            vec![spec.ok_or_else(|| {
+                wrong(
+                    "spec",
+                    &format!("cannot be {text}, which is not a key spec"),
+                )
+            })?]
         }
     };
     let partition = region.partition();
@@ -269,47 +276,58 @@ fn seeded(entry: Entry, place: &Place<'_>) -> Result<Seeded, Problem> {
         None => *spec.usages().first().expect("every spec has a usage"),
         Some(text) => KeyUsage::from_name(text)
             .filter(|usage| spec.usages().contains(usage))
-            .ok_or_else(|| wrong("usage", &format!("cannot be {text} of a {spec} key")))?,
+            .ok_or_else(|| wrong("usage", &format!("cannot be {text} for a {spec} key")))?,
     };
     if entry.usage.is_none() && spec.usages().len() > 1 {
         return Err(wrong(
             "usage",
-            &format!("is needed: a {spec} key has several"),
+            &format!("is required, because a {spec} key supports several usages"),
         ));
     }
     let symmetric = spec == KeySpec::SymmetricDefault;
     if materials.len() > 1 && (!symmetric || origin == Origin::External) {
-        let problem =
-            "has several versions; only keys of spec SYMMETRIC_DEFAULT and origin AWS_KMS can";
+        let problem = "has several versions, which only keys with spec SYMMETRIC_DEFAULT and origin AWS_KMS support";
         return Err(wrong("material", problem));
     }
     if entry.rotation.is_some() && (!symmetric || origin == Origin::External) {
-        let problem = "is for keys of spec SYMMETRIC_DEFAULT and origin AWS_KMS";
+        let problem = "applies only to keys with spec SYMMETRIC_DEFAULT and origin AWS_KMS";
         return Err(wrong("rotation", problem));
     }
     let rotation = entry.rotation.map(|(days, next)| {
         let period = days.map_or(Ok(RotationDays::DEFAULT), RotationDays::new);
-        let period = period.map_err(|error| wrong("rotation", &format!("is wrong: {error}")))?;
+        let period = period.map_err(|error| wrong("rotation", &format!("is invalid: {error}")))?;
         let date = |text: String| {
-            let problem = format!("has {text}, which is no date such as 2027-01-31T12:00:00Z");
+            let problem = format!(
+                "contains the invalid date {text} (expected a date such as 2027-01-31T12:00:00Z)"
+            );
             date(&text).ok_or_else(|| wrong("rotation", &problem))
         };
         let next = next.map(date).transpose()?;
         Ok(RotationSeed { period, next })
     });
     let alias = |text: &String| {
-        let name =
-            AliasName::new(text).map_err(|error| wrong("aliases", &format!("has {text}: {error}")));
+        let name = AliasName::new(text).map_err(|error| {
+            wrong(
+                "aliases",
+                &format!("contains the invalid alias {text}: {error}"),
+            )
+        });
         name.and_then(|name| match name.is_aws_reserved() {
-            true => Err(wrong("aliases", &format!("has {text}, which is AWS's"))),
+            true => Err(wrong(
+                "aliases",
+                &format!("contains {text}, which is reserved for AWS managed keys"),
+            )),
             false => Ok(name),
         })
     };
     if !entry.replicas.is_empty() && !key_id.is_multi_region() {
-        return Err(wrong("replicas", "is for keys whose id begins with mrk-"));
+        return Err(wrong(
+            "replicas",
+            "applies only to multi-Region keys, whose ID begins with mrk-",
+        ));
     }
     let replica = |text: &String| match text == region.as_str() {
-        true => Err(wrong("replicas", "names the key's own Region")),
+        true => Err(wrong("replicas", "must not include the key's own Region")),
         false => known("replicas", text),
     };
     Ok(Seeded {

@@ -48,14 +48,14 @@ impl Traces {
         }
         let no_traces = |why: &str| {
             output::remark(&format!(
-                "keyrum: no traces are sent: {why}. All else goes on"
+                "keyrum: trace export is disabled: {why}. Requests are not affected"
             ));
             None
         };
         if !endpoint.starts_with("http://") {
             return no_traces(&format!(
-                "{endpoint} does not begin with http://, and OTLP over plain HTTP is all that is spoken; name a \
-                 collector near by, such as http://127.0.0.1:4318"
+                "{endpoint} does not begin with http://, and Keyrum supports only OTLP over plain HTTP; use a local \
+                 collector, such as http://127.0.0.1:4318"
             ));
         }
         let client = Client {
@@ -110,7 +110,10 @@ impl fmt::Debug for Client {
 impl Client {
     async fn exchange(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let (mut parts, body) = request.into_parts();
-        let authority = parts.uri.authority().ok_or("the address has no host")?;
+        let authority = parts
+            .uri
+            .authority()
+            .ok_or("the collector's URL has no host")?;
         let host = authority.as_str().to_owned();
         let at = format!(
             "{}:{}",
@@ -131,12 +134,12 @@ impl Client {
                 self.silent.store(false, Ordering::Relaxed);
                 return;
             }
-            Ok(answer) => format!("it answers {}", answer.status()),
+            Ok(answer) => format!("it returned {}", answer.status()),
             Err(error) => error.to_string(),
         };
         if !self.silent.swap(true, Ordering::Relaxed) {
             output::remark(&format!(
-                "keyrum: traces are lost: {to} does not take them ({why}). Calls are not affected"
+                "keyrum: dropping traces, because the export to {to} failed ({why}). Requests are not affected"
             ));
         }
     }
@@ -156,7 +159,7 @@ impl HttpClient for Client {
         let sending = self.world.tasks.spawn_background(async move {
             let to = request.uri().clone();
             let sent = timeout(ANSWER_WAIT, client.exchange(request)).await;
-            let sent = sent.unwrap_or_else(|_| Err("no answer in time".into()));
+            let sent = sent.unwrap_or_else(|_| Err("the request timed out".into()));
             client.tell(&to, &sent);
             sent
         });

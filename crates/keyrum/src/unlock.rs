@@ -26,20 +26,24 @@ const TEXT_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug, thiserror::Error)]
 enum Trouble {
     #[error(
-        "{what} is locked: {by}. Nothing was changed; name a file with what opens it with --unlock (- for standard input), or start where a terminal can ask"
+        "{what} is locked: {by}. Nothing was changed; pass a file with the passphrase or shares to --unlock (- for \
+         standard input), or run the command in a terminal to be prompted"
     )]
     NotGiven { what: String, by: String },
     #[error("{}: {cause}. Nothing was changed", file.display())]
     Unreadable { file: PathBuf, cause: io::Error },
     #[error("--unlock {}: {cause}. Nothing was changed", file.display())]
     Invalid { file: PathBuf, cause: InvalidUnlock },
-    #[error("what was typed opens nothing: {0}. Nothing was changed")]
+    #[error("the input is not a valid passphrase or set of shares: {0}. Nothing was changed")]
     Typed(InvalidUnlock),
-    #[error("the terminal: {0}. Nothing was changed")]
+    #[error("cannot read from the terminal: {0}. Nothing was changed")]
     Terminal(io::Error),
     #[error("interrupted; nothing was changed")]
     Interrupted,
-    #[error("the supervisor did not say what opens the domain key")]
+    #[error(
+        "the supervisor did not send the keys that unlock the domain key; only `keyrum cluster up` may use \
+         --supervised"
+    )]
     NotHandedOver,
 }
 
@@ -108,8 +112,12 @@ impl<'s> Source<'s> {
             return Ok(open(self.answer.get_or_insert_default())?);
         }
         let needs = match by {
-            OpenedBy::Shares { needed, of } => format!("{needed} of its {of} shares open it"),
-            OpenedBy::Passphrase | OpenedBy::Anyone => "a passphrase opens it".to_owned(),
+            OpenedBy::Shares { needed, of } => {
+                format!("unlocking it requires {needed} of its {of} shares")
+            }
+            OpenedBy::Passphrase | OpenedBy::Anyone => {
+                "unlocking it requires a passphrase".to_owned()
+            }
         };
         if !io::stdin().is_terminal() {
             return Err(Trouble::NotGiven {
@@ -124,10 +132,10 @@ impl<'s> Source<'s> {
             return Ok(opened);
         }
         let (lines, how) = match by {
-            OpenedBy::Shares { needed, .. } => (needed, "type them, one on each line"),
-            OpenedBy::Passphrase | OpenedBy::Anyone => (1, "type it"),
+            OpenedBy::Shares { needed, .. } => (needed, "Enter one share per line"),
+            OpenedBy::Passphrase | OpenedBy::Anyone => (1, "Enter the passphrase"),
         };
-        let question = format!("{what} is locked: {needs}; {how} (not shown):");
+        let question = format!("{what} is locked: {needs}. {how} (input is hidden):");
         let text = ask(self.world, &question, lines, self.signals).await?;
         let unlock = Unlock::parse(text.as_bytes()).map_err(Trouble::Typed)?;
         Ok(open(self.answer.insert(unlock))?)
@@ -152,17 +160,20 @@ pub(crate) async fn new_passphrase(
         ));
     }
     if !io::stdin().is_terminal() {
-        return Err("nothing was changed: name a file with the passphrase with --passphrase-file (- for standard input), or have shares made with --shares K/N --out DIR".into());
+        return Err("nothing was changed: there is no terminal to prompt for a passphrase; pass a file to \
+                    --passphrase-file (- for standard input), or create shares with --shares K/N --out DIR".into());
     }
     // In between nothing is shown either: both lines may be pasted at once.
     let _hidden = Hidden::new().map_err(Trouble::Terminal)?;
     let question = format!(
-        "A new passphrase of at least {PASSPHRASE_CHARS_MIN} characters for {what} (not shown):"
+        "Enter a new passphrase of at least {PASSPHRASE_CHARS_MIN} characters for {what} (input is hidden):"
     );
     let first = ask(world, &question, 1, signals).await?;
-    let again = ask(world, "The same again:", 1, signals).await?;
+    let again = ask(world, "Repeat the passphrase:", 1, signals).await?;
     if *first != *again {
-        return Err("nothing was changed: the two are not the same".into());
+        return Err(
+            "nothing was changed: the passphrases do not match; run the command again".into(),
+        );
     }
     Ok(first)
 }
@@ -179,7 +190,8 @@ pub(crate) async fn code(
     };
     match line.trim().is_empty() {
         true => {
-            Err("nothing was changed: no code was given, on a terminal or on standard input".into())
+            Err("nothing was changed: no code was entered; type the bundle's code at the prompt, or pass it on \
+                 standard input".into())
         }
         false => Ok(line),
     }
@@ -216,7 +228,7 @@ fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
     };
     let cause = match done {
         Ok(length) if length <= TEXT_BYTES_MAX => return Ok(bytes),
-        Ok(_) => io::Error::other("it is too long"),
+        Ok(_) => io::Error::other("the input is too long for a passphrase or shares"),
         Err(cause) => cause,
     };
     let file = path.to_owned();
@@ -242,7 +254,9 @@ async fn ask(
             }
             text.push_str(&line);
             if number < lines {
-                output::remark(&format!("{number} of {lines}; the next:"));
+                output::remark(&format!(
+                    "Received share {number} of {lines}. Enter the next share:"
+                ));
             }
         }
         let length = text.trim_end_matches(['\n', '\r']).len();
@@ -267,7 +281,8 @@ fn read_line() -> io::Result<Zeroizing<String>> {
             Err(error) => return Err(error.into()),
         }
     }
-    let text = std::str::from_utf8(&line).map_err(|_| io::Error::other("that is not text"))?;
+    let text =
+        std::str::from_utf8(&line).map_err(|_| io::Error::other("the input is not valid UTF-8"))?;
     Ok(Zeroizing::new(text.to_owned()))
 }
 

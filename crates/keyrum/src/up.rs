@@ -24,9 +24,9 @@ use crate::xks::no_stand_ins;
 use crate::{Failure, banner, cli, console, exposed, key_files, place, unlock};
 use keyrum_control::signals::{INTERRUPTED, Signals};
 
-const SEVERAL_MACHINES: &str = "nothing was started: the topology file has nodes on several machines. Each machine \
-                                runs its own with `keyrum node`; `keyrum cluster bundle` makes what they need \
-                                (docs/guides/cluster.md)";
+const SEVERAL_MACHINES: &str = "nothing was started: the topology file places nodes on several machines, and \
+     `keyrum cluster up` runs nodes only on this one. Prepare each machine with `keyrum cluster bundle`, and start \
+     its nodes with `keyrum node` (see docs/guides/multi-host.md)";
 
 /// Runs the cluster until it is told to stop.
 pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
@@ -35,7 +35,8 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
     let (mut topology, text) = Topology::load_with_text(&args.config)?;
     topology.bind = args.bind.unwrap_or(topology.bind);
     if args.power_loss.is_some() && !topology.test_clock {
-        return Err("--power-loss is for experiments: only test clusters (test_clock = true) lose writes on purpose".into());
+        return Err("--power-loss discards writes, so it requires a test cluster (`test_clock = true` in the \
+                    topology file)".into());
     }
     // The lab's hosts share a data folder.
     if topology.is_spread() && args.host.is_empty() {
@@ -107,7 +108,7 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
     exposure.warn(&[addr]);
     let socket = Socket::bind(&root, &cluster_id).map_err(|error| {
         supervisor.folder().discard();
-        format!("{error}: name another data folder with --data")
+        format!("{error}; choose another data directory with --data")
     })?;
 
     let listeners = Listeners {

@@ -65,7 +65,7 @@ pub(crate) async fn show(
     loop {
         let next = Instant::now() + EVERY;
         match &screen {
-            Some(screen) => screen.draw(&format!("{text}\nCtrl-C ends this.\n")),
+            Some(screen) => screen.draw(&format!("{text}\nPress Ctrl-C to exit.\n")),
             None if !print(&text)? => return Ok(()),
             None => {}
         }

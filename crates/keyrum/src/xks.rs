@@ -17,7 +17,7 @@ use keyrum_control::signals::{INTERRUPTED, Signals};
 pub(crate) fn no_stand_ins(data: &Path, error: &io::Error) -> Failure {
     let folder = data.join("key-stores");
     let folder = folder.display();
-    format!("the stand-ins for custom key stores cannot be started on {folder}: {error}; let this user write there")
+    format!("cannot start the mock key stores in {folder}: {error}; make that directory writable for this user")
         .into()
 }
 
@@ -48,7 +48,7 @@ async fn serve(args: XksRun) -> Result<ExitCode, Failure> {
     let addr = SocketAddr::new(args.bind, args.port);
     let listening = stand_in.listen(&addr.to_string(), &args.path).await;
     let listening = listening.map_err(|error| {
-        format!("cannot listen on {addr} ({error}): choose another port with --port (0 takes a free one)")
+        format!("cannot listen on {addr} ({error}); choose another port with --port (0 picks a free port)")
     })?;
     let keys = stand_in.keys().map_err(in_folder)?;
     output::print(&greeting(&args, listen::callable(listening.addr()), &keys))?;
@@ -61,24 +61,26 @@ fn greeting(args: &XksRun, addr: SocketAddr, keys: &[String]) -> String {
     let (data, host, path) = (args.data.display(), &args.host, &args.path);
     let (port, keys) = (addr.port(), keys.join(", "));
     format!(
-        r#"An external key store proxy, for tests, listens on {addr}. Ctrl-C stops it; {data} keeps its keys:
+        r#"The mock external key store (XKS) proxy is listening on {addr}. Ctrl-C stops it.
+Its keys are stored in {data}:
 {keys}
 
-Ask it:
+Send a health check to the proxy:
 
   curl --cacert {data}/certificate.pem --aws-sigv4 aws:amz:us-east-1:kms-xks-proxy \
     --user "$(jq -r '.AccessKeyId + ":" + .RawSecretAccessKey' {data}/credential.json)" \
     --json '{{"requestMetadata": {{"kmsRequestId": "1", "kmsOperation": "KmsHealthCheck"}}}}' \
     https://localhost:{port}{path}/health
 
-Have a KMS use it that finds {host} at {addr} and trusts {data}/certificate.pem:
+Configure your KMS to reach {host} at {addr} and to trust {data}/certificate.pem.
+Then create a key store:
 
   aws kms create-custom-key-store --custom-key-store-type EXTERNAL_KEY_STORE \
     --custom-key-store-name example --xks-proxy-connectivity PUBLIC_ENDPOINT \
     --xks-proxy-uri-endpoint https://{host} --xks-proxy-uri-path {path} \
     --xks-proxy-authentication-credential file://{data}/credential.json
 
-Break it, and mend it:
+Inject a fault, then clear it:
 
   keyrum xks-proxy fault --data {data} --delay 300ms
   keyrum xks-proxy fault --data {data}
@@ -90,9 +92,10 @@ Break it, and mend it:
 fn existing(data: &Path) -> Result<StandIn, Failure> {
     if !data.join("keys").is_dir() {
         let data = data.display();
-        return Err(
-            format!("{data} is no folder of `keyrum xks-proxy`: name it with --data").into(),
-        );
+        return Err(format!(
+            "{data} is not a data directory of `keyrum xks-proxy`; pass the proxy's directory with --data"
+        )
+        .into());
     }
     Ok(StandIn::open(&World::real(), data)?)
 }
@@ -108,17 +111,15 @@ fn break_on_purpose(args: &XksFault) -> Result<ExitCode, Failure> {
     };
     existing(&args.data)?.set_faults(&faults)?;
     output::print(match faults == Faults::default() {
-        true => "the proxy does everything right\n",
-        false => {
-            "the proxy does this wrong from now on, until the command is given without flags\n"
-        }
+        true => "cleared all faults of the proxy\n",
+        false => "the faults are now active; run the command without fault flags to clear them\n",
     })?;
     Ok(ExitCode::SUCCESS)
 }
 
 fn rotate(args: &XksRotate) -> Result<ExitCode, Failure> {
     existing(&args.data)?.rotate_key(&args.key, !args.lose_former)?;
-    output::print(&format!("{} has new material\n", args.key))?;
+    output::print(&format!("rotated the material of {}\n", args.key))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -126,7 +127,7 @@ fn rotate(args: &XksRotate) -> Result<ExitCode, Failure> {
 pub(crate) async fn serve_module(args: HsmModule) -> Result<ExitCode, Failure> {
     let served = keyrum_xks::serve_module(&World::real(), &args.library, &args.token).await;
     served.map_err(|error| {
-        format!("nodes start this command, with a socket as standard input ({error})")
+        format!("this command is for internal use by nodes, and requires a socket as standard input ({error})")
     })?;
     Ok(ExitCode::SUCCESS)
 }

@@ -57,7 +57,10 @@ async fn grow() {
         .map(|bytes| String::from_utf8_lossy(bytes))
         .into();
     assert!(!partly.status.success());
-    assert!(said.contains("us-east-1/2: its new certificate"), "{said}");
+    assert!(
+        said.contains("us-east-1/2: switched all connections to its new certificate"),
+        "{said}"
+    );
     let again = "keyrum cluster certs rotate us-east-1/3 eu-west-1/3";
     assert!(words.contains(again), "{words}");
     let authority = [&rotate[..], &["--authority"]].concat();
@@ -104,7 +107,7 @@ async fn grow() {
     assert!(words.contains("--at host1.example"), "{words}");
     let places = ADDRESSES.join(",");
     let noted = done(&[&join[..], &["--at", &places]].concat(), "");
-    assert!(noted.contains("is noted"), "{noted}");
+    assert!(noted.contains("is registered"), "{noted}");
     for host in 1..=3 {
         let node = format!("{THIRD}/{host}");
         let data = site.hosts[host - 1].data.clone();
@@ -135,7 +138,7 @@ async fn grow() {
     .await;
     let joined = done(&["cluster", "add-region", THIRD, "--data", &second], "");
     assert!(
-        joined.contains("every node of the other Regions knows it"),
+        joined.contains("every node of the other Regions knows about it"),
         "{joined}"
     );
     let there = sdk::client("http://10.77.0.1:4603", THIRD, "test");

@@ -63,7 +63,7 @@ async fn replace_a_host() {
     let silent: Vec<_> = silent.map(|line| (&line["node"], &line["said"])).collect();
     assert_eq!(silent.len(), 2, "{silent:?}");
     let why = silent[1].1.as_str().unwrap();
-    assert!(why.contains("[fd77::3]:4801 does not answer"), "{why}");
+    assert!(why.contains("[fd77::3]:4801 does not respond"), "{why}");
 
     done(&["cluster", "remove", "us-east-1/3", "--data", &second], "");
     let add = ["cluster", "add", "us-east-1/4", "--data", &second];
@@ -71,7 +71,7 @@ async fn replace_a_host() {
     let words = String::from_utf8_lossy(&nowhere.stderr);
     assert!(words.contains("--address HOST"), "{words}");
     let noted = [&add[..], &["--address", "10.77.0.4"]].concat();
-    assert!(done(&noted, "").contains("does not run yet"));
+    assert!(done(&noted, "").contains("is not running yet"));
     let mut fourth = Host::new(4, site.folder.path());
     let (file, new) = (text(&site.bundle(4)), text(&fourth.data));
     let bundle = [
@@ -88,7 +88,7 @@ async fn replace_a_host() {
     let config = site.config();
     fourth.start_on("us-east-1/4", &config, &fourth.data.clone());
     wait::until_true("a vote", wait::LONG, async || {
-        done(&add, "").contains("is a voter")
+        done(&add, "").contains("is now a voter")
     })
     .await;
     go_on(&writers).await;

@@ -103,7 +103,7 @@ pub(crate) async fn messages_were_taken_once(cluster: &Cluster) -> u64 {
         let output = command.output().expect("it runs");
         assert!(output.status.success(), "{output:?}");
         let beside = String::from_utf8_lossy(&output.stderr);
-        assert!(beside.contains("the history is whole"), "{beside}");
+        assert!(beside.contains("the history is complete"), "{beside}");
         for line in String::from_utf8_lossy(&output.stdout).lines() {
             let entry: Value = serde_json::from_str(line).expect("a line is JSON");
             for event in entry["events"].as_array().expect("events") {

@@ -24,8 +24,8 @@ fn with(with: &With) -> String {
 fn way(direction: Direction) -> &'static str {
     match direction {
         Direction::Both => "",
-        Direction::In => ", inward only",
-        Direction::Out => ", outward only",
+        Direction::In => ", inbound only",
+        Direction::Out => ", outbound only",
     }
 }
 
@@ -55,17 +55,20 @@ pub(super) fn node_fault(fault: &Fault) -> String {
         } => {
             let jitter = match jitter_ms {
                 0 => String::new(),
-                jitter => format!(" and up to {} more", duration(*jitter)),
+                jitter => format!(" plus up to {} of jitter", duration(*jitter)),
             };
             let (by, way) = (duration(*by_ms), way(*direction));
-            format!("{by}{jitter} later with {}{way}", with(other))
+            format!(
+                "delay of {by}{jitter} on connections with {}{way}",
+                with(other)
+            )
         }
         Fault::Lose {
             with: other,
             direction,
             share,
         } => format!(
-            "loses {}% of segments with {}{}",
+            "{}% packet loss on connections with {}{}",
             share * 100.0,
             with(other),
             way(*direction)
@@ -75,14 +78,14 @@ pub(super) fn node_fault(fault: &Fault) -> String {
             direction,
             bits_per_second,
         } => format!(
-            "limited to {bits_per_second} with {}{}",
+            "bandwidth limited to {bits_per_second} on connections with {}{}",
             with(other),
             way(*direction)
         ),
-        Fault::SyncFails { after: n } => format!("syncs fail{}", after(*n, "syncs")),
+        Fault::SyncFails { after: n } => format!("disk syncs fail{}", after(*n, "syncs")),
         Fault::DiskFull { after: n } => format!("the disk is full{}", after(*n, "writes")),
-        Fault::SlowDisk { by_ms } => format!("each sync takes {} longer", duration(*by_ms)),
-        Fault::ReadFails { after: n } => format!("reads fail{}", after(*n, "reads")),
+        Fault::SlowDisk { by_ms } => format!("each disk sync takes {} longer", duration(*by_ms)),
+        Fault::ReadFails { after: n } => format!("disk reads fail{}", after(*n, "reads")),
     }
 }
 
@@ -90,18 +93,21 @@ pub(super) fn node_fault(fault: &Fault) -> String {
 fn consequence(fault: &Fault) -> &'static str {
     match fault {
         Fault::Cut { .. } => {
-            "nothing is lost: what is sent waits, calls that need the other side end as timeouts, and a majority that is left goes on"
+            "no data is lost: traffic is held until the fault is cleared. Requests that need the other side time \
+             out, and a side with a quorum stays available"
         }
         Fault::Delay { .. } | Fault::Lose { .. } | Fault::Bandwidth { .. } => {
-            "nothing is lost: it comes later, and whoever is too late is taken for gone"
+            "no data is lost: traffic arrives late, and a node that responds too late is treated as unreachable"
         }
         Fault::DiskFull { .. } => {
-            "the node stops by itself once it meets it; nothing acknowledged is lost, and it goes on by itself once the fault is lifted"
+            "the node stops at its first failed write, and restarts automatically when the fault is cleared; no \
+             acknowledged write is lost"
         }
         Fault::SyncFails { .. } | Fault::ReadFails { .. } => {
-            "the node stops by itself once it meets it; nothing acknowledged is lost, and `keyrum fault heal` starts it again"
+            "the node stops at its first disk error, and `keyrum fault heal` restarts it; no acknowledged write is \
+             lost"
         }
-        Fault::SlowDisk { .. } => "nothing is lost: what is acknowledged is acknowledged later",
+        Fault::SlowDisk { .. } => "no data is lost: writes take longer to be acknowledged",
     }
 }
 
@@ -128,14 +134,15 @@ pub(super) fn injected_in_stores(number: u64, stores: &[MockStore], fault: &Trou
         |store: &MockStore| format!("fault {number}: {}: {}\n", store.name(), store_fault(fault));
     let parts: String = stores.iter().map(part).collect();
     parts
-        + "nothing is lost: calls that need it are refused, and what was encrypted decrypts when it is lifted"
+        + "no data is lost: requests that need the key store may fail, and existing ciphertexts can be decrypted \
+           again when the fault is cleared"
 }
 
 pub(super) fn how_to_heal(number: u64, for_ms: Option<u64>) -> String {
-    let heal = format!("`keyrum fault heal {number}` lifts it");
+    let heal = format!("run `keyrum fault heal {number}` to clear the fault");
     match for_ms {
         None => heal,
-        Some(ms) => format!("it lifts itself in {}; {heal} before", duration(ms)),
+        Some(ms) => format!("the fault expires in {}; {heal} earlier", duration(ms)),
     }
 }
 
@@ -146,7 +153,7 @@ pub(super) fn node_effects(effects: &Effects) -> String {
         (effects.bytes_held, "bytes held"),
         (effects.bytes_delayed, "bytes delayed"),
         (effects.segments_lost, "segments lost"),
-        (effects.disk_operations, "operations of the disk met it"),
+        (effects.disk_operations, "disk operations affected"),
     ];
     let parts: Vec<_> = parts
         .iter()
@@ -154,7 +161,7 @@ pub(super) fn node_effects(effects: &Effects) -> String {
         .map(|(count, what)| format!("{count} {what}"))
         .collect();
     match parts.is_empty() {
-        true => "nothing yet".to_owned(),
+        true => "no effect yet".to_owned(),
         false => parts.join(", "),
     }
 }
@@ -168,7 +175,7 @@ pub(super) fn cleared_on_nodes(number: u64, parts: &[(NodeName, InForce)]) -> St
 
 pub(super) fn cleared_in_api(fault: &AnswerInForce) -> String {
     let effects = (fault.answered > 0).then(|| api_effects(fault));
-    cleared(fault.number, "of answers", effects)
+    cleared(fault.number, "on API responses", effects)
 }
 
 pub(super) fn cleared_in_store(fault: &StoreFault) -> String {
@@ -182,7 +189,7 @@ pub(super) fn cleared_in_store(fault: &StoreFault) -> String {
 
 fn cleared(number: u64, holder: &str, effects: Option<String>) -> String {
     let effects = effects.as_deref().unwrap_or("it never took effect");
-    format!("fault {number} {holder} is lifted: {effects}")
+    format!("cleared fault {number} {holder}: {effects}")
 }
 
 /// What several nodes' parts of a fault have done together.
@@ -200,17 +207,17 @@ pub(super) fn api_fault(active: &AnswerInForce) -> String {
     let fault = &active.fault;
     let mut text = match &fault.answer {
         Answer::Error(name) => name.clone(),
-        Answer::Silence => "no answer".to_owned(),
-        Answer::SlowMs(by_ms) => format!("{} later", duration(*by_ms)),
+        Answer::Silence => "no response".to_owned(),
+        Answer::SlowMs(by_ms) => format!("a response delayed by {}", duration(*by_ms)),
     };
     text += match fault.operations.is_empty() {
-        true => " to all operations",
-        false => " to ",
+        true => " for all operations",
+        false => " for ",
     };
     text += &fault.operations.join(", ");
     for (before, about) in [
-        (" of ", &fault.key),
-        (" by ", &fault.caller),
+        (" on the key ", &fault.key),
+        (" from ", &fault.caller),
         (" in ", &fault.region.as_ref().map(ToString::to_string)),
     ] {
         if let Some(about) = about {
@@ -219,39 +226,44 @@ pub(super) fn api_fault(active: &AnswerInForce) -> String {
         }
     }
     if fault.after_change {
-        text += ", once it is done";
+        text += ", after executing the request";
     }
     if fault.share < 1.0 {
         let (share, seed) = (fault.share * 100.0, fault.seed);
-        text += &format!(", {share}% of calls by seed {seed}");
+        text += &format!(", {share}% of requests (seed {seed})");
     }
     match active.times_left {
         None => {}
-        Some(0) => text += ", no call left",
-        Some(1) => text += ", the next call",
-        Some(left) => text += &format!(", the next {left} calls"),
+        Some(0) => text += ", no requests left",
+        Some(1) => text += ", the next request",
+        Some(left) => text += &format!(", the next {left} requests"),
     }
     text
 }
 
 fn api_consequence(fault: &AnswerFault) -> &'static str {
     match (&fault.answer, fault.after_change) {
-        (Answer::Error(_), false) => "such a call is not carried out",
-        (Answer::Error(_), true) => "such a call is carried out, and its caller active otherwise",
-        (Answer::Silence, false) => {
-            "such a call is not carried out; who still waits when the fault is lifted is active ServiceUnavailable"
+        (Answer::Error(_), false) => "affected requests are not executed",
+        (Answer::Error(_), true) => {
+            "affected requests are executed, but the caller receives the error"
         }
-        (Answer::Silence, true) => "such a call is carried out, and its caller not active",
-        (Answer::SlowMs(_), _) => "nothing is lost: answers come later",
+        (Answer::Silence, false) => {
+            "affected requests are not executed; callers that are still waiting when the fault is cleared receive \
+             ServiceUnavailable"
+        }
+        (Answer::Silence, true) => {
+            "affected requests are executed, but the caller receives no response"
+        }
+        (Answer::SlowMs(_), _) => "no data is lost: responses arrive late",
     }
 }
 
 /// What it has done.
 pub(super) fn api_effects(active: &AnswerInForce) -> String {
     match (active.answered, active.met) {
-        (0, 0) => "nothing yet".to_owned(),
-        (answered, met) if answered == met => format!("{answered} calls"),
-        (answered, met) => format!("{answered} of {met} calls"),
+        (0, 0) => "no effect yet".to_owned(),
+        (answered, met) if answered == met => format!("{answered} requests affected"),
+        (answered, met) => format!("{answered} of {met} requests affected"),
     }
 }
 
@@ -263,27 +275,30 @@ pub(super) fn store_fault(fault: &Trouble) -> String {
     match fault {
         Trouble::StoreSlow { by_ms } => {
             let by = duration(*by_ms);
-            format!("answers come {by} later")
+            format!("responses are delayed by {by}")
         }
-        Trouble::StoreRefuses { error: None } => "refuses each call".to_owned(),
+        Trouble::StoreRefuses { error: None } => "rejects every request".to_owned(),
         Trouble::StoreRefuses { error: Some(error) } => {
-            format!("refuses each call with {}", error.0)
+            format!("rejects every request with {}", error.0)
         }
-        Trouble::StoreGarbage => "answers garbage".to_owned(),
-        Trouble::StoreWrongIntegrity => "ciphertexts are damaged on their way".to_owned(),
-        Trouble::StoreForgets { key } => format!("does not find {}", keys(key)),
+        Trouble::StoreGarbage => "returns malformed responses".to_owned(),
+        Trouble::StoreWrongIntegrity => "corrupts ciphertexts in transit".to_owned(),
+        Trouble::StoreForgets { key } => format!("reports {} as not found", keys(key)),
         Trouble::StoreRotates { key } => {
-            format!("new material of {}, which opens nothing older", keys(key))
+            format!(
+                "replaces the material of {}, so older ciphertexts cannot be decrypted",
+                keys(key)
+            )
         }
         Trouble::StoreLocksOut => "the crypto user cannot log in".to_owned(),
-        Trouble::StoreDies => "dies in the middle of each call".to_owned(),
+        Trouble::StoreDies => "crashes in the middle of every request".to_owned(),
     }
 }
 
 pub(super) fn store_effects(calls: u64) -> String {
     match calls {
-        0 => "nothing yet".to_owned(),
-        1 => "1 call met it".to_owned(),
-        calls => format!("{calls} calls met it"),
+        0 => "no effect yet".to_owned(),
+        1 => "1 request affected".to_owned(),
+        calls => format!("{calls} requests affected"),
     }
 }

@@ -9,15 +9,17 @@ pub enum FaultError {
     #[error("nothing was changed: {0}")]
     Invalid(String),
     #[error(
-        "nothing was changed: not every node takes its part of the fault, so none has one ({failures}); `keyrum fault status` shows which are killed or paused"
+        "nothing was changed: the fault was not injected on any node, because some target nodes did not accept it \
+         ({failures}); check for killed or paused nodes with `keyrum fault status`"
     )]
     NotInjected { failures: String },
     #[error(
-        "nothing was changed: there are no stand-ins for custom key stores; `keyrum dev` has them, and `keyrum cluster up` with `test_clock = true` in the topology file"
+        "nothing was changed: this cluster has no mock key stores; use `keyrum dev`, or `keyrum cluster up` with \
+         `test_clock = true` in the topology file"
     )]
     NoMockStores,
     #[error("there is no fault {number}; {have}")]
     NoSuchFault { number: u64, have: String },
-    #[error("the stand-ins for custom key stores: {0}")]
+    #[error("cannot access the mock key stores: {0}")]
     MockStores(#[from] std::io::Error),
 }

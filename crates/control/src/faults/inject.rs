@@ -223,7 +223,9 @@ impl Injection<'_> {
             .injector
             .api_faults(ApiFaultRequest::Put(order))
             .await?;
-        let active = active.first().ok_or("the fault expired at once")?;
+        let active = active
+            .first()
+            .ok_or("the fault expired immediately; inject it with a longer duration")?;
         Ok(self.numbered(active.number, &describe::injected_in_api(active)))
     }
 
@@ -235,7 +237,7 @@ impl Injection<'_> {
         };
         Ok(Injected {
             number: None,
-            message: format!("{done} {until}; what was acknowledged is on the disks of a majority"),
+            message: format!("{done} {until}; acknowledged writes are stored on a quorum of nodes"),
         })
     }
 

@@ -44,12 +44,14 @@ pub(super) fn between(
     let (mut first, mut second) = match &links.parties[..] {
         [first] => (first, None),
         [first, second] => (first, Some(second)),
-        _ => return invalid("name one or two nodes or Regions"),
+        _ => return invalid("specify one or two nodes or Regions"),
     };
     if let Some(other) = second {
         members(injector, other)?;
         if links.clients {
-            return invalid("--clients is about one node's or Region's clients: name one");
+            return invalid(
+                "--clients applies to the clients of a single node or Region; specify only one",
+            );
         }
         // A node is steered rather than each of a Region, and a Region never from its own nodes.
         if first.node.is_none() && other.node.is_some() {
@@ -64,20 +66,26 @@ pub(super) fn between(
     let nodes = members(injector, first)?;
     let with = match second {
         Some(other) if other == first => {
-            return invalid(format!("{first} has no connections with itself"));
+            return invalid(format!(
+                "both targets are {first}; specify two different nodes or Regions"
+            ));
         }
         Some(other) => With::These(BTreeSet::from([other.clone()])),
         None if links.clients => With::Clients,
         None if first.node.is_some() => With::Nodes,
         None if injector.regions().len() == 1 => {
             return invalid(format!(
-                "{first} is the only Region; name a node, or --shape halves {first}"
+                "{first} is the only Region, so it has no connections to other Regions; specify a node, or \
+                 partition the Region with `keyrum fault cut {first} --shape halves`"
             ));
         }
         None => With::OtherRegions,
     };
     if injector.nodes.len() == 1 && !links.clients {
-        return invalid("the cluster has one node, and no connections between nodes");
+        return invalid(
+            "the cluster has only one node, so there are no connections between nodes; use --clients to affect \
+             client connections",
+        );
     }
     let fault = |node: NodeName| (node, fault(with.clone(), direction));
     Ok(nodes.into_iter().map(fault).collect())
@@ -90,16 +98,19 @@ pub(super) async fn shaped(
     shape: Shape,
 ) -> Result<Faults, FaultError> {
     let [party] = &links.parties[..] else {
-        return invalid("a shape is one Region's: name one");
+        return invalid("--shape partitions the nodes of a single Region; specify only one Region");
     };
     if party.node.is_some() {
-        return invalid(format!("a shape is a Region's: name {}", party.region));
+        return invalid(format!(
+            "--shape applies to a Region, not to a node; specify {}",
+            party.region
+        ));
     }
     let mut nodes = members(injector, party)?;
     if shape == Shape::Minority {
         let Ok(leader) = leader(&injector.cluster, &party.region).await else {
             return invalid(format!(
-                "{party} has no leader that a minority could be with"
+                "the minority shape isolates the leader, but {party} has no leader; try again after an election"
             ));
         };
         nodes.retain(|node| *node != leader);
@@ -113,7 +124,7 @@ pub fn cuts(nodes: Vec<NodeName>, shape: Shape) -> Result<Faults, FaultError> {
     let cuts = shape.apart(nodes.len()).map_err(|needs| {
         let have = nodes.len();
         FaultError::Invalid(format!(
-            "that takes {needs} nodes, and the Region has {have}"
+            "this shape requires {needs} nodes, but the Region has {have}"
         ))
     })?;
     Ok(cuts

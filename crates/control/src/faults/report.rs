@@ -201,8 +201,8 @@ pub async fn heal(injector: &FaultInjector, number: Option<u64>) -> Result<HealR
         let numbers: BTreeSet<_> = active.iter().map(|fault| fault.number).collect();
         let numbers: Vec<_> = numbers.iter().map(u64::to_string).collect();
         let have = match numbers.is_empty() {
-            true => "none is in force".to_owned(),
-            false => format!("in force are {}", numbers.join(", ")),
+            true => "no fault is active".to_owned(),
+            false => format!("the active faults are {}", numbers.join(", ")),
         };
         let have = [vec![have], silent].concat().join("; ");
         return Err(FaultError::NoSuchFault { number, have }.into());

@@ -169,10 +169,10 @@ impl FaultRequest {
                 .for_ms
                 .is_some_and(|ms| !(1..=FOR_MS_MAX).contains(&ms)) =>
             {
-                "a fault lasts between 1 ms and 100 years"
+                "the duration of a fault must be between 1 ms and 100 years"
             }
             FaultSpec::Flip { .. } | FaultSpec::Tear { .. } if self.for_ms.is_some() => {
-                "corruption is permanent, so it has no duration"
+                "file corruption is permanent; omit the duration"
             }
             FaultSpec::Cut {
                 shape: Some(_),
@@ -180,13 +180,13 @@ impl FaultRequest {
                 clients,
                 ..
             } if *clients || *direction != Direction::Both => {
-                "a shape cuts nodes from each other in both directions: omit `clients` and `direction`"
+                "a shape partitions nodes from each other in both directions; omit `clients` and `direction`"
             }
             FaultSpec::Store {
                 fault: Trouble::StoreSlow { by_ms },
                 ..
             } if !(1..=DELAY_MAX.as_millis()).contains(&u128::from(*by_ms)) => {
-                "a delay is above 0 and at most 5 minutes"
+                "the delay must be above 0 and at most 5 minutes"
             }
             _ => return Ok(()),
         };

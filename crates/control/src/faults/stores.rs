@@ -85,7 +85,8 @@ impl MockStores {
         }
         match affected.is_empty() {
             true => Err(FaultError::Invalid(
-                "only an HSM has a crypto user to lock out, and only a proxy's keys are rotated by others"
+                "this fault does not apply to the selected key store: only the mock HSM can lock out its crypto \
+                 user, and only the mock XKS proxy can rotate keys"
                     .to_owned(),
             )),
             false => Ok(affected),

@@ -173,7 +173,7 @@ impl HostedNode for ChildNode {
                 if Instant::now() > deadline {
                     let limit = STOPPED_LIMIT.as_secs();
                     return Err(io::Error::other(format!(
-                        "it was told to stop and had not stopped after {limit} s"
+                        "the process had not paused {limit} s after SIGSTOP"
                     )));
                 }
                 sleep(Duration::from_millis(1)).await;
@@ -234,14 +234,16 @@ impl ChildNode {
             child.kill().await?;
             let limit = DARK_LIMIT.as_secs();
             return Err(io::Error::other(format!(
-                "it had no power and went on for {limit} s, so it was killed and nothing was lost: is the library that of `cargo build --package keyrum-powerloss`?"
+                "the process kept running for {limit} s after the simulated power loss, so it was killed without \
+                 losing any writes; check that --power-loss names the library from `cargo build --package \
+                 keyrum-powerloss`"
             )));
         }
         Ok(self.last_pid.and_then(|pid| power.undone(pid)).unwrap_or(0))
     }
 
     fn signal(&self, signal: Signal) -> io::Result<Pid> {
-        let no_process = || io::Error::other("it has no process");
+        let no_process = || io::Error::other("the node is not running");
         // tokio gives an id only until the process has been waited for: it cannot be another's.
         let pid = self
             .pid()
@@ -294,7 +296,7 @@ fn spawn(launch: &Launch) -> io::Result<(Child, PipeWriter)> {
 
 pub(crate) fn no_power() -> io::Error {
     io::Error::other(
-        "the cluster's nodes do not run on power that can be taken away: `keyrum lab run --power-loss` starts some that do",
+        "the nodes were not started with the power-loss library; use `keyrum lab run --power-loss`",
     )
 }
 

@@ -36,7 +36,8 @@ struct Shown {
 #[derive(Debug, thiserror::Error)]
 pub enum FrontError {
     /// Its port cannot be had.
-    #[error("cannot listen on {addr} ({cause}): choose another `port` (0 takes a free one) or `bind` in {}", config.display())]
+    #[error("cannot listen on {addr} ({cause}); choose another `port` (0 picks a free \
+             port) or `bind` address in {}", config.display())]
     CannotListen {
         /// Which address.
         addr: SocketAddr,

@@ -261,7 +261,7 @@ impl Instance {
                 return output::remark(&format!("keyrum: node {name} stopped: {reason}"));
             };
             output::remark(&format!(
-                "keyrum: node {name} stopped: {reason}; it goes on by itself once {once}"
+                "keyrum: node {name} stopped: {reason}; it restarts automatically once {once}"
             ));
             // In a task of its own, because stopping the node aborts this one.
             spawn(async move {
@@ -294,13 +294,13 @@ impl Instance {
         let name = &self.name;
         let error = match self.start(Some(storage)).await {
             Ok(running) => {
-                output::remark(&format!("keyrum: node {name} goes on"));
+                output::remark(&format!("keyrum: node {name} has restarted"));
                 *state = running;
                 return false;
             }
             Err(error) => error,
         };
-        output::remark(&format!("keyrum: node {name} cannot go on: {error}"));
+        output::remark(&format!("keyrum: node {name} cannot restart: {error}"));
         let is_full = match error.downcast_ref() {
             Some(error) => storage.is_full_again(error).await,
             None => false,

@@ -80,7 +80,9 @@ impl Drop for Frozen {
             if process.condition == Condition::Running
                 && let Err(error) = process.node.resume()
             {
-                output::remark(&format!("keyrum: a node's process does not go on: {error}"));
+                output::remark(&format!(
+                    "keyrum: cannot resume a node after the copy: {error}"
+                ));
             }
         }
     }
@@ -91,16 +93,17 @@ pub fn describe_copy(copying: &Copying, stood_still: Duration, warnings: &[Strin
     let to = copying.to().display();
     let stood_still = match stood_still.as_millis() {
         0 => String::new(),
-        ms => format!(" The nodes stood still for {ms} ms."),
+        ms => format!(" The nodes were paused for {ms} ms."),
     };
     // `keyrum dev` goes by its flags instead.
     let start = match copying.to().join("topology.toml").exists() {
         true => format!("`keyrum cluster up --config {to}/topology.toml --data {to}`"),
-        false => format!("`keyrum dev --data {to}`, with the flags that this one was started with"),
+        false => format!("`keyrum dev --data {to}`, plus the flags that the original cluster uses"),
     };
     let mut text = format!(
-        "{to} has the whole cluster as it was at one moment, with all that was acknowledged before this command \
-         began, and its keys.{stood_still} It starts as a cluster of its own: {start}"
+        "{to} contains a consistent copy of the whole cluster, including its domain keys and every write that was \
+         acknowledged before this command started.{stood_still} To start the copy as an independent cluster, run \
+         {start}"
     );
     for warning in warnings {
         text.push('\n');

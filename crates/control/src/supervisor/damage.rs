@@ -40,7 +40,7 @@ impl Supervisor {
             process.cut_power(at_sync)?;
         }
         if loss.after_syncs.is_some() {
-            return Ok(Reply::Done("their power goes".to_owned()));
+            return Ok(Reply::Done("the power loss is scheduled".to_owned()));
         }
         let deadline = Instant::now() + SYNC_LIMIT;
         while !held.iter_mut().any(|(_, process)| process.lost_power()) && Instant::now() < deadline
@@ -94,12 +94,17 @@ impl Supervisor {
         })?;
         let path = folder.join(&done.file);
         let what = match harm {
-            Corruption::Flip => format!("a bit of byte {} is turned over", done.offset),
-            Corruption::Tear => format!("{} bytes from {} on are gone", done.bytes, done.offset),
+            Corruption::Flip => format!("flipped one bit of byte {}", done.offset),
+            Corruption::Tear => format!(
+                "discarded {} bytes starting at offset {}",
+                done.bytes, done.offset
+            ),
         };
         Ok(format!(
-            "{}: {what}; the other nodes still have what was acknowledged. `keyrum cluster restart {node}` shows what the node makes of it; \
-             should it refuse to start, `keyrum cluster remove {node}` and `keyrum cluster add` one with another id, since healing does not undo this",
+            "{}: {what}; the other nodes still have every acknowledged write. Run `keyrum cluster restart {node}` \
+             to see how the node handles the corruption. `keyrum fault heal` does not repair the file: if the node \
+             fails to start, run `keyrum cluster remove {node}`, and add a node with a new ID using `keyrum \
+             cluster add`",
             path.display()
         ))
     }

@@ -30,13 +30,13 @@ pub(super) enum SupervisorError {
     )]
     RunsCommand,
     #[error(
-        "nothing was copied: this cluster runs in one process (`keyrum dev`); stop it (`keyrum cluster stop`), and the \
-         same command copies it"
+        "nothing was copied: a cluster that runs in one process (`keyrum dev`) cannot be copied while it is \
+         running; stop it with `keyrum cluster stop`, then run this command again"
     )]
     CopyInProcess,
     #[error(
-        "nothing was changed: `keyrum lab run` checks one history of its scenario's Regions, so a program cannot stop \
-         or reset the cluster, or add a Region"
+        "nothing was changed: `keyrum lab run` checks one continuous history of the scenario's Regions, so your \
+         application cannot stop the cluster, reset it or add a Region"
     )]
     InLab,
     #[error("the reset failed: {0}")]
@@ -44,11 +44,12 @@ pub(super) enum SupervisorError {
     #[error("the endpoint that clients use does not respond: {0}")]
     Forward(std::io::Error),
     #[error(
-        "nothing was changed: each host of `keyrum lab run --hosts` keeps its own nodes; without --hosts nodes and \
-         Regions come and go"
+        "nothing was changed: `keyrum lab run --hosts` does not support adding or removing nodes or Regions; run \
+         the experiment without --hosts"
     )]
     HostsStay,
-    #[error("{region} cannot get a leader: {ended} of its {nodes} nodes ended by themselves; `output` in their folders below {} says why", folder.display())]
+    #[error("{region} cannot elect a leader, because {ended} of its {nodes} nodes exited; see the `output` file in \
+             each node's directory under {} for the cause", folder.display())]
     NoQuorum {
         region: Region,
         ended: usize,
@@ -62,37 +63,39 @@ pub(super) enum SupervisorError {
         node: NodeName,
         condition: Condition,
     },
-    #[error("node {node} is {condition}: `keyrum cluster restart {node}` first")]
+    #[error("node {node} is {condition}; start it first with `keyrum cluster restart {node}`")]
     NoProcess {
         node: NodeName,
         condition: Condition,
     },
     #[error(
-        "nothing was damaged: node {node} is {condition}, and would write over it: `keyrum fault kill {node}` first"
+        "nothing was corrupted: node {node} is {condition}, and could overwrite the corruption; kill it first with \
+         `keyrum fault kill {node}`"
     )]
     HasProcess {
         node: NodeName,
         condition: Condition,
     },
-    #[error("nothing was damaged at {node}: {error}")]
+    #[error("nothing was corrupted on {node}: {error}")]
     Undamaged { node: NodeName, error: StoreError },
     #[error("node {node}: {error}")]
     KeptPower {
         node: NodeName,
         error: std::io::Error,
     },
-    #[error("node {node} ended ({status}){words}")]
+    #[error("node {node} exited ({status}){words}")]
     Ended {
         node: NodeName,
         status: std::process::ExitStatus,
         words: String,
     },
-    #[error("node {node} did not answer within {} s of its start; see {}", START_LIMIT.as_secs(), output.display())]
+    #[error("node {node} did not respond within {} s of starting; see {}", START_LIMIT.as_secs(), output.display())]
     Silent { node: NodeName, output: PathBuf },
-    #[error("no node of {region} answers")]
+    #[error("no node of {region} responds; check the nodes with `keyrum cluster status`")]
     NobodyAnswers { region: Region },
     #[error(
-        "nothing was changed: {region} has no quorum, since {silent} of its {voters} voters do not answer; start {} first (`keyrum cluster restart` or `resume`, where `cluster up` runs them)",
+        "nothing was changed: {region} has no quorum, because {silent} of its {voters} voters do not respond; start \
+         {} first (under `keyrum cluster up`, use `keyrum cluster restart` or `keyrum cluster resume`)",
         names(region, down)
     )]
     NoMajority {
@@ -102,16 +105,21 @@ pub(super) enum SupervisorError {
         down: Vec<NodeId>,
     },
     #[error(
-        "nothing was changed: the data of {gone} of the {voters} voters of {region} is gone, and no majority is left to change anything. Put it back from where it went, or stop the cluster and start all Regions from a copy"
+        "nothing was changed: {region} has no quorum, because the data of {gone} of its {voters} voters is missing. \
+         Move the data back if it was moved, or stop the cluster and restore all Regions from a backup"
     )]
     MajorityGone {
         region: Region,
         gone: usize,
         voters: usize,
     },
-    #[error("nothing was changed: {region} has no leader; `keyrum cluster status` shows its nodes")]
+    #[error(
+        "nothing was changed: {region} has no leader; check the nodes with `keyrum cluster status`"
+    )]
     NoLeader { region: Region },
-    #[error("nothing was changed: without {node}, {region} would have no quorum, since {} would be needed and {} not answer; start what does not answer first (`keyrum cluster restart` or `resume`, where `cluster up` runs it)", names(region, down), if down.len() == 1 { "does" } else { "do" })]
+    #[error("nothing was changed: without {node}, {region} would have no quorum, because {} would be needed but {} \
+             not respond; start the unreachable nodes first (under `keyrum cluster up`, use `keyrum cluster \
+             restart` or `keyrum cluster resume`)", names(region, down), if down.len() == 1 { "does" } else { "do" })]
     Needed {
         region: Region,
         node: NodeName,
@@ -119,48 +127,55 @@ pub(super) enum SupervisorError {
     },
     #[error("{}", crate::protocol::BUSY)]
     Busy,
-    #[error("{0:?} is not a Region name such as ap-south-1")]
+    #[error("{0:?} is not a valid Region name; use a name such as ap-south-1")]
     NoRegionName(String),
-    #[error("{region} got no leader within {} s of its start, and was removed again", START_LIMIT.as_secs())]
+    #[error("{region} did not elect a leader within {} s of starting, so it was removed again", START_LIMIT.as_secs())]
     NotFounded { region: Region },
     #[error(
-        "{cause}; and what {region} had could not be removed ({removal}): it is founded at the next start"
+        "{cause}. Removing the partly added Region {region} also failed ({removal}), so it will be bootstrapped \
+         when the cluster next starts"
     )]
     HalfJoined {
         region: Region,
         cause: Box<SupervisorError>,
         removal: Box<SupervisorError>,
     },
-    #[error("{node} is the last node of its Region: stop the cluster instead")]
+    #[error(
+        "{node} is the last node of its Region, and cannot be removed; stop the cluster instead"
+    )]
     LastNode { node: NodeName },
     #[error(
-        "nothing was changed: {node} has a vote in its Region's group already; a new node takes an id that none had"
+        "nothing was changed: {node} is already a voter in its Region's Raft group; choose an ID that has never \
+         been used"
     )]
     Votes { node: NodeName },
     #[error(
-        "{cause}; the addition of {node} is not finished: `keyrum cluster add {node}` goes on with it, `keyrum cluster remove {node}` takes it back"
+        "{cause}. {node} is only partly added; run `keyrum cluster add {node}` to finish adding it, or `keyrum \
+         cluster remove {node}` to remove it"
     )]
     NotAdded {
         node: NodeName,
         cause: Box<SupervisorError>,
     },
-    #[error("nothing was stopped: {words}. {anyway} all the same")]
+    #[error("nothing was stopped: {words}. To proceed anyway, {anyway}")]
     KeysInMemory { words: String, anyway: &'static str },
-    #[error("nothing was stopped: {node} could not start again: {error}")]
+    #[error("nothing was stopped, because {node} would fail to start again: {error}")]
     WouldNotStart { node: NodeName, error: String },
     #[error(
-        "nothing was changed: {node} was a member of its Region's group and has left it, so its id is used up: `keyrum cluster remove {node}`, and add a node with another id"
+        "nothing was changed: {node} has left its Region's Raft group, and node IDs cannot be reused; run `keyrum \
+         cluster remove {node}`, and add a node with a new ID"
     )]
     HasLeft { node: NodeName },
     #[error(
-        "nothing was copied: {node} could not be held still ({error}); `keyrum cluster status` shows how it fares"
+        "nothing was copied: {node} could not be paused ({error}); check the node with `keyrum cluster status`"
     )]
     NotStill {
         node: NodeName,
         error: std::io::Error,
     },
     #[error(
-        "{cause}; and {node} could not be taken out of its group again ({removal}): `keyrum cluster remove {node}` when a majority of the group answers"
+        "{cause}. Removing {node} from its Raft group again also failed ({removal}); run `keyrum cluster remove \
+         {node}` when the Region has a quorum"
     )]
     HalfAdded {
         node: NodeName,

@@ -21,9 +21,10 @@ const KEYS_LIMIT: Duration = Duration::from_millis(250);
 /// Says what is to be done while a Region's keys are in no file that can be used.
 pub fn in_memory_only(region: &str, reason: &str) -> String {
     format!(
-        "the keys of {region} are in the memory of its running nodes alone, and lost when these end: {reason}. \
-         `keyrum domain-key backup --running --region {region} --to FILE` writes them to a backup. Then move a \
-         file that cannot be used away: these nodes write it again, or `keyrum domain-key restore --from FILE` does"
+        "the domain key or Region key of {region} exists only in the memory of its running nodes, and will be lost \
+         when they stop: {reason}. Back up the keys now with `keyrum domain-key backup --running --region {region} \
+         --to FILE`. Then move any unusable key file away. The running nodes rewrite the file, or you can restore \
+         it with `keyrum domain-key restore --from FILE`"
     )
 }
 
@@ -39,18 +40,18 @@ impl Supervisor {
             let kept = self.folder().keep_record();
             match &kept {
                 Ok(true) => output::remark(
-                    "keyrum: cluster.json was gone, or was not this cluster's present one; it is written again",
+                    "keyrum: rewrote cluster.json, which was missing or did not match the running cluster",
                 ),
-                Err(error) if !is_failing => output::remark(&format!(
-                    "keyrum: cluster.json cannot be written again: {error}"
-                )),
+                Err(error) if !is_failing => {
+                    output::remark(&format!("keyrum: cannot rewrite cluster.json: {error}"))
+                }
                 _ => {}
             }
             is_failing = kept.is_err();
             let is_lost =
                 self.has_run_file.load(Ordering::SeqCst) && !self.folder().run_file().exists();
             if is_lost && self.write_run_file().is_ok() {
-                output::remark("keyrum: run.json was gone, and is written again");
+                output::remark("keyrum: rewrote run.json, which was missing");
             }
         }
     }
@@ -64,8 +65,8 @@ impl Supervisor {
             let folder = DataFolder::of_node(&root, &name)?;
             if folder.is_gone(&name) {
                 return Err(format!(
-                    "its data in {} is gone; `keyrum cluster remove {name}`, then `keyrum cluster add` a node with \
-                     another id",
+                    "its data in {} is missing; run `keyrum cluster remove {name}`, then add a node with a new ID \
+                     using `keyrum cluster add`",
                     folder.store(&name).display()
                 )
                 .into());
@@ -85,7 +86,7 @@ impl Supervisor {
         interrupted().await;
         if let Some(words) = self.keys_at_risk(None).await {
             output::remark(&format!(
-                "keyrum: nothing was stopped: {words}. Asked again, it stops all the same"
+                "keyrum: nothing was stopped: {words}. To stop anyway, press Ctrl-C or send the signal again"
             ));
             interrupted().await;
             // What was in the way may just have been moved away.

@@ -341,16 +341,16 @@ mod tests {
         assert_eq!(check(&[1, 2], 2, Some(9)), Ok(()), "a learner goes");
         for (up, leader, leaving, part) in [
             (&[2][..], 2, None, "us-east-1/1, us-east-1/3 first"),
-            (&[2], 2, Some(1), "2 of its 3 voters do not answer"),
+            (&[2], 2, Some(1), "2 of its 3 voters do not respond"),
             (&[1, 2], 0, None, "no leader"),
             (&[1, 2], 1, Some(2), "us-east-1/3 would be needed"),
-            (&[], 0, None, "no node of us-east-1 answers"),
+            (&[], 0, None, "no node of us-east-1 responds"),
         ] {
             let words = check(up, leader, leaving).unwrap_err();
             assert!(words.contains(part), "{up:?}, {leaving:?}: {words}");
         }
         let new = status(4, "learner", &[]);
         let words = majority(&region, &[new], None).unwrap_err().to_string();
-        assert!(words.contains("no node of us-east-1 answers"), "{words}");
+        assert!(words.contains("no node of us-east-1 responds"), "{words}");
     }
 }

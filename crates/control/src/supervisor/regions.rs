@@ -63,11 +63,11 @@ impl Supervisor {
         };
         Ok(match untold.join(", ") {
             none if none.is_empty() => format!(
-                "{region} has joined with {members}; every node of the other Regions knows it"
+                "{region} has joined with {members}; every node of the other Regions knows about it"
             ),
             untold => format!(
-                "{region} has joined with {members}; these nodes of other Regions do not know it \
-                 yet and learn of it when they are back: {untold}"
+                "{region} has joined with {members}; these nodes of other Regions will learn about it when they are \
+                 reachable: {untold}"
             ),
         })
     }
@@ -169,7 +169,8 @@ impl Supervisor {
         };
         if let Some(error) = error {
             output::remark(&format!(
-                "keyrum: the clock of {region} may be behind the others' ({error}); `keyrum clock level` moves it"
+                "keyrum: the clock of {region} may be behind the other Regions' clocks ({error}); run `keyrum clock \
+                 level` to align it"
             ));
         }
     }
@@ -186,7 +187,7 @@ impl Supervisor {
                 return None;
             }
             if Instant::now() > deadline {
-                return Some("does not answer".to_owned());
+                return Some("not responding".to_owned());
             }
             sleep(POLL_INTERVAL).await;
         }

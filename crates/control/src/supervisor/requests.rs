@@ -52,7 +52,7 @@ impl Supervisor {
                 if let Some(status) = slot.poll_exit() {
                     let (node, message) = (&slot.name, slot.exit_message());
                     output::remark(&format!(
-                        "keyrum: node {node} ended by itself ({status}){message}"
+                        "keyrum: node {node} exited unexpectedly ({status}){message}"
                     ));
                 }
             }
@@ -102,7 +102,7 @@ impl Supervisor {
                 return Err(SupervisorError::RunsCommand);
             }
             Request::Stop => {
-                let anyway = "Ctrl-C twice where the cluster runs stops it";
+                let anyway = "press Ctrl-C twice in the terminal that runs the cluster";
                 self.check_keys(None, anyway).await?;
                 self.stop_requested.notify_one();
                 "stopping".to_owned()
@@ -126,14 +126,14 @@ impl Supervisor {
                 let name = self.parse(&node)?;
                 // A node that is down has nothing in memory.
                 if self.check_process(&name).await.is_ok() {
-                    let anyway = "`keyrum cluster kill` ends a node";
+                    let anyway = "kill the node with `keyrum cluster kill`";
                     self.check_keys(Some(&name.region), anyway).await?;
                     self.check_start(&name).await?;
                 }
                 self.slot(&name)?.lock().await.restart().await?;
                 self.write_run_file()?;
                 self.wait_until_up(&name).await?;
-                format!("{name} runs again")
+                format!("{name} has restarted")
             }
             Request::Pause { node, for_ms } => {
                 let slot = self.slot(&self.parse(&node)?)?;
@@ -144,18 +144,18 @@ impl Supervisor {
             }
             Request::Resume { node } => {
                 self.slot(&self.parse(&node)?)?.lock().await.resume()?;
-                format!("{node} goes on")
+                format!("{node} has resumed")
             }
             Request::Add { node } => {
                 self.add(&self.parse(&node)?).await?;
-                format!("{node} is a voter of its Region's group")
+                format!("{node} is now a voter in its Region's Raft group")
             }
             Request::Remove { node } => {
                 let name = self.parse(&node)?;
                 self.slot(&name)?;
                 self.remove(&name).await?;
                 let data = self.folder().node_folder(&name);
-                format!("{name} is removed; its data is left in {}", data.display())
+                format!("{name} is removed; its data remains in {}", data.display())
             }
             Request::AddRegion { region, nodes } => self.add_region(&region, nodes).await?,
             Request::Copy { to } => self.copy(&to, abandoned).await?,
@@ -198,7 +198,9 @@ impl Supervisor {
             let node = slot.name.clone();
             drop(slot);
             if let Err(error) = undone.and_then(|()| Ok(supervisor.write_run_file()?)) {
-                output::remark(&format!("keyrum: node {node} could not be healed: {error}"));
+                output::remark(&format!(
+                    "keyrum: cannot restart or resume node {node} after its fault expired: {error}"
+                ));
             }
         });
     }
@@ -223,7 +225,9 @@ impl Supervisor {
             };
             let node = slot.name.clone();
             match healed {
-                Ok(()) if was == Condition::Paused => report.done.push(format!("{node} goes on")),
+                Ok(()) if was == Condition::Paused => {
+                    report.done.push(format!("{node} has resumed"))
+                }
                 Ok(()) => started.push((node, was)),
                 Err(error) => report.failed.push(error.to_string()),
             }
@@ -233,7 +237,9 @@ impl Supervisor {
         }
         for (node, was) in started {
             match self.wait_until_up(&node).await {
-                Ok(()) => report.done.push(format!("{node} runs again; it was {was}")),
+                Ok(()) => report
+                    .done
+                    .push(format!("{node} has restarted; it was {was}")),
                 Err(error) => report.failed.push(error.to_string()),
             }
         }

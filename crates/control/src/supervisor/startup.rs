@@ -169,8 +169,8 @@ impl Supervisor {
                 self.check_quorum(region).await?;
                 if report_at.take_if(|at| Instant::now() > *at).is_some() {
                     output::remark(&format!(
-                        "keyrum: {region} has no leader yet, for want of a majority of its voters; `keyrum \
-                         cluster status` shows its nodes"
+                        "keyrum: {region} has no leader yet, because a quorum of its voters is not available; check \
+                         the nodes with `keyrum cluster status`"
                     ));
                 }
                 sleep(POLL_INTERVAL).await;
@@ -209,7 +209,7 @@ impl Supervisor {
                 Err(_) if Instant::now() > respond_by => {
                     let silent = self.silent(node);
                     return output::remark(&format!(
-                        "keyrum: {silent}; others of its Region answer"
+                        "keyrum: {silent}; other nodes of its Region respond"
                     ));
                 }
                 Err(_) => {}

@@ -79,7 +79,7 @@ async fn render(args: &cli::CertsStatus) -> Result<String, Failure> {
                 let days_left = days_left(&certificate, now);
                 report
                     .warnings
-                    .extend(ending("the authority", days_left, " --authority"));
+                    .extend(ending("the CA certificate", days_left, " --authority"));
                 let trusts = |line: &&Line| {
                     let credentials = line.tls.as_ref();
                     credentials.is_some_and(|credentials| {
@@ -98,8 +98,8 @@ async fn render(args: &cli::CertsStatus) -> Result<String, Failure> {
     }
     if report.replacing_authority {
         report.warnings.push(
-            "the replacement of the authority was begun and is not finished: `keyrum cluster certs \
-             rotate --authority` finishes it"
+            "a replacement of the certificate authority (CA) is unfinished; run `keyrum cluster certs rotate \
+             --authority` to finish it"
                 .to_owned(),
         );
     }
@@ -143,12 +143,15 @@ impl Site {
         let state = match &credentials {
             Some(credentials) if of_file(credentials) && credentials.former_links > 0 => {
                 format!(
-                    "in use; {} links have a former one",
+                    "in use; {} connections still use a previous certificate",
                     credentials.former_links
                 )
             }
             Some(credentials) if of_file(credentials) => "in use".to_owned(),
-            Some(credentials) => format!("in use is {}", short(&credentials.shown.fingerprint)),
+            Some(credentials) => format!(
+                "the node still uses {}",
+                short(&credentials.shown.fingerprint)
+            ),
             None => condition.unwrap_or("does not answer").to_owned(),
         };
         if credentials.is_none() {
@@ -171,8 +174,8 @@ pub(crate) fn warnings(credentials: &TlsStatus, now: UnixMillis) -> impl Iterato
     let problem = problem.map(|problem| {
         let used = short(&credentials.shown.fingerprint);
         format!(
-            "the certificate that lies there cannot be used, in use is {used}: {problem}; `keyrum \
-             cluster certs rotate` makes a new one"
+            "the certificate on disk is unusable, so the node still uses {used}: {problem}; run `keyrum cluster \
+             certs rotate` to issue a new certificate"
         )
     });
     let days = days_left(&credentials.shown, now);
@@ -183,10 +186,10 @@ pub(crate) fn warnings(credentials: &TlsStatus, now: UnixMillis) -> impl Iterato
 
 /// A warning when something ends soon, or has ended; `flag` makes another of it.
 fn ending(what: &str, days_left: i64, flag: &str) -> Option<String> {
-    let help = format!("`keyrum cluster certs rotate{flag}` makes a new one");
+    let help = format!("run `keyrum cluster certs rotate{flag}` to issue a new certificate");
     match days_left {
-        ..0 => Some(format!("{what} has ended; {help}")),
-        0..WARN_DAYS => Some(format!("{what} ends in {days_left} days; {help}")),
+        ..0 => Some(format!("{what} has expired; {help}")),
+        0..WARN_DAYS => Some(format!("{what} expires in {days_left} days; {help}")),
         _ => None,
     }
 }
@@ -236,9 +239,9 @@ fn table(report: &Report) -> String {
     for authority in &report.authorities {
         let [fingerprint, serial, from, until] = cells(&authority.certificate);
         let trusting = match authority.trusted_by.len() {
-            0 => "no node says that it trusts it".to_owned(),
-            all if all == report.nodes.len() => "every node trusts it".to_owned(),
-            _ => format!("{} trust it", authority.trusted_by.join(", ")),
+            0 => "no node reports that it trusts this CA".to_owned(),
+            all if all == report.nodes.len() => "trusted by every node".to_owned(),
+            _ => format!("trusted by {}", authority.trusted_by.join(", ")),
         };
         let days = authority.days_left.to_string();
         rows.push([

@@ -18,31 +18,33 @@ pub(crate) enum How {
 
 #[derive(Debug, Args)]
 pub(crate) struct Answer {
-    /// An error of the API, such as ThrottlingException. silence: none at all. slow=DURATION: the right one, later
+    /// Response to inject: the name of an API error such as ThrottlingException, `silence` for no response, or
+    /// `slow=DURATION` to delay the normal response
     #[arg(value_parser = how, value_name = "ERROR|silence|slow=DURATION")]
     pub(crate) how: How,
-    /// To which operations, such as Decrypt [default: all that can be answered so]
+    /// Operations to affect, such as Decrypt [default: all operations that can return this response]
     #[arg(value_name = "OPERATION")]
     pub(crate) operations: Vec<String>,
-    /// Only to so many of these calls, such as 10% or 0.1
+    /// Fraction of the matching requests to affect, such as 10% or 0.1
     #[arg(long, value_parser = share, default_value = "100%", value_name = "SHARE")]
     pub(crate) share: f64,
-    /// Only to the next so many
+    /// Affect only the next N matching requests
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "N")]
     pub(crate) times: Option<u64>,
-    /// Only to calls about this key: its id, ARN or an alias
+    /// Affect only requests for this key, given by ID, ARN or alias
     #[arg(long)]
     pub(crate) key: Option<String>,
-    /// Only to this caller: an ARN, account or access key id
+    /// Affect only requests from this caller, given by ARN, account or access key ID
     #[arg(long)]
     pub(crate) caller: Option<String>,
-    /// Only in this Region
+    /// Affect only requests to this Region
     #[arg(long)]
     pub(crate) region: Option<Region>,
-    /// Carry the call out first: the change is made, and the caller is told otherwise
+    /// Execute the request before injecting the response, so that a write takes effect although the caller receives an
+    /// error or no response
     #[arg(long)]
     pub(crate) after_change: bool,
-    /// Fixes to which calls a share is [default: another one each time]
+    /// Seed that determines which requests --share selects [default: a random seed]
     #[arg(long, value_name = "N")]
     pub(crate) seed: Option<u64>,
     #[command(flatten)]
@@ -56,6 +58,7 @@ fn how(text: &str) -> Result<How, String> {
         None if text.ends_with("Exception") || text.starts_with(|first: char| first.is_uppercase()) => {
             Ok(How::Error(text.to_owned()))
         }
-        _ => Err("it is an error's name (such as ThrottlingException), silence, or slow=DURATION (such as slow=300ms)".to_owned()),
+        _ => Err("expected an error name (such as ThrottlingException), silence, or slow=DURATION (such as \
+                  slow=300ms)".to_owned()),
     }
 }

@@ -14,74 +14,86 @@ use keyrum_control::remote::EndpointUrl;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cluster {
-    /// Start every node and the endpoint, and stay in the foreground
+    /// Start every node and the endpoint, and run in the foreground
+    #[command(after_help = "Examples:
+  # Start two Regions of three nodes each, and keep their data in the directory `data`
+  keyrum cluster up --config cluster-config/two-regions.toml --data data")]
     Up(Up),
-    /// Show every node: process, role, term, log, digest, readiness
+    /// Show each node's process, Raft role, term, log position, state digest and readiness
     Status(ClusterStatus),
-    /// Stop a running `cluster up` or `dev` from another terminal
+    /// Stop a running `keyrum cluster up` or `keyrum dev` from another terminal
     Stop(Place),
-    /// End a node's process at once, as a crash would
+    /// Kill a node immediately, to simulate a crash
     Kill(NodeTarget),
-    /// Start a node's process again, ending a running one first
+    /// Start a node again; a running node is shut down gracefully first
     Restart(NodeTarget),
-    /// Freeze a node's process
+    /// Pause a node, so that it hangs with its connections open
     Pause(NodeTarget),
-    /// Let a frozen process go on
+    /// Resume a paused node
     Resume(NodeTarget),
-    /// Start a new node and make it a voter once it has caught up
+    /// Add a node to a Region, and promote it to voter once it has caught up
     Add(NewNode),
-    /// Take a node out of its group and stop it
+    /// Remove a node from its Region's Raft group, and stop it
     Remove(OneNode),
-    /// Have a Region begin again with one of its nodes, after a majority of them was lost for good
+    /// Recover a Region from permanent quorum loss by making one surviving node its only member
     ///
-    /// To be run where that node's data is, while it does not run. What only the lost nodes had is gone: changes that
-    /// were acknowledged while this node was away or behind. Refused while any of the nodes named as lost answers, and
-    /// as long as a majority may be left.
+    /// Run this command on the machine that holds the surviving node's data, while that node is stopped. Acknowledged
+    /// writes that were not replicated to the surviving node are lost. The command fails if a node named in --lost
+    /// responds, or if a quorum of voters may remain.
+    #[command(after_help = "Examples:
+  # Make node 3 the only member of us-east-1, after nodes 1 and 2 were lost permanently
+  keyrum cluster rescue us-east-1/3 --lost us-east-1/1,us-east-1/2")]
     Rescue(Rescue),
     /// Recover nodes that an earlier version wrongly marked as diverged after a network partition
     ///
-    /// Run it on each affected host while its nodes are stopped. It removes only that marker, loses no data and is
-    /// safe to rerun.
+    /// Run this command on each affected host while its nodes are stopped. It removes only the divergence marker, loses
+    /// no data and is safe to rerun.
     Recover(Place),
-    /// Have other Regions go on with one that has lost a part of its log
+    /// Resume replication between the other Regions and a Region that has lost part of its log
     ///
-    /// Needed after `rescue`, or after a Region was put back from an older copy, when `status` says that two Regions do
-    /// not fit together. The others tell it again what they know of keys that both have.
+    /// Use this command after `keyrum cluster rescue`, or after restoring a Region from a backup, if `keyrum cluster
+    /// status` reports that two Regions have diverged. The other Regions resend the state of the multi-Region keys that
+    /// they share with the Region.
     Reunite(Reunite),
-    /// Have a new Region join the running cluster
+    /// Add a Region to a running cluster
     ///
-    /// Makes its keys and nodes, founds its group, and has every node of the other Regions know it
-    /// without a restart: requests signed for it reach it, and keys can be replicated there. The
-    /// topology file need not name it afterwards; its nodes take the file's settings.
+    /// The command creates the Region's domain key and nodes, bootstraps its Raft group, and announces it to the other
+    /// Regions without restarting them. You can then send requests to the new Region and replicate keys to it. You do
+    /// not need to add the Region to the topology file; its nodes use that file's settings.
     AddRegion(AddRegion),
-    /// Copy the whole cluster, as it is at one moment, to a folder that is not there yet
+    /// Copy a consistent snapshot of the whole cluster to a new directory
     ///
-    /// Whether it runs or not. Nodes that run stand still meanwhile. The copy has all that was acknowledged
-    /// before, and the keys; it starts as a cluster of its own, also beside this one.
+    /// The cluster may be running or stopped, but `keyrum dev` must be stopped. Running nodes are paused during the
+    /// copy. The copy contains every acknowledged write and the domain keys. It starts as an independent cluster, and
+    /// can run alongside the original.
     Copy(CopyCluster),
-    /// Show and replace the certificates by which nodes know each other
+    /// Show and rotate the TLS certificates with which nodes authenticate each other
     #[command(subcommand)]
     Certs(Certs),
-    /// Make one sealed file with all that another machine needs to run nodes of the cluster
+    /// Create an encrypted file with everything another machine needs to run nodes of the cluster
     ///
-    /// For a cluster of several machines; the first time this also makes its keys and certificates. Prints the code that
-    /// opens the file: without it the file is worth nothing. From then on the nodes are the other machine's.
+    /// Use this command to set up a cluster on several machines. The first run also creates the cluster's keys and
+    /// certificates. The command prints a code, which is required to decrypt the bundle. After that, the bundled nodes
+    /// belong to the other machine.
+    #[command(after_help = "Examples:
+  # Bundle node 2 of each Region for a second machine
+  keyrum cluster bundle us-east-1/2 eu-west-1/2 --to host2.bundle --config cluster-config/three-hosts.toml")]
     Bundle(MakeBundle),
-    /// Make a machine's data folder from a bundle
+    /// Set up this machine's data directory from a bundle
     ///
-    /// Asks for the bundle's code, or reads it from standard input.
+    /// The command prompts for the code that `keyrum cluster bundle` printed, or reads the code from standard input.
     Unpack(UnpackBundle),
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Certs {
-    /// Show the certificates that lie there, and which ones running nodes use
+    /// Show the certificates on disk, and the certificates that running nodes use
     Status(CertsStatus),
-    /// Give nodes new keys and certificates, without a stop
+    /// Issue new TLS keys and certificates to nodes, without downtime
     ///
-    /// Running nodes take theirs up and make their links anew, one node after the other; the command
-    /// ends when no former certificate is in use. A node without a process takes its own up when it
-    /// starts. Whatever stops the command, the same command again finishes what it began.
+    /// Running nodes load their new certificates and reconnect, one node at a time. The command exits when no old
+    /// certificate is in use. A stopped node loads its new certificate when it starts. If the command is interrupted,
+    /// run it again to finish the rotation.
     Rotate(RotateCerts),
 }
 
@@ -89,13 +101,13 @@ pub(crate) enum Certs {
 pub(crate) struct RotateCerts {
     #[command(flatten)]
     pub(crate) place: Place,
-    /// Such as us-east-1/2, or us-east-1/leader; without any, all nodes
+    /// Nodes whose certificates to rotate, such as us-east-1/2 or us-east-1/leader [default: all nodes]
     #[arg(value_name = "REGION/ID", conflicts_with = "authority")]
     pub(crate) nodes: Vec<OrLeader<NodeName>>,
-    /// Replace the authority, too: what it has signed is worth nothing at the end
+    /// Also replace the certificate authority (CA). Afterwards, nodes reject certificates that the old CA signed
     #[arg(long)]
     pub(crate) authority: bool,
-    /// For how many days the new certificates of nodes are valid; without it, they are until 4096
+    /// Number of days for which the new node certificates are valid [default: until the year 4096]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=36_500))]
     pub(crate) days: Option<u64>,
 }
@@ -103,10 +115,10 @@ pub(crate) struct RotateCerts {
 /// Which cluster.
 #[derive(Debug, Args)]
 pub(crate) struct Place {
-    /// Topology file; needed only to find the data folder it names
+    /// Topology file; used only to find the cluster's data directory
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Data folder; else the topology file's, else $KEYRUM_DATA, else .keyrum
+    /// Data directory of the cluster [default: the topology file's `data`, or $KEYRUM_DATA, or .keyrum]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
 }
@@ -123,10 +135,10 @@ pub(crate) struct Target {
 
 #[derive(Debug, Args)]
 pub(crate) struct Up {
-    /// Topology file
+    /// Topology file that describes the cluster's Regions and nodes
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// Data folder; else the topology file's, else .keyrum
+    /// Data directory [default: the topology file's `data`, or .keyrum]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
     /// Address the endpoint listens on [default: the topology file's `bind`]
@@ -136,13 +148,15 @@ pub(crate) struct Up {
     pub(crate) console: Console,
     #[command(flatten)]
     pub(crate) opener: Opener,
-    /// Write one line of JSON here once every Region has a leader and every node listens
+    /// Write the cluster's addresses to this file as one line of JSON, once every Region has a leader and every node is
+    /// listening
     #[arg(long, value_name = "FILE")]
     pub(crate) ready_file: Option<PathBuf>,
-    /// For `lab run`: start nodes with this library, which takes their power away
+    /// Start the nodes with this power-loss library (used by `lab run`)
     #[arg(long, value_name = "LIBRARY", hide = true)]
     pub(crate) power_loss: Option<PathBuf>,
-    /// For `lab run --hosts`: the network of the host that has each Region's first node, then that of the next one
+    /// Network namespace of a simulated host (used by `lab run --hosts`). The first value is for each Region's first
+    /// node, the second value for its second node, and so on
     #[arg(long, value_name = "FILE", hide = true)]
     pub(crate) host: Vec<PathBuf>,
 }
@@ -169,7 +183,7 @@ pub(crate) struct Show {
     /// Print JSON instead of a table
     #[arg(long)]
     pub(crate) json: bool,
-    /// Show it anew once a second, until Ctrl-C
+    /// Refresh the output every second, until you press Ctrl-C
     #[arg(long, conflicts_with = "json")]
     pub(crate) watch: bool,
 }
@@ -187,7 +201,7 @@ pub(crate) struct ClusterStatus {
 pub(crate) struct CopyCluster {
     #[command(flatten)]
     pub(crate) place: Place,
-    /// The copy's data folder
+    /// Data directory to create for the copy; it must not exist yet
     #[arg(long, value_name = "DIR")]
     pub(crate) to: PathBuf,
 }
@@ -196,7 +210,7 @@ pub(crate) struct CopyCluster {
 pub(crate) struct NodeTarget {
     #[command(flatten)]
     pub(crate) target: Target,
-    /// Such as us-east-1/2, or us-east-1/leader for the one that leads now
+    /// Node, such as us-east-1/2, or us-east-1/leader for the Region's current leader
     #[arg(value_name = "REGION/ID")]
     pub(crate) node: OrLeader<NodeName>,
 }
@@ -205,7 +219,7 @@ pub(crate) struct NodeTarget {
 pub(crate) struct OneNode {
     #[command(flatten)]
     pub(crate) place: Place,
-    /// Such as us-east-1/2, or us-east-1/leader for the one that leads now
+    /// Node, such as us-east-1/2, or us-east-1/leader for the Region's current leader
     #[arg(value_name = "REGION/ID")]
     pub(crate) node: OrLeader<NodeName>,
 }
@@ -214,16 +228,16 @@ pub(crate) struct OneNode {
 pub(crate) struct NewNode {
     #[command(flatten)]
     pub(crate) place: Place,
-    /// Such as us-east-1/4
+    /// Node to add, such as us-east-1/4. The ID must never have been used in that Region
     #[arg(value_name = "REGION/ID")]
     pub(crate) node: NodeName,
-    /// In a cluster of several machines: where the others reach it, an IP address or a name
+    /// IP address or host name at which the other nodes reach the new node (clusters on several machines only)
     #[arg(long, value_name = "HOST")]
     pub(crate) address: Option<Address>,
-    /// Where it listens, if elsewhere than at its address
+    /// Address that the new node listens on, if it differs from --address
     #[arg(long, value_name = "ADDRESS", requires = "address")]
     pub(crate) bind: Option<IpAddr>,
-    /// Its ports for calls, peers and operators [default: those of its Region's other nodes]
+    /// The new node's API, peer and admin ports [default: the ports of the Region's other nodes]
     #[arg(long, value_name = "API,PEER,ADMIN", value_parser = three_ports, requires = "address")]
     pub(crate) ports: Option<[u16; 3]>,
 }
@@ -232,10 +246,10 @@ pub(crate) struct NewNode {
 pub(crate) struct Rescue {
     #[command(flatten)]
     pub(crate) place: Place,
-    /// The node that is left, such as us-east-1/3
+    /// Surviving node, such as us-east-1/3
     #[arg(value_name = "REGION/ID")]
     pub(crate) node: NodeName,
-    /// The nodes that will never come back, such as us-east-1/1,us-east-1/2
+    /// Nodes that are permanently lost, such as us-east-1/1,us-east-1/2
     #[arg(
         long,
         value_name = "REGION/ID,...",
@@ -249,7 +263,7 @@ pub(crate) struct Rescue {
 pub(crate) struct Reunite {
     #[command(flatten)]
     pub(crate) place: Place,
-    /// The Region that has lost something
+    /// Region that has lost part of its log
     #[arg(value_name = "NAME")]
     pub(crate) region: Region,
 }
@@ -258,13 +272,13 @@ pub(crate) struct Reunite {
 pub(crate) struct AddRegion {
     #[command(flatten)]
     pub(crate) place: Place,
-    /// The new Region, such as ap-south-1
+    /// Name of the new Region, such as ap-south-1
     #[arg(value_name = "NAME")]
     pub(crate) name: Region,
-    /// How many nodes it gets
+    /// Number of nodes in the new Region
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9))]
     pub(crate) nodes: u64,
-    /// In a cluster of several machines: where its nodes are to be reached, an IP address or a name for each
+    /// IP address or host name of each of the new Region's nodes (clusters on several machines only)
     #[arg(
         long,
         value_name = "HOST,...",
@@ -272,7 +286,7 @@ pub(crate) struct AddRegion {
         conflicts_with = "nodes"
     )]
     pub(crate) at: Vec<Address>,
-    /// Their ports for calls, peers and operators [default: such as no other Region has]
+    /// The new nodes' API, peer and admin ports [default: ports that no other Region uses]
     #[arg(long, value_name = "API,PEER,ADMIN", value_parser = three_ports, requires = "at")]
     pub(crate) ports: Option<[u16; 3]>,
 }
@@ -283,5 +297,5 @@ fn three_ports(text: &str) -> Result<[u16; 3], String> {
         .ok()
         .and_then(|ports| <[u16; 3]>::try_from(ports).ok());
     let named = ports.filter(|ports| !ports.contains(&0));
-    named.ok_or_else(|| "three ports are needed, such as 4601,4701,4801".to_owned())
+    named.ok_or_else(|| "expected three nonzero ports, such as 4601,4701,4801".to_owned())
 }

@@ -5,10 +5,10 @@ use clap::Args;
 /// Whether there is one, and for whom.
 #[derive(Debug, Args)]
 pub(crate) struct Console {
-    /// Have no console: the page at the endpoint's address that shows the cluster and its keys
+    /// Disable the web console, which shows the cluster and its keys at the endpoint's address
     #[arg(long)]
     pub(crate) no_console: bool,
-    /// Let other machines use the console, too, and not only the one that Keyrum runs on
+    /// Allow other machines to use the web console. By default, only this machine can use it
     #[arg(long, conflicts_with = "no_console")]
     pub(crate) share_console: bool,
 }

@@ -17,103 +17,102 @@ use super::{Console, DEFAULT_DATA, Opener};
 
 #[derive(Debug, Args)]
 pub(crate) struct Dev {
-    /// Regions, the first of which takes unsigned requests [default: those of the data folder; in an
-    /// empty one us-east-1,eu-west-1]
+    /// Regions to run. The first Region receives unsigned requests [default: the Regions in the data directory, or
+    /// us-east-1,eu-west-1 for a new cluster]
     #[arg(long, value_delimiter = ',', value_name = "NAME,...")]
     pub(crate) regions: Vec<Region>,
-    /// Nodes in each Region; those of the data folder if it has some [default: 3]
+    /// Number of nodes in each Region. Without this flag, an existing data directory keeps its nodes [default: 3]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=9))]
     pub(crate) nodes: Option<u64>,
-    /// Port of the endpoint, or several; 0 takes a free one, which is also the default with a COMMAND
-    /// [default: 4599]
+    /// Ports that the endpoint listens on. 0 picks a free port, and is the default with a COMMAND [default: 4599]
     #[arg(long, value_delimiter = ',', value_name = "PORT,...")]
     port: Vec<u16>,
-    /// Address of the endpoint
+    /// Address that the endpoint listens on
     #[arg(long, default_value = "127.0.0.1")]
     pub(crate) bind: IpAddr,
-    /// Data folder [default: .keyrum]
+    /// Data directory [default: .keyrum]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Keep the data in a temporary folder that is removed at the end; the default with a COMMAND
+    /// Store the data in a temporary directory that is removed on exit. This is the default with a COMMAND
     #[arg(long, conflicts_with = "data")]
     ephemeral: bool,
-    /// Account of every caller whose access key id is not itself 12 digits
+    /// AWS account of callers with an undeclared access key. A 12-digit access key ID selects the account with that
+    /// number instead
     #[arg(long, default_value = "000000000000", value_name = "12 DIGITS")]
     pub(crate) account: AccountId,
-    /// Let reads lag behind by up to this long, 0 to 5m, on each node by another time, as the real
-    /// service warns that they may. A call with the header `x-keyrum-consistency: linearizable`
-    /// does not lag
+    /// Emulate the eventual consistency of AWS KMS: reads lag behind writes by up to this duration (0 to 5m), with a
+    /// different lag on each node. Requests with the header `x-keyrum-consistency: linearizable` do not lag
     #[arg(long, default_value = "0s", value_parser = short_wait, value_name = "DURATION")]
     pub(crate) propagation_delay: Duration,
-    /// Interval between a leader's heartbeats, from 10ms to a third of the election timeout [default: 200ms]
+    /// Interval between a Raft leader's heartbeats, from 10ms to a third of the election timeout [default: 200ms]
     #[arg(long, value_parser = humantime::parse_duration, value_name = "DURATION")]
     pub(crate) heartbeat: Option<Duration>,
-    /// How long a follower waits for its leader before it votes for another, 100ms to 30s. Failover takes 1.5 to 2
-    /// times as long [default: 700ms]
+    /// How long a follower waits for its leader before it votes for another node, from 100ms to 30s. Failover takes 1.5
+    /// to 2 times as long [default: 700ms]
     #[arg(long, value_parser = humantime::parse_duration, value_name = "DURATION")]
     pub(crate) election_timeout: Option<Duration>,
-    /// Let callers choose no weaker reads than these with the header `x-keyrum-consistency`
+    /// Weakest read mode that callers may request with the header `x-keyrum-consistency`
     #[arg(long, default_value = ReadMode::Eventual.name(), value_parser = read_mode(), value_name = "MODE")]
     pub(crate) weakest_reads: ReadMode,
-    /// Let web pages of this origin call the APIs, such as http://localhost:3000; may be repeated.
-    /// Pages of others are refused
+    /// Allow web pages from this origin, such as http://localhost:3000, to call the APIs (CORS). Requests from other
+    /// origins are rejected. May be repeated
     #[arg(long, value_delimiter = ',', value_name = "ORIGIN")]
     pub(crate) allow_origin: Vec<WebOrigin>,
     #[command(flatten)]
     pub(crate) console: Console,
-    /// Keep every Creating and Updating of keys, and every CONNECTING and DISCONNECTING of custom key stores, for
-    /// at least this long, 0 to 5m
+    /// Minimum time (0 to 5m) that keys stay in the Creating and Updating states, and that custom key stores stay in
+    /// the CONNECTING and DISCONNECTING states
     #[arg(long, default_value = "0s", value_parser = short_wait, value_name = "DURATION")]
     pub(crate) hold_transient: Duration,
-    /// Believe documents of attested callers (Recipient) that lead to a certificate in this PEM file,
-    /// in place of AWS's root of Nitro enclaves
+    /// PEM file with the root certificates to trust for attestation documents in the Recipient parameter. It replaces
+    /// the AWS Nitro Enclaves root certificate
     #[arg(long, value_name = "FILE")]
     pub(crate) attestation_root: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) key_stores: KeyStores,
-    /// Speak HTTPS with the certificate in this PEM file, followed by those it leads through. Both
-    /// files are read again when they change
+    /// Serve HTTPS with the certificate chain in this PEM file, server certificate first. Keyrum reloads the
+    /// certificate and its key when the files change
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     pub(crate) tls_cert: Option<PathBuf>,
-    /// Private key of the certificate, in a PEM file
+    /// PEM file with the private key for --tls-cert
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     pub(crate) tls_key: Option<PathBuf>,
-    /// Make the keys and aliases that this YAML file describes, with the material it gives, unless
-    /// they are there already; Keyrum's own form, or local-kms'
+    /// Create the keys, aliases and key material described in this YAML file, unless they already exist. The file may
+    /// be in Keyrum's seed format or in the format of local-kms
     #[arg(long, value_name = "FILE")]
     pub(crate) seed: Option<PathBuf>,
-    /// Declare the accounts, users, roles and access keys of this TOML file, unless they are there
-    /// already (cluster-config/identities.toml explains it). Their signatures are checked; other
-    /// access keys are taken as before
+    /// Create the accounts, users, roles and access keys in this TOML file, unless they already exist. Keyrum verifies
+    /// the signatures of these access keys, and still accepts any other access key. See cluster-config/identities.toml
+    /// for the format
     #[arg(long, value_name = "FILE")]
     pub(crate) identities: Option<PathBuf>,
-    /// Let accounts make only as many calls in a second as the real service does by default, or, with
-    /// a factor such as 0.1, so many times that
+    /// Throttle each account at the default request quotas of AWS KMS. An optional FACTOR, such as 0.1, scales the
+    /// quotas
     #[arg(long, value_name = "FACTOR", num_args = 0..=1, require_equals = true,
           default_missing_value = "1", value_parser = factor)]
     pub(crate) request_quotas: Option<f64>,
-    /// Keep a record of every call in this folder, in the form of CloudTrail's: one file for each node,
-    /// a line of JSON for each record
+    /// Write an audit record of every request to this directory, in CloudTrail format. Each node writes its own file,
+    /// with one line of JSON per record
     #[arg(long, value_name = "DIR")]
     pub(crate) audit: Option<PathBuf>,
-    /// Refuse calls while their records cannot be written
+    /// Reject requests while their audit records cannot be written
     #[arg(long, requires = "audit")]
     pub(crate) audit_required: bool,
     #[command(flatten)]
     pub(crate) opener: Opener,
-    /// Run the scripts (*.sh, *.py) of this folder, in the order of their names, once every Region has a leader.
-    /// The ready file and the line `Ready.` wait for them
+    /// Run the *.sh and *.py scripts in this directory in name order, once every Region has a leader. Keyrum writes the
+    /// ready file and prints `Ready.` after the scripts have finished
     #[arg(long, value_name = "DIR")]
     pub(crate) init: Option<PathBuf>,
-    /// Write one line of JSON here once every Region has a leader
+    /// Write the cluster's addresses to this file as one line of JSON, once every Region has a leader
     #[arg(long, value_name = "FILE")]
     pub(crate) ready_file: Option<PathBuf>,
-    /// Stop when standard input closes: for a program that takes the cluster along when it ends, however
-    /// it ends
+    /// Exit when standard input closes. A parent process can use this flag to make sure that the cluster stops when the
+    /// parent exits or crashes
     #[arg(long, conflicts_with = "command")]
     pub(crate) until_stdin_closes: bool,
-    /// Run this once every Region has a leader, with an environment that leads AWS clients to the cluster, and
-    /// end with it and its status
+    /// Command to run once every Region has a leader, with environment variables that point AWS clients at the cluster.
+    /// When the command exits, Keyrum stops and exits with the same status
     #[arg(last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
 }
@@ -149,6 +148,6 @@ fn read_mode() -> impl TypedValueParser<Value = ReadMode> {
 fn factor(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(factor) if factor > 0.0 && factor.is_finite() => Ok(factor),
-        _ => Err("a factor is a number greater than 0".to_owned()),
+        _ => Err("expected a number greater than 0".to_owned()),
     }
 }

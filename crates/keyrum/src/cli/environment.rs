@@ -106,8 +106,8 @@ impl Line {
             };
             if !OTHERS.iter().chain(&OF_KUBERNETES).any(known) {
                 self.remarks.push(format!(
-                    "keyrum: the environment variable {BEGINS}{name} has no effect: there is no flag --{flag} \
-                     (`keyrum dev --help` has all)"
+                    "keyrum: the environment variable {BEGINS}{name} has no effect, because there is no flag \
+                     --{flag}; see `keyrum dev --help` for the flags"
                 ));
             }
             return;
@@ -150,9 +150,10 @@ impl Line {
             let named: Vec<_> = self.used.iter().filter(named).collect();
             let named = named
                 .iter()
-                .map(|(name, flag)| format!("--{flag} is from {name}"));
+                .map(|(name, flag)| format!("--{flag} was set by {name}"));
             let words = named.collect::<Vec<_>>().join(", ");
-            let words = (!words.is_empty()).then(|| format!("\nIn the environment: {words}"));
+            let words =
+                (!words.is_empty()).then(|| format!("\nCheck your environment variables: {words}"));
             (error, words)
         })
     }
@@ -233,7 +234,7 @@ mod tests {
         for (variables, parts) in [
             (
                 &[("KEYRUM_PORT", "x")][..],
-                &["'x'", "--port is from KEYRUM_PORT"][..],
+                &["'x'", "--port was set by KEYRUM_PORT"][..],
             ),
             (&[("KEYRUM_EPHEMERAL", "x")], &["'x'", "KEYRUM_EPHEMERAL"]),
             (

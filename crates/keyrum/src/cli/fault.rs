@@ -14,47 +14,77 @@ use keyrum_control::leader::OrLeader;
 /// node that leads now.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Fault {
-    /// Let nothing through, and close nothing: what is sent waits, and arrives once it is healed
+    /// Partition the network between nodes or Regions
     ///
-    /// One node: from every other node. A Region: from all other Regions. Two: from each other.
+    /// With one node, the partition isolates that node from every other node. With one Region, it isolates that Region
+    /// from all other Regions. With two parties, it separates them from each other. Connections stay open: data is held
+    /// back, and is delivered when the fault is cleared.
+    #[command(after_help = "Examples:
+  # Isolate one node for 30 seconds
+  keyrum fault cut us-east-1/2 --for 30s
+
+  # Partition two Regions from each other
+  keyrum fault cut us-east-1 eu-west-1
+
+  # Put the leader on the minority side of a partition
+  keyrum fault cut us-east-1 --shape minority")]
     Cut(Cut),
-    /// Let everything take longer, each way
+    /// Add network latency, in each direction
     ///
     /// Within a Region, a delay acts as a partition once the round trip reaches half the election timeout: 175ms each
     /// way by default.
+    #[command(after_help = "Examples:
+  # Add 50 to 60 ms of latency in each direction between two Regions
+  keyrum fault delay 50ms us-east-1 eu-west-1 --jitter 10ms")]
     Delay(Delay),
-    /// Let segments get lost: TCP sends them again, so what follows comes at least 200ms later
+    /// Simulate packet loss. TCP retransmits each lost segment, which delays later data by at least 200ms
     Lose(Lose),
     /// Limit the bandwidth of each link, in each direction
     ///
     /// All connections between two nodes share their link's limit. With --clients, a node's clients share one limit.
     Bandwidth(Bandwidth),
-    /// Answer calls of the API with an error, late or not at all
+    /// Respond to API requests with an error, with a delay, or not at all
+    #[command(after_help = "Examples:
+  # Throttle 10% of Decrypt requests
+  keyrum fault answer ThrottlingException Decrypt --share 10%
+
+  # Execute the next CreateKey request, but return an error to the caller
+  keyrum fault answer KMSInternalException CreateKey --after-change --times 1")]
     Answer(Box<FaultAnswer>),
-    /// End a node's process at once, as a crash would
+    /// Kill a node immediately, to simulate a crash
     Kill(Process),
-    /// Freeze a node's process
+    /// Pause a node, so that it hangs with its connections open
     Pause(Process),
-    /// Let a node's disk fail, or damage a file of one that is killed
+    /// Inject a disk fault into a node, or corrupt a file of a killed node
+    #[command(after_help = "Examples:
+  # Fill a node's disk for 30 seconds
+  keyrum fault error us-east-1/2 full --for 30s
+
+  # Corrupt the journal of a killed node
+  keyrum fault kill us-east-1/3
+  keyrum fault error us-east-1/3 --flip")]
     Error(DiskError),
-    /// Have what is behind custom key stores do something wrong: the stand-ins for a proxy and for an HSM
+    /// Inject a fault into the mock XKS proxy and the mock HSM that back custom key stores
+    #[command(after_help = "Examples:
+  # Delay the mock XKS proxy beyond Keyrum's timeout for 30 seconds
+  keyrum fault store slow=300ms --only proxy --for 30s")]
     Store(StoreFault),
-    /// Lift one fault, or all: then what was killed is started and what was paused goes on
+    /// Clear one fault, or clear all faults and also restart killed nodes and resume paused nodes
     Heal(Heal),
-    /// Show what is in force and what it has done
+    /// Show the active faults and their effects so far
     Status(Status),
 }
 
 /// Which connections.
 #[derive(Debug, Args)]
 pub(crate) struct Between {
-    /// One or two, such as us-east-1/2 or eu-west-1
+    /// One or two nodes or Regions, such as us-east-1/2, us-east-1/leader or eu-west-1
     #[arg(value_name = "PARTY", num_args = 1..=2, required = true)]
     pub(crate) parties: Vec<OrLeader<Party>>,
-    /// Only what the first party receives (in) or sends (out)
+    /// Affect only the traffic that the first party receives (in) or sends (out)
     #[arg(long, value_parser = direction(), default_value = "both")]
     pub(crate) direction: Direction,
-    /// The connections of clients in place of those of other nodes; the cluster's endpoint is a client
+    /// Affect client connections instead of connections between nodes. The cluster's endpoint counts as a client
     #[arg(long)]
     pub(crate) clients: bool,
 }
@@ -62,7 +92,7 @@ pub(crate) struct Between {
 /// Which cluster, and for how long.
 #[derive(Debug, Args)]
 pub(crate) struct Lasting {
-    /// Lift it by itself after this long, such as 30s, whatever becomes of this command
+    /// Clear the fault automatically after this duration, such as 30s. The command itself returns immediately
     #[arg(long = "for", value_parser = millis, value_name = "DURATION")]
     pub(crate) lasts: Option<Duration>,
     #[command(flatten)]
@@ -73,7 +103,7 @@ pub(crate) struct Lasting {
 pub(crate) struct Cut {
     #[command(flatten)]
     pub(crate) between: Between,
-    /// Cut a Region's nodes from each other in this shape
+    /// Partition the nodes within one Region, in this shape
     #[arg(long, value_parser = shape(), conflicts_with_all = ["clients", "direction"])]
     pub(crate) shape: Option<Shape>,
     #[command(flatten)]
@@ -82,12 +112,12 @@ pub(crate) struct Cut {
 
 #[derive(Debug, Args)]
 pub(crate) struct Delay {
-    /// How much longer, such as 50ms; at most 5m
+    /// Latency to add, such as 50ms; at most 5m
     #[arg(value_parser = short, value_name = "DURATION")]
     pub(crate) by: Duration,
     #[command(flatten)]
     pub(crate) between: Between,
-    /// Up to how much more, by chance
+    /// Maximum random latency to add on top of the fixed delay
     #[arg(long, value_parser = short, value_name = "DURATION")]
     pub(crate) jitter: Option<Duration>,
     #[command(flatten)]
@@ -96,7 +126,7 @@ pub(crate) struct Delay {
 
 #[derive(Debug, Args)]
 pub(crate) struct Lose {
-    /// Of how many segments, such as 5% or 0.05
+    /// Fraction of TCP segments to lose, such as 5% or 0.05
     #[arg(value_parser = share, value_name = "SHARE")]
     pub(crate) share: f64,
     #[command(flatten)]
@@ -107,7 +137,7 @@ pub(crate) struct Lose {
 
 #[derive(Debug, Args)]
 pub(crate) struct Bandwidth {
-    /// Bits per second, such as 500kbit or 1Mbit
+    /// Bandwidth limit in bits per second, such as 500kbit or 1Mbit
     #[arg(value_name = "RATE")]
     pub(crate) rate: Rate,
     #[command(flatten)]
@@ -118,7 +148,7 @@ pub(crate) struct Bandwidth {
 
 #[derive(Debug, Args)]
 pub(crate) struct Process {
-    /// Such as us-east-1/2, or us-east-1/leader for the one that leads now
+    /// Node, such as us-east-1/2, or us-east-1/leader for the Region's current leader
     #[arg(value_name = "REGION/ID")]
     pub(crate) node: OrLeader<NodeName>,
     #[command(flatten)]
@@ -136,22 +166,24 @@ pub(crate) enum DiskTrouble {
 
 #[derive(Debug, Args)]
 pub(crate) struct DiskError {
-    /// Such as us-east-1/2, or us-east-1/leader for the one that leads now
+    /// Node, such as us-east-1/2, or us-east-1/leader for the Region's current leader
     #[arg(value_name = "REGION/ID")]
     pub(crate) node: OrLeader<NodeName>,
-    /// sync: syncs fail. full: no room for more. slow=DURATION: each sync takes longer. read: reads fail
+    /// Disk fault to inject: `sync` makes every fsync fail, `full` simulates a full disk, `slow=DURATION` delays every
+    /// fsync, and `read` makes every read fail
     #[arg(value_parser = trouble, value_name = "sync|full|slow=DURATION|read",
           required_unless_present_any = ["flip", "tear"], conflicts_with_all = ["flip", "tear"])]
     pub(crate) trouble: Option<DiskTrouble>,
-    /// Let so many operations of that kind succeed first
+    /// Let N operations of the affected kind succeed before the fault takes effect
     #[arg(long, default_value_t = 0, value_name = "N", requires = "trouble")]
     pub(crate) after: u64,
-    /// Turn a bit over in a file of a killed node: journal, mark, rows, snapshot, history, or a path
-    /// below its store folder. Heal does not undo it
+    /// Flip one bit in a file of a killed node. FILE is journal (the default), mark, rows, snapshot, history, or a path
+    /// within the node's store directory. `keyrum fault heal` does not repair the file
     #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true,
           default_missing_value = "journal", conflicts_with_all = ["tear", "lasts"])]
     pub(crate) flip: Option<String>,
-    /// Take away the last bytes that were written to it, as a torn write does
+    /// Remove the last bytes written to a file of a killed node, to simulate a torn write. FILE is the same as for
+    /// --flip
     #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true,
           default_missing_value = "journal", conflicts_with = "lasts")]
     pub(crate) tear: Option<String>,
@@ -161,7 +193,8 @@ pub(crate) struct DiskError {
 
 #[derive(Debug, Args)]
 pub(crate) struct Heal {
-    /// Only this fault, by its number; killed and paused nodes stay so
+    /// Clear only the fault with this number, as shown by `keyrum fault status`. Killed and paused nodes are left as
+    /// they are
     #[arg(value_name = "NUMBER")]
     pub(crate) number: Option<u64>,
     #[command(flatten)]
@@ -180,11 +213,11 @@ fn shape() -> impl TypedValueParser<Value = Shape> {
     let values = Shape::ALL.map(|shape| {
         PossibleValue::new(shape.name()).help(match shape {
             Shape::Halves => {
-                "The first half from the rest, by their ids; the first is larger by one if need be"
+                "Split the nodes into two halves by ID; with an odd number of nodes, the first half is larger"
             }
-            Shape::Minority => "The leader, with as many as still are no majority, from the rest",
-            Shape::Bridge => "Two halves that only the node in the middle reaches",
-            Shape::Ring => "Each node reaches its two neighbours only; four nodes at least",
+            Shape::Minority => "Isolate the leader, together with the largest group that is still a minority",
+            Shape::Bridge => "Split the nodes into two halves, with one middle node that reaches both",
+            Shape::Ring => "Let each node reach only its two neighbours; requires at least four nodes",
         })
     });
     PossibleValuesParser::new(values).map(|name| {
@@ -196,7 +229,7 @@ fn shape() -> impl TypedValueParser<Value = Shape> {
 pub(super) fn millis(text: &str) -> Result<Duration, String> {
     let by = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     if by.subsec_nanos() % 1_000_000 != 0 || by.is_zero() {
-        return Err("it is a number of whole milliseconds, at least one".to_owned());
+        return Err("expected a duration in whole milliseconds, at least 1ms".to_owned());
     }
     Ok(by)
 }
@@ -204,7 +237,10 @@ pub(super) fn millis(text: &str) -> Result<Duration, String> {
 pub(super) fn short(text: &str) -> Result<Duration, String> {
     let by = millis(text)?;
     if by > DELAY_MAX {
-        return Err(format!("it is at most {} s", DELAY_MAX.as_secs()));
+        return Err(format!(
+            "expected a duration of at most {} s",
+            DELAY_MAX.as_secs()
+        ));
     }
     Ok(by)
 }
@@ -216,7 +252,7 @@ pub(super) fn share(text: &str) -> Result<f64, String> {
     };
     match parsed {
         Ok(share) if share > 0.0 && share <= 1.0 => Ok(share),
-        _ => Err("it is above 0 and at most 100%, such as 5% or 0.05".to_owned()),
+        _ => Err("expected a fraction above 0 and at most 100%, such as 5% or 0.05".to_owned()),
     }
 }
 
@@ -226,7 +262,7 @@ fn trouble(text: &str) -> Result<DiskTrouble, String> {
         None if text == "sync" => Ok(DiskTrouble::Sync),
         None if text == "full" => Ok(DiskTrouble::Full),
         None if text == "read" => Ok(DiskTrouble::Read),
-        _ => Err("it is one of sync, full, slow=DURATION (such as slow=200ms) and read".to_owned()),
+        _ => Err("expected sync, full, slow=DURATION (such as slow=200ms) or read".to_owned()),
     }
 }
 

@@ -8,14 +8,28 @@ use super::fault::short;
 
 #[derive(Debug, Args)]
 pub(crate) struct StoreFault {
-    /// slow=DURATION: answers come later; Keyrum waits 250 ms for a proxy, 2 s for an HSM. refuses[=ERROR]: calls are
-    /// refused. garbage: answers are no JSON. wrong-integrity: ciphertexts are damaged on their way. forgets[=KEY]: keys
-    /// are not found. rotates[=KEY]: external keys do not open what they encrypted before. locks-out: the HSM's
-    /// crypto user cannot log in. dies: the other end dies in the middle of each call
+    /// Fault to inject into the mock key stores
+    ///
+    /// `slow=DURATION` delays responses. Keyrum waits 250 ms for an XKS proxy and 2 s for an HSM.
+    ///
+    /// `refuses` or `refuses=ERROR` rejects every request.
+    ///
+    /// `garbage` returns responses that are not JSON.
+    ///
+    /// `wrong-integrity` corrupts ciphertexts in transit.
+    ///
+    /// `forgets` or `forgets=KEY` reports keys as not found.
+    ///
+    /// `rotates` or `rotates=KEY` replaces the material of external keys, so that they cannot decrypt older
+    /// ciphertexts.
+    ///
+    /// `locks-out` prevents the HSM's crypto user from logging in.
+    ///
+    /// `dies` makes the key store crash in the middle of every request.
     #[arg(value_parser = trouble,
           value_name = "slow=DURATION|refuses|garbage|wrong-integrity|forgets|rotates|locks-out|dies")]
     pub(crate) trouble: Trouble,
-    /// Leave the other one alone
+    /// Inject the fault into only one of the two mock key stores
     #[arg(long, value_enum)]
     pub(crate) only: Option<WhichStore>,
     #[command(flatten)]
@@ -25,9 +39,9 @@ pub(crate) struct StoreFault {
 /// What is behind a custom key store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum WhichStore {
-    /// The stand-in for an external key store proxy
+    /// The mock external key store (XKS) proxy
     Proxy,
-    /// The stand-in for an HSM
+    /// The mock hardware security module (HSM)
     Hsm,
 }
 
@@ -52,9 +66,9 @@ fn trouble(text: &str) -> Result<Trouble, String> {
         ("locks-out", None) => Ok(Trouble::StoreLocksOut),
         ("dies", None) => Ok(Trouble::StoreDies),
         _ => Err(
-            "it is one of slow=DURATION (such as slow=300ms), refuses, refuses=ERROR (such as \
+            "expected slow=DURATION (such as slow=300ms), refuses, refuses=ERROR (such as \
              refuses=ThrottlingException), garbage, wrong-integrity, forgets, forgets=KEY, rotates, rotates=KEY, \
-             locks-out and dies"
+             locks-out or dies"
                 .to_owned(),
         ),
     }

@@ -14,8 +14,8 @@ pub(crate) const STANDARD_INPUT: &str = "-";
 /// What opens locked domain keys.
 #[derive(Debug, Default, Args)]
 pub(crate) struct Opener {
-    /// The passphrase or shares that open locked domain keys: a passphrase on one line, share lines, or
-    /// both; - for standard input. Without it a terminal is asked
+    /// File with the passphrase or secret shares that unlock locked domain keys, one per line. Use `-` for standard
+    /// input. Without this flag, Keyrum prompts on the terminal
     #[arg(long, value_name = "FILE|-")]
     pub(crate) unlock: Option<PathBuf>,
 }
@@ -31,21 +31,29 @@ impl Opener {
 /// What is done with the files of a Region's secrets, whether the cluster runs or not.
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyFiles {
-    /// Encrypt the files with a Region's keys under a passphrase or shares
+    /// Encrypt a Region's key files with a passphrase or with secret shares
     ///
-    /// From then on `keyrum dev`, `node` and `cluster up` need --unlock, or ask. Nodes that run go on.
-    /// Without --passphrase-file and --shares, a terminal is asked for a passphrase.
+    /// Afterwards, `keyrum dev`, `keyrum node` and `keyrum cluster up` require --unlock or prompt on the terminal.
+    /// Nodes that are already running are not affected. Without --passphrase-file or --shares, this command prompts for
+    /// a passphrase.
+    #[command(after_help = "Examples:
+  # Lock every Region's key files with a passphrase
+  keyrum domain-key lock --passphrase-file passphrase.txt
+
+  # Lock one Region's key files so that any two of three shares unlock them
+  keyrum domain-key lock --region us-east-1 --shares 2/3 --out shares")]
     Lock(KeyFilesLock),
-    /// Make the files with a Region's keys plain again
+    /// Decrypt a Region's key files, so that nodes start without a passphrase or shares
     Unlock(KeyFilesUnlock),
-    /// Copy a Region's domain key, with all its versions, and its Region key into one file
+    /// Back up all versions of a Region's domain key, and its Region key, to one file
     ///
-    /// Without --passphrase-file, --shares and --plain, a terminal is asked for a passphrase.
+    /// The Region key is the key pair that protects key material sent by other Regions. Without --passphrase-file,
+    /// --shares or --plain, this command prompts for a passphrase to encrypt the backup.
     Backup(KeyFilesBackup),
-    /// Put a backup's keys back where they are missing
+    /// Restore a Region's missing domain key versions and Region key from a backup
     ///
-    /// A file that can be used is never replaced: a domain key file only gets the versions it lacks. What
-    /// is made is locked as the backup is.
+    /// The command never replaces a usable file. It only adds missing versions to an existing domain key file. A file
+    /// that it creates is locked with the same passphrase or shares as the backup.
     Restore(KeyFilesRestore),
 }
 
@@ -53,7 +61,7 @@ pub(crate) enum KeyFiles {
 pub(crate) struct KeyFilesLock {
     #[command(flatten)]
     pub(crate) place: Place,
-    /// Only this Region
+    /// Lock only this Region's key files
     #[arg(long, value_name = "NAME")]
     pub(crate) region: Option<Region>,
     #[command(flatten)]
@@ -66,7 +74,7 @@ pub(crate) struct KeyFilesLock {
 pub(crate) struct KeyFilesUnlock {
     #[command(flatten)]
     pub(crate) place: Place,
-    /// Only this Region
+    /// Unlock only this Region's key files
     #[arg(long, value_name = "NAME")]
     pub(crate) region: Option<Region>,
     #[command(flatten)]
@@ -77,19 +85,19 @@ pub(crate) struct KeyFilesUnlock {
 pub(crate) struct KeyFilesBackup {
     #[command(flatten)]
     pub(crate) place: Place,
-    /// Which Region; may be left out if there is one
+    /// Region to back up; optional if the cluster has only one Region
     #[arg(long, value_name = "NAME")]
     pub(crate) region: Option<Region>,
-    /// The backup, which must not be there yet
+    /// Backup file to create; it must not exist yet
     #[arg(long, value_name = "FILE")]
     pub(crate) to: PathBuf,
     #[command(flatten)]
     pub(crate) with: LockWith,
-    /// Do not encrypt it: whoever may read it has the keys
+    /// Do not encrypt the backup. Anyone who can read the file then has the keys
     #[arg(long, conflicts_with_all = ["passphrase_file", "shares"])]
     pub(crate) plain: bool,
-    /// Take the keys from the memory of running nodes, not from the files: for files that are lost, damaged,
-    /// or locked with what nobody has any more
+    /// Fetch the keys from the memory of running nodes instead of the key files. Use this flag if the files are lost or
+    /// corrupt, or if their passphrase or shares are lost
     #[arg(long, conflicts_with = "unlock")]
     pub(crate) running: bool,
     #[command(flatten)]
@@ -100,10 +108,10 @@ pub(crate) struct KeyFilesBackup {
 pub(crate) struct KeyFilesRestore {
     #[command(flatten)]
     pub(crate) place: Place,
-    /// Which Region; else the backup's own
+    /// Region to restore [default: the Region recorded in the backup]
     #[arg(long, value_name = "NAME")]
     pub(crate) region: Option<Region>,
-    /// The backup
+    /// Backup file to restore from
     #[arg(long, value_name = "FILE")]
     pub(crate) from: PathBuf,
     #[command(flatten)]
@@ -113,10 +121,10 @@ pub(crate) struct KeyFilesRestore {
 /// What something is to be locked with.
 #[derive(Debug, Args)]
 pub(crate) struct LockWith {
-    /// A file with the new passphrase on one line, of 12 characters or more; - for standard input
+    /// File with the new passphrase on one line, at least 12 characters long. Use `-` for standard input
     #[arg(long, value_name = "FILE|-")]
     pub(crate) passphrase_file: Option<PathBuf>,
-    /// Make N shares of which any K open it, such as 2/3
+    /// Create N secret shares instead of a passphrase, any K of which unlock the keys, such as 2/3
     #[arg(
         long,
         value_name = "K/N",
@@ -124,7 +132,7 @@ pub(crate) struct LockWith {
         requires = "out"
     )]
     pub(crate) shares: Option<ShareCounts>,
-    /// A folder for the shares, one file each; - prints them
+    /// Directory to write the shares to, one file per share. Use `-` to print them
     #[arg(long, value_name = "DIR|-", requires = "shares")]
     pub(crate) out: Option<PathBuf>,
 }
@@ -138,7 +146,7 @@ pub(crate) struct ShareCounts {
 
 /// The text is not K/N.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("shares are K/N such as 2/3, with K at least 2 and N at most 255")]
+#[error("expected K/N, such as 2/3, where K is between 2 and N, and N is at most 255")]
 pub(crate) struct InvalidCounts;
 
 impl FromStr for ShareCounts {

@@ -8,21 +8,23 @@ use keyrum_node::key_stores::{KeyStoresPlan, ProxyAddress, named};
 /// Where what is behind custom key stores is.
 #[derive(Debug, Args)]
 pub(crate) struct KeyStores {
-    /// Where an external key store proxy is, by IP address or host name; may be repeated. One that is not named is never called
+    /// Map the host name of an external key store (XKS) proxy to an IP address or host name, and a port. Keyrum
+    /// connects only to proxies that are mapped. May be repeated
     #[arg(long, value_delimiter = ',', value_parser = named::<ProxyAddress>, requires = "xks_authority",
           value_name = "HOST=ADDRESS:PORT")]
     xks_host: Vec<(String, ProxyAddress)>,
-    /// Believe certificates of those proxies that lead to one in this PEM file
+    /// PEM file with the CA certificates to trust for the proxies in --xks-host
     #[arg(long, value_name = "FILE")]
     xks_authority: Option<PathBuf>,
-    /// PKCS#11 library for clusters of hardware security modules
+    /// PKCS#11 library that backs CloudHSM key stores
     #[arg(long, value_name = "FILE")]
     hsm_library: Option<PathBuf>,
-    /// Which token in that library a cluster is, by its label; may be repeated
+    /// Map a CloudHSM cluster ID to the label of a token in the PKCS#11 library. May be repeated
     #[arg(long, value_delimiter = ',', value_parser = named::<String>, requires = "hsm_library",
           value_name = "ID=LABEL")]
     hsm_cluster: Vec<(String, String)>,
-    /// The trust anchor certificate of a cluster, a PEM file; may be repeated. One that is not named takes any
+    /// PEM file with the trust anchor certificate of a CloudHSM cluster. A cluster without this setting accepts any
+    /// trust anchor. May be repeated
     #[arg(long, value_delimiter = ',', value_parser = named::<PathBuf>, requires = "hsm_cluster",
           value_name = "ID=FILE")]
     hsm_trust_anchor: Vec<(String, PathBuf)>,

@@ -14,47 +14,61 @@ use keyrum_types::NodeId;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Lab {
-    /// Run up to three Regions of up to five nodes on a simulated network, disk and clock
+    /// Simulate up to three Regions of up to five nodes, with a deterministic network, disk and clock
+    #[command(after_help = "Examples:
+  # Run one simulation with random faults
+  keyrum lab sim --seed 1
+
+  # Run 20 seeds of a scenario
+  keyrum lab sim --seeds 20 --scenario cluster-config/experiments/bridge.toml")]
     Sim(LabSim),
-    /// Play an experiment with real processes, and judge what clients saw
+    /// Run an experiment on real processes, and check the history that clients observed
+    #[command(after_help = "Examples:
+  # Run an experiment, and write an HTML report
+  keyrum lab run cluster-config/experiments/stale-read-local.toml --report stale.html
+
+  # Use your own application as the workload
+  keyrum lab run cluster-config/experiments/lost-answers.toml -- python3 app.py")]
     Run(LabRun),
-    /// Make a page of an experiment's history: verdicts, what must not be, and all of it over time
+    /// Create an HTML report from an experiment's history, with verdicts, violations and a timeline
     Report(LabReport),
 }
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LabRun {
-    /// The experiment: a file such as those of cluster-config/experiments
+    /// Scenario file, such as those in cluster-config/experiments
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
-    /// Fixes what clients choose and which faults come by chance; not when calls end
+    /// Seed for the clients' choices and the random faults. It does not fix the timing of requests
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub(crate) seed: u64,
-    /// Play it with so many seeds from --seed on, one after the other; files get the seed in their names
+    /// Run the experiment COUNT times in sequence, with consecutive seeds starting at --seed. The names of output files
+    /// include the seed
     #[arg(long, value_name = "COUNT", conflicts_with = "keep")]
     pub(crate) seeds: Option<NonZeroU64>,
     #[command(flatten)]
     pub(crate) outputs: LabOutputs,
-    /// Make cuts between nodes, and loss, by dropping packets in a private network (needs Linux and nft)
+    /// Inject partitions and packet loss by dropping real packets in a private network namespace (requires Linux and
+    /// nft)
     #[arg(long)]
     pub(crate) packets: bool,
-    /// Play it on hosts of its own, one for each node of a Region: private networks with wires between them, where
-    /// packets are dropped (needs Linux and nft)
+    /// Run on simulated hosts, one for each node of a Region. Each host is a network namespace, and network faults drop
+    /// packets between the hosts (requires Linux and nft)
     #[arg(long, conflicts_with_all = ["packets", "power_loss"])]
     pub(crate) hosts: bool,
-    /// Keep the cluster's data in this new folder; else it is removed at the end
+    /// Keep the cluster's data in this new directory. By default, the data is removed after the run
     #[arg(long, value_name = "DIR")]
     pub(crate) keep: Option<PathBuf>,
-    /// Start the nodes with this library, so that they can lose unsynced writes as power goes: that of
-    /// `cargo build --package keyrum-powerloss`
+    /// Start the nodes with this library, so that a simulated power loss discards their unsynced writes. Build the
+    /// library with `cargo build --package keyrum-powerloss`
     #[arg(long, value_name = "LIBRARY")]
     pub(crate) power_loss: Option<PathBuf>,
-    /// How long the program may go on when the faults are over, such as 5m [default: 1m, or the experiment's
-    /// program_limit]
+    /// How long COMMAND may keep running after the last fault has ended, such as 5m [default: the scenario's
+    /// program_limit, or 1m]
     #[arg(long, value_parser = super::whole_millis, value_name = "DURATION", requires = "command")]
     pub(crate) program_limit: Option<Duration>,
-    /// A program that is the workload: its clients find the endpoint by themselves, its calls are noted
-    /// and judged, and `keyrum fault` and `keyrum clock`, started by it, find the cluster
+    /// Your own application, to run as the workload. Environment variables point its AWS clients, and any `keyrum
+    /// fault` or `keyrum clock` command that it runs, at the cluster. Its requests are recorded and checked
     #[arg(last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
 }
@@ -62,10 +76,11 @@ pub(crate) struct LabRun {
 /// What is written of an experiment.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LabOutputs {
-    /// Write every call, and what went wrong meanwhile, to this file: JSON, or EDN if it ends in .edn
+    /// Write the history of all requests and faults to this file. The format is JSON, or by file extension: .edn for
+    /// EDN, .elle.edn for Elle, .jsonl for Porcupine
     #[arg(long, value_name = "FILE")]
     pub(crate) history: Option<PathBuf>,
-    /// Write a page that shows the experiment to this file
+    /// Write an HTML report of the experiment to this file
     #[arg(long, value_name = "FILE.html")]
     pub(crate) report: Option<PathBuf>,
 }
@@ -79,49 +94,50 @@ impl LabOutputs {
 
 #[derive(Debug, Args)]
 pub(crate) struct LabReport {
-    /// The history, in JSON
+    /// History file in JSON, as written by --history
     #[arg(value_name = "FILE.json")]
     pub(crate) file: PathBuf,
-    /// Write the page here, - for standard output; else beside the history, as .html
+    /// Write the report to this file, or to standard output with `-` [default: the history file's path, with the
+    /// extension .html]
     #[arg(long, value_name = "FILE.html|-")]
     pub(crate) out: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LabSim {
-    /// Fixes everything that happens: the same seed gives the same run
+    /// Seed for the whole simulation. The same seed always produces the same run
     #[arg(long, value_name = "N", required_unless_present = "seeds")]
     pub(crate) seed: Option<u64>,
-    /// Run so many seeds from --seed on (or from 1), each in a process of its own, on all cores
+    /// Run COUNT consecutive seeds starting at --seed (or at 1), in parallel on all cores, with one process per seed
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["trace", "history", "report"])]
     pub(crate) seeds: Option<NonZeroU64>,
-    /// What is to happen, and where: a file such as those of cluster-config/experiments
+    /// Scenario file that sets the topology, workload and faults, such as those in cluster-config/experiments
     #[arg(long, conflicts_with_all = ["regions", "nodes"], value_name = "FILE")]
     pub(crate) scenario: Option<PathBuf>,
-    /// How long faults come and go, in simulated minutes; 1 unless the scenario says otherwise
+    /// Duration of the fault phase, in simulated minutes [default: the scenario's value, or 1]
     #[arg(long, value_parser = minutes, value_name = "M")]
     pub(crate) minutes: Option<f64>,
-    /// How many Regions: 3, 2 with families of multi-Region keys too, or 1 alone
+    /// Number of Regions, 3 by default. With 2 or 3 Regions, the workload includes multi-Region keys
     #[arg(long, value_parser = regions, value_name = "1-3")]
     pub(crate) regions: Option<usize>,
-    /// How many nodes each Region has: 3 unless named
+    /// Number of nodes in each Region, 3 by default
     #[arg(long, value_parser = nodes, value_name = "1-5")]
     pub(crate) nodes: Option<NodeId>,
-    /// Write the trace here; - for standard output
+    /// Write the simulation's trace to this file, or to standard output with `-`
     #[arg(long, value_name = "FILE|-")]
     pub(crate) trace: Option<PathBuf>,
-    /// Let only these faults of the seed's plan come, by number; or none
+    /// Inject only the faults with these numbers from the seed's fault plan, or no faults with `none`
     #[arg(long, value_parser = faults, conflicts_with = "seeds", value_name = "N,N,...|none")]
     pub(crate) faults: Option<BTreeSet<usize>>,
-    /// If the run fails, find the few faults of its plan that it takes
+    /// If the run fails, shrink its fault plan to a small set of faults that still reproduces the failure
     #[arg(long, conflicts_with_all = ["seeds", "trace", "history", "report"])]
     pub(crate) shorten: bool,
     #[command(flatten)]
     pub(crate) outputs: LabOutputs,
-    /// Print each seed's verdict as a line of JSON, and of many seeds what all came to as another
+    /// Print each seed's verdict as one line of JSON. With --seeds, also print a summary line
     #[arg(long)]
     pub(crate) json: bool,
-    /// Of many seeds, print the table of faults as Markdown
+    /// With --seeds, print the table of faults as Markdown
     #[arg(long, requires = "seeds", conflicts_with = "json")]
     pub(crate) markdown: bool,
 }
@@ -133,7 +149,7 @@ fn minutes(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(minutes) if minutes > 0.0 && minutes <= MINUTES_MAX => Ok(minutes),
         _ => Err(format!(
-            "a number of minutes is greater than 0 and at most {MINUTES_MAX}"
+            "expected a number of minutes greater than 0 and at most {MINUTES_MAX}"
         )),
     }
 }
@@ -141,14 +157,14 @@ fn minutes(text: &str) -> Result<f64, String> {
 fn regions(text: &str) -> Result<usize, String> {
     match text.parse() {
         Ok(regions @ 1..=REGIONS_MAX) => Ok(regions),
-        _ => Err(format!("a simulation has 1 to {REGIONS_MAX} Regions")),
+        _ => Err(format!("expected 1 to {REGIONS_MAX} Regions")),
     }
 }
 
 fn nodes(text: &str) -> Result<NodeId, String> {
     match text.parse() {
         Ok(nodes @ 1..=NODES_MAX) => Ok(nodes),
-        _ => Err(format!("a Region has 1 to {NODES_MAX} nodes")),
+        _ => Err(format!("expected 1 to {NODES_MAX} nodes")),
     }
 }
 
@@ -158,7 +174,7 @@ fn faults(text: &str) -> Result<BTreeSet<usize>, String> {
     }
     let numbers = text.split(',').map(|number| number.parse());
     let numbers: Result<_, std::num::ParseIntError> = numbers.collect();
-    numbers.map_err(|_| "faults are named by their numbers, such as 0,3,7; or none".to_owned())
+    numbers.map_err(|_| "expected fault numbers, such as 0,3,7, or none".to_owned())
 }
 
 impl From<&LabOutputs> for Outputs {

@@ -8,31 +8,35 @@ use super::Place;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Policy {
-    /// Tell whether somebody may do something, and which statements or grants decide that
+    /// Show whether a principal may call an operation, and which policy statements or grants decide that
     ///
-    /// The operation itself is asked, against the policies, identities and grants that a running cluster has, and stops
-    /// before it does anything. What the question leaves open is as in the smallest request that the operation takes.
+    /// The command runs the operation's real authorization check against the policies, identities and grants of a
+    /// running cluster, without executing the operation. Parameters that you omit take the values of the smallest valid
+    /// request.
+    #[command(after_help = "Examples:
+  # Check whether a user may decrypt with a key, given an encryption context
+  keyrum policy explain 111122223333:user/ada Decrypt alias/app --region us-east-1 --encryption-context tenant=a")]
     Explain(Explain),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Explain {
-    /// Who asks: 111122223333, 111122223333:user/ada, 111122223333:role/ops, or an ARN
+    /// Caller to check: 111122223333, 111122223333:user/ada, 111122223333:role/ops or an ARN
     pub(crate) principal: String,
-    /// What for, such as Encrypt
+    /// KMS operation to check, such as Encrypt
     pub(crate) operation: String,
-    /// Which key: an id, an ARN or an alias
+    /// Key to check, given by ID, ARN or alias
     pub(crate) key: Option<String>,
-    /// In which Region [default: the key's, AWS_REGION, or the only one]
+    /// Region to check in [default: the Region of the key ARN, or $AWS_REGION, or the cluster's only Region]
     #[arg(long, value_name = "NAME")]
     pub(crate) region: Option<Region>,
-    /// A pair of the encryption context; may be there more than once
+    /// Key-value pair of the encryption context. May be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     pub(crate) encryption_context: Vec<(String, String)>,
-    /// A value of a condition key, such as aws:SourceIp=192.0.2.1; several values of one key: once for each
+    /// Value of a condition key, such as aws:SourceIp=192.0.2.1. Repeat the flag to give a key several values
     #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
     pub(crate) condition: Vec<(String, String)>,
-    /// Members of the request as JSON, such as '{"GrantTokens": ["..."]}'
+    /// Additional request parameters as a JSON object, such as '{"GrantTokens": ["..."]}'
     #[arg(long, value_name = "JSON", value_parser = object)]
     pub(crate) request: Option<Map<String, Value>>,
     #[command(flatten)]
@@ -43,9 +47,9 @@ pub(crate) struct Explain {
 }
 
 fn pair(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("it must be KEY=VALUE")?;
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
     match key {
-        "" => Err("the key is missing before the =".to_owned()),
+        "" => Err("expected KEY=VALUE, but the key is empty".to_owned()),
         key => Ok((key.to_owned(), value.to_owned())),
     }
 }
@@ -53,7 +57,7 @@ fn pair(text: &str) -> Result<(String, String), String> {
 fn object(text: &str) -> Result<Map<String, Value>, String> {
     match serde_json::from_str(text) {
         Ok(Value::Object(members)) => Ok(members),
-        Ok(_) => Err("it must be an object, such as {\"KeySpec\": \"AES_256\"}".to_owned()),
+        Ok(_) => Err("expected a JSON object, such as {\"KeySpec\": \"AES_256\"}".to_owned()),
         Err(error) => Err(error.to_string()),
     }
 }

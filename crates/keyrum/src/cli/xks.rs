@@ -20,65 +20,66 @@ pub(crate) struct XksProxy {
 
 #[derive(Debug, Args)]
 pub(crate) struct XksRun {
-    /// Folder for keys, the certificate and the credential. What is there already is used, so put your own there:
-    /// certificate.pem with certificate-key.pem, credential.json
+    /// Directory for the proxy's keys, certificate and credential. Existing files are reused, so you can supply your
+    /// own certificate.pem, certificate-key.pem and credential.json
     #[arg(long, default_value = DATA, value_name = "DIR")]
     pub(crate) data: PathBuf,
-    /// Port; 0 takes a free one
+    /// Port to listen on; 0 picks a free port
     #[arg(long, default_value_t = 8443)]
     pub(crate) port: u16,
     /// Address to listen on
     #[arg(long, default_value = "127.0.0.1")]
     pub(crate) bind: IpAddr,
-    /// The proxy's name, for which its certificate is made
+    /// Host name for the proxy's generated certificate
     #[arg(long, default_value = "xks.keyrum.internal", value_name = "NAME")]
     pub(crate) host: String,
     /// URI path of the key store
     #[arg(long, default_value = "/kms/xks/v1", value_parser = uri_path, value_name = "PATH")]
     pub(crate) path: String,
-    /// Make keys with these names, too
+    /// Also create external keys with these names
     #[arg(long, value_delimiter = ',', value_name = "NAME,...")]
     pub(crate) keys: Vec<String>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum XksVerb {
-    /// Have a proxy do things wrong, running or not; without flags, let it do all right again
+    /// Set the faults of a running or stopped mock proxy. Without fault flags, clear all of its faults
     Fault(XksFault),
-    /// Give an external key new material; it still opens what the former has encrypted
+    /// Rotate the material of an external key. The key can still decrypt older ciphertexts
     Rotate(XksRotate),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct XksFault {
-    /// The proxy's folder
+    /// Data directory of the proxy
     #[arg(long, default_value = DATA, value_name = "DIR")]
     pub(crate) data: PathBuf,
-    /// Answer so much later, such as 300ms; a KMS waits for 250
+    /// Delay every response by this duration, such as 300ms. KMS times out after 250ms
     #[arg(long, value_parser = humantime::parse_duration, value_name = "DURATION")]
     pub(crate) delay: Option<Duration>,
-    /// End each connection as soon as something is asked
+    /// Close each connection as soon as a request arrives
     #[arg(long)]
     pub(crate) hang_up: bool,
-    /// Answer something else: garbage, wrong-integrity-value, or an error by its name, such as ThrottlingException
+    /// Return a wrong response: garbage, wrong-integrity-value, or an error name such as ThrottlingException
     #[arg(long, value_name = "WHAT")]
     pub(crate) answer: Option<WrongAnswer>,
-    /// Have so many key managers not answer: a proxy has one, a cluster of HSMs two
+    /// Number of external key managers that do not respond. A mock proxy has one key manager, and a mock HSM cluster
+    /// has two
     #[arg(long, default_value_t = 0, value_name = "COUNT")]
     pub(crate) down: usize,
-    /// Do not find these keys
+    /// Report these keys as not found
     #[arg(long, value_delimiter = ',', value_name = "NAME,...")]
     pub(crate) forget: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct XksRotate {
-    /// The key's name
+    /// Name of the external key
     pub(crate) key: String,
-    /// The proxy's folder
+    /// Data directory of the proxy
     #[arg(long, default_value = DATA, value_name = "DIR")]
     pub(crate) data: PathBuf,
-    /// Forget the former material: what it has encrypted is lost
+    /// Discard the previous material, so that older ciphertexts can no longer be decrypted
     #[arg(long)]
     pub(crate) lose_former: bool,
 }
@@ -93,10 +94,10 @@ pub(crate) enum Hsm {
 
 #[derive(Debug, Args)]
 pub(crate) struct HsmModule {
-    /// The module's library
+    /// Path of the PKCS#11 library
     #[arg(long)]
     pub(crate) library: PathBuf,
-    /// The token's label
+    /// Label of the token
     #[arg(long)]
     pub(crate) token: String,
 }
@@ -110,6 +111,8 @@ fn uri_path(text: &str) -> Result<String, String> {
         Some(prefix) if prefix.starts_with('/') && prefix.bytes().all(is_plain) => {
             Ok(text.to_owned())
         }
-        _ => Err("it must end in /kms/xks/v1, such as /example/kms/xks/v1".to_owned()),
+        _ => {
+            Err("expected a path that ends in /kms/xks/v1, such as /example/kms/xks/v1".to_owned())
+        }
     }
 }

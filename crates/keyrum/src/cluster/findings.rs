@@ -15,10 +15,10 @@ use crate::certs;
 /// What waits for another Region, in words.
 fn waiting(region: &Region, channel: &ChannelStatus) -> String {
     let (to, waiting) = (&channel.to, channel.waiting);
-    let mut text = format!("{region} -> {to}: {waiting} waiting");
+    let mut text = format!("{region} -> {to}: {waiting} waiting for delivery");
     if let Some(ms) = channel.oldest_ms {
         let age = humantime::format_duration(Duration::from_secs(ms / 1000));
-        text.push_str(&format!(", the oldest for {age}"));
+        text.push_str(&format!(", the oldest message for {age}"));
     }
     if let Some(error) = &channel.last_error {
         text.push_str(&format!(": {error}"));
@@ -74,7 +74,7 @@ pub(super) fn findings(lines: &[NodeReport], now: UnixMillis) -> String {
             }
         }
         let Some(leader) = leader else {
-            text.push_str(&format!("{region}: no node answers\n"));
+            text.push_str(&format!("{region}: no node responds\n"));
             continue;
         };
         // Nobody knows who votes before there is a leader.
@@ -90,12 +90,12 @@ pub(super) fn findings(lines: &[NodeReport], now: UnixMillis) -> String {
             });
             text.push_str(&match has_left {
                 true => format!(
-                    "{node}: has left its Region's group; `keyrum cluster remove {node}` takes it out of the \
-                     cluster\n"
+                    "{node}: has left its Region's Raft group; run `keyrum cluster remove {node}` to remove it from \
+                     the cluster\n"
                 ),
                 false => format!(
-                    "{node}: has no vote in its Region's group; `keyrum cluster add {node}` finishes its \
-                     addition, `keyrum cluster remove {node}` takes it out\n"
+                    "{node}: is not a voter in its Region's Raft group; run `keyrum cluster add {node}` to finish \
+                     adding it, or `keyrum cluster remove {node}` to remove it\n"
                 ),
             });
         }

@@ -16,7 +16,7 @@ use crate::{Failure, watch};
 const COLUMNS: usize = 80;
 
 const HEADINGS: [&str; 8] = [
-    "NODE", "ROLE", "TERM", "APPLIED", "BEHIND", "PER S", "PENDING", "KEYS",
+    "NODE", "ROLE", "TERM", "APPLIED", "BEHIND", "APPLY/S", "PENDING", "KEYS",
 ];
 
 /// Shows the cluster until an interrupt, or until the output is closed.

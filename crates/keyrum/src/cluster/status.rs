@@ -24,8 +24,8 @@ pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> 
         if matches!(&controller, Controller::Local(local) if !local.directory.join("cluster.json").exists())
         {
             findings.push_str(
-                "cluster.json is gone: the cluster writes it again within a second, or its output says why it \
-                 cannot, and it does not stop before\n",
+                "cluster.json is missing from the data directory. The running cluster rewrites it within a second, \
+                 or prints why it cannot. The cluster rejects stop requests until the file is restored\n",
             );
         }
         output::print(&format!("{}{findings}", table(&lines)))?;

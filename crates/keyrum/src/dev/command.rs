@@ -34,8 +34,8 @@ pub(super) async fn run(
         Err(error) => {
             let name = command[0].to_string_lossy();
             let (code, why) = match error.kind() {
-                io::ErrorKind::NotFound => (NOT_FOUND, "there is no such command".to_owned()),
-                _ => (NOT_RUN, format!("it cannot be run: {error}")),
+                io::ErrorKind::NotFound => (NOT_FOUND, "command not found".to_owned()),
+                _ => (NOT_RUN, format!("cannot run the command: {error}")),
             };
             output::remark(&format!("keyrum: {name}: {why}"));
             return Ok(ExitCode::from(code));

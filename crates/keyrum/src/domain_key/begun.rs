@@ -51,7 +51,7 @@ impl Begun {
         self.versions.insert(region.clone(), version);
         let text = serde_json::to_vec(self).expect("the note is plain data");
         if let Err(error) = files::replace(&self.file, &text) {
-            tracing::debug!(%error, "a rotation was not noted");
+            tracing::debug!(%error, "cannot record the progress of a domain key rotation");
         }
     }
 

@@ -46,8 +46,8 @@ pub(crate) async fn declare_first(node: Admin, file: PathBuf) {
             Err(error) => {
                 if alone_since.get_or_insert_with(Instant::now).elapsed() > OTHERS_WAIT {
                     return output::remark(&format!(
-                        "keyrum: nobody may call yet, since nobody is declared: {error}. `keyrum identity apply FILE` \
-                         declares who may, on any machine of the cluster"
+                        "keyrum: all API requests are rejected, because no identities are declared yet: {error}. \
+                         Run `keyrum identity apply FILE` on any machine of the cluster to declare them"
                     ));
                 }
             }

@@ -11,49 +11,61 @@ pub(super) enum Trouble {
     #[error("nothing was changed: there is no Region {region} in {}", folder.display())]
     NoSuchRegion { region: Region, folder: PathBuf },
     #[error(
-        "nothing was changed: name the Region to back up with --region; there are {}",
+        "nothing was changed: choose the Region to back up with --region; the cluster has {}",
         super::list(have)
     )]
     WhichRegion { have: Vec<Region> },
-    #[error("nothing was changed: {} is of {found}, not of {asked}", from.display())]
+    #[error("nothing was changed: {} is a backup of {found}, not of \
+             {asked}; check --from and --region", from.display())]
     OtherRegion {
         from: PathBuf,
         found: Region,
         asked: Region,
     },
-    #[error("nothing was changed: {} is of another cluster: its Region key is not the one that cluster.json names for {region}", from.display())]
+    #[error("nothing was changed: {} is a backup of another cluster: its Region key differs from the one that \
+             cluster.json records for {region}; check --from and --data", from.display())]
     OtherCluster { from: PathBuf, region: Region },
-    #[error("nothing was changed: {} has the domain key {found}, and the data of {region} was sealed under {expected}", from.display())]
+    #[error("nothing was changed: {} contains the domain key {found}, but the data of {region} is encrypted under \
+             {expected}; use a backup of that domain key", from.display())]
     OtherData {
         from: PathBuf,
         region: Region,
         found: Fingerprint,
         expected: Fingerprint,
     },
-    #[error("nothing was changed: {} lacks version {version} of the domain key, under which the keys of {region} are sealed, so a backup of it would open none of them. Where the Region runs, `keyrum domain-key backup --running` takes the keys from the memory of its nodes; else an earlier backup may have that version", file.display())]
+    #[error("nothing was changed: {} lacks version {version} of the domain key, which encrypts the keys of \
+             {region}, so a backup of this file could not decrypt them. If the Region is running, use `keyrum \
+             domain-key backup --running` to fetch the domain key from the nodes' memory. Otherwise, look for the \
+             version in an earlier backup", file.display())]
     Lacks {
         region: Region,
         file: PathBuf,
         version: u32,
     },
-    #[error("nothing was changed: no node of {region} answers; `keyrum cluster status` shows them")]
+    #[error(
+        "nothing was changed: no node of {region} responds; check the nodes with `keyrum cluster status`"
+    )]
     NobodyAnswers { region: Region },
     #[error(
-        "nothing was changed: no node of {region} that answers has version {version} of the domain key, under which the keys are sealed, so a backup would open none of them; an earlier backup may have it"
+        "nothing was changed: no reachable node of {region} has version {version} of the domain key, which encrypts \
+         the Region's keys, so a backup could not decrypt them; look for the version in an earlier backup"
     )]
     NobodyHas { region: Region, version: u32 },
-    #[error("nothing was changed: {}: {cause}", file.display())]
+    #[error("nothing was changed: cannot write the share {}: {cause}", file.display())]
     Share {
         file: PathBuf,
         cause: std::io::Error,
     },
     #[error(
-        "nothing was changed: there is a share in {} already, of an earlier lock or backup, which may need it. Name another folder with --out and, if other Regions are locked by now, `--region {region}`; an old share is worthless once nothing that it opens is left",
+        "nothing was changed: the share {} already exists, and an earlier lock or backup may still need it. Choose \
+         another directory with --out, and add `--region {region}` if other Regions are already locked. You can \
+         delete an old share once no file that it unlocks remains",
         file.display()
     )]
     OldShare { file: PathBuf, region: Region },
     #[error(
-        "nothing was changed: {} is there, and is not what the backup has: it holds another Region's key, or another cluster's. Move it away, to where it belongs if it is another Region's, and restore again",
+        "nothing was changed: {} does not match the backup, because it holds the key of another Region or cluster. \
+         Move it away (to its own Region's directory, if it has one), and restore again",
         file.display()
     )]
     Other { file: PathBuf },

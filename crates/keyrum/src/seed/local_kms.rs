@@ -160,7 +160,8 @@ pub(super) fn entries(text: &str) -> Result<Vec<Entry>, Problem> {
             target_key_id,
         } = alias.value;
         let Some(&at) = places.get(&target_key_id) else {
-            let problem = format!("{alias_name}: no key {target_key_id} is in the file");
+            let problem =
+                format!("{alias_name}: the target key {target_key_id} is not in the file");
             return Err(Problem(line, problem));
         };
         entries[at].aliases.push(alias_name);

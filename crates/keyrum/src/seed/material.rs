@@ -29,7 +29,7 @@ pub(super) fn of_kinds(
     };
     kinds.iter().find_map(of).ok_or_else(|| {
         let names: Vec<_> = kinds.iter().map(|spec| spec.name()).collect();
-        format!("is no material of a {} key", names.join(" or "))
+        format!("is not valid material for a {} key", names.join(" or "))
     })
 }
 
@@ -43,9 +43,8 @@ fn bytes(given: &Given) -> Result<Zeroizing<Vec<u8>>, String> {
         }
         Given::Pem(text) => {
             let text = text::decode_pem(text.as_bytes()).map(Zeroizing::new);
-            let text = text.map_err(|error| format!("is no PEM: its {error}"))?;
-            pem(&text)
-                .ok_or_else(|| "is no private key in PEM, or is one with a password".to_owned())
+            let text = text.map_err(|error| format!("is not valid PEM: its {error}"))?;
+            pem(&text).ok_or_else(|| "is not an unencrypted private key in PEM format".to_owned())
         }
     }
 }

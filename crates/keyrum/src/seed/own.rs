@@ -70,7 +70,7 @@ fn entry(key: Spanned<Key>) -> Result<Entry, Problem> {
         _ => Err(Problem(
             line,
             format!(
-                "key {}: each `material` has one of `hex`, `base64` and `pem`",
+                "key {}: each `material` entry must have exactly one of `hex`, `base64` and `pem`",
                 key.id
             ),
         )),

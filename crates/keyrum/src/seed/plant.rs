@@ -108,14 +108,17 @@ impl Seeds {
         let count = |parts: &mut dyn Iterator<Item = &Part<'_>>| {
             parts.map(|part| part.seeds.len()).sum::<usize>()
         };
-        let progress = Progress::new(count(&mut own.iter()), format!("keys of {file} are there"));
+        let progress = Progress::new(
+            count(&mut own.iter()),
+            format!("keys in {file} created or found"),
+        );
         let mut made = 0;
         for part in &own {
             let seeding = nodes[part.region].seed(&part.seeds, || progress.step());
             let seeded = progress.during(seeding).await;
             made += seeded.map_err(|error| not_made(part.problem(error)))?;
         }
-        let words = format!("keys of {file} have their replicas");
+        let words = format!("keys in {file} replicated");
         let progress = Progress::new(count(&mut all()), words);
         for part in all() {
             let replicating = nodes[part.region].seed_replicas(&part.seeds, || progress.step());
@@ -182,7 +185,7 @@ impl Seeds {
         let is_there = |key: &&Seeded| key.seed.is_in(&states[&key.seed.region]);
         let there = self.keys.iter().filter(is_there).count();
         let mut text = format!(
-            "keyrum: of the keys of {}, {made} were made and {} were there\n",
+            "keyrum: keys in {}: {made} created, {} already existed\n",
             self.file.display(),
             there.saturating_sub(made)
         );

@@ -204,7 +204,7 @@ fn wrong_files_are_told_apart() {
         (
             key(&format!("material: [{{hex: {secret}}}]")),
             2,
-            "no material of a SYMMETRIC_DEFAULT key",
+            "not valid material for a SYMMETRIC_DEFAULT key",
         ),
         (
             key(&format!("material: [{{hex: {secret}x}}]")),
@@ -214,7 +214,7 @@ fn wrong_files_are_told_apart() {
         (
             key(&format!("material: [{{pem: {secret}}}]")),
             2,
-            "no private key in PEM",
+            "not an unencrypted private key in PEM",
         ),
         (
             key(&format!("material: [{{hex: {secret}, pem: x}}]")),
@@ -224,51 +224,59 @@ fn wrong_files_are_told_apart() {
         (
             key("region: mars-north-1"),
             2,
-            "names mars-north-1, which is not among --regions",
+            "names mars-north-1, which is not listed in --regions",
         ),
         (key("account: me"), 2, "must have 12 digits"),
         (key("spec: RSA_1024"), 2, "cannot be RSA_1024"),
-        (key("spec: RSA_2048"), 2, "`usage` is needed"),
+        (key("spec: RSA_2048"), 2, "`usage` is required"),
         (
             key("usage: SIGN_VERIFY"),
             2,
-            "cannot be SIGN_VERIFY of a SYMMETRIC_DEFAULT key",
+            "cannot be SIGN_VERIFY for a SYMMETRIC_DEFAULT key",
         ),
         (
             key("origin: AWS_CLOUDHSM"),
             2,
             "must be AWS_KMS or EXTERNAL",
         ),
-        (key("aliases: [a]"), 2, "`aliases` has a"),
-        (key("aliases: [alias/aws/s3]"), 2, "which is AWS's"),
+        (
+            key("aliases: [a]"),
+            2,
+            "`aliases` contains the invalid alias a",
+        ),
+        (
+            key("aliases: [alias/aws/s3]"),
+            2,
+            "which is reserved for AWS",
+        ),
         (key("replicas: [eu-west-1]"), 2, "begins with mrk-"),
         (key("rotation: {days: 7}"), 2, "90 to 2560 days"),
         (
             key("rotation: {next: soon}"),
             2,
-            "has soon, which is no date",
+            "contains the invalid date soon",
         ),
         (
             key("spec: HMAC_256\n    rotation: {days: 90}"),
             2,
-            "`rotation` is for",
+            "`rotation` applies only to",
         ),
         (
             format!("keys:\n  - id: {}\n", AES.to_uppercase()),
             2,
-            "a UUID in lower case",
+            "a lowercase UUID",
         ),
         (
             format!("keys:\n  - id: {AES}\n  - id: {AES}\n"),
             3,
-            "described twice",
+            "defined twice",
         ),
         (
             format!(
                 "keys:\n  - id: {AES}\n    aliases: [alias/a]\n  - id: {ECC}\n    aliases: [alias/a]\n"
             ),
             4,
-            "names two keys",
+            "is assigned to two keys",
         ),
         (
             "keys:\n  - description: x\n".to_owned(),
@@ -279,12 +287,12 @@ fn wrong_files_are_told_apart() {
         (
             format!("keys: []\nKeys: []\nx: {secret}"),
             1,
-            "belong to two forms",
+            "mixes Keyrum's format",
         ),
         (
             "Aliases:\n  - AliasName: alias/x\n    TargetKeyId: y\n".to_owned(),
             2,
-            "no key y is in the file",
+            "the target key y is not in the file",
         ),
         (
             format!("Keys:\n  - KeyId: {AES}\n    Metadata:\n      KeySpec: HMAC_256\n"),
@@ -296,7 +304,7 @@ fn wrong_files_are_told_apart() {
                 "Keys:\n  Symmetric:\n    Aes:\n      - Metadata:\n          KeyId: {AES}\n        BackingKeys: [{secret}]\n"
             ),
             4,
-            "no material of a SYMMETRIC_DEFAULT key",
+            "not valid material for a SYMMETRIC_DEFAULT key",
         ),
         (
             format!("Keys:\n  Symmetric:\n    Aes:\n      - BackingKeys: [{secret}]\n"),
