@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
-"""Keeps a data key so that not every record asks KMS, and goes on with it after its KMS key was disabled.
+"""Shows a caching bug: during an outage, a cached data key stays in use after its KMS key was disabled.
+
+The first command fails because of the bug. The second command runs the fixed cache.
 
     keyrum lab run cluster-config/experiments/silent-region.toml -- python3 examples/data_key_cache.py
     keyrum lab run cluster-config/experiments/silent-region.toml -- python3 examples/data_key_cache.py --repaired
@@ -12,11 +14,11 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-AGE_MAX = 2  # Seconds that a data key is used before KMS is asked again.
+AGE_MAX = 2  # How many seconds a data key may be cached before a new one is requested.
 
 
 class Cache:
-    """The mistake: when KMS does not answer, the old data key is better than none."""
+    """The bug: when KMS does not respond, this cache keeps returning the expired data key."""
 
     def __init__(self, key):
         once = Config(connect_timeout=1, read_timeout=1, retries={"total_max_attempts": 1})
@@ -24,7 +26,7 @@ class Cache:
         self.data_key, self.since, self.was_silent = None, 0, False
 
     def get(self):
-        """A data key; None if there is none that may be used."""
+        """Returns a data key, or None if no usable data key is available."""
         if self.data_key is None or time.monotonic() - self.since > AGE_MAX:
             try:
                 self.data_key = self.kms.generate_data_key(KeyId=self.key, KeySpec="AES_256")["Plaintext"]
@@ -41,7 +43,7 @@ class Cache:
 
 
 class Repaired(Cache):
-    """Who does not know whether a key may be used does not use it."""
+    """The fix: when KMS does not respond, this cache discards the expired data key."""
 
     def without_answer(self):
         return None
@@ -56,16 +58,16 @@ def main():
         cache.get()
         kms.disable_key(KeyId=key)
         disabled = time.monotonic()
-        # Records are written until no data key is left, or one was used that no cache may have any more.
+        # Simulate encrypting records until the cache is empty. Fail if the cache returns an expired data key.
         while cache.get() is not None:
             late = time.monotonic() - disabled
             if late > AGE_MAX + 0.5:
-                sys.exit(f"a record was encrypted {late:.1f} s after its key was disabled; {AGE_MAX} s were allowed")
+                sys.exit(f"a record was encrypted {late:.1f} s after its key was disabled; the limit is {AGE_MAX} s")
             time.sleep(0.05)
         if cache.was_silent:
-            print(f"KMS was silent, and no record was encrypted {AGE_MAX} s after its key was disabled")
+            print(f"KMS did not respond, and the cache stopped using the disabled key within {AGE_MAX} s")
             return
-    sys.exit("KMS was never silent, so nothing is shown; run it again")
+    sys.exit("no KMS outage occurred during this run, so nothing was tested; run it again")
 
 
 if __name__ == "__main__":

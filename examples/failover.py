@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
-"""Decrypts in another Region when its own is silent, and names the key by an ARN that is not known there.
+"""Shows a failover bug: the application falls back to a second Region, but uses the first Region's key ARN.
+
+The first command fails because of the bug. The second command runs the fixed failover.
 
     keyrum lab run cluster-config/experiments/silent-region.toml -- python3 examples/failover.py
     keyrum lab run cluster-config/experiments/silent-region.toml -- python3 examples/failover.py --repaired
@@ -21,12 +23,12 @@ def client(region, attempts=1):
 
 
 def elsewhere(arn):
-    """The mistake: a key's ARN names its Region, and the replica has one of its own."""
+    """The bug: returns the primary key's ARN, although the replica key has a different ARN."""
     return arn
 
 
 def elsewhere_repaired(arn):
-    """All of a multi-Region key but the Region is the same everywhere."""
+    """The fix: returns the replica key's ARN, which differs from the primary key's ARN only in the Region."""
     return arn.replace(f":{HOME}:", f":{OTHER}:")
 
 
@@ -41,18 +43,18 @@ def main():
     until = time.monotonic() + 20
     while True:
         if time.monotonic() > until:
-            sys.exit(f"{HOME} was never silent, so nothing is shown; run it again")
+            sys.exit("no KMS outage occurred during this run, so nothing was tested; run it again")
         try:
             home.decrypt(KeyId=arn, CiphertextBlob=sealed)
             time.sleep(0.1)
         except (BotoCoreError, ClientError) as error:
-            print(f"{HOME} is silent: {error}")
+            print(f"{HOME} is not responding: {error}")
             break
     try:
         client(OTHER, attempts=9).decrypt(KeyId=name_there(arn), CiphertextBlob=sealed)
     except ClientError as error:
-        sys.exit(f"{OTHER} is there, and does not help: {error}")
-    print(f"{OTHER} has decrypted it")
+        sys.exit(f"failover to {OTHER} failed: {error}")
+    print(f"{OTHER} decrypted the ciphertext")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-// Asks Porcupine whether a history of the lab is linearizable, register by register.
+// Checks a history from the Keyrum lab for linearizability with Porcupine, one register at a time.
 //
 //	keyrum lab sim --seed 1 --regions 1 --history run.jsonl
 //	go mod init judge && go get github.com/anishathalye/porcupine && go run porcupine.go run.jsonl
@@ -14,17 +14,17 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// A line of the history.
+// line is one operation in the history file.
 type line struct {
 	Object      string
 	Client      int
 	Call        int64
-	Return      *int64 // nil: nobody knows whether it was done, or when
+	Return      *int64 // nil if the outcome is unknown
 	Write, Weak bool   // weak reads may be stale
 	Value       *string
 }
 
-// What a register holds. Most are older than the history, so the first read tells.
+// register is the state of one object. Most objects predate the history, so the first read sets the initial value.
 type register struct {
 	known, there bool
 	value        string
@@ -64,7 +64,7 @@ func main() {
 	for object, operations := range registers {
 		if !porcupine.CheckOperations(model, operations) {
 			refused++
-			fmt.Println("no order explains", object)
+			fmt.Println("not linearizable:", object)
 		}
 	}
 	fmt.Printf("%d of %d registers are linearizable\n", len(registers)-refused, len(registers))

@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
-"""Makes one key, and may leave two: a call that timed out is made again, though it may have been done.
+"""Shows a retry bug: retrying a CreateKey request that timed out can create duplicate keys.
+
+The first command fails because of the bug. The second command runs the fixed retry logic.
 
     keyrum lab run cluster-config/experiments/silent-region.toml -- python3 examples/retry.py
     keyrum lab run cluster-config/experiments/silent-region.toml -- python3 examples/retry.py --repaired
@@ -13,7 +15,7 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-LATE = 6  # An attempt without an answer may be done so many seconds later still.
+LATE = 6  # A request that timed out can still take effect up to this many seconds later.
 
 
 def client(attempts):
@@ -22,14 +24,14 @@ def client(attempts):
 
 
 def make_key(order):
-    """The mistake: the SDK repeats CreateKey when no answer comes, and each attempt may make a key."""
+    """The bug: the SDK retries CreateKey after each timeout, and every attempt can create a key."""
     key = client(attempts=9).create_key(Tags=[order])["KeyMetadata"]["KeyId"]
     time.sleep(LATE)
     return key
 
 
 def make_key_repaired(order):
-    """One attempt at a time. All carry the same tag, and of the keys that have it the oldest counts."""
+    """The fix: tags every attempt, keeps the oldest key with the tag, and schedules duplicates for deletion."""
     kms = client(attempts=1)
     deadline = None
     while True:
@@ -47,7 +49,7 @@ def make_key_repaired(order):
 
 
 def keys_of(kms, order):
-    """The usable keys with a tag, the oldest first."""
+    """Returns the IDs of the enabled keys that have the given tag, oldest first."""
     found = []
     for page in kms.get_paginator("list_keys").paginate():
         for key in page["Keys"]:
@@ -58,12 +60,12 @@ def keys_of(kms, order):
 
 
 def wait_until_silent():
-    """Returns once the Region has left two questions in a row without an answer."""
+    """Waits until two consecutive requests to the Region have failed."""
     kms, silent = client(attempts=1), 0
     until = time.monotonic() + 20
     while silent < 2:
         if time.monotonic() > until:
-            sys.exit("KMS was never silent, so nothing is shown; run it again")
+            sys.exit("no KMS outage occurred during this run, so nothing was tested; run it again")
         try:
             kms.list_keys()
             silent = 0
@@ -78,8 +80,8 @@ def main():
     key = (make_key_repaired if "--repaired" in sys.argv else make_key)(order)
     found = keys_of(client(attempts=9), order)
     if found != [key]:
-        sys.exit(f"one key was asked for, and there are {len(found)}: {', '.join(found)}")
-    print(f"there is one key: {key}")
+        sys.exit(f"expected one key, but found {len(found)}: {', '.join(found)}")
+    print(f"exactly one key was created: {key}")
 
 
 if __name__ == "__main__":

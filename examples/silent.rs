@@ -1,5 +1,5 @@
-//! Three programs that a silent Region shows to be wrong, each beside its repair: the same as `data_key_cache.py`,
-//! `failover.py` and `retry.py`.
+//! Three client bugs that appear only while a Region is not responding. `--repaired` runs the fixed version of each.
+//! These are the Rust equivalents of `data_key_cache.py`, `failover.py` and `retry.py`.
 //!
 //! ```sh
 //! cargo build --package keyrum-tests --example silent
@@ -21,15 +21,15 @@ use tokio::time::{Instant, sleep};
 const HOME: &str = "us-east-1";
 const OTHER: &str = "eu-west-1";
 
-/// How long a data key is used before KMS is asked again.
+/// How long a data key may be cached before a new one is requested.
 const AGE_MAX: Duration = Duration::from_secs(2);
 
-/// An attempt without an answer may be done so much later still.
+/// A request that timed out can still take effect up to this much later.
 const LATE: Duration = Duration::from_secs(6);
 
 type Shown = Result<String, String>;
 
-/// A client whose every attempt may take a second; a patient one waits for its answer.
+/// Returns a client whose attempts time out after one second, or after a minute if `patient` is set.
 fn client(region: &'static str, attempts: u32, patient: bool) -> Client {
     let attempt = Duration::from_secs(if patient { 60 } else { 1 });
     let timeouts = TimeoutConfig::builder().operation_attempt_timeout(attempt);
@@ -46,7 +46,7 @@ fn client(region: &'static str, attempts: u32, patient: bool) -> Client {
     Client::from_conf(config.build())
 }
 
-/// Returns once a Region has left two questions in a row without an answer.
+/// Waits until two consecutive requests to the Region have failed.
 async fn silence(region: &'static str) -> Result<(), String> {
     let (kms, began, mut silent) = (client(region, 1, false), Instant::now(), 0);
     while silent < 2 {
@@ -62,11 +62,19 @@ async fn silence(region: &'static str) -> Result<(), String> {
     Ok(())
 }
 
-fn never_silent() -> String {
-    "KMS was never silent, so nothing is shown; run it again".to_owned()
+/// Formats an error followed by its causes.
+fn describe(error: &dyn std::error::Error) -> String {
+    match error.source() {
+        Some(cause) => format!("{error}: {}", describe(cause)),
+        None => error.to_string(),
+    }
 }
 
-/// Makes one key. The mistake: the SDK repeats CreateKey when no answer comes, and each attempt may make a key.
+fn never_silent() -> String {
+    "no KMS outage occurred during this run, so nothing was tested; run it again".to_owned()
+}
+
+/// Creates one key. The bug: the SDK retries CreateKey after each timeout, and every attempt can create a key.
 async fn retry(repaired: bool) -> Shown {
     let order = std::process::id().to_string();
     let order = Tag::builder().tag_key("order").tag_value(order).build();
@@ -76,22 +84,19 @@ async fn retry(repaired: bool) -> Shown {
         true => make_once(&order).await,
         false => {
             let made = client(HOME, 9, false).create_key().tags(order.clone());
-            let made = made.send().await.map_err(|error| format!("{error:?}"))?;
+            let made = made.send().await.map_err(|error| describe(&error))?;
             sleep(LATE).await;
             made.key_metadata.map(|key| key.key_id).unwrap_or_default()
         }
     };
     match keys_of(&client(HOME, 9, true), &order).await {
-        Ok(found) if found == [key] => Ok("there is one key".to_owned()),
-        Ok(found) => Err(format!(
-            "one key was asked for, and there are {}",
-            found.len()
-        )),
+        Ok(found) if found == [key] => Ok("exactly one key was created".to_owned()),
+        Ok(found) => Err(format!("expected one key, but found {}", found.len())),
         Err(error) => Err(error),
     }
 }
 
-/// One attempt at a time. All carry the same tag, and of the keys that have it the oldest counts.
+/// The fix: tags every attempt, keeps the oldest key with the tag, and schedules duplicates for deletion.
 async fn make_once(order: &Tag) -> String {
     let kms = client(HOME, 1, false);
     let mut settled = Instant::now();
@@ -102,7 +107,7 @@ async fn make_once(order: &Tag) -> String {
             Ok([first, others @ ..]) if Instant::now() > settled => {
                 for other in others {
                     let end = kms.schedule_key_deletion().key_id(other);
-                    // What is left is found in the next round.
+                    // If this request fails, the next iteration finds the duplicate again.
                     let _ = end.pending_window_in_days(7).send().await;
                 }
                 if others.is_empty() {
@@ -120,16 +125,16 @@ async fn make_once(order: &Tag) -> String {
     }
 }
 
-/// The usable keys with a tag, the oldest first.
+/// Returns the IDs of the enabled keys that have the given tag, oldest first.
 async fn keys_of(kms: &Client, order: &Tag) -> Result<Vec<String>, String> {
     let mut found = Vec::new();
     let listed = kms.list_keys().send().await;
-    for key in listed.map_err(|error| format!("{error:?}"))?.keys() {
+    for key in listed.map_err(|error| describe(&error))?.keys() {
         let id = key.key_id().unwrap_or_default();
         let told = kms.describe_key().key_id(id).send().await;
-        let told = told.map_err(|error| format!("{error:?}"))?.key_metadata;
+        let told = told.map_err(|error| describe(&error))?.key_metadata;
         let tags = kms.list_resource_tags().key_id(id).send().await;
-        let tags = tags.map_err(|error| format!("{error:?}"))?;
+        let tags = tags.map_err(|error| describe(&error))?;
         if let Some(told) = told.filter(|told| told.enabled && tags.tags().contains(order)) {
             let made = told.creation_date.map(|date| date.as_nanos());
             found.push((made, told.key_id));
@@ -139,24 +144,23 @@ async fn keys_of(kms: &Client, order: &Tag) -> Result<Vec<String>, String> {
     Ok(found.into_iter().map(|(_, id)| id).collect())
 }
 
-/// Decrypts in another Region when its own is silent. The mistake: a key's ARN names its Region, and the replica has
-/// one of its own.
+/// Decrypts in a second Region when the first does not respond. The bug: the request uses the primary key's ARN,
+/// although the replica key has a different ARN.
 async fn failover(repaired: bool) -> Shown {
     let kms = client(HOME, 1, true);
-    let told = |error: &dyn std::fmt::Debug| format!("{error:?}");
     let made = kms.create_key().multi_region(true).send().await;
     let arn = made
-        .map_err(|error| told(&error))?
+        .map_err(|error| describe(&error))?
         .key_metadata
         .and_then(|key| key.arn);
     let arn = arn.unwrap_or_default();
     let replica = kms.replicate_key().key_id(&arn).replica_region(OTHER);
-    replica.send().await.map_err(|error| told(&error))?;
+    replica.send().await.map_err(|error| describe(&error))?;
     let sealed = kms.encrypt().key_id(&arn).plaintext(Blob::new("hello"));
     let sealed = sealed
         .send()
         .await
-        .map_err(|error| told(&error))?
+        .map_err(|error| describe(&error))?
         .ciphertext_blob;
     silence(HOME).await?;
     let there = match repaired {
@@ -165,23 +169,22 @@ async fn failover(repaired: bool) -> Shown {
     };
     let opened = client(OTHER, 9, false).decrypt().key_id(there);
     match opened.set_ciphertext_blob(sealed).send().await {
-        Ok(_) => Ok(format!("{OTHER} has decrypted it")),
+        Ok(_) => Ok(format!("{OTHER} decrypted the ciphertext")),
         Err(error) => Err(format!(
-            "{OTHER} is there, and does not help: {}",
-            told(&error.code())
+            "failover to {OTHER} failed: {}",
+            error.code().unwrap_or("no response")
         )),
     }
 }
 
-/// Keeps a data key so that not every record asks KMS. The mistake: when KMS does not answer, the old one is used on.
+/// Caches a data key to save KMS requests. The bug: when KMS does not respond, the expired data key stays in use.
 async fn data_key_cache(repaired: bool) -> Shown {
     let (patient, kms) = (client(HOME, 1, true), client(HOME, 1, false));
-    let told = |error: &dyn std::fmt::Debug| format!("{error:?}");
     let made = patient
         .create_key()
         .send()
         .await
-        .map_err(|error| told(&error))?;
+        .map_err(|error| describe(&error))?;
     let key = made.key_metadata.map(|key| key.key_id).unwrap_or_default();
     let fresh = || {
         kms.generate_data_key()
@@ -191,13 +194,13 @@ async fn data_key_cache(repaired: bool) -> Shown {
     };
     for _ in 0..12 {
         let enabled = patient.enable_key().key_id(&key).send().await;
-        enabled.map_err(|error| told(&error))?;
+        enabled.map_err(|error| describe(&error))?;
         let mut data_key = fresh().await.ok().and_then(|made| made.plaintext);
         let mut since = Instant::now();
         let disabled = patient.disable_key().key_id(&key).send().await;
-        disabled.map_err(|error| told(&error))?;
+        disabled.map_err(|error| describe(&error))?;
         let disabled = Instant::now();
-        // Records are written until no data key is left, or one was used that no cache may have any more.
+        // Simulate encrypting records until the cache is empty. Fail if an expired data key is used.
         while data_key.is_some() {
             let late = disabled.elapsed();
             if late > AGE_MAX + Duration::from_millis(500) {
@@ -211,9 +214,13 @@ async fn data_key_cache(repaired: bool) -> Shown {
             }
             match fresh().await {
                 Ok(made) => (data_key, since) = (made.plaintext, Instant::now()),
-                // KMS has said no.
+                // KMS rejected the request.
                 Err(error) if error.code().is_some() => data_key = None,
-                Err(_) if repaired => return Ok("no answer, no data key".to_owned()),
+                Err(_) if repaired => {
+                    return Ok(
+                        "KMS did not respond, so the cached data key was discarded".to_owned()
+                    );
+                }
                 Err(_) => {}
             }
         }
@@ -229,7 +236,7 @@ async fn main() {
         Some("retry") => retry(repaired).await,
         Some("failover") => failover(repaired).await,
         Some("data_key_cache") => data_key_cache(repaired).await,
-        _ => Err("name one: data_key_cache, failover or retry; perhaps --repaired".to_owned()),
+        _ => Err("usage: silent data_key_cache|failover|retry [--repaired]".to_owned()),
     };
     match shown {
         Ok(words) => println!("{words}"),

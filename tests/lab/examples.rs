@@ -11,12 +11,12 @@ const SCENARIO: &str = "cluster-config/experiments/silent-region.toml";
 /// What each says when it is caught.
 const CAUGHT: [(&str, &str); 3] = [
     ("data_key_cache", "a record was encrypted"),
-    ("failover", "is there, and does not help"),
-    ("retry", "one key was asked for, and there are"),
+    ("failover", "failover to eu-west-1 failed"),
+    ("retry", "expected one key, but found"),
 ];
 
 /// What a program says that met no silence, since the machine was busy when it started.
-const NOT_SHOWN: &str = "never silent";
+const NOT_SHOWN: &str = "no KMS outage occurred";
 
 fn play(program: &[&str], repaired: bool) -> Output {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
