@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Lints, types and tests of the packages for Python and Node, with the program that KEYRUM_BIN names; and lints and
-# types of the console's page.
+# Lints, type-checks and tests the Python and Node.js packages against the binary in KEYRUM_BIN. Also lints and
+# type-checks the console's JavaScript.
 #
 # A package whose tools are absent is skipped and recorded, as tests/prerequisites does.
 set -euo pipefail
@@ -12,14 +12,14 @@ skip() {
   printf '%s\tthe %s package\t%s\n' "$1" "$2" "$3" >>"${KEYRUM_SKIPS_FILE:-/dev/stderr}"
 }
 
-# Tools leave files where they work, so that is a copy.
+# Works on a copy of the package, because the tools leave files in their working directory.
 copy() {
   mkdir -p "$tools/$1"
   find "$tools/$1" -mindepth 1 -maxdepth 1 ! -name node_modules ! -name .venv -exec rm -rf {} +
   cp -R "$1/." "$tools/$1"
 }
 
-# Installs what the tests need, once for each change of that: in the copy's folder, with a file that names it.
+# Installs the test dependencies into the copy, unless the package's manifest is unchanged since the last install.
 prepare() {
   local package=$1 names=$2 made=$3
   shift 3
@@ -58,10 +58,10 @@ test_node() {
     eslint .
     tsc
     tsc --project tsconfig.console.json
-    # Editors and users of TypeScript read these; the source says the same.
+    # Check that the committed type declarations match the JSDoc comments.
     npm run --silent types
     for types in *.d.ts *.d.mts; do
-      diff "$source/$types" "$types" || { echo 'npm run types writes them anew' >&2; exit 1; }
+      diff "$source/$types" "$types" || { echo 'the type declarations are stale: regenerate them with: npm run types' >&2; exit 1; }
     done
     node --test --test-reporter=dot test/*.test.js
   )

@@ -3,12 +3,12 @@
 const { Cluster } = require('./index.js');
 
 /**
- * One cluster for a test file, empty before each test. The hooks are the test framework's.
+ * Uses a test framework's hooks to start one cluster per test file and reset it before each test.
  * @param {import('./index.js').Options | undefined} options
  * @param {object} hooks
  * @param {(hook: () => Promise<void>) => void} hooks.beforeEach
  * @param {(hook: () => Promise<void>) => void} hooks.afterAll
- * @returns {{ cluster: Cluster, tellOfFailure: () => void }} the second shows what the cluster said last
+ * @returns {{ cluster: Cluster, tellOfFailure: () => void }} `tellOfFailure` prints the end of the cluster's output.
  */
 function fixture(options, { beforeEach, afterAll }) {
   const cluster = new Cluster(options);

@@ -1,5 +1,5 @@
 /**
- * A node, as the ready file tells of it.
+ * One node's ID, addresses, data directory and process ID.
  */
 export type Node = {
     id: number;
@@ -10,7 +10,7 @@ export type Node = {
     pid: number;
 };
 /**
- * What the ready file tells.
+ * The addresses of the cluster's endpoint and nodes.
  */
 export type Facts = {
     endpoint: string;
@@ -20,63 +20,63 @@ export type Facts = {
 };
 export type Options = {
     /**
-     * us-east-1 and eu-west-1 unless others are named; the first takes unsigned calls
+     * Region names (default: us-east-1, eu-west-1). Unsigned requests go to the first.
      */
     regions?: string[] | undefined;
     /**
-     * in each Region: 1 unless said. Three go on when one is killed
+     * The number of nodes in each Region (default: 1). Use 3 to test failover.
      */
     nodes?: number | undefined;
     /**
-     * more of `keyrum dev`, such as `['--seed', 'seed.yaml']`
+     * Additional flags for `keyrum dev`, such as `['--seed', 'seed.yaml']`.
      */
     flags?: string[] | undefined;
     /**
-     * where the program is, if not in KEYRUM_BIN, this package or on PATH
+     * The path of the `keyrum` binary (default: the result of `findProgram()`).
      */
     program?: string | undefined;
     /**
-     * how many milliseconds a start may take
+     * The startup timeout in milliseconds (default: 60,000).
      */
     startLimit?: number | undefined;
 };
 /**
- * Which calls are answered so: all if nothing is said.
+ * Selects the requests that `Cluster.answer` affects. By default, all requests are affected.
  */
 export type Calls = {
     /**
-     * such as `['Decrypt']`; all that can be answered so unless some are named
+     * Affect only these operations, such as `['Decrypt']`.
      */
     operations?: string[] | undefined;
     /**
-     * only the next so many of these calls
+     * Affect only this many matching requests.
      */
     times?: number | undefined;
     /**
-     * only so many of these calls, such as 0.1
+     * Affect only this fraction of matching requests, such as 0.1.
      */
     share?: number | undefined;
     /**
-     * only those about this key: its id, ARN or an alias
+     * Affect only requests for the key with this ID, ARN or alias.
      */
     key?: string | undefined;
     /**
-     * only those by this ARN, account or access key id
+     * Affect only requests from this principal ARN, account or access key ID.
      */
     caller?: string | undefined;
     /**
-     * only those in this Region
+     * Affect only requests in this Region.
      */
     region?: string | undefined;
     /**
-     * whether the calls are carried out first
+     * Execute each request before injecting the fault, so that a write takes effect.
      */
     afterChange?: boolean | undefined;
 };
 /**
- * A cluster of one process. It ends with `stop`, and with this process, however that ends.
+ * A Keyrum cluster in a child process. It stops when you call `stop`, or when this process exits or is killed.
  *
- * A node is named by its Region and id, such as `us-east-1/2`, or as the one that leads now: `us-east-1/leader`.
+ * Specify a node by Region and ID, such as `us-east-1/2`. Use `us-east-1/leader` for the Region's current leader.
  */
 export class Cluster {
     /**
@@ -88,134 +88,134 @@ export class Cluster {
     /** @param {Options} [options] */
     constructor(options?: Options);
     /**
-     * Starts the cluster and waits until it can be called.
+     * Starts the cluster and waits until it accepts requests.
      * @returns {Promise<this>}
      */
     start(): Promise<this>;
-    /** Stops the cluster and its clients; without `--data` among its flags nothing of it is left. */
+    /** Stops the cluster and destroys its clients. The cluster's data is deleted unless `flags` includes `--data`. */
     stop(): Promise<void>;
-    /** Whether there is a cluster. */
+    /** Whether the cluster's process is running. */
     get isRunning(): boolean;
     /**
-     * Where the cluster and its nodes are: what the ready file tells.
+     * The addresses of the cluster's endpoint and nodes.
      * @returns {Facts}
      */
     get facts(): Facts;
-    /** URL for calls to all Regions. */
+    /** The endpoint URL, which serves all Regions. */
     get endpoint(): string;
-    /** The cluster's Regions. */
+    /** The names of the cluster's Regions. */
     get regions(): string[];
     /**
-     * What leads a program's AWS clients to the cluster, and the `keyrum` commands that it runs.
+     * Environment variables that point a child process's AWS clients and `keyrum` commands at this cluster.
      * @returns {Record<string, string>}
      */
     get environment(): Record<string, string>;
     /**
-     * Makes a client of the AWS SDK, such as `cluster.client(KMSClient, { region: 'eu-west-1' })`. It ends with the
-     * cluster.
+     * Creates an AWS SDK client, as in `cluster.client(KMSClient, { region: 'eu-west-1' })`. The client is destroyed
+     * when the cluster stops.
      * @template {{ destroy(): void }} C
      * @template {object} S
      * @param {new (settings: S) => C} Client
-     * @param {Partial<S>} [more] the Region, if it is not the first, and whatever else the client takes
+     * @param {Partial<S>} [more] Additional client settings. `region` defaults to the cluster's first Region.
      * @returns {C}
      */
     client<C extends {
         destroy(): void;
     }, S extends object>(Client: new (settings: S) => C, more?: Partial<S>): C;
     /**
-     * Runs a `keyrum` command about this cluster, such as `('fault', 'delay', '50ms', 'us-east-1')`.
+     * Runs a `keyrum` command against this cluster, such as `('fault', 'delay', '50ms', 'us-east-1')`.
      * @param {...string} args
-     * @returns {Promise<string>} what it printed
+     * @returns {Promise<string>} The command's standard output.
      */
     command(...args: string[]): Promise<string>;
     /**
-     * Moves every Region's clock ahead; what becomes due is done when this is.
-     * @param {string} by such as `8d`
+     * Advances every Region's clock, and waits for the rotations and deletions that become due.
+     * @param {string} by A duration, such as `8d`.
      */
     advance(by: string): Promise<void>;
     /**
-     * Ends a node at once, as a crash would. It comes back by `restart` or `heal`, with all it acknowledged.
+     * Kills a node as if it had crashed. `restart` or `heal` brings it back with all acknowledged writes.
      * @param {string} node
      */
     kill(node: string): Promise<void>;
     /**
-     * Starts a node again.
+     * Restarts a node.
      * @param {string} node
      */
     restart(node: string): Promise<void>;
     /**
-     * Freezes a node: its connections stay open and it is silent.
+     * Pauses a node. Its connections stay open, but it stops responding.
      * @param {string} node
      */
     pause(node: string): Promise<void>;
     /**
-     * Lets a paused node go on.
+     * Resumes a paused node.
      * @param {string} node
      */
     resume(node: string): Promise<void>;
     /**
-     * Cuts a node from all others, a Region from the other Regions, or two of either from each other.
+     * Partitions a node from all other nodes, a Region from all other Regions, or `party` from `other`.
      * @param {string} party
      * @param {string} [other]
      */
     cut(party: string, other?: string): Promise<void>;
     /**
-     * Answers calls with an error, late or not at all, until `heal` or `reset`:
-     * `answer('ThrottlingException', { operations: ['Decrypt'], times: 3 })`.
-     * @param {string} how an error's name, `silence`, or how much later, such as `slow=300ms`
+     * Injects an error, a delay or a missing response into matching requests, until `heal` or `reset`. For example,
+     * `answer('ThrottlingException', { operations: ['Decrypt'], times: 3 })` throttles the next three Decrypt requests.
+     * @param {string} how An error name, a delay such as `slow=300ms`, or `silence` for no response.
      * @param {Calls} [calls]
      */
     answer(how: string, calls?: Calls): Promise<void>;
-    /** Lifts every cut and other fault, and starts or resumes what is killed or paused. */
+    /** Clears all injected faults, restarts killed nodes and resumes paused nodes. */
     heal(): Promise<void>;
-    /** Deletes every key, lifts every fault and starts every node: the cluster is as after its start. */
+    /** Restores the cluster's initial state: deletes all keys, clears all faults and starts all nodes. */
     reset(): Promise<void>;
     /**
-     * Waits until a condition gives something true, and gives that.
+     * Polls `condition` until it returns a truthy value, and returns that value.
      *
-     * An error of an AWS client counts as "not yet": after a kill, calls may fail until another node leads.
+     * AWS client errors are retried, because requests can fail until a new leader is elected.
      * @template T
      * @param {() => T | Promise<T>} condition
-     * @param {number} [within] milliseconds
+     * @param {number} [within] The timeout in milliseconds (default: 10,000).
      * @returns {Promise<T>}
      */
     waitFor<T>(condition: () => T | Promise<T>, within?: number): Promise<T>;
-    /** The end of what the cluster has printed. */
+    /** Returns the last 40 lines of the cluster's output. */
     output(): string;
     #private;
 }
 /**
- * A node, as the ready file tells of it.
+ * One node's ID, addresses, data directory and process ID.
  * @typedef {{ id: number, api: string, peer: string, admin: string, data: string, pid: number }} Node
  */
 /**
- * What the ready file tells.
+ * The addresses of the cluster's endpoint and nodes.
  * @typedef {{ endpoint: string, regions: Record<string, { nodes: Node[] }> }} Facts
  */
 /**
  * @typedef {object} Options
- * @property {string[]} [regions] us-east-1 and eu-west-1 unless others are named; the first takes unsigned calls
- * @property {number} [nodes] in each Region: 1 unless said. Three go on when one is killed
- * @property {string[]} [flags] more of `keyrum dev`, such as `['--seed', 'seed.yaml']`
- * @property {string} [program] where the program is, if not in KEYRUM_BIN, this package or on PATH
- * @property {number} [startLimit] how many milliseconds a start may take
+ * @property {string[]} [regions] Region names (default: us-east-1, eu-west-1). Unsigned requests go to the first.
+ * @property {number} [nodes] The number of nodes in each Region (default: 1). Use 3 to test failover.
+ * @property {string[]} [flags] Additional flags for `keyrum dev`, such as `['--seed', 'seed.yaml']`.
+ * @property {string} [program] The path of the `keyrum` binary (default: the result of `findProgram()`).
+ * @property {number} [startLimit] The startup timeout in milliseconds (default: 60,000).
  */
 /**
- * Which calls are answered so: all if nothing is said.
+ * Selects the requests that `Cluster.answer` affects. By default, all requests are affected.
  * @typedef {object} Calls
- * @property {string[]} [operations] such as `['Decrypt']`; all that can be answered so unless some are named
- * @property {number} [times] only the next so many of these calls
- * @property {number} [share] only so many of these calls, such as 0.1
- * @property {string} [key] only those about this key: its id, ARN or an alias
- * @property {string} [caller] only those by this ARN, account or access key id
- * @property {string} [region] only those in this Region
- * @property {boolean} [afterChange] whether the calls are carried out first
+ * @property {string[]} [operations] Affect only these operations, such as `['Decrypt']`.
+ * @property {number} [times] Affect only this many matching requests.
+ * @property {number} [share] Affect only this fraction of matching requests, such as 0.1.
+ * @property {string} [key] Affect only requests for the key with this ID, ARN or alias.
+ * @property {string} [caller] Affect only requests from this principal ARN, account or access key ID.
+ * @property {string} [region] Affect only requests in this Region.
+ * @property {boolean} [afterChange] Execute each request before injecting the fault, so that a write takes effect.
  */
-/** Keyrum could not be started, or did not do what it was asked. */
+/** Keyrum failed to start, or a Keyrum command failed. */
 export class KeyrumError extends Error {
 }
 /**
- * Finds the program: the one that is named, else that of KEYRUM_BIN, of this package, or on PATH.
+ * Returns the path of the `keyrum` binary, trying `named`, KEYRUM_BIN, this package's copy and PATH in order.
  * @param {string} [named]
  * @returns {string}
  */

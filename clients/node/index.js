@@ -1,7 +1,7 @@
 /**
- * A Keyrum cluster in a test.
+ * Starts and controls a Keyrum cluster in tests.
  *
- * CommonJS, which `import` takes as well: Jest loads packages in no other form unless it is told to.
+ * This is a CommonJS module, because Jest loads only CommonJS by default. It also works with `import`.
  */
 'use strict';
 
@@ -13,68 +13,70 @@ const os = require('node:os');
 const path = require('node:path');
 const { setTimeout: sleep } = require('node:timers/promises');
 
-/** How much of the cluster's output a failure shows. */
+/** How many lines of the cluster's output to show after a failure. */
 const LINES_SHOWN = 40;
 
-/** How often a condition is looked at, in milliseconds. */
+/** The polling interval, in milliseconds. */
 const LOOK_EVERY = 5;
 
-/** How long a cluster may take to stop, in milliseconds. */
+/** How long to wait for a graceful shutdown, in milliseconds. */
 const STOP_LIMIT = 10_000;
 
 /**
- * A node, as the ready file tells of it.
+ * One node's ID, addresses, data directory and process ID.
  * @typedef {{ id: number, api: string, peer: string, admin: string, data: string, pid: number }} Node
  */
 
 /**
- * What the ready file tells.
+ * The addresses of the cluster's endpoint and nodes.
  * @typedef {{ endpoint: string, regions: Record<string, { nodes: Node[] }> }} Facts
  */
 
 /**
  * @typedef {object} Options
- * @property {string[]} [regions] us-east-1 and eu-west-1 unless others are named; the first takes unsigned calls
- * @property {number} [nodes] in each Region: 1 unless said. Three go on when one is killed
- * @property {string[]} [flags] more of `keyrum dev`, such as `['--seed', 'seed.yaml']`
- * @property {string} [program] where the program is, if not in KEYRUM_BIN, this package or on PATH
- * @property {number} [startLimit] how many milliseconds a start may take
+ * @property {string[]} [regions] Region names (default: us-east-1, eu-west-1). Unsigned requests go to the first.
+ * @property {number} [nodes] The number of nodes in each Region (default: 1). Use 3 to test failover.
+ * @property {string[]} [flags] Additional flags for `keyrum dev`, such as `['--seed', 'seed.yaml']`.
+ * @property {string} [program] The path of the `keyrum` binary (default: the result of `findProgram()`).
+ * @property {number} [startLimit] The startup timeout in milliseconds (default: 60,000).
  */
 
 /**
- * Which calls are answered so: all if nothing is said.
+ * Selects the requests that `Cluster.answer` affects. By default, all requests are affected.
  * @typedef {object} Calls
- * @property {string[]} [operations] such as `['Decrypt']`; all that can be answered so unless some are named
- * @property {number} [times] only the next so many of these calls
- * @property {number} [share] only so many of these calls, such as 0.1
- * @property {string} [key] only those about this key: its id, ARN or an alias
- * @property {string} [caller] only those by this ARN, account or access key id
- * @property {string} [region] only those in this Region
- * @property {boolean} [afterChange] whether the calls are carried out first
+ * @property {string[]} [operations] Affect only these operations, such as `['Decrypt']`.
+ * @property {number} [times] Affect only this many matching requests.
+ * @property {number} [share] Affect only this fraction of matching requests, such as 0.1.
+ * @property {string} [key] Affect only requests for the key with this ID, ARN or alias.
+ * @property {string} [caller] Affect only requests from this principal ARN, account or access key ID.
+ * @property {string} [region] Affect only requests in this Region.
+ * @property {boolean} [afterChange] Execute each request before injecting the fault, so that a write takes effect.
  */
 
-/** Keyrum could not be started, or did not do what it was asked. */
+/** Keyrum failed to start, or a Keyrum command failed. */
 class KeyrumError extends Error {
   name = 'KeyrumError';
 }
 
 /**
- * Finds the program: the one that is named, else that of KEYRUM_BIN, of this package, or on PATH.
+ * Returns the path of the `keyrum` binary, trying `named`, KEYRUM_BIN, this package's copy and PATH in order.
  * @param {string} [named]
  * @returns {string}
  */
 function findProgram(named = process.env.KEYRUM_BIN) {
   if (named) {
     if (isProgram(named)) return path.resolve(named);
-    throw new KeyrumError(`${named} is no program: name that of Keyrum (the option program, KEYRUM_BIN)`);
+    throw new KeyrumError(
+      `${named} is not an executable file: set the \`program\` option or KEYRUM_BIN to the path of the keyrum binary`,
+    );
   }
   const inside = path.join(__dirname, 'bin', 'keyrum');
   const onPath = (process.env.PATH ?? '').split(path.delimiter).map((folder) => path.join(folder, 'keyrum'));
   const found = [inside, ...onPath].find(isProgram);
   if (found) return found;
   throw new KeyrumError(
-    'the program keyrum is not here: this package was installed without it. Build it (`make run` in ' +
-      "Keyrum's folder leaves it in target/release), and put it on PATH or name it in KEYRUM_BIN",
+    'cannot find the keyrum binary, and this package was installed without it. Run `cargo build --release ' +
+      '--package keyrum` in the Keyrum repository, then add target/release to PATH or set KEYRUM_BIN to the binary',
   );
 }
 
@@ -89,9 +91,9 @@ function isProgram(file) {
 }
 
 /**
- * A cluster of one process. It ends with `stop`, and with this process, however that ends.
+ * A Keyrum cluster in a child process. It stops when you call `stop`, or when this process exits or is killed.
  *
- * A node is named by its Region and id, such as `us-east-1/2`, or as the one that leads now: `us-east-1/leader`.
+ * Specify a node by Region and ID, such as `us-east-1/2`. Use `us-east-1/leader` for the Region's current leader.
  */
 class Cluster {
   /** @type {Options} */
@@ -120,7 +122,7 @@ class Cluster {
   }
 
   /**
-   * Starts the cluster and waits until it can be called.
+   * Starts the cluster and waits until it accepts requests.
    * @returns {Promise<this>}
    */
   async start() {
@@ -129,22 +131,22 @@ class Cluster {
     const { regions = [], nodes = 1, flags = [], program, startLimit = 60_000 } = this.#options;
     const found = findProgram(program);
     const temporary = path.join(os.tmpdir(), `keyrum-${randomUUID()}`);
-    // The program removes it when it stops.
+    // Keyrum removes the ready file when it stops.
     const ready = `${temporary}.json`;
     const args = ['dev', '--port', '0', '--ready-file', ready, '--until-stdin-closes', '--nodes', String(nodes)];
     if (regions.length > 0) args.push('--regions', regions.join(','));
     if (!flags.includes('--data')) args.push('--ephemeral');
-    // Without a name from the start, so that nothing is left if this process is killed.
+    // Unlink the output file immediately, so that nothing is left behind if this process is killed.
     const output = fs.openSync(temporary, 'wx+', 0o600);
     fs.unlinkSync(temporary);
     this.#output = output;
-    // The program stops when the pipe closes, which it does when this process ends.
+    // Keyrum stops when its standard input closes, which happens when this process exits.
     const child = spawn(found, [...args, ...flags], { stdio: ['pipe', output, output] });
     this.#process = child;
     /** @type {Error | undefined} */
     let failed;
     child.on('error', (error) => (failed = error));
-    // Neither keeps this process from ending.
+    // Neither the child nor its pipe should keep this process alive.
     child.unref();
     /** @type {import('node:net').Socket} */ (child.stdin).unref();
     const deadline = Date.now() + startLimit;
@@ -153,8 +155,8 @@ class Cluster {
       if (ended || Date.now() > deadline) {
         const said = failed?.message ?? this.output();
         await this.stop();
-        const why = ended ? 'the cluster did not start' : `no cluster within ${startLimit} ms`;
-        throw new KeyrumError(`${why}; it said:\n${said}`);
+        const why = ended ? 'failed to start' : `was not ready within ${startLimit} ms (startLimit)`;
+        throw new KeyrumError(`the Keyrum cluster ${why}. Its output ends with:\n${said}`);
       }
       await sleep(LOOK_EVERY);
     }
@@ -162,7 +164,7 @@ class Cluster {
     return this;
   }
 
-  /** Stops the cluster and its clients; without `--data` among its flags nothing of it is left. */
+  /** Stops the cluster and destroys its clients. The cluster's data is deleted unless `flags` includes `--data`. */
   async stop() {
     const child = this.#process;
     this.#process = undefined;
@@ -186,38 +188,38 @@ class Cluster {
     await this.stop();
   }
 
-  /** Whether there is a cluster. */
+  /** Whether the cluster's process is running. */
   get isRunning() {
     const child = this.#process;
     return child?.pid !== undefined && child.exitCode === null && child.signalCode === null;
   }
 
   /**
-   * Where the cluster and its nodes are: what the ready file tells.
+   * The addresses of the cluster's endpoint and nodes.
    * @returns {Facts}
    */
   get facts() {
     if (this.#facts) return this.#facts;
-    throw new KeyrumError('the cluster is not started: await its start() first');
+    throw new KeyrumError('the cluster is not started: call `await cluster.start()` first');
   }
 
-  /** URL for calls to all Regions. */
+  /** The endpoint URL, which serves all Regions. */
   get endpoint() {
     return this.facts.endpoint;
   }
 
-  /** The cluster's Regions. */
+  /** The names of the cluster's Regions. */
   get regions() {
     return Object.keys(this.facts.regions);
   }
 
   /**
-   * What leads a program's AWS clients to the cluster, and the `keyrum` commands that it runs.
+   * Environment variables that point a child process's AWS clients and `keyrum` commands at this cluster.
    * @returns {Record<string, string>}
    */
   get environment() {
     const region = this.regions[0];
-    // Nodes have their folders in those of their Regions.
+    // A node's directory is DATA/REGION/node-ID.
     const data = path.dirname(path.dirname(this.facts.regions[region].nodes[0].data));
     return {
       AWS_ENDPOINT_URL_KMS: this.endpoint,
@@ -231,12 +233,12 @@ class Cluster {
   }
 
   /**
-   * Makes a client of the AWS SDK, such as `cluster.client(KMSClient, { region: 'eu-west-1' })`. It ends with the
-   * cluster.
+   * Creates an AWS SDK client, as in `cluster.client(KMSClient, { region: 'eu-west-1' })`. The client is destroyed
+   * when the cluster stops.
    * @template {{ destroy(): void }} C
    * @template {object} S
    * @param {new (settings: S) => C} Client
-   * @param {Partial<S>} [more] the Region, if it is not the first, and whatever else the client takes
+   * @param {Partial<S>} [more] Additional client settings. `region` defaults to the cluster's first Region.
    * @returns {C}
    */
   client(Client, more) {
@@ -252,9 +254,9 @@ class Cluster {
   }
 
   /**
-   * Runs a `keyrum` command about this cluster, such as `('fault', 'delay', '50ms', 'us-east-1')`.
+   * Runs a `keyrum` command against this cluster, such as `('fault', 'delay', '50ms', 'us-east-1')`.
    * @param {...string} args
-   * @returns {Promise<string>} what it printed
+   * @returns {Promise<string>} The command's standard output.
    */
   command(...args) {
     const program = findProgram(this.#options.program);
@@ -269,15 +271,15 @@ class Cluster {
   }
 
   /**
-   * Moves every Region's clock ahead; what becomes due is done when this is.
-   * @param {string} by such as `8d`
+   * Advances every Region's clock, and waits for the rotations and deletions that become due.
+   * @param {string} by A duration, such as `8d`.
    */
   async advance(by) {
     await this.command('clock', 'advance', by);
   }
 
   /**
-   * Ends a node at once, as a crash would. It comes back by `restart` or `heal`, with all it acknowledged.
+   * Kills a node as if it had crashed. `restart` or `heal` brings it back with all acknowledged writes.
    * @param {string} node
    */
   async kill(node) {
@@ -285,7 +287,7 @@ class Cluster {
   }
 
   /**
-   * Starts a node again.
+   * Restarts a node.
    * @param {string} node
    */
   async restart(node) {
@@ -293,7 +295,7 @@ class Cluster {
   }
 
   /**
-   * Freezes a node: its connections stay open and it is silent.
+   * Pauses a node. Its connections stay open, but it stops responding.
    * @param {string} node
    */
   async pause(node) {
@@ -301,7 +303,7 @@ class Cluster {
   }
 
   /**
-   * Lets a paused node go on.
+   * Resumes a paused node.
    * @param {string} node
    */
   async resume(node) {
@@ -309,7 +311,7 @@ class Cluster {
   }
 
   /**
-   * Cuts a node from all others, a Region from the other Regions, or two of either from each other.
+   * Partitions a node from all other nodes, a Region from all other Regions, or `party` from `other`.
    * @param {string} party
    * @param {string} [other]
    */
@@ -318,9 +320,9 @@ class Cluster {
   }
 
   /**
-   * Answers calls with an error, late or not at all, until `heal` or `reset`:
-   * `answer('ThrottlingException', { operations: ['Decrypt'], times: 3 })`.
-   * @param {string} how an error's name, `silence`, or how much later, such as `slow=300ms`
+   * Injects an error, a delay or a missing response into matching requests, until `heal` or `reset`. For example,
+   * `answer('ThrottlingException', { operations: ['Decrypt'], times: 3 })` throttles the next three Decrypt requests.
+   * @param {string} how An error name, a delay such as `slow=300ms`, or `silence` for no response.
    * @param {Calls} [calls]
    */
   async answer(how, calls = {}) {
@@ -331,30 +333,30 @@ class Cluster {
     await this.command('fault', 'answer', how, ...operations, ...flags);
   }
 
-  /** Lifts every cut and other fault, and starts or resumes what is killed or paused. */
+  /** Clears all injected faults, restarts killed nodes and resumes paused nodes. */
   async heal() {
     await this.command('fault', 'heal');
   }
 
-  /** Deletes every key, lifts every fault and starts every node: the cluster is as after its start. */
+  /** Restores the cluster's initial state: deletes all keys, clears all faults and starts all nodes. */
   async reset() {
     const deadline = Date.now() + (this.#options.startLimit ?? 60_000);
     let answer = await post(`${this.endpoint}/_keyrum/reset`);
-    // Somebody else has it reset.
+    // Retry while another reset is in progress.
     while (answer.status === 409 && Date.now() < deadline) {
       await sleep(LOOK_EVERY);
       answer = await post(`${this.endpoint}/_keyrum/reset`);
     }
-    if (answer.status !== 200) throw new KeyrumError(`the cluster could not be reset: ${answer.body.trim()}`);
+    if (answer.status !== 200) throw new KeyrumError(`failed to reset the cluster: ${answer.body.trim()}`);
   }
 
   /**
-   * Waits until a condition gives something true, and gives that.
+   * Polls `condition` until it returns a truthy value, and returns that value.
    *
-   * An error of an AWS client counts as "not yet": after a kill, calls may fail until another node leads.
+   * AWS client errors are retried, because requests can fail until a new leader is elected.
    * @template T
    * @param {() => T | Promise<T>} condition
-   * @param {number} [within] milliseconds
+   * @param {number} [within] The timeout in milliseconds (default: 10,000).
    * @returns {Promise<T>}
    */
   async waitFor(condition, within = 10_000) {
@@ -365,21 +367,21 @@ class Cluster {
         const value = await condition();
         if (value) return value;
       } catch (error) {
-        // What the SDK adds to every error of a call.
+        // The AWS SDK adds `$metadata` to every request error.
         if (!(error instanceof Error && '$metadata' in error)) throw error;
         failed = error;
       }
       if (Date.now() > deadline) {
-        throw Object.assign(new KeyrumError(`it was not so within ${within} ms`), { cause: failed });
+        throw Object.assign(new KeyrumError(`the condition was not met within ${within} ms`), { cause: failed });
       }
       await sleep(LOOK_EVERY);
     }
   }
 
-  /** The end of what the cluster has printed. */
+  /** Returns the last 40 lines of the cluster's output. */
   output() {
     if (this.#output === undefined) return '';
-    // The place where the program writes is not moved by this.
+    // A positional read leaves the file offset, at which Keyrum writes, unchanged.
     const bytes = Buffer.alloc(fs.fstatSync(this.#output).size);
     const length = fs.readSync(this.#output, bytes, 0, bytes.length, 0);
     return bytes.toString('utf8', 0, length).trimEnd().split('\n').slice(-LINES_SHOWN).join('\n');
@@ -387,7 +389,7 @@ class Cluster {
 }
 
 /**
- * Not `fetch`, which some test environments lack.
+ * Sends a POST request. Avoids `fetch`, which some test environments lack.
  * @param {string} url
  * @returns {Promise<{ status: number | undefined, body: string }>}
  */

@@ -1,15 +1,15 @@
-/** For Jest. */
+/** The Keyrum fixture for Jest. */
 'use strict';
 
 const { fixture } = require('./fixture.js');
 
 /**
- * One cluster for this file, empty before each test.
+ * Starts one Keyrum cluster for this test file, and resets it before each test.
  * @param {import('./index.js').Options} [options]
  * @returns {import('./index.js').Cluster}
  */
 function useCluster(options) {
-  // Jest gives its functions to each file as globals.
+  // Jest provides its hooks as globals in each test file.
   const { afterAll, afterEach, beforeEach } = /** @type {any} */ (globalThis);
   const { cluster, tellOfFailure } = fixture(options, { beforeEach, afterAll });
   afterEach(() => {
@@ -18,7 +18,7 @@ function useCluster(options) {
   return cluster;
 }
 
-/** Whether the test that ends has failed. Hooks are not told, so this looks where jest-circus keeps it. */
+/** Returns whether the current test has failed. Hooks do not receive the result, so this reads jest-circus's state. */
 function hasFailed() {
   const place = Object.getOwnPropertySymbols(globalThis).find((symbol) => symbol.description === 'JEST_STATE_SYMBOL');
   const state = place && /** @type {any} */ (globalThis)[place];

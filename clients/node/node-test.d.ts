@@ -1,5 +1,5 @@
 /**
- * One cluster for this file, empty before each test.
+ * Starts one Keyrum cluster for this test file, and resets it before each test.
  * @param {import('./index.js').Options} [options]
  * @returns {import('./index.js').Cluster}
  */

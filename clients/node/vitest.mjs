@@ -1,10 +1,10 @@
-/** For Vitest. */
+/** The Keyrum fixture for Vitest. */
 import { afterAll, beforeEach } from 'vitest';
 
 import { fixture } from './fixture.js';
 
 /**
- * One cluster for this file, empty before each test.
+ * Starts one Keyrum cluster for this test file, and resets it before each test.
  * @param {import('./index.js').Options} [options]
  * @returns {import('./index.js').Cluster}
  */

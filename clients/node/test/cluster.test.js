@@ -104,7 +104,7 @@ test('an SDK retries what it is told to', async () => {
 
 test('what cannot be done is said', async () => {
   await assert.rejects(Cluster.start({ regions: ['nowhere'] }), /nowhere/);
-  await assert.rejects(Cluster.start({ program: 'nothing/here' }), /nothing\/here is no program/);
+  await assert.rejects(Cluster.start({ program: 'nothing/here' }), /nothing\/here is not an executable file/);
   assert.throws(() => new Cluster().client(KMSClient), /not started/);
   const cluster = await Cluster.start();
   await assert.rejects(cluster.kill('us-east-1/9'), /there is no node us-east-1\/9/);

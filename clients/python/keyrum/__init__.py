@@ -1,4 +1,4 @@
-"""A Keyrum cluster in a test.
+"""Start and control a Keyrum cluster in tests.
 
 with keyrum.Cluster(regions=["us-east-1", "eu-west-1"], nodes=3) as cluster:
     kms = cluster.client("kms", region_name="us-east-1")

@@ -1,4 +1,4 @@
-"""Where the program is."""
+"""Locate the `keyrum` binary."""
 
 from __future__ import annotations
 
@@ -11,17 +11,18 @@ INSIDE = Path(__file__).parent / "bin" / "keyrum"
 
 
 class KeyrumError(Exception):
-    """Keyrum could not be started, or did not do what it was asked."""
+    """Keyrum failed to start, or a Keyrum command failed."""
 
 
 def find_program(named: str | os.PathLike[str] | None = None) -> str:
-    """Find the program: the one that is named, else that of KEYRUM_BIN, of this package, or on PATH."""
+    """Return the path of the `keyrum` binary, trying `named`, KEYRUM_BIN, this package's copy and PATH in order."""
     named = named or os.environ.get("KEYRUM_BIN")
     if named:
         found = shutil.which(named)
         if found is None:
             raise KeyrumError(
-                f"{os.fspath(named)} is no program: name that of Keyrum (the argument program, KEYRUM_BIN)"
+                f"{os.fspath(named)} is not an executable file: "
+                "set the `program` argument or KEYRUM_BIN to the path of the keyrum binary"
             )
         return found
     if INSIDE.exists():
@@ -31,19 +32,19 @@ def find_program(named: str | os.PathLike[str] | None = None) -> str:
         if found and not _is_script(found):
             return found
     raise KeyrumError(
-        "the program keyrum is not here: this package was installed without it. Build it (`make run` in Keyrum's "
-        "folder leaves it in target/release), and put it on PATH or name it in KEYRUM_BIN"
+        "cannot find the keyrum binary, and this package was installed without it. Run `cargo build --release "
+        "--package keyrum` in the Keyrum repository, then add target/release to PATH or set KEYRUM_BIN to the binary"
     )
 
 
 def _is_script(path: str) -> bool:
-    """Tell the command that this package installs, which looks for the program itself."""
+    """Return whether the file is a script, such as this package's `keyrum` launcher, rather than the binary."""
     with Path(path).open("rb") as file:
         return file.read(2) == b"#!"
 
 
 def main() -> None:
-    """Run the program in place of this process: what the command `keyrum` does."""
+    """Replace this process with the `keyrum` binary. This is the entry point of the package's launcher."""
     try:
         program = find_program()
     except KeyrumError as error:

@@ -1,4 +1,4 @@
-"""A cluster that lives as long as it is needed."""
+"""The `Cluster` class, which runs `keyrum dev` as a child process."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-# How much of the cluster's output a failure shows.
+# How many lines of the cluster's output to show after a failure.
 LINES_SHOWN = 40
 
-# How often a condition is looked at, in seconds.
+# The polling interval, in seconds.
 LOOK_EVERY = 0.005
 
 
 class Node(TypedDict):
-    """A node, as the ready file tells of it."""
+    """One node's ID, addresses, data directory and process ID."""
 
     id: int
     api: str
@@ -48,16 +48,16 @@ class Nodes(TypedDict):
 
 
 class Facts(TypedDict):
-    """What the ready file tells."""
+    """The addresses of the cluster's endpoint and nodes."""
 
     endpoint: str
     regions: dict[str, Nodes]
 
 
 class Cluster:
-    """A cluster of one process, which ends with the `with` block and with this process, however that ends.
+    """A Keyrum cluster in a child process. It stops when the `with` block ends or this process exits or is killed.
 
-    A node is named by its Region and id, such as `us-east-1/2`, or as the one that leads now: `us-east-1/leader`.
+    Specify a node by Region and ID, such as `us-east-1/2`. Use `us-east-1/leader` for the Region's current leader.
     """
 
     def __init__(
@@ -69,19 +69,19 @@ class Cluster:
         program: str | os.PathLike[str] | None = None,
         start_limit: float = 60,
     ) -> None:
-        """Describe a cluster; `with` or `start` starts it.
+        """Configure a cluster. Start it with a `with` block or with `start()`.
 
-        regions: us-east-1 and eu-west-1 unless others are named; the first takes unsigned calls.
-        nodes: in each Region. Three go on when one is killed.
-        flags: more of `keyrum dev`, such as `["--seed", "seed.yaml"]`.
-        program: where the program is, if not in KEYRUM_BIN, this package or on PATH.
-        start_limit: how many seconds a start may take.
+        regions: Region names, by default us-east-1 and eu-west-1. Unsigned requests go to the first Region.
+        nodes: the number of nodes in each Region. A Region of three nodes stays available when one is killed.
+        flags: additional flags for `keyrum dev`, such as `["--seed", "seed.yaml"]`.
+        program: the path of the `keyrum` binary. By default, KEYRUM_BIN, this package's copy and PATH are tried.
+        start_limit: the startup timeout, in seconds.
         """
         self._flags = ["--nodes", str(nodes), *(["--regions", ",".join(regions)] if regions else []), *flags]
         self._program = program
         self._start_limit = start_limit
         self._process: subprocess.Popen[bytes] | None = None
-        # Without a name, so that nothing is left if this process is killed.
+        # An unlinked temporary file, so that nothing is left behind if this process is killed.
         self._output: BinaryIO | None = None
         self._facts: Facts | None = None
         self._session: Any = None
@@ -93,23 +93,23 @@ class Cluster:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Stop the cluster; what it said last is shown if the block failed."""
+        """Stop the cluster, and print the end of its output if the block raised an exception."""
         if error is not None:
             print(f"The cluster's output ends with:\n{self.output()}", file=sys.stderr)
         self.stop()
 
     def start(self) -> Cluster:
-        """Start the cluster and wait until it can be called."""
+        """Start the cluster and wait until it accepts requests."""
         if self.is_running:
             return self
         self.stop()
         program = find_program(self._program)
-        # The program removes it when it stops.
+        # Keyrum removes the ready file when it stops.
         ready = Path(tempfile.gettempdir(), f"keyrum-{uuid.uuid4()}.json")
         command = [program, "dev", "--port", "0", "--ready-file", str(ready), "--until-stdin-closes"]
         place = [] if "--data" in self._flags else ["--ephemeral"]
         self._output = tempfile.TemporaryFile()  # noqa: SIM115
-        # The program stops when the pipe closes, which it does when this process ends.
+        # Keyrum stops when its standard input closes, which happens when this process exits.
         self._process = subprocess.Popen(
             [*command, *place, *self._flags], stdin=subprocess.PIPE, stdout=self._output, stderr=self._output
         )
@@ -119,14 +119,14 @@ class Cluster:
             if ended or time.monotonic() > deadline:
                 said = self.output()
                 self.stop()
-                why = "the cluster did not start" if ended else f"no cluster within {self._start_limit} s"
-                raise KeyrumError(f"{why}; it said:\n{said}")
+                why = "failed to start" if ended else f"was not ready within {self._start_limit} s (start_limit)"
+                raise KeyrumError(f"the Keyrum cluster {why}. Its output ends with:\n{said}")
             time.sleep(LOOK_EVERY)
         self._facts = cast("Facts", json.loads(ready.read_text()))
         return self
 
     def stop(self) -> None:
-        """Stop the cluster; without `--data` among its flags nothing of it is left."""
+        """Stop the cluster. Its data is deleted unless `flags` includes `--data`."""
         process, self._process, self._facts = self._process, None, None
         if process is None:
             return
@@ -144,29 +144,29 @@ class Cluster:
 
     @property
     def is_running(self) -> bool:
-        """Whether there is a cluster."""
+        """Whether the cluster's process is running."""
         return self._process is not None and self._process.poll() is None
 
     @property
     def facts(self) -> Facts:
-        """Where the cluster and its nodes are: what the ready file tells."""
+        """The addresses of the cluster's endpoint and nodes."""
         if self._facts is None:
             raise KeyrumError("the cluster is not started: use it in a `with` block, or call start() first")
         return self._facts
 
     @property
     def endpoint(self) -> str:
-        """URL for calls to all Regions."""
+        """The endpoint URL, which serves all Regions."""
         return self.facts["endpoint"]
 
     @property
     def regions(self) -> list[str]:
-        """The cluster's Regions."""
+        """The names of the cluster's Regions."""
         return list(self.facts["regions"])
 
     @property
     def environment(self) -> Mapping[str, str]:
-        """What leads a program's AWS clients to the cluster, and the `keyrum` commands that it runs."""
+        """Environment variables that point a child process's AWS clients and `keyrum` commands at this cluster."""
         node = self.facts["regions"][self.regions[0]]["nodes"][0]
         return {
             "AWS_ENDPOINT_URL_KMS": self.endpoint,
@@ -175,24 +175,24 @@ class Cluster:
             "AWS_DEFAULT_REGION": self.regions[0],
             "AWS_ACCESS_KEY_ID": "test",
             "AWS_SECRET_ACCESS_KEY": "test",
-            # Nodes have their folders in those of their Regions.
+            # A node's directory is DATA/REGION/node-ID.
             "KEYRUM_DATA": str(Path(node["data"]).parent.parent),
         }
 
     def client(self, service: str = "kms", region_name: str | None = None, **more: Any) -> Any:
-        """Make a client of boto3 for `kms` or `sts` in a Region, the first unless one is named."""
+        """Create a boto3 client for `kms` or `sts`, by default in the first Region. `more` is passed to boto3."""
         if self._session is None:
             try:
                 import boto3
             except ImportError as error:
-                raise KeyrumError("boto3 is not installed: pip install 'keyrum[boto3]'") from error
-            # Of its own, since the default one is made from the environment, and once: the models take time.
+                raise KeyrumError("Cluster.client() requires boto3: run `pip install boto3`") from error
+            # The default session would use the environment's credentials. Reuse ours, since loading models is slow.
             self._session = boto3.session.Session(aws_access_key_id="test", aws_secret_access_key="test")  # noqa: S106
         region_name = region_name or self.regions[0]
         return self._session.client(service, **{"region_name": region_name, "endpoint_url": self.endpoint, **more})
 
     def command(self, *arguments: str) -> str:
-        """Run a `keyrum` command about this cluster, such as `("fault", "delay", "50ms", "us-east-1")`."""
+        """Run a `keyrum` command against this cluster, such as `("fault", "delay", "50ms", "us-east-1")`."""
         program = find_program(self._program)
         done = subprocess.run(
             [program, *arguments],
@@ -203,31 +203,33 @@ class Cluster:
             check=False,
         )
         if done.returncode != 0:
-            raise KeyrumError(done.stderr.strip() or f"keyrum {' '.join(arguments)} ended with {done.returncode}")
+            raise KeyrumError(
+                done.stderr.strip() or f"keyrum {' '.join(arguments)} exited with status {done.returncode}"
+            )
         return done.stdout
 
     def advance(self, by: str) -> None:
-        """Move every Region's clock ahead, such as by `8d`; what becomes due is done when this returns."""
+        """Advance every Region's clock by a duration such as `8d`, and wait for due rotations and deletions."""
         self.command("clock", "advance", by)
 
     def kill(self, node: str) -> None:
-        """End a node at once, as a crash would. It comes back by `restart` or `heal`, with all it acknowledged."""
+        """Kill a node as if it had crashed. `restart` or `heal` brings it back with all acknowledged writes."""
         self.command("cluster", "kill", node)
 
     def restart(self, node: str) -> None:
-        """Start a node again."""
+        """Restart a node."""
         self.command("cluster", "restart", node)
 
     def pause(self, node: str) -> None:
-        """Freeze a node: its connections stay open and it is silent."""
+        """Pause a node. Its connections stay open, but it stops responding."""
         self.command("cluster", "pause", node)
 
     def resume(self, node: str) -> None:
-        """Let a paused node go on."""
+        """Resume a paused node."""
         self.command("cluster", "resume", node)
 
     def cut(self, party: str, other: str | None = None) -> None:
-        """Cut a node from all others, a Region from the other Regions, or two of either from each other."""
+        """Partition a node from all other nodes, a Region from all other Regions, or `party` from `other`."""
         self.command("fault", "cut", party, *([other] if other else []))
 
     def answer(
@@ -241,14 +243,16 @@ class Cluster:
         region: str | None = None,
         after_change: bool = False,
     ) -> None:
-        """Answer calls with an error, `silence` or late: `answer("ThrottlingException", "Decrypt", times=3)`.
+        """Inject an error, a delay or a missing response into matching requests, until `heal` or `reset`.
 
-        how: an error's name, `silence`, or how much later, such as `slow=300ms`. It lasts until `heal` or `reset`.
-        operations: all that can be answered so unless some are named.
-        times: only the next so many of these calls.
-        share: only so many of these calls, such as 0.1.
-        key, caller, region: only calls about, by and in these.
-        after_change: carry the calls out first.
+        For example, `answer("ThrottlingException", "Decrypt", times=3)` throttles the next three Decrypt requests.
+
+        how: an error name, a delay such as `slow=300ms`, or `silence` for no response.
+        operations: the operations to affect. By default, all operations that can return this response.
+        times: affect only this many matching requests.
+        share: affect only this fraction of matching requests, such as 0.1.
+        key, caller, region: affect only requests for this key, from this caller, or in this Region.
+        after_change: execute each request before injecting the fault, so that a write takes effect.
         """
         asked = {"times": times, "share": share, "key": key, "caller": caller, "region": region}
         flags = [f"--{name}={value}" for name, value in asked.items() if value is not None]
@@ -256,24 +260,24 @@ class Cluster:
         self.command("fault", "answer", how, *operations, *flags)
 
     def heal(self) -> None:
-        """Lift every cut and other fault, and start or resume what is killed or paused."""
+        """Clear all injected faults, restart killed nodes and resume paused nodes."""
         self.command("fault", "heal")
 
     def reset(self) -> None:
-        """Delete every key, lift every fault and start every node: the cluster is as after its start."""
+        """Restore the cluster's initial state: delete all keys, clear all faults and start all nodes."""
         deadline = time.monotonic() + self._start_limit
         status, answer = self._post("/_keyrum/reset")
-        # Somebody else has it reset.
+        # Retry while another reset is in progress.
         while status == http.client.CONFLICT and time.monotonic() < deadline:
             time.sleep(LOOK_EVERY)
             status, answer = self._post("/_keyrum/reset")
         if status != http.client.OK:
-            raise KeyrumError(f"the cluster could not be reset: {answer.strip()}")
+            raise KeyrumError(f"failed to reset the cluster: {answer.strip()}")
 
     def wait_for(self, condition: Callable[[], T], within: float = 10) -> T:
-        """Wait until a condition gives something true, and return that.
+        """Poll `condition` until it returns a true value, and return that value. Time out after `within` seconds.
 
-        An error of an AWS client counts as "not yet": after a kill, calls may fail until another node leads.
+        AWS client errors are retried, because requests can fail until a new leader is elected.
         """
         deadline = time.monotonic() + within
         while True:
@@ -287,20 +291,20 @@ class Cluster:
                     raise
                 failed = error
             if time.monotonic() > deadline:
-                raise TimeoutError(f"it was not so within {within} s") from failed
+                raise TimeoutError(f"the condition was not met within {within} s") from failed
             time.sleep(LOOK_EVERY)
 
     def output(self) -> str:
-        """Give the end of what the cluster has printed."""
+        """Return the last 40 lines of the cluster's output."""
         if self._output is None:
             return ""
-        # The place where the program writes is not moved by this.
+        # A positional read leaves the file offset, at which Keyrum writes, unchanged.
         file = self._output.fileno()
         said = os.pread(file, os.fstat(file).st_size, 0)
         return "\n".join(said.decode(errors="replace").splitlines()[-LINES_SHOWN:])
 
     def _post(self, path: str) -> tuple[int, str]:
-        # Not urllib's opener, which would go by the environment's proxy.
+        # Avoid urllib's opener, which would use a proxy from the environment.
         address = urllib.parse.urlsplit(self.endpoint).netloc
         connection = http.client.HTTPConnection(address, timeout=self._start_limit)
         with contextlib.closing(connection):

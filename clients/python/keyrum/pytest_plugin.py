@@ -1,6 +1,6 @@
-"""The fixture `keyrum_cluster`: one cluster for the whole run, empty before each test.
+"""The `keyrum_cluster` fixture, which starts one cluster per test session and resets it before each test.
 
-Settings in pytest's own configuration: keyrum_regions, keyrum_nodes and keyrum_flags.
+Configure the cluster with keyrum_regions, keyrum_nodes and keyrum_flags in the pytest configuration file.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ USED = pytest.StashKey[Cluster]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Declare the settings."""
-    parser.addini("keyrum_regions", "Regions of keyrum_cluster", type="args", default=[])
-    parser.addini("keyrum_nodes", "nodes in each Region of keyrum_cluster", default="1")
-    parser.addini("keyrum_flags", "more flags of `keyrum dev` for keyrum_cluster", type="args", default=[])
+    """Register the fixture's configuration options."""
+    parser.addini("keyrum_regions", "Regions of the keyrum_cluster fixture", type="args", default=[])
+    parser.addini("keyrum_nodes", "Number of nodes per Region in the keyrum_cluster fixture", default="1")
+    parser.addini("keyrum_flags", "Extra `keyrum dev` flags for the keyrum_cluster fixture", type="args", default=[])
 
 
 @pytest.fixture(scope="session")
@@ -34,7 +34,7 @@ def _keyrum_run(pytestconfig: pytest.Config) -> Iterator[Cluster]:
 
 @pytest.fixture
 def keyrum_cluster(_keyrum_run: Cluster, request: pytest.FixtureRequest) -> Cluster:
-    """Give the run's cluster, without a key or a fault. Each worker of pytest-xdist has its own."""
+    """Return the session's Keyrum cluster, reset to its initial state. Each pytest-xdist worker has its own cluster."""
     if _keyrum_run.is_running:
         _keyrum_run.reset()
     else:
@@ -45,7 +45,7 @@ def keyrum_cluster(_keyrum_run: Cluster, request: pytest.FixtureRequest) -> Clus
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
-    """Show with a failed test what its cluster printed last."""
+    """Add the end of the cluster's output to the report of a failed test."""
     outcome = yield
     report = outcome.get_result()
     cluster = item.stash.get(USED, None)

@@ -76,7 +76,7 @@ def test_an_sdk_retries_what_it_is_told_to() -> None:
 def test_what_cannot_be_done_is_said(capfd: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(keyrum.KeyrumError, match="nowhere"):
         keyrum.Cluster(regions=["nowhere"]).start()
-    with pytest.raises(keyrum.KeyrumError, match="nothing/here is no program"):
+    with pytest.raises(keyrum.KeyrumError, match="nothing/here is not an executable file"):
         keyrum.Cluster(program="nothing/here").start()
     cluster = keyrum.Cluster()
     with pytest.raises(keyrum.KeyrumError, match="not started"):

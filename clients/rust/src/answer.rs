@@ -1,12 +1,12 @@
-//! Calls that are answered otherwise than by KMS.
+//! Injected errors, delays and missing responses.
 
-/// Which calls are answered how; all that can be unless more is said.
+/// A fault for [`Cluster::answer`](crate::Cluster::answer). By default, it affects every request that it can apply to.
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Answer(Vec<String>);
 
 impl Answer {
-    /// With an error, by its name, with `silence`, or so much later, such as `slow=300ms`.
+    /// Creates a fault from an error name, a delay such as `slow=300ms`, or `silence` for no response.
     pub fn with(how: &str) -> Self {
         Self(["fault", "answer", how].map(str::to_owned).to_vec())
     }
@@ -16,37 +16,37 @@ impl Answer {
         self
     }
 
-    /// To an operation, such as `Decrypt`; may be said of several.
+    /// Limits the fault to an operation, such as `Decrypt`. Call this method again to add more operations.
     pub fn to(self, operation: &str) -> Self {
         self.and(operation.to_owned())
     }
 
-    /// Only the next so many of these calls.
+    /// Limits the fault to the next `count` matching requests.
     pub fn times(self, count: u64) -> Self {
         self.and(format!("--times={count}"))
     }
 
-    /// Only so many of these calls, such as 0.1.
+    /// Limits the fault to a fraction of the matching requests, such as 0.1.
     pub fn share(self, share: f64) -> Self {
         self.and(format!("--share={share}"))
     }
 
-    /// Only those about a key: its id, ARN or an alias.
+    /// Limits the fault to requests for the key with this ID, ARN or alias.
     pub fn key(self, key: &str) -> Self {
         self.and(format!("--key={key}"))
     }
 
-    /// Only those by an ARN, account or access key id.
+    /// Limits the fault to requests from this principal ARN, account or access key ID.
     pub fn caller(self, caller: &str) -> Self {
         self.and(format!("--caller={caller}"))
     }
 
-    /// Only those in a Region.
+    /// Limits the fault to requests in this Region.
     pub fn region(self, region: &str) -> Self {
         self.and(format!("--region={region}"))
     }
 
-    /// Once the calls are carried out.
+    /// Executes each request before injecting the fault, so that a write takes effect.
     pub fn after_change(self) -> Self {
         self.and("--after-change".to_owned())
     }

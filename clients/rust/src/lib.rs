@@ -1,4 +1,4 @@
-//! A Keyrum cluster in a test.
+//! Starts and controls a Keyrum cluster in tests.
 //!
 //! ```no_run
 //! # fn main() -> Result<(), keyrum::Error> {
@@ -12,12 +12,13 @@
 //! # }
 //! ```
 //!
-//! The program `keyrum` is the one that `KEYRUM_BIN` names, or on `PATH`. A node is named by its Region and id, such
-//! as `us-east-1/2`, or as the one that leads now: `us-east-1/leader`.
+//! This crate does not include the `keyrum` binary. Put the binary on `PATH`, or set `KEYRUM_BIN` to its path.
+//!
+//! Specify a node by Region and ID, such as `us-east-1/2`. Use `us-east-1/leader` for the Region's current leader.
 
 #![allow(
     clippy::disallowed_methods,
-    reason = "time and sockets are those of the test, which no simulation takes the place of"
+    reason = "this crate runs in tests with real time and sockets, never in the simulation"
 )]
 
 mod answer;
@@ -39,17 +40,17 @@ use serde::Deserialize;
 
 pub use answer::Answer;
 
-/// How long a cluster may take to start, and to end.
+/// The timeouts for startup and for graceful shutdown.
 const START_LIMIT: Duration = Duration::from_secs(60);
 const END_LIMIT: Duration = Duration::from_secs(10);
 
-/// How often a condition is looked at.
+/// The polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// How much of the cluster's output a failure shows.
+/// How many lines of the cluster's output to show after a failure.
 const LINES_SHOWN: usize = 40;
 
-/// Keyrum could not be started, or did not do what it was asked; says why.
+/// Keyrum failed to start, or a Keyrum command failed. The message gives the cause.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Error(String);
 
@@ -61,13 +62,13 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// What the ready file tells.
+/// The addresses of the cluster's endpoint and nodes.
 #[derive(Debug, Clone, Deserialize)]
 #[non_exhaustive]
 pub struct Facts {
-    /// URL for calls to all Regions.
+    /// The endpoint URL, which serves all Regions.
     pub endpoint: String,
-    /// By name.
+    /// Each Region's nodes, by Region name.
     pub regions: BTreeMap<String, Nodes>,
 }
 
@@ -75,29 +76,29 @@ pub struct Facts {
 #[derive(Debug, Clone, Deserialize)]
 #[non_exhaustive]
 pub struct Nodes {
-    /// In the order of their ids.
+    /// The nodes, sorted by ID.
     pub nodes: Vec<Node>,
 }
 
-/// One node.
+/// One node's ID, addresses, data directory and process ID.
 #[derive(Debug, Clone, Deserialize)]
 #[non_exhaustive]
 pub struct Node {
-    /// Its id.
+    /// The node's ID within its Region.
     pub id: u64,
-    /// URL of its own API.
+    /// The URL of the node's own KMS and STS API.
     pub api: String,
-    /// `HOST:PORT` for its peers.
+    /// The `HOST:PORT` address that other nodes connect to.
     pub peer: String,
-    /// URL for operators; the token is in `admin.token` in `data`.
+    /// The URL of the node's admin API. Its token is in the file `admin.token` in the `data` directory.
     pub admin: String,
-    /// Its own folder.
+    /// The node's data directory.
     pub data: PathBuf,
-    /// Its process.
+    /// The ID of the process that runs the node.
     pub pid: u32,
 }
 
-/// A cluster that is to be started.
+/// Configures and starts a [`Cluster`].
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Builder {
@@ -108,31 +109,31 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Its Regions, the first of which takes unsigned calls: us-east-1 and eu-west-1 unless others are named.
+    /// Sets the Regions, by default us-east-1 and eu-west-1. Unsigned requests go to the first Region.
     pub fn regions<T: Into<String>>(mut self, names: impl IntoIterator<Item = T>) -> Self {
         self.regions = names.into_iter().map(Into::into).collect();
         self
     }
 
-    /// How many nodes each Region has: 1 unless said. Three go on when one is killed.
+    /// Sets the number of nodes in each Region, by default 1. A Region of three stays available when one is killed.
     pub fn nodes(mut self, count: u8) -> Self {
         self.nodes = count;
         self
     }
 
-    /// One more flag of `keyrum dev`, or a flag's value.
+    /// Appends one argument to `keyrum dev`. Pass a flag and its value in two separate calls.
     pub fn flag(mut self, flag: impl Into<OsString>) -> Self {
         self.flags.push(flag.into());
         self
     }
 
-    /// Where the program is, if `KEYRUM_BIN` does not name it and it is not on `PATH`.
+    /// Sets the path of the `keyrum` binary. By default, `KEYRUM_BIN` and then `PATH` are used.
     pub fn program(mut self, path: impl Into<PathBuf>) -> Self {
         self.program = Some(path.into());
         self
     }
 
-    /// Starts the cluster and waits until it can be called.
+    /// Starts the cluster and waits until it accepts requests.
     pub fn start(self) -> Result<Cluster, Error> {
         let named = self.program.map(PathBuf::into_os_string);
         let named = named.or_else(|| std::env::var_os("KEYRUM_BIN"));
@@ -145,9 +146,9 @@ impl Builder {
             .create_new(true)
             .open(&temporary);
         let output = output.map_err(failed)?;
-        // Without a name, nothing is left if this process is killed.
+        // Unlink the output file, so that nothing is left behind if this process is killed.
         fs::remove_file(&temporary).map_err(failed)?;
-        // The program removes it when it stops.
+        // Keyrum removes the ready file when it stops.
         let ready = temporary.with_extension("json");
         let mut command = Command::new(&program);
         command
@@ -161,15 +162,15 @@ impl Builder {
         if !self.flags.iter().any(|flag| flag == "--data") {
             command.arg("--ephemeral");
         }
-        // It stops when its standard input closes, which it does when this process ends.
+        // Keyrum stops when its standard input closes, which happens when this process exits.
         command.args(self.flags).stdin(Stdio::piped());
         command.stdout(output.try_clone().map_err(failed)?);
         command.stderr(output.try_clone().map_err(failed)?);
         let child = command.spawn().map_err(|error| {
             let program = program.display();
             Error(format!(
-                "{program} cannot be started ({error}): build Keyrum (`make run` in its folder leaves it in \
-                 target/release), and put it on PATH or name it in KEYRUM_BIN"
+                "cannot start {program}: {error}. Run `cargo build --release --package keyrum` in the Keyrum \
+                 repository, then add target/release to PATH or set KEYRUM_BIN to the binary"
             ))
         })?;
         let mut running = Running { child, output };
@@ -182,7 +183,7 @@ impl Builder {
     }
 }
 
-/// A name in the folder for temporary files that nobody else has.
+/// Returns a unique path in the temporary directory.
 fn temporary() -> PathBuf {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     let count = COUNT.fetch_add(1, Ordering::Relaxed);
@@ -191,7 +192,7 @@ fn temporary() -> PathBuf {
     std::env::temp_dir().join(format!("keyrum-{}-{count}-{now}", std::process::id()))
 }
 
-/// The cluster's process, which ends with this.
+/// The cluster's process, which is stopped when this value is dropped.
 #[derive(Debug)]
 struct Running {
     child: Child,
@@ -199,7 +200,7 @@ struct Running {
 }
 
 impl Running {
-    /// Waits for the ready file.
+    /// Waits for the ready file and returns its contents.
     fn facts(&mut self, ready: &Path) -> Result<Facts, Error> {
         let deadline = Instant::now() + START_LIMIT;
         loop {
@@ -209,18 +210,18 @@ impl Running {
             }
             let ended = !matches!(self.child.try_wait(), Ok(None));
             if ended || Instant::now() > deadline {
-                let why = "the cluster did not start; it said:";
+                let why = "the Keyrum cluster failed to start. Its output ends with:";
                 return Err(Error(format!("{why}\n{}", self.said())));
             }
             sleep(LOOK_EVERY);
         }
     }
 
-    /// The end of what it has printed.
+    /// Returns the last lines of the process's output.
     fn said(&self) -> String {
         let length = self.output.metadata().map_or(0, |file| file.len());
         let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
-        // The place where the program writes is not moved by this.
+        // A positional read leaves the file offset, at which Keyrum writes, unchanged.
         let read = self.output.read_at(&mut bytes, 0).unwrap_or(0);
         let text = String::from_utf8_lossy(&bytes[..read]);
         let lines: Vec<_> = text.lines().collect();
@@ -237,7 +238,7 @@ impl Drop for Running {
         let deadline = Instant::now() + END_LIMIT;
         while matches!(self.child.try_wait(), Ok(None)) {
             if Instant::now() > deadline {
-                // Nothing to do about an error: the process is gone already.
+                // An error here means that the process has already exited.
                 let _ = self.child.kill();
                 let _ = self.child.wait();
             }
@@ -246,8 +247,8 @@ impl Drop for Running {
     }
 }
 
-/// A cluster of one process. It ends when this is dropped, and with this process, however that ends. If a test panics,
-/// it sees the end of the cluster's output.
+/// A Keyrum cluster in a child process. It stops when this value is dropped, or when this process exits or is killed.
+/// If a test panics, the end of the cluster's output is printed.
 #[derive(Debug)]
 pub struct Cluster {
     program: PathBuf,
@@ -256,7 +257,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster of us-east-1 and eu-west-1 with one node each, unless more is said.
+    /// Returns a builder. The default cluster has us-east-1 and eu-west-1 with one node each.
     pub fn builder() -> Builder {
         Builder {
             program: None,
@@ -266,23 +267,23 @@ impl Cluster {
         }
     }
 
-    /// URL for calls to all Regions.
+    /// Returns the endpoint URL, which serves all Regions.
     pub fn endpoint(&self) -> &str {
         &self.facts.endpoint
     }
 
-    /// Where the cluster and its nodes are: what the ready file tells.
+    /// Returns the addresses of the cluster's endpoint and nodes.
     pub fn facts(&self) -> &Facts {
         &self.facts
     }
 
-    /// The end of what the cluster has printed.
+    /// Returns the last 40 lines of the cluster's output.
     pub fn output(&self) -> String {
         self.running.said()
     }
 
-    /// Runs a `keyrum` command about this cluster, such as `["fault", "delay", "50ms", "us-east-1"]`, and gives what
-    /// it printed.
+    /// Runs a `keyrum` command against this cluster, such as `["fault", "delay", "50ms", "us-east-1"]`, and returns
+    /// its standard output.
     pub fn command<const N: usize>(&self, arguments: [&str; N]) -> Result<String, Error> {
         self.run(&arguments)
     }
@@ -291,7 +292,7 @@ impl Cluster {
         let mut command = Command::new(&self.program);
         command.args(arguments).stdin(Stdio::null());
         let mut nodes = self.facts.regions.values().flat_map(|region| &region.nodes);
-        // Nodes have their folders in those of their Regions.
+        // A node's directory is DATA/REGION/node-ID.
         if let Some(data) = nodes.next().and_then(|node| node.data.ancestors().nth(2)) {
             command.env("KEYRUM_DATA", data);
         }
@@ -304,43 +305,44 @@ impl Cluster {
         }
     }
 
-    /// Moves every Region's clock ahead, such as by `8d`; what becomes due is done when this returns.
+    /// Advances every Region's clock by a duration such as `8d`, and waits for due rotations and deletions.
     pub fn advance(&self, by: &str) -> Result<(), Error> {
         self.command(["clock", "advance", by]).map(drop)
     }
 
-    /// Ends a node at once, as a crash would. It comes back by [`restart`](Self::restart) or [`heal`](Self::heal),
-    /// with all it acknowledged.
+    /// Kills a node as if it had crashed. [`restart`](Self::restart) or [`heal`](Self::heal) brings it back with all
+    /// acknowledged writes.
     pub fn kill(&self, node: &str) -> Result<(), Error> {
         self.command(["cluster", "kill", node]).map(drop)
     }
 
-    /// Starts a node again.
+    /// Restarts a node.
     pub fn restart(&self, node: &str) -> Result<(), Error> {
         self.command(["cluster", "restart", node]).map(drop)
     }
 
-    /// Freezes a node: its connections stay open and it is silent.
+    /// Pauses a node. Its connections stay open, but it stops responding.
     pub fn pause(&self, node: &str) -> Result<(), Error> {
         self.command(["cluster", "pause", node]).map(drop)
     }
 
-    /// Lets a paused node go on.
+    /// Resumes a paused node.
     pub fn resume(&self, node: &str) -> Result<(), Error> {
         self.command(["cluster", "resume", node]).map(drop)
     }
 
-    /// Cuts a node from all others, or a Region from the other Regions.
+    /// Partitions a node from all other nodes, or a Region from all other Regions.
     pub fn cut(&self, party: &str) -> Result<(), Error> {
         self.command(["fault", "cut", party]).map(drop)
     }
 
-    /// Cuts two nodes or Regions from each other.
+    /// Partitions two nodes or two Regions from each other.
     pub fn cut_between(&self, party: &str, other: &str) -> Result<(), Error> {
         self.command(["fault", "cut", party, other]).map(drop)
     }
 
-    /// Answers calls with an error, late or not at all, until [`heal`](Self::heal) or [`reset`](Self::reset):
+    /// Injects an error, a delay or a missing response into matching requests, until [`heal`](Self::heal) or
+    /// [`reset`](Self::reset). For example, this throttles the next three Decrypt requests:
     /// `cluster.answer(Answer::with("ThrottlingException").to("Decrypt").times(3))?`.
     pub fn answer(&self, answer: Answer) -> Result<(), Error> {
         let arguments = answer.arguments();
@@ -348,12 +350,12 @@ impl Cluster {
         self.run(&arguments).map(drop)
     }
 
-    /// Lifts every cut and other fault, and starts or resumes what is killed or paused.
+    /// Clears all injected faults, restarts killed nodes and resumes paused nodes.
     pub fn heal(&self) -> Result<(), Error> {
         self.command(["fault", "heal"]).map(drop)
     }
 
-    /// Deletes every key, lifts every fault and starts every node: the cluster is as after its start.
+    /// Restores the cluster's initial state: deletes all keys, clears all faults and starts all nodes.
     pub fn reset(&self) -> Result<(), Error> {
         reset::reset(self.endpoint(), Instant::now() + START_LIMIT)
     }

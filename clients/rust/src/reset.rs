@@ -1,4 +1,4 @@
-//! `POST /_keyrum/reset`, without an HTTP client among the dependencies.
+//! Sends `POST /_keyrum/reset` over a plain socket, to avoid a dependency on an HTTP client.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
@@ -7,11 +7,11 @@ use std::time::Instant;
 
 use crate::{Error, LOOK_EVERY};
 
-/// Has the cluster reset, once nobody else has.
+/// Resets the cluster, and retries until `deadline` while another reset is in progress.
 pub(crate) fn reset(endpoint: &str, deadline: Instant) -> Result<(), Error> {
     let addr = endpoint.strip_prefix("http://").ok_or_else(|| {
         Error(format!(
-            "{endpoint} is reset over HTTP only: start the cluster without a certificate"
+            "cannot reset {endpoint}, because reset() does not support HTTPS: start the cluster without --tls-cert"
         ))
     })?;
     loop {
@@ -22,7 +22,10 @@ pub(crate) fn reset(endpoint: &str, deadline: Instant) -> Result<(), Error> {
         }
         if status != Some("409") || Instant::now() > deadline {
             let body = answer.split("\r\n\r\n").nth(1).unwrap_or(&answer);
-            return Err(Error(format!("the cluster was not reset: {}", body.trim())));
+            return Err(Error(format!(
+                "failed to reset the cluster: {}",
+                body.trim()
+            )));
         }
         sleep(LOOK_EVERY);
     }
