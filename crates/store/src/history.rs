@@ -10,7 +10,7 @@ use crate::error::Of;
 use crate::journal::{HISTORY, Journal};
 use crate::log::sync_names;
 use crate::record::{Draft, State};
-use crate::store::LogRow;
+use crate::row::LogRow;
 
 /// Events are written once there are so many bytes of them.
 const SPILL_BYTES: usize = 16 << 10;

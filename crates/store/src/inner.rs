@@ -5,8 +5,9 @@ use std::thread::{self, JoinHandle};
 
 use crate::StoreError;
 use crate::error::Of;
-use crate::shared::{Shared, lock};
-use crate::store::AppendDone;
+use crate::mutex::lock;
+use crate::row::AppendDone;
+use crate::shared::Shared;
 use crate::writer::{Queued, Request, Writer, answer};
 
 /// What all clones of a store have in common. Dropping it closes the store.

@@ -11,7 +11,7 @@ use crate::error::Of;
 use crate::journal::{Journal, LOG};
 use crate::mark::MarkFile;
 use crate::record::{Draft, State};
-use crate::store::LogRow;
+use crate::row::LogRow;
 
 pub(crate) struct Log {
     pub(crate) journal: Journal,

@@ -10,9 +10,9 @@ use crate::StoreError;
 use crate::disk::{Folder, read_all};
 use crate::error::Of;
 use crate::journal::{self, Reading};
+use crate::mutex::lock;
 use crate::record;
-use crate::shared::lock;
-use crate::store::LogRow;
+use crate::row::LogRow;
 
 /// How much of a file is read for one row, unless a record is larger.
 const STRETCH_BYTES: u64 = 64 << 10;

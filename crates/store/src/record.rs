@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use keyrum_types::LogIndex;
 
-use crate::store::LogRow;
+use crate::row::LogRow;
 
 /// Records begin at multiples of this: the system writes whole pages, and a power loss may spoil what is being
 /// written. So no write touches a page that has an acknowledged record.

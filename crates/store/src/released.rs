@@ -19,7 +19,7 @@ use crate::mark;
 use crate::places::Places;
 use crate::record::{Cursor, Named, PAGE_BYTES, State};
 use crate::recovery::remove_others;
-use crate::store::LogRow;
+use crate::row::LogRow;
 
 const JOURNAL: &str = "journal";
 /// Checksum, length, the mark's sequence number, the record's number.

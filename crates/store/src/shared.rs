@@ -1,16 +1,17 @@
 //! What a store's writer and its callers share.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 
 use keyrum_types::LogIndex;
 
 use crate::StoreError;
 use crate::disk::Folder;
 use crate::history::History;
+use crate::mutex::lock;
 use crate::places::Places;
 use crate::record::{Named, State};
-use crate::store::LogRow;
+use crate::row::LogRow;
 
 pub(crate) struct Shared {
     pub(crate) name: String,
@@ -34,12 +35,6 @@ pub(crate) struct View {
     pub(crate) recent_bytes: usize,
     /// As the caller last gave it.
     pub(crate) committed: Option<Vec<u8>>,
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex
-        .lock()
-        .expect("no code panics while it holds this lock")
 }
 
 impl Shared {

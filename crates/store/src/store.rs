@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
-use bytes::Bytes;
 use keyrum_types::LogIndex;
 
 use crate::StoreError;
@@ -12,8 +11,10 @@ use crate::disk::{Disk, Folder};
 use crate::error::Of;
 use crate::history::History;
 use crate::inner::Inner;
+use crate::mutex::lock;
 use crate::recovery;
-use crate::shared::{Shared, View, lock};
+use crate::row::{AppendDone, LogRow};
+use crate::shared::{Shared, View};
 use crate::snapshot::{self, SnapshotReader};
 use crate::writer::{Queued, Request, Writer};
 
@@ -21,15 +22,6 @@ use crate::writer::{Queued, Request, Writer};
 const ROW_BYTES_MAX: usize = 64 << 20;
 /// The longest identifier, vote or committed id, in bytes.
 const ID_BYTES_MAX: usize = 768;
-
-/// One record of the log or of the history.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LogRow {
-    /// Its position in the Raft log.
-    pub index: LogIndex,
-    /// What the caller stored; at most 64 MiB. Clones share it.
-    pub bytes: Bytes,
-}
 
 /// Where the log begins and ends.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -63,12 +55,6 @@ impl Default for StoreConfig {
         }
     }
 }
-
-/// Called once what it was given for is durable, or is known to have failed.
-///
-/// It runs on the store's thread (in a simulation: inside the call), so it must be quick and must
-/// not call a method of the store that waits.
-pub type AppendDone = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
 /// A node's durable memory. Clones are the same store.
 #[derive(Clone)]

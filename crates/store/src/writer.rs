@@ -12,9 +12,10 @@ use crate::disk::Folder;
 use crate::error::Of;
 use crate::journal::{self, HISTORY, LOG};
 use crate::log::Log;
+use crate::mutex::lock;
 use crate::record::Named;
-use crate::shared::{Shared, lock};
-use crate::store::{AppendDone, LogRow};
+use crate::row::{AppendDone, LogRow};
+use crate::shared::Shared;
 
 /// How long after an append the mark covers it, whether or not more appends follow.
 const MARK_LAG_MAX: Duration = Duration::from_secs(1);
