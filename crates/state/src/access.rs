@@ -19,8 +19,9 @@ use keyrum_types::planted::{self, Bug};
 use keyrum_types::{AccountId, AliasName, Region, UnixMillis, alias_arn, key_arn};
 
 use crate::facts::{Facts, InRegion, Situation};
+use crate::grant_matching::applicable;
 use crate::{
-    AUTHORIZATION_LEVEL, Alias, Caller, Command, Key, KeyRef, Refusal, ResolvedCaller, State, grant,
+    AUTHORIZATION_LEVEL, Alias, Caller, Command, Key, KeyRef, Refusal, ResolvedCaller, State,
 };
 
 /// The service that all actions here belong to.
@@ -261,7 +262,7 @@ impl<'a> Asking<'a> {
         let grant = match grants {
             Grants::Count => {
                 let name = key.reference();
-                grant::applicable(self.state, name, &asker, self.action, self.facts, caller)
+                applicable(self.state, name, &asker, self.action, self.facts, caller)
             }
             Grants::DoNotCount => None,
         };

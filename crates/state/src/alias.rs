@@ -5,8 +5,8 @@
 use keyrum_types::{AccountId, AliasName, KeySpec};
 
 use crate::access::{Call, Permitted, PermittedAlias};
-use crate::contents::{Row, RowName};
-use crate::{Alias, Event, Key, KeyRef, Outcome, Refusal, State, lifecycle};
+use crate::records::row::{Row, RowName};
+use crate::{Alias, Event, Key, KeyRef, Outcome, Refusal, State, key_state};
 
 /// How many aliases a key may have. Source: AWS KMS Developer Guide, "Resource quotas".
 pub const ALIASES_PER_KEY_MAX: u32 = 50;
@@ -14,7 +14,7 @@ pub const ALIASES_PER_KEY_MAX: u32 = 50;
 pub(crate) fn create(call: Call<'_>, name: &AliasName, target: KeyRef) -> Outcome {
     let target = call.key(target)?;
     let alias = permitted(&call, name)?;
-    lifecycle::not_pending_deletion(target.key())?;
+    key_state::not_pending_deletion(target.key())?;
     if call.existing_alias(alias.name).is_ok() {
         return Err(Refusal::AliasExists {
             alias: name.clone(),
@@ -39,7 +39,7 @@ pub(crate) fn update(call: Call<'_>, name: &AliasName, target: KeyRef) -> Outcom
             alias: name.clone(),
         });
     }
-    lifecycle::not_pending_deletion(target.key())?;
+    key_state::not_pending_deletion(target.key())?;
     if former.reference() != target.reference() {
         room_for_one_more(call.state, &target)?;
     }

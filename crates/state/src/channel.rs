@@ -10,62 +10,11 @@ use std::sync::Arc;
 
 use keyrum_types::Region;
 use keyrum_types::planted::{self, Bug};
-use serde::{Deserialize, Serialize};
 
-use crate::contents::{Row, RowName};
-use crate::family::Message;
+use crate::outbox::put;
+use crate::records::family::Message;
+use crate::records::row::{Row, RowName};
 use crate::{Event, Outcome, REUNION_LEVEL, Refusal, State, conversation, evolve, identity};
-
-/// How far two Regions have come with each other, in one Region.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Channel {
-    /// The number of the last message written for the other Region.
-    pub sent: u64,
-    /// The other Region has taken all through this number.
-    pub delivered: u64,
-    /// The number of the other Region's last message taken here.
-    pub cursor: u64,
-}
-
-/// Puts a message in the outbox, in place of one on the same subject that waits. A record takes along
-/// what is shared of imported material.
-///
-/// What waits under a number may have been taken already, by a Region that could do nothing with it
-/// then. So also what says the same gets a new number, to be taken again.
-pub(crate) fn send(state: &mut State, to: &Region, message: &Message) {
-    let imported = conversation::take_along(state, message);
-    let mut message = imported.unwrap_or_else(|| message.clone());
-    if let Some(subject) = message.subject()
-        && let Some(number) = state.waiting_on(to, subject)
-    {
-        // The rule of tombstones; an end in their place is repeated.
-        let tombstone = matches!(message, Message::Tombstone { .. });
-        let former = state.waiting_message(to, number);
-        if tombstone && former == Some(&message) {
-            return;
-        }
-        // The Region may not have the key yet, whose date no other message tells.
-        if let Some(&Message::FirstRecord { created, .. }) = former {
-            message = message.first_of(created);
-        }
-        state.remove(RowName::Sent(to, number));
-    }
-    let mut channel = state.channel(to);
-    channel.sent += 1;
-    state.put(Row::Sent {
-        to: to.clone(),
-        number: channel.sent,
-        message: message.into(),
-    });
-    put(state, to, channel);
-}
-
-fn put(state: &mut State, with: &Region, channel: Channel) {
-    state.put(Row::Channel {
-        with: with.clone(),
-        channel,
-    });
-}
 
 /// Takes what is new of a delivery, in order: each message is judged on what the one before it left,
 /// and its events are done at once. Refused, it changes nothing.
@@ -200,6 +149,7 @@ mod tests {
     use keyrum_types::KeyId;
 
     use super::*;
+    use crate::outbox::send;
     use crate::{KeyRef, Stamp};
 
     /// Catches the end of a member that was taken by a Region which was not its primary then, and is

@@ -3,19 +3,17 @@
 //! Checksums belong to whoever stores or sends
 //! the bytes; the version says how to read them.
 
+pub(crate) mod encoding;
 mod snapshot;
 
-use std::cell::Cell;
-
-use keyrum_types::record;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub use self::snapshot::{StateDecoder, encode_state};
+use self::encoding::append;
 use crate::{Applied, CallerDetails, Digest, Event, Proposal};
 
-/// The format of every record but some proposals.
-pub const FORMAT_VERSION: u8 = 1;
+pub use self::encoding::FORMAT_VERSION;
+pub use self::snapshot::{StateDecoder, encode_state};
 
 /// The format of a proposal whose caller has details: they follow what the first format has.
 ///
@@ -26,10 +24,7 @@ const WITH_DETAILS: u8 = 2;
 /// 32 KiB, a description and 50 tags; a snapshot's chunk about 1 MiB.
 pub const RECORD_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// How much room [`encoded`] keeps.
-const ROOM_BYTES_MAX: usize = 64 << 10;
-
-/// Reads what [`record::append`] writes, without trusting a length to be as large as it says.
+/// Reads what [`append`] writes, without trusting a length to be as large as it says.
 const READ_CONFIG: bincode::config::Configuration<
     bincode::config::LittleEndian,
     bincode::config::Varint,
@@ -82,27 +77,6 @@ pub(crate) fn encode<T: Serialize>(record: &T) -> Vec<u8> {
     bytes.push(FORMAT_VERSION);
     append(&mut bytes, record);
     bytes
-}
-
-/// Shows a record's bytes to somebody who keeps none of them: without room of their own, for what is done
-/// many times in a command.
-pub(crate) fn encoded<T: Serialize, R>(record: &T, show: impl FnOnce(&[u8]) -> R) -> R {
-    thread_local! {
-        static ROOM: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
-    }
-    let mut bytes = ROOM.take();
-    bytes.clear();
-    bytes.push(FORMAT_VERSION);
-    append(&mut bytes, record);
-    let shown = show(&bytes);
-    // A large one is rare, and not kept.
-    bytes.shrink_to(ROOM_BYTES_MAX);
-    ROOM.set(bytes);
-    shown
-}
-
-fn append<T: Serialize>(bytes: &mut Vec<u8>, record: &T) {
-    record::append(bytes, record);
 }
 
 fn strip_version(bytes: &[u8]) -> Result<&[u8], CodecError> {

@@ -1,20 +1,19 @@
 //! What a caller asked for, with everything the outside world contributes already filled in.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
 use keyrum_types::{
-    AccountId, AliasName, ConnectionError, Fingerprint, GrantId, KeyId, KeySpec, KeyStoreId,
-    KeyUsage, MaterialId, NodeId, Origin, Region, RotationDays, SealedMaterial, UnixMillis,
-    WaitingDays,
+    AliasName, ConnectionError, Fingerprint, GrantId, KeyId, KeySpec, KeyStoreId, KeyUsage,
+    MaterialId, NodeId, Origin, Region, RotationDays, SealedMaterial, UnixMillis, WaitingDays,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::family::Message;
+use crate::records::caller::Caller;
+use crate::records::family::Message;
+use crate::records::key::{KeyRef, NewMaterial};
 use crate::{
     AutomaticRotation, Backend, DomainKeyConfirmation, GrantTerms, Identity, IdentityName,
-    ImportTerms, KeyStoreChanges, KeyStoreRef, KeyUse, Resealed, State,
+    ImportTerms, KeyStoreChanges, KeyStoreRef, KeyUse, Resealed,
 };
 
 /// Names one proposal for good, so that a retry inside the cluster is recognised.
@@ -30,161 +29,6 @@ pub struct RequestId {
     pub sequence: u64,
 }
 
-/// On whose behalf a command is decided: everything authorization may look at.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Caller {
-    /// The account the caller belongs to.
-    pub account: AccountId,
-    /// The caller's ARN, such as `arn:aws:iam::000000000000:root`.
-    pub arn: String,
-    /// Values for policy conditions, by condition key in lower case.
-    pub conditions: BTreeMap<String, Vec<String>>,
-    /// Grant tokens sent along.
-    pub grant_tokens: Vec<String>,
-    /// What proposals of the first format do not say of a caller.
-    #[serde(skip)]
-    pub details: CallerDetails,
-}
-
-impl Caller {
-    /// The root of an account, of whom nothing else is known.
-    pub fn root(region: &Region, account: AccountId) -> Self {
-        Self {
-            account,
-            arn: format!("arn:{}:iam::{account}:root", region.partition()),
-            conditions: BTreeMap::new(),
-            grant_tokens: Vec::new(),
-            details: CallerDetails::default(),
-        }
-    }
-
-    /// Whether this is an account's root user.
-    pub fn is_root(&self) -> bool {
-        self.arn.ends_with(":root")
-    }
-
-    /// Whether this is a declared identity, whose signature was checked.
-    pub fn is_declared(&self) -> bool {
-        !self.details.unique_id.is_empty()
-    }
-
-    /// As a message to another Region carries it: messages have no details, so those that
-    /// authorization asks for stand among the conditions.
-    pub(crate) fn to_cross(&self) -> Self {
-        let details = &self.details;
-        let mut conditions = self.conditions.clone();
-        let mut add = |name: &str, values: Vec<String>| {
-            conditions.insert(name.to_owned(), values);
-        };
-        if !details.unique_id.is_empty() {
-            add(UNIQUE_ID, vec![details.unique_id.clone()]);
-        }
-        if !details.session_policies.is_empty() {
-            add(SESSION_POLICIES, details.session_policies.clone());
-        }
-        if let Some(ip) = details.source_ip {
-            add("aws:sourceip", vec![ip.to_string()]);
-        }
-        if let Some(user_agent) = &details.user_agent {
-            add("aws:useragent", vec![user_agent.clone()]);
-        }
-        if let Some(at) = details.at {
-            for name in TIMES {
-                add(name, vec![(at.0 / 1000).to_string()]);
-            }
-            add("aws:securetransport", vec![details.secure.to_string()]);
-        }
-        Self {
-            conditions,
-            details: CallerDetails::default(),
-            ..self.clone()
-        }
-    }
-
-    /// The reverse, where the message arrived at `at`. What policies ask of the time is this Region's
-    /// clock there; below [`REVISED_LEVEL`](crate::REVISED_LEVEL), that of the machine it came from.
-    pub(crate) fn come_across(&self, state: &State, at: UnixMillis) -> Self {
-        let mut conditions = self.conditions.clone();
-        if state.is_revised() {
-            let seconds = (at.0 / 1000).to_string();
-            for name in TIMES {
-                conditions.insert(name.to_owned(), vec![seconds.clone()]);
-            }
-        }
-        let first = |name: &str| self.conditions.get(name).and_then(|values| values.first());
-        Self {
-            details: CallerDetails {
-                unique_id: first(UNIQUE_ID).cloned().unwrap_or_default(),
-                session_policies: self
-                    .conditions
-                    .get(SESSION_POLICIES)
-                    .cloned()
-                    .unwrap_or_default(),
-                ..CallerDetails::default()
-            },
-            conditions,
-            ..self.clone()
-        }
-    }
-}
-
-/// The condition keys that ask for the time.
-const TIMES: [&str; 2] = ["aws:currenttime", "aws:epochtime"];
-
-/// Under these names, which no condition key has, conditions of a caller in a message carry what its
-/// details said.
-const UNIQUE_ID: &str = "keyrum:uniqueid";
-const SESSION_POLICIES: &str = "keyrum:sessionpolicies";
-
-/// What is known of a caller and of the request, beside who it is; only proposals of the second
-/// format carry it, and only where there is any.
-///
-/// Stored in the log: the order and types of the fields are the format.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CallerDetails {
-    /// The API request's id, a UUID's bytes; zeros if there is none.
-    pub request: [u8; 16],
-    /// The id of the access key that signed; empty if nobody did.
-    pub access_key: String,
-    /// The identity's unique id, such as `AIDA...` or, of a role's session, `AROA...:name`; of a declared
-    /// account's root the account's number. Empty if nobody checked who asks, and below feature level 6
-    /// for every root.
-    pub unique_id: String,
-    /// Policies of the session, as texts: what it may do at most.
-    pub session_policies: Vec<String>,
-    /// When the request came, by the clock of the node that took it.
-    pub at: Option<UnixMillis>,
-    /// The address it came from.
-    pub source_ip: Option<IpAddr>,
-    /// What the program calls itself.
-    pub user_agent: Option<String>,
-    /// Whether it came over TLS.
-    pub secure: bool,
-    /// What an audit record tells beside that; `None` where none is kept.
-    pub audit: Option<Box<AuditDetails>>,
-}
-
-/// What an audit record tells of a request that neither the caller's name nor the command's events
-/// tell: so that the record can still be written after a crash.
-///
-/// Stored in the log: the order and types of the fields are the format.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AuditDetails {
-    /// The record's `requestParameters`, as JSON; empty for null. Holds no secrets.
-    pub parameters: String,
-    /// The host the client asked for; empty if unknown.
-    pub host: String,
-    /// How its connection was protected: version, cipher suite and key exchange, as records name
-    /// them; `None` if it was not.
-    pub tls: Option<(String, String, String)>,
-    /// The DNS name of the AWS service that asked on the caller's behalf; empty if none did.
-    pub invoked_by: String,
-    /// The ARN, with its path, of the role whose session the caller is; empty if it is none.
-    pub session_role: String,
-    /// When the caller's session began; `None` if it is none.
-    pub session_began: Option<UnixMillis>,
-}
-
 /// One entry of a Region's log that carries a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
@@ -196,40 +40,6 @@ pub struct Proposal {
     pub now: UnixMillis,
     /// What is asked.
     pub command: Command,
-}
-
-/// A key as a caller named it: an account and an id. Aliases are resolved before.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct KeyRef {
-    /// The account that owns the key: the caller's for a bare id, else the ARN's.
-    pub account: AccountId,
-    /// The key's id.
-    pub id: KeyId,
-}
-
-/// New material and the name of that version.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NewMaterial {
-    /// Names the version.
-    pub id: MaterialId,
-    /// The bytes, sealed under the Region's domain key. Empty for imported material that was
-    /// deleted or has expired.
-    pub sealed: SealedMaterial,
-}
-
-impl NewMaterial {
-    /// Whether there are bytes.
-    pub fn is_here(&self) -> bool {
-        !self.sealed.0.is_empty()
-    }
-
-    /// The version without its bytes.
-    pub(crate) fn gone(id: MaterialId) -> Self {
-        Self {
-            id,
-            sealed: SealedMaterial(Arc::default()),
-        }
-    }
 }
 
 /// A rotation whose date has come, and the material for it.

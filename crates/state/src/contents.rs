@@ -6,9 +6,11 @@
 //!
 //! The maps are persistent: a clone shares everything with its origin and costs O(1).
 
+mod grants;
+pub(crate) mod identities;
 mod kept;
+mod key_stores;
 mod look;
-mod row;
 
 use std::fmt;
 use std::sync::{Arc, LazyLock};
@@ -16,18 +18,19 @@ use std::sync::{Arc, LazyLock};
 use keyrum_types::{AccountId, AliasName, KeyId, KeyState, NodeId, Region, UnixMillis};
 use rpds::RedBlackTreeMapSync as Map;
 
+use self::grants::Grants;
+use self::identities::Identities;
 use self::kept::{ByDate, Kept, move_date};
-pub(crate) use self::row::{Registers, Row, RowName, Window};
-use crate::channel::Channel;
+use self::key_stores::KeyStores;
 use crate::digest::Share;
-use crate::domain_key::DomainKeyVersion;
-use crate::family::{Awaited, Family, Message, Stamp, Subject};
-use crate::feature::REUNION_LEVEL;
-use crate::grant::Grants;
-use crate::identity::Identities;
-use crate::key_store::KeyStores;
-use crate::rotation::{self, Rotation};
-use crate::{Alias, Digest, Imports, Key, KeyRef, LastUse, import};
+use crate::records::channel::Channel;
+use crate::records::domain_key::DomainKeyVersion;
+use crate::records::family::{Awaited, Family, Message, Stamp, Subject};
+use crate::records::feature::REUNION_LEVEL;
+use crate::records::rotation::Rotation;
+use crate::records::row::{Registers, Row, RowName, Window};
+use crate::records::{import, rotation};
+use crate::{Alias, Digest, Imports, Key, KeyRef, LastUse};
 
 /// The newest rules this build knows. A group whose feature level is higher must not be applied
 /// by this build: the node stops.

@@ -8,9 +8,11 @@
 //! is primary, and at no cut of the logs are two.
 
 mod again;
+mod crossing;
 mod effects;
 mod hearing;
 mod imports;
+mod membership;
 
 use std::sync::Arc;
 
@@ -19,14 +21,15 @@ use keyrum_types::{KeyState, MultiRegionRole, Region, UnixMillis, key_arn};
 
 use crate::access::{Call, Permitted};
 use crate::event::FamilyChange;
-use crate::family::{Entry, Family, Initial, Message, Transit, all_held, held, rotation_of};
-use crate::rotation::{self, Rotation};
-use crate::{Event, Key, KeyRef, Outcome, Refusal, State, evolve};
+use crate::records::family::{Entry, Family, Initial, Message, Transit, all_held, held};
+use crate::records::rotation::Rotation;
+use crate::rotation_steps::rotation_of;
+use crate::{Event, Key, KeyRef, Outcome, Refusal, State, evolve, rotation_steps};
 
 pub(crate) use again::tell_again;
 pub(crate) use effects::{bury, deletion_canceled, evolve_family};
 pub(crate) use hearing::hear;
-pub(crate) use imports::{imported_everywhere, take_along, tell_imports};
+pub(crate) use imports::{imported_everywhere, tell_imports};
 
 type Sent = Vec<(Region, Message)>;
 
@@ -177,7 +180,7 @@ impl Leading {
             if let Event::KeyRotated { material, .. } = event {
                 self.key.materials.push(material.clone());
             }
-            rotation::change(&mut self.rotation, event);
+            rotation_steps::change(&mut self.rotation, event);
         }
         let Self {
             key,
@@ -206,7 +209,7 @@ impl Leading {
         if !confirmed && !planted::is(Bug::RotateUnconfirmed) {
             return Vec::new();
         }
-        let completed = rotation::completed(&self.key, pending, at);
+        let completed = rotation_steps::completed(&self.key, pending, at);
         self.tell_rotation(own, completed.into_iter().collect())
     }
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use keyrum_types::NodeId;
 
 use crate::codec;
-use crate::contents::{Row, RowName, Window};
+use crate::records::row::{Row, RowName, Window};
 use crate::{Outcome, Refusal, RequestId, State};
 
 /// How many answers are remembered for one node.

@@ -9,8 +9,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_128;
 
-use crate::codec;
-use crate::contents::Row;
+use crate::codec::encoding::encoded;
+use crate::records::row::Row;
 
 /// Part of the format: another seed is another digest. Spells `keyrum-1`.
 const SEED: u64 = 0x6b65_7972_756d_2d31;
@@ -40,7 +40,7 @@ impl Share {
         if row.is_left_out() {
             return Self([0; 2]);
         }
-        let hash = codec::encoded(row, |bytes| XxHash3_128::oneshot_with_seed(SEED, bytes));
+        let hash = encoded(row, |bytes| XxHash3_128::oneshot_with_seed(SEED, bytes));
         Self([(hash >> 64) as u64, hash as u64])
     }
 

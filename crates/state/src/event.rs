@@ -11,8 +11,8 @@ use keyrum_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::family::{Awaited, Family, Message};
-use crate::rotation::Rotation;
+use crate::records::family::{Awaited, Family, Message};
+use crate::records::rotation::Rotation;
 use crate::{
     DomainKeyConfirmation, Grant, IdentityName, IdentityNews, IdentityRecord, Imports, Key, KeyRef,
     KeyStore, KeyUse, NewMaterial, Resealed, StoredKey,

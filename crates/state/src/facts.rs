@@ -11,7 +11,7 @@ use keyrum_types::{
     ExpirationModel, KeySpec, KeyUsage, MultiRegionRole, Origin, Region, RotationDays, UnixMillis,
 };
 
-use crate::policy::POLICY_NAME;
+use crate::stored_policy::POLICY_NAME;
 use crate::{Caller, Command, Grant, GrantPrincipal, GrantTerms, ImportTerms, Key, State};
 
 /// What a request itself says, beside who makes it. A command is such facts; a request that only

@@ -6,7 +6,7 @@
 //! | 2, 3 | the same: logs of the first builds may have raised to them |
 //! | 4 | policies, grants and identities decide; proposals may carry a caller's details |
 //! | 5 | the domain key can be rotated; what is sealed under a retired version is refused |
-//! | 6 | rules that were wrong before: [`REVISED_LEVEL`] is asked wherever one of them is |
+//! | 6 | rules that were wrong before: [`REVISED_LEVEL`](crate::REVISED_LEVEL) is asked wherever one of them is |
 //! | 7 | there are custom key stores |
 //! | 8 | Regions can go on with each other after one has lost a part of its log |
 //!
@@ -15,16 +15,6 @@
 //! node whose build supports less than the level the state then has must stop.
 
 use crate::{Event, Outcome, Refusal, State};
-
-/// From which level on policies, grants and identities decide.
-pub const AUTHORIZATION_LEVEL: u32 = 4;
-
-/// From which level on the rules hold that correct earlier ones. Below it each wrong rule stays as it
-/// was, since logs of its time are replayed by it.
-pub const REVISED_LEVEL: u32 = 6;
-
-/// From which level on a Region can go on with another one that knows more of it than it does itself.
-pub const REUNION_LEVEL: u32 = 8;
 
 /// How many keys another Region is told of again by one command: each is a record with its material.
 pub const TOLD_AGAIN_MAX: usize = 64;

@@ -23,72 +23,23 @@
 //! Rules: AWS KMS Developer Guide, "Importing key material for AWS KMS keys"; API Reference of each
 //! operation.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use keyrum_types::{
     ImportType, KeySpec, KeyState, MaterialId, MultiRegionRole, Origin, UnixMillis,
 };
-use serde::{Deserialize, Serialize};
 
 use crate::access::Permitted;
-use crate::contents::{Row, RowName};
+use crate::key_state::without;
 use crate::lifecycle::TICK_KEYS_MAX;
+use crate::records::import::{ImportDetails, ImportTerms, Imports, expiries};
+use crate::records::row::{Row, RowName};
 use crate::{Event, Key, KeyRef, NewMaterial, Outcome, Refusal, State, conversation};
 
 /// How far away the date may be at which imported material expires, in days.
 /// Source: AWS KMS API Reference, ImportKeyMaterial, `ValidTo`.
 pub const EXPIRY_DAYS_MAX: u32 = 365;
-
-/// What a caller says about material to import.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ImportTerms {
-    /// Whether it is new; `None` for what fits: new if nothing was ever imported.
-    pub import_type: Option<ImportType>,
-    /// Which version it must be; `None` for whichever it is.
-    pub named: Option<MaterialId>,
-    /// When it is deleted again, by the Region's clock; `None` for never.
-    pub expires: Option<UnixMillis>,
-    /// At most 256 characters; `None` to keep what there is.
-    pub description: Option<String>,
-}
-
-/// What is known of a key's imported material beside its bytes. A key has it from the first import
-/// until it is deleted.
-///
-/// Stored in snapshots: the order and types of the fields are the format.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Imports {
-    /// Of each version.
-    pub details: BTreeMap<MaterialId, ImportDetails>,
-    /// The version that waits to be rotated to, or that a family is being rotated to. Without bytes
-    /// where it was not imported yet into a member of a family, or was deleted there.
-    pub pending: Option<NewMaterial>,
-}
-
-/// What was said about one version.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ImportDetails {
-    /// When it is deleted, by the Region's clock. `None` for never. Of a version that is not there: when it
-    /// expired, or `None` if a caller deleted it or never brought it.
-    pub expires: Option<UnixMillis>,
-    /// At most 256 characters.
-    pub description: Option<String>,
-}
-
-/// When the first of a key's versions expires; `None` while none will. What waits to be rotated to
-/// outlives its date.
-pub(crate) fn due_date(key: &Key, imports: &Imports) -> Option<UnixMillis> {
-    expiries(key, imports).map(|(_, date)| date).min()
-}
-
-fn expiries<'s>(
-    key: &'s Key,
-    imports: &'s Imports,
-) -> impl Iterator<Item = (MaterialId, UnixMillis)> + use<'s> {
-    let here = key.materials.iter().filter(|material| material.is_here());
-    here.filter_map(|material| Some((material.id, imports.details.get(&material.id)?.expires?)))
-}
 
 /// Whether material may be imported into a key on these terms, whatever its bytes are. A node asks
 /// before it unwraps them.
@@ -300,39 +251,6 @@ fn stays(state: &State, key: KeyRef, pending: MaterialId) -> bool {
     let family = state.family(key);
     state.rotating_to(key) == Some(pending)
         || family.is_some_and(|family| !family.is_led_by(state.region()))
-}
-
-/// Whether every version is there, the one that the key is being rotated to too.
-pub(crate) fn has_all(state: &State, key: &Key) -> bool {
-    let name = key.reference();
-    let imports = state.imports(name).map(Arc::as_ref);
-    all_here(key, state.rotating_to(name), imports)
-}
-
-/// Whether all material is here of what a key is about to be.
-pub(crate) fn all_here(
-    key: &Key,
-    rotating_to: Option<MaterialId>,
-    imports: Option<&Imports>,
-) -> bool {
-    let pending = || imports?.pending.as_ref();
-    key.has_all_material()
-        && (key.origin != Origin::External
-            || rotating_to.is_none()
-            || pending().is_some_and(NewMaterial::is_here))
-}
-
-/// The state of a key that loses one of its versions.
-pub(crate) fn without(state: KeyState) -> KeyState {
-    match state {
-        KeyState::Enabled | KeyState::Disabled | KeyState::PendingImport => KeyState::PendingImport,
-        // What is told while it lasts; the key comes back from it as PendingImport.
-        KeyState::PendingDeletion
-        | KeyState::PendingReplicaDeletion
-        | KeyState::Unavailable
-        | KeyState::Creating
-        | KeyState::Updating => state,
-    }
 }
 
 /// What follows a rotation to imported material at once: it may have expired while it waited.

@@ -7,36 +7,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use keyrum_types::{CryptographicOperation, UnixMillis};
-use serde::{Deserialize, Serialize};
-
-use crate::contents::Row;
+use crate::records::last_use::{KeyUse, LastUse};
+use crate::records::row::Row;
 use crate::{Event, Key, KeyRef, Outcome, State};
 
 /// How many uses a RecordKeyUses records at most; it bounds the size of its outcome.
 pub const KEY_USES_MAX: usize = 1024;
-
-/// A successful cryptographic call.
-///
-/// Stored in snapshots: the order and types of the fields are the format.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LastUse {
-    /// When, by the Region's clock.
-    pub at: UnixMillis,
-    /// Which operation.
-    pub operation: CryptographicOperation,
-    /// The id of the request, a UUID's bytes.
-    pub request: [u8; 16],
-}
-
-/// One key's.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyUse {
-    /// Which key.
-    pub key: KeyRef,
-    /// Its last use that one node knows of.
-    pub last: LastUse,
-}
 
 /// Takes what is news: of a key that exists, and later than what is known.
 pub(crate) fn record(state: &State, uses: &[KeyUse]) -> Outcome {

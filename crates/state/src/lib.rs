@@ -18,6 +18,7 @@
 
 mod access;
 mod alias;
+mod asker;
 mod channel;
 mod clock;
 pub mod codec;
@@ -29,24 +30,28 @@ mod digest;
 mod domain_key;
 mod event;
 mod facts;
-mod family;
 mod feature;
 mod grant;
+mod grant_matching;
 mod grantees;
 mod identity;
 mod import;
-mod key;
+mod key_state;
 mod key_store;
 mod last_use;
 mod life;
 mod lifecycle;
 mod managed;
 mod metadata;
+mod outbox;
 mod policy;
+mod records;
 mod refusal;
 mod rotation;
+mod rotation_steps;
 mod sealing;
 mod seed;
+mod shared_imports;
 mod stored_policy;
 mod tag;
 
@@ -55,56 +60,58 @@ use serde::{Deserialize, Serialize};
 
 pub use access::{Permitted, not_visible, permit_account, permit_key};
 pub use alias::ALIASES_PER_KEY_MAX;
-pub use channel::Channel;
+pub use asker::ResolvedCaller;
 pub use clock::CLOCK_JUMP_MAX_MS;
-pub use command::{
-    AuditDetails, Caller, CallerDetails, Command, DueRotation, KeyRef, NewMaterial, Proposal,
-    RequestId,
-};
+pub use command::{Command, DueRotation, Proposal, RequestId};
+pub use contents::identities::AccessKeyOwner;
 pub use contents::{FEATURE_LEVEL_SUPPORTED, State};
 pub use dedup::{ANSWERS_PER_NODE_BYTES_MAX, NODES_MAX, REQUESTS_PER_NODE_MAX, WINDOWS_MAX};
 pub use digest::Digest;
 pub use domain_key::{
-    DOMAIN_KEY_LEVEL, DOMAIN_KEY_TOKENS_MS, DomainKeyConfirmation, DomainKeyStage,
-    DomainKeyVersion, FIRST_DOMAIN_KEY_VERSION, RESEALED_MAX, Resealed,
+    DOMAIN_KEY_LEVEL, DOMAIN_KEY_TOKENS_MS, FIRST_DOMAIN_KEY_VERSION, RESEALED_MAX,
 };
 pub use event::{Event, FamilyChange};
 pub use facts::{Facts, NoFacts, of_call, of_context};
-pub use family::{
+pub use feature::TOLD_AGAIN_MAX;
+pub use grant::{GRANTS_PER_KEY_MAX, grant_operations_for};
+pub use identity::{
+    ACCESS_KEYS_MAX, ACCOUNTS_MAX, BOUNDARY_CHARS_MAX, DELETED_IDENTITIES_MAX, POLICIES_CHARS_MAX,
+    ROLES_PER_ACCOUNT_MAX, SESSION_KEYS_MAX, SESSION_SECONDS_MAX, SESSION_SECONDS_MIN,
+    TRUST_CHARS_MAX, USERS_PER_ACCOUNT_MAX,
+};
+pub use import::{EXPIRY_DAYS_MAX, check_import, check_import_parameters, check_imported};
+pub use key_store::{BACKING_KEYS_MAX, KEY_STORES_LEVEL, KEY_STORES_MAX};
+pub use last_use::KEY_USES_MAX;
+pub use life::KeyLife;
+pub use lifecycle::{KEYS_PER_ACCOUNT_MAX, TICK_ALIASES_MAX, TICK_GRANTS_MAX, TICK_KEYS_MAX};
+pub use policy::POLICY_BYTES_MAX;
+pub use records::caller::{AuditDetails, Caller, CallerDetails};
+pub use records::channel::Channel;
+pub use records::domain_key::{
+    DomainKeyConfirmation, DomainKeyStage, DomainKeyVersion, Place, Resealed,
+};
+pub use records::family::{
     Awaited, Entry, Family, FamilyRecord, Initial, Message, SharedImports, SharedRotation, Stamp,
     Transit,
 };
-pub use feature::{AUTHORIZATION_LEVEL, REUNION_LEVEL, REVISED_LEVEL, TOLD_AGAIN_MAX};
-pub use grant::{
-    GRANTS_PER_KEY_MAX, Grant, GrantConstraints, GrantPrincipal, GrantTerms, grant_operations_for,
+pub use records::feature::{AUTHORIZATION_LEVEL, REUNION_LEVEL, REVISED_LEVEL};
+pub use records::grant::{Grant, GrantConstraints, GrantPrincipal, GrantTerms};
+pub use records::identity::{
+    AccessKey, Account, Identity, IdentityBook, IdentityName, IdentityNews, IdentityRecord, Role,
+    SessionKey, User, access_key_secret_name, session_key_secret_name,
 };
-pub use identity::{
-    ACCESS_KEYS_MAX, ACCOUNTS_MAX, AccessKey, AccessKeyOwner, Account, BOUNDARY_CHARS_MAX,
-    DELETED_IDENTITIES_MAX, Identity, IdentityBook, IdentityName, IdentityNews, IdentityRecord,
-    POLICIES_CHARS_MAX, ROLES_PER_ACCOUNT_MAX, ResolvedCaller, Role, SESSION_KEYS_MAX,
-    SESSION_SECONDS_MAX, SESSION_SECONDS_MIN, SessionKey, TRUST_CHARS_MAX, USERS_PER_ACCOUNT_MAX,
-    User, access_key_secret_name, session_key_secret_name,
+pub use records::import::{ImportDetails, ImportTerms, Imports};
+pub use records::key::{Alias, Deletion, Key, KeyRef, NewMaterial};
+pub use records::key_store::{
+    Backend, Cluster, Connection, KeyStore, KeyStoreChanges, KeyStoreRef, Proxy, StoredKey,
+    VpcService, key_store_secret_name,
 };
-pub use import::{
-    EXPIRY_DAYS_MAX, ImportDetails, ImportTerms, Imports, check_import, check_import_parameters,
-    check_imported,
-};
-pub use key::{Alias, Deletion, Key};
-pub use key_store::{
-    BACKING_KEYS_MAX, Backend, Cluster, Connection, KEY_STORES_LEVEL, KEY_STORES_MAX, KeyStore,
-    KeyStoreChanges, KeyStoreRef, Proxy, StoredKey, VpcService, key_store_secret_name,
-};
-pub use last_use::{KEY_USES_MAX, KeyUse, LastUse};
-pub use life::KeyLife;
-pub use lifecycle::{KEYS_PER_ACCOUNT_MAX, TICK_ALIASES_MAX, TICK_GRANTS_MAX, TICK_KEYS_MAX};
-pub use policy::{POLICY_BYTES_MAX, POLICY_NAME};
+pub use records::last_use::{KeyUse, LastUse};
+pub use records::rotation::{AutomaticRotation, CompletedRotation, PendingRotation, Rotation};
 pub use refusal::Refusal;
-pub use rotation::{
-    AutomaticRotation, CompletedRotation, ON_DEMAND_ROTATIONS_MAX, PendingRotation,
-    ROTATE_KEYS_MAX, Rotation,
-};
-pub use sealing::{Place, SealedAs, Secrets};
-pub use stored_policy::StoredPolicy;
+pub use rotation::{ON_DEMAND_ROTATIONS_MAX, ROTATE_KEYS_MAX};
+pub use sealing::{SealedAs, Secrets};
+pub use stored_policy::{POLICY_NAME, StoredPolicy};
 pub use tag::TAGS_PER_KEY_MAX;
 
 use access::{Call, region_only, required};

@@ -16,10 +16,10 @@ use keyrum_types::{
 };
 
 use crate::access::{Call, Permitted};
-use crate::contents::{Row, RowName};
+use crate::records::row::{Row, RowName};
 use crate::{
     Deletion, Event, Key, KeyRef, NewMaterial, Outcome, Refusal, State, StoredPolicy, conversation,
-    grant, import, key_store, policy, tag,
+    grant, import, key_state, key_store, policy, tag,
 };
 
 /// How many keys an account may have in a Region; every state counts.
@@ -155,7 +155,7 @@ pub(crate) fn cancel_deletion(state: &State, target: &Permitted<'_>) -> Outcome 
     let key = target.reference();
     match target.key().state {
         KeyState::PendingDeletion | KeyState::PendingReplicaDeletion => {
-            let state = match import::has_all(state, target.key()) {
+            let state = match key_state::has_all(state, target.key()) {
                 true => KeyState::Disabled,
                 false => KeyState::PendingImport,
             };
@@ -167,25 +167,6 @@ pub(crate) fn cancel_deletion(state: &State, target: &Permitted<'_>) -> Outcome 
         | KeyState::Unavailable
         | KeyState::Creating
         | KeyState::Updating => Err(Refusal::NotPendingDeletion { key }),
-    }
-}
-
-/// Refuses a key that waits to be deleted; the rule of everything that changes a key's names,
-/// tags or description.
-pub(crate) fn not_pending_deletion(key: &Key) -> Result<(), Refusal> {
-    match key.state {
-        state @ (KeyState::PendingDeletion | KeyState::PendingReplicaDeletion) => {
-            Err(Refusal::WrongState {
-                key: key.reference(),
-                state,
-            })
-        }
-        KeyState::Enabled
-        | KeyState::Disabled
-        | KeyState::PendingImport
-        | KeyState::Unavailable
-        | KeyState::Creating
-        | KeyState::Updating => Ok(()),
     }
 }
 

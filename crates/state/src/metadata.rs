@@ -1,10 +1,10 @@
 //! What callers note down about a key for themselves: UpdateKeyDescription.
 
 use crate::access::Permitted;
-use crate::{Event, KeyRef, Outcome, State, lifecycle};
+use crate::{Event, KeyRef, Outcome, State, key_state};
 
 pub(crate) fn update_description(target: &Permitted<'_>, description: &str) -> Outcome {
-    lifecycle::not_pending_deletion(target.key())?;
+    key_state::not_pending_deletion(target.key())?;
     if *target.key().description == *description {
         return Ok(vec![]);
     }

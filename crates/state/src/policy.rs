@@ -12,9 +12,6 @@ use crate::{AUTHORIZATION_LEVEL, Event, KeyRef, Outcome, Refusal, State, StoredP
 /// Source: AWS KMS Developer Guide, "Resource quotas".
 pub const POLICY_BYTES_MAX: u32 = 32_768;
 
-/// The name of a key's only policy. Source: AWS KMS API Reference, PutKeyPolicy, `PolicyName`.
-pub const POLICY_NAME: &str = "default";
-
 /// Whether `text` may become the policy of `key`, which need not exist yet.
 pub(crate) fn check(call: &Call<'_>, key: KeyRef, text: &str, bypass: bool) -> Result<(), Refusal> {
     let (state, caller) = (call.state, call.caller);

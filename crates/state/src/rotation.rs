@@ -14,16 +14,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use keyrum_types::{
-    KeySpec, KeyState, MaterialId, MultiRegionRole, Origin, RotationDays, RotationKind, UnixMillis,
-};
-use serde::{Deserialize, Serialize};
+use keyrum_types::{KeySpec, KeyState, Origin, RotationDays, RotationKind, UnixMillis};
 
 use crate::access::Permitted;
-use crate::contents::{Row, RowName};
-use crate::{
-    DueRotation, Event, Key, NewMaterial, Outcome, Refusal, State, conversation, family, import,
-};
+use crate::records::rotation::{NEVER, Rotation, due_date};
+use crate::records::row::{Row, RowName};
+use crate::rotation_steps::{change, rotated, rotation_of};
+use crate::{DueRotation, Event, Key, NewMaterial, Outcome, Refusal, State, conversation, import};
 
 /// How many rotations a RotateKeys carries out at most; it bounds the size of its outcome.
 pub const ROTATE_KEYS_MAX: usize = 256;
@@ -35,70 +32,6 @@ pub const ON_DEMAND_ROTATIONS_MAX: u8 = 25;
 /// For how long before an automatic rotation none can be had on demand, in milliseconds.
 /// Source: AWS KMS API Reference, RotateKeyOnDemand, `ConflictException`.
 const CONFLICT_MS: u64 = 20 * 60 * 1000;
-
-/// A date that a clock at its end leads to. It never comes: no later one could follow it.
-const NEVER: UnixMillis = UnixMillis(u64::MAX);
-
-/// What a key's rotation is set to, and what it has done.
-///
-/// Stored in snapshots: the order and types of the fields are the format.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rotation {
-    /// Set while automatic rotation is on, whatever the key's state.
-    pub automatic: Option<AutomaticRotation>,
-    /// How many rotations were asked for by RotateKeyOnDemand, in the key's life; at most
-    /// [`ON_DEMAND_ROTATIONS_MAX`].
-    pub on_demand_count: u8,
-    /// Oldest first.
-    pub rotations: Vec<CompletedRotation>,
-    /// The rotation under way. Always `None` for a key without replicas, whose rotations take no
-    /// time.
-    pub pending: Option<PendingRotation>,
-}
-
-/// Automatic rotation that is on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AutomaticRotation {
-    /// From one rotation to the next.
-    pub period: RotationDays,
-    /// When the next one is due, by the Region's clock. In the past if the key could not be
-    /// rotated on that date.
-    pub next: UnixMillis,
-}
-
-/// A rotation that has happened.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CompletedRotation {
-    /// The version that it made current.
-    pub material: MaterialId,
-    /// When, by the Region's clock.
-    pub at: UnixMillis,
-    /// Why.
-    pub kind: RotationKind,
-}
-
-/// A rotation whose material is not current yet.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PendingRotation {
-    /// The version that will be current. Imported material without its bytes, which are in
-    /// [`crate::Imports::pending`].
-    pub material: NewMaterial,
-    /// When it began, by the Region's clock.
-    pub started: UnixMillis,
-    /// Why.
-    pub kind: RotationKind,
-}
-
-/// When a key is to be rotated; `None` while nothing of the kind is to happen. What the index of
-/// due rotations holds, and what a RotateKeys must name.
-pub(crate) fn due_date(key: &Key, rotation: &Rotation) -> Option<UnixMillis> {
-    let automatic = rotation.automatic.as_ref()?;
-    let can_be = key.state == KeyState::Enabled
-        && key.multi_region != Some(MultiRegionRole::Replica)
-        && key.current_material().is_some()
-        && rotation.pending.is_none();
-    (can_be && automatic.next != NEVER).then_some(automatic.next)
-}
 
 /// The first date after `at` that is whole periods after `due`.
 fn next_date(due: UnixMillis, period: RotationDays, at: UnixMillis) -> UnixMillis {
@@ -225,11 +158,6 @@ fn begin(
     events
 }
 
-/// The end of a family's rotation: its material is current from now on.
-pub(crate) fn completed(key: &Key, pending: &PendingRotation, at: UnixMillis) -> Option<Event> {
-    rotated(key, &pending.material, at, pending.kind, None)
-}
-
 /// Carries out what is due. An element that is not, because somebody else carried it out or the
 /// key's date changed meanwhile, is skipped.
 pub(crate) fn rotate_due(state: &State, rotations: &[DueRotation], at: UnixMillis) -> Outcome {
@@ -248,25 +176,6 @@ pub(crate) fn rotate_due(state: &State, rotations: &[DueRotation], at: UnixMilli
     };
     let taken = rotations.iter().take(ROTATE_KEYS_MAX);
     Ok(taken.filter_map(&mut event).flatten().collect())
-}
-
-/// `None` if the key has no material to be followed by another.
-fn rotated(
-    key: &Key,
-    material: &NewMaterial,
-    at: UnixMillis,
-    kind: RotationKind,
-    next: Option<UnixMillis>,
-) -> Option<Event> {
-    Some(Event::KeyRotated {
-        key: key.reference(),
-        origin: key.origin,
-        previous: key.current_material()?.id,
-        material: material.clone(),
-        at,
-        kind,
-        next,
-    })
 }
 
 /// Refuses keys whose material is not the service's own; their state does not matter.
@@ -325,7 +234,7 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
         Event::KeyRotationStarted { .. } => state.remove(RowName::Awaited(name)),
         _ => {}
     }
-    let mut rotation = family::rotation_of(state, name);
+    let mut rotation = rotation_of(state, name);
     change(&mut rotation, event);
     state.put(Row::Rotation {
         key: name,
@@ -333,66 +242,14 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
     });
 }
 
-/// What an event of a key's rotation makes of the rotation's row. [`Event::KeyRotated`] also adds
-/// its material to the key.
-pub(crate) fn change(rotation: &mut Rotation, event: &Event) {
-    match event {
-        Event::KeyRotationEnabled { period, next, .. } => {
-            rotation.automatic = Some(AutomaticRotation {
-                period: *period,
-                next: *next,
-            });
-        }
-        Event::KeyRotationDisabled { .. } => rotation.automatic = None,
-        Event::KeyRotated {
-            material,
-            at,
-            kind,
-            next,
-            ..
-        } => {
-            rotation.rotations.push(CompletedRotation {
-                material: material.id,
-                at: *at,
-                kind: *kind,
-            });
-            if *kind == RotationKind::OnDemand {
-                rotation.on_demand_count += 1;
-            }
-            rotation.pending = None;
-            follow(rotation, *next);
-        }
-        Event::KeyRotationStarted {
-            material,
-            at,
-            kind,
-            next,
-            ..
-        } => {
-            rotation.pending = Some(PendingRotation {
-                material: material.clone(),
-                started: *at,
-                kind: *kind,
-            });
-            follow(rotation, *next);
-        }
-        other => unreachable!("not an event of a key's rotation: {other:?}"),
-    }
-}
-
-fn follow(rotation: &mut Rotation, next: Option<UnixMillis>) {
-    if let (Some(automatic), Some(next)) = (&mut rotation.automatic, next) {
-        automatic.next = next;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
 
-    use keyrum_types::{KeyId, KeyUsage, MultiRegionRole, SealedMaterial};
+    use keyrum_types::{KeyId, KeyUsage, MaterialId, MultiRegionRole, SealedMaterial};
 
     use super::*;
+    use crate::records::rotation::{AutomaticRotation, PendingRotation};
     use crate::{Caller, KeyRef, NoFacts, permit_key};
 
     /// Catches missed dates that make more than one rotation, and a schedule that drifts from its
@@ -416,7 +273,7 @@ mod tests {
     }
 
     fn edit(state: &mut State, key: KeyRef, edit: impl FnOnce(&mut Rotation)) {
-        let mut rotation = family::rotation_of(state, key);
+        let mut rotation = rotation_of(state, key);
         edit(&mut rotation);
         let rotation = Arc::new(rotation);
         state.put(Row::Rotation { key, rotation });

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use keyrum_types::{AccountId, KeyStoreId, MaterialId, Region, SealedMaterial};
-use serde::{Deserialize, Serialize};
+use keyrum_types::{AccountId, KeyStoreId, MaterialId, SealedMaterial};
 
-use crate::contents::Row;
+use crate::records::domain_key::Place;
+use crate::records::row::Row;
 use crate::{
-    Command, Identity, IdentityName, KeyRef, KeyStoreRef, Message, NewMaterial, State,
-    key_store_secret_name,
+    Command, Identity, KeyRef, KeyStoreRef, Message, NewMaterial, State, key_store_secret_name,
 };
 
 /// What a sealing is bound to: it opens as nothing else.
@@ -18,21 +17,6 @@ pub enum SealedAs {
     Material(KeyRef, MaterialId),
     /// What belongs to an identity or a custom key store, by this name.
     Identity(String),
-}
-
-/// A group of sealings in the state.
-///
-/// Stored: variants keep their meaning and their place for good.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Place {
-    /// All of a key: its material, and what it is being rotated to.
-    Key(KeyRef),
-    /// A message that waits for another Region, by its number.
-    Sent(Region, u64),
-    /// An identity.
-    Identity(IdentityName),
-    /// A custom key store.
-    KeyStore(KeyStoreRef),
 }
 
 /// What is found in a place: each sealing, empty ones left out.

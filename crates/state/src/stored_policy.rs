@@ -81,3 +81,6 @@ impl<'de> Deserialize<'de> for StoredPolicy {
         String::deserialize(from).map(Self::from)
     }
 }
+
+/// The name of a key's only policy. Source: AWS KMS API Reference, PutKeyPolicy, `PolicyName`.
+pub const POLICY_NAME: &str = "default";

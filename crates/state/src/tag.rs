@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::access::Permitted;
-use crate::{Event, KeyRef, Outcome, Refusal, State, lifecycle};
+use crate::{Event, KeyRef, Outcome, Refusal, State, key_state};
 
 /// How many tags a key may have. Source: AWS KMS Developer Guide, "Resource quotas".
 pub const TAGS_PER_KEY_MAX: usize = 50;
@@ -44,7 +44,7 @@ pub(crate) fn check_count(count: usize) -> Result<(), Refusal> {
 pub(crate) fn tag(target: &Permitted<'_>, tags: &[(String, String)]) -> Outcome {
     let new = checked(tags)?;
     let present = &target.key().tags;
-    lifecycle::not_pending_deletion(target.key())?;
+    key_state::not_pending_deletion(target.key())?;
     check_count(
         present.len()
             + new
@@ -67,7 +67,7 @@ pub(crate) fn tag(target: &Permitted<'_>, tags: &[(String, String)]) -> Outcome 
 /// Names that the key does not have are ignored, as are repeated ones.
 pub(crate) fn untag(target: &Permitted<'_>, names: &[String]) -> Outcome {
     names.iter().try_for_each(|name| check_name(name))?;
-    lifecycle::not_pending_deletion(target.key())?;
+    key_state::not_pending_deletion(target.key())?;
     let present = &target.key().tags;
     let tag_keys: Vec<String> = present
         .keys()

@@ -8,7 +8,7 @@ use keyrum_types::planted::{self, Bug};
 use serde::{Deserialize, Serialize};
 
 use super::{CodecError, FORMAT_VERSION, append, decode, strip_version, take};
-use crate::contents::{Registers, Row};
+use crate::records::row::{Registers, Row};
 use crate::{Digest, Outcome, State};
 
 /// A chunk is closed once it has this many bytes. The largest row, a remembered answer, is well

@@ -8,17 +8,19 @@ use keyrum_types::{
 };
 use rpds::RedBlackTreeMapSync as Map;
 
-use super::{LEAST_ALIAS, Registers, Row, State, Window, least_key_id};
-use crate::channel::Channel;
+use super::grants::Grants;
+use super::identities::Identities;
+use super::key_stores::KeyStores;
+use super::{LEAST_ALIAS, State, least_key_id};
 use crate::digest::Share;
-use crate::domain_key::DomainKeyVersion;
-use crate::family::{Awaited, Family, Message, Stamp, Subject};
-use crate::feature::REVISED_LEVEL;
-use crate::grant::Grants;
-use crate::identity::Identities;
-use crate::key_store::KeyStores;
-use crate::rotation::Rotation;
-use crate::{Alias, Digest, Imports, Key, KeyRef, LastUse, NewMaterial, import};
+use crate::records::channel::Channel;
+use crate::records::domain_key::DomainKeyVersion;
+use crate::records::family::{Awaited, Family, Message, Stamp, Subject};
+use crate::records::feature::REVISED_LEVEL;
+use crate::records::import;
+use crate::records::rotation::Rotation;
+use crate::records::row::{Registers, Row, Window};
+use crate::{Alias, Digest, Imports, Key, KeyRef, LastUse, NewMaterial};
 
 impl State {
     /// The Region's name.

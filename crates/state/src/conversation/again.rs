@@ -5,8 +5,9 @@ use keyrum_types::{MultiRegionRole, Region};
 
 use super::{changed, confirm_own, hearing};
 use crate::event::FamilyChange;
-use crate::family::{Family, Message, Transit, held, rotation_of};
-use crate::rotation::Rotation;
+use crate::records::family::{Family, Message, Transit, held};
+use crate::records::rotation::Rotation;
+use crate::rotation_steps::rotation_of;
 use crate::{Event, Key, KeyRef, Outcome, State};
 
 /// Tells another Region again how these keys are that both have, with all of their material.

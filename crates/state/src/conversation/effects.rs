@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use keyrum_types::{MultiRegionRole, Region};
 
-use crate::channel::send;
-use crate::contents::{Row, RowName};
-use crate::family::{Family, Subject};
-use crate::rotation::Rotation;
+use crate::outbox::send;
+use crate::records::family::{Family, Subject};
+use crate::records::rotation::Rotation;
+use crate::records::row::{Row, RowName};
 use crate::{Event, KeyRef, State};
 
 pub(crate) fn evolve_family(state: &mut State, event: &Event) {

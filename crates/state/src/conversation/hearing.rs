@@ -10,14 +10,14 @@ use keyrum_types::{KeyState, MaterialId, MultiRegionRole, Origin, Region, UnixMi
 use super::{Leading, after, again, changed, confirm_own, imports, led, only_enabled};
 use crate::event::FamilyChange;
 use crate::facts::PrimaryRegion;
-use crate::family::{
+use crate::records::family::{
     Entry, Family, FamilyRecord, Message, SharedImports, Stamp, Transit, all_held, held,
-    rotation_of,
 };
-use crate::rotation::Rotation;
+use crate::records::rotation::Rotation;
+use crate::rotation_steps::rotation_of;
 use crate::{
     Caller, Event, Key, KeyRef, NewMaterial, REUNION_LEVEL, Refusal, State, StoredPolicy, identity,
-    import, permit_key,
+    key_state, permit_key,
 };
 
 /// What a message leads to. Never refuses: what says nothing new changes nothing.
@@ -251,7 +251,7 @@ fn end_request(
         };
         family.refused = Some((at, refusal));
         let change = FamilyChange::MoveRefused { to: to.clone() };
-        let settled = settled(import::has_all(state, key));
+        let settled = settled(key_state::has_all(state, key));
         return changed(name, change, family, settled, Vec::new());
     }
     family.transit = Transit::SteppedDown;
@@ -470,12 +470,12 @@ fn take_record(
     let created = key.state == KeyState::Creating && !entry.confirmed.is_empty();
     let moved = key.state == KeyState::Updating && family.transit == Transit::Settled;
     let rotating_to = rotation.pending.as_ref().map(|pending| pending.material.id);
-    let has_all = import::all_here(&key, rotating_to, Some(&imports));
+    let has_all = key_state::all_here(&key, rotating_to, Some(&imports));
     if created || moved {
         key.state = settled(has_all);
     } else if !has_all && key.origin == Origin::External {
         // What the family is rotated to is this member's for good from here on.
-        key.state = import::without(key.state);
+        key.state = key_state::without(key.state);
     }
     let sent = if family.is_led_by(own) {
         family.records(&key, &rotation, own)

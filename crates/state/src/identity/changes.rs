@@ -5,9 +5,13 @@ use std::sync::Arc;
 
 use keyrum_types::{Region, UnixMillis};
 
-use super::{Identity, IdentityBook, IdentityName, IdentityNews, IdentityRecord, form};
-use crate::channel::send;
-use crate::contents::{Row, RowName};
+use super::form;
+use crate::outbox::send;
+use crate::records::identity::{
+    Account, Identity, IdentityBook, IdentityName, IdentityNews, IdentityRecord, Role, SessionKey,
+    User,
+};
+use crate::records::row::{Row, RowName};
 use crate::{AUTHORIZATION_LEVEL, Event, Message, Outcome, Refusal, State};
 
 /// How many accounts can be declared. Each costs every Region a row and a message.
@@ -182,10 +186,10 @@ fn dated(identity: &Identity, present: Option<&Identity>, at: UnixMillis) -> Ide
     let mut identity = identity.clone();
     let created = match present {
         Some(
-            Identity::Account(super::Account { created, .. })
-            | Identity::User(super::User { created, .. })
-            | Identity::Role(super::Role { created, .. })
-            | Identity::SessionKey(super::SessionKey { created, .. }),
+            Identity::Account(Account { created, .. })
+            | Identity::User(User { created, .. })
+            | Identity::Role(Role { created, .. })
+            | Identity::SessionKey(SessionKey { created, .. }),
         ) => *created,
         None => at,
     };
@@ -195,8 +199,8 @@ fn dated(identity: &Identity, present: Option<&Identity>, at: UnixMillis) -> Ide
         Identity::Role(role) => role.created = created,
         Identity::SessionKey(key) => key.created = created,
     }
-    if let Identity::Account(super::Account { access_keys, .. })
-    | Identity::User(super::User { access_keys, .. }) = &mut identity
+    if let Identity::Account(Account { access_keys, .. })
+    | Identity::User(User { access_keys, .. }) = &mut identity
     {
         let own = present.map_or(&[][..], Identity::access_keys);
         for key in access_keys {

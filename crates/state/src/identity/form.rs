@@ -3,7 +3,7 @@
 
 use keyrum_authz::{Policy, PolicyKind};
 
-use super::{Account, Identity, Role, SessionKey, User};
+use crate::records::identity::{AccessKey, Account, Identity, Role, SessionKey, User};
 use crate::{Refusal, StoredPolicy};
 
 /// How many characters the policies of a user or a role have together at most, without white space.
@@ -209,7 +209,7 @@ fn weight(text: &str) -> usize {
     text.chars().filter(|c| !c.is_whitespace()).count()
 }
 
-fn check_access_keys(keys: &[super::AccessKey]) -> Checked {
+fn check_access_keys(keys: &[AccessKey]) -> Checked {
     require(keys.len() <= super::ACCESS_KEYS_MAX, || {
         format!(
             "{} access keys: {} are the most",

@@ -12,9 +12,6 @@
 //!
 //! Source: AWS KMS Developer Guide, "Key stores"; AWS KMS API Reference.
 
-mod form;
-mod index;
-
 use std::sync::Arc;
 
 use keyrum_types::planted::{self, Bug};
@@ -24,14 +21,11 @@ use keyrum_types::{
 };
 
 use crate::access::Call;
-use crate::contents::{Row, RowName};
-use crate::{Event, Key, KeyRef, Outcome, Refusal, State, lifecycle};
-
-pub use self::form::{
-    Backend, Cluster, Connection, KeyStore, KeyStoreChanges, KeyStoreRef, Proxy, StoredKey,
-    VpcService, key_store_secret_name,
+use crate::records::key_store::{
+    Backend, Connection, KeyStore, KeyStoreChanges, KeyStoreRef, Proxy, StoredKey,
 };
-pub(crate) use self::index::KeyStores;
+use crate::records::row::{Row, RowName};
+use crate::{Event, Key, KeyRef, Outcome, Refusal, State, lifecycle};
 
 /// From which level on there are custom key stores.
 pub const KEY_STORES_LEVEL: u32 = 7;

@@ -15,13 +15,13 @@ use std::sync::Arc;
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{KeySpec, KeyUsage, MaterialId, Origin, Region, RotationKind, UnixMillis};
 use serde::{Deserialize, Serialize};
-use twox_hash::XxHash3_128;
 
-use crate::rotation::{AutomaticRotation, CompletedRotation, PendingRotation, Rotation};
-use crate::{
-    AUTHORIZATION_LEVEL, Caller, IdentityName, IdentityNews, Key, KeyRef, NewMaterial,
-    REVISED_LEVEL, Refusal, State, codec,
-};
+use crate::records::caller::Caller;
+use crate::records::feature::{AUTHORIZATION_LEVEL, REVISED_LEVEL};
+use crate::records::identity::{IdentityName, IdentityNews};
+use crate::records::key::{Key, KeyRef, NewMaterial};
+use crate::records::rotation::{AutomaticRotation, CompletedRotation, PendingRotation, Rotation};
+use crate::refusal::Refusal;
 
 /// When a record was written, in its family's own time. Ordered within a family.
 #[derive(
@@ -36,22 +36,9 @@ pub struct Stamp {
 }
 
 /// How many bits of an epoch count the family's primaries: 16 million moves.
-const PRIMACY_BITS: u32 = 24;
+pub(crate) const PRIMACY_BITS: u32 = 24;
 
 impl Stamp {
-    /// The first of a primary's family. No other family has it: a Region has one key of an id at a time,
-    /// and makes the next one later.
-    fn first_of(state: &State, key: &Key) -> Self {
-        let name = (state.region(), key.created, key.reference());
-        let hash = codec::encoded(&name, XxHash3_128::oneshot);
-        // Never 0, which stands for all families that have no name.
-        let family = (hash as u64 >> PRIMACY_BITS).max(1);
-        Self {
-            epoch: family << PRIMACY_BITS | 1,
-            version: 1,
-        }
-    }
-
     /// Names the family among all that had or have its id; 0 for all that were founded without a name.
     pub fn family(self) -> u64 {
         self.epoch >> PRIMACY_BITS
@@ -361,19 +348,6 @@ impl Message {
         }
     }
 
-    /// That a member is really deleted, for its primary. It says when, since the primary's own wait
-    /// must not begin before that, and each Region has a clock of its own.
-    pub(crate) fn end(state: &State, key: KeyRef, incarnation: Stamp, at: UnixMillis) -> Self {
-        match state.is_revised() {
-            true => Self::Ended {
-                key,
-                incarnation,
-                at,
-            },
-            false => Self::Tombstone { key, incarnation },
-        }
-    }
-
     /// A record as the first one that its Region takes of a key; any other message as it is.
     pub(crate) fn first_of(self, created: UnixMillis) -> Self {
         let nothing = Arc::<SharedImports>::default;
@@ -432,31 +406,6 @@ impl Message {
 }
 
 impl Family {
-    /// The family of a primary that has no replica yet.
-    pub(crate) fn founded(state: &State, key: &Key) -> Self {
-        let stamp = match state.is_revised() {
-            true => Stamp::first_of(state, key),
-            false => Stamp {
-                epoch: 1,
-                version: 1,
-            },
-        };
-        let own = Entry {
-            incarnation: stamp,
-            confirmed: held(key, &rotation_of(state, key.reference())),
-            initial: None,
-        };
-        Self {
-            stamp,
-            primary: state.region().clone(),
-            roster: Arc::new([(state.region().clone(), own)].into()),
-            incarnation: stamp,
-            transit: Transit::Settled,
-            refused: None,
-            wait_days: None,
-        }
-    }
-
     /// What is kept of a member, to change it.
     pub(crate) fn entry_mut(&mut self, region: &Region) -> Option<&mut Entry> {
         Arc::make_mut(&mut self.roster).get_mut(region)
@@ -539,14 +488,6 @@ impl Family {
         let (record, materials) = self.record_for(key, rotation, region);
         Message::Record { record, materials }
     }
-}
-
-/// What a key's rotation is set to and has done; nothing if nobody has done anything about it.
-pub(crate) fn rotation_of(state: &State, key: KeyRef) -> Rotation {
-    let rotation = state.rotation(key);
-    rotation
-        .map(|rotation| Rotation::clone(rotation))
-        .unwrap_or_default()
 }
 
 /// All material that is here, that of a pending rotation last.

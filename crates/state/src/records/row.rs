@@ -6,13 +6,16 @@ use keyrum_types::planted::{self, Bug};
 use keyrum_types::{AccountId, AliasName, GrantId, NodeId, Region, UnixMillis, byte_string};
 use serde::{Deserialize, Serialize};
 
-use crate::channel::Channel;
-use crate::domain_key::DomainKeyVersion;
-use crate::family::{Awaited, Family, Message, Stamp};
-use crate::grant::Grant;
-use crate::identity::{IdentityBook, IdentityName, IdentityRecord};
-use crate::rotation::Rotation;
-use crate::{Alias, Imports, Key, KeyRef, KeyStore, KeyStoreRef, LastUse, StoredKey};
+use crate::records::channel::Channel;
+use crate::records::domain_key::DomainKeyVersion;
+use crate::records::family::{Awaited, Family, Message, Stamp};
+use crate::records::grant::Grant;
+use crate::records::identity::{IdentityBook, IdentityName, IdentityRecord};
+use crate::records::import::Imports;
+use crate::records::key::{Alias, Key, KeyRef};
+use crate::records::key_store::{KeyStore, KeyStoreRef, StoredKey};
+use crate::records::last_use::LastUse;
+use crate::records::rotation::Rotation;
 
 /// One fact. Released variants keep their meaning and their place for good.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

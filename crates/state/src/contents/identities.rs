@@ -5,11 +5,11 @@ use std::sync::Arc;
 use keyrum_types::{AccountId, Region};
 use rpds::RedBlackTreeMapSync as Map;
 
-use super::{
+use crate::contents::State;
+use crate::records::family::Subject;
+use crate::records::identity::{
     AccessKey, Account, Identity, IdentityBook, IdentityName, Role, SessionKey, Shared, User,
 };
-use crate::State;
-use crate::family::Subject;
 
 /// Who has an id, by the id; never nobody. Folded names.
 type Index = Map<String, Map<IdentityName, ()>>;
@@ -323,7 +323,7 @@ impl State {
 
     /// When an identity was deleted here, as the number of that change, if no other of its name came
     /// after it. Only the Region that changes identities knows, and of so many as
-    /// [`super::DELETED_IDENTITIES_MAX`].
+    /// [`crate::DELETED_IDENTITIES_MAX`].
     pub fn identity_deleted(&self, name: &IdentityName) -> Option<u64> {
         self.all_identities().deleted.get(&name.folded()).copied()
     }

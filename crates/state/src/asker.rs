@@ -3,10 +3,12 @@
 use std::borrow::Cow;
 
 use keyrum_authz::{Asker, IdentitySide, Policy, PolicyKind, PrincipalKind};
-
 use keyrum_types::{AccountId, resource_of};
 
-use crate::{AccessKeyOwner, Caller, State, StoredPolicy};
+use crate::contents::State;
+use crate::contents::identities::AccessKeyOwner;
+use crate::records::caller::Caller;
+use crate::stored_policy::StoredPolicy;
 
 /// A caller, found among the identities of a state.
 #[derive(Debug)]

@@ -231,7 +231,7 @@ impl KeyStoreChanges {
     }
 
     /// Whether they may be made only while the store is disconnected.
-    pub(super) fn need_rest(&self) -> bool {
+    pub(crate) fn need_rest(&self) -> bool {
         self.password.is_some()
             || self.cluster.is_some()
             || self.connectivity.is_some()

@@ -1,14 +1,15 @@
 //! What a Region remembers of a KMS key and of an alias.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use keyrum_types::{
     AccountId, KeyId, KeySpec, KeyState, KeyUsage, MaterialId, MultiRegionRole, Origin, Region,
-    UnixMillis,
+    SealedMaterial, UnixMillis,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{KeyRef, NewMaterial, StoredPolicy};
+use crate::stored_policy::StoredPolicy;
 
 /// One KMS key. Compact on purpose: a Region holds a hundred thousand in memory.
 ///
@@ -102,4 +103,38 @@ pub struct Alias {
     pub created: UnixMillis,
     /// When it last came to name a key, by the Region's clock.
     pub updated: UnixMillis,
+}
+
+/// A key as a caller named it: an account and an id. Aliases are resolved before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct KeyRef {
+    /// The account that owns the key: the caller's for a bare id, else the ARN's.
+    pub account: AccountId,
+    /// The key's id.
+    pub id: KeyId,
+}
+
+/// New material and the name of that version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewMaterial {
+    /// Names the version.
+    pub id: MaterialId,
+    /// The bytes, sealed under the Region's domain key. Empty for imported material that was
+    /// deleted or has expired.
+    pub sealed: SealedMaterial,
+}
+
+impl NewMaterial {
+    /// Whether there are bytes.
+    pub fn is_here(&self) -> bool {
+        !self.sealed.0.is_empty()
+    }
+
+    /// The version without its bytes.
+    pub(crate) fn gone(id: MaterialId) -> Self {
+        Self {
+            id,
+            sealed: SealedMaterial(Arc::default()),
+        }
+    }
 }

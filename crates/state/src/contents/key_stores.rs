@@ -6,8 +6,8 @@ use std::sync::Arc;
 use keyrum_types::{AccountId, KeyStoreId};
 use rpds::RedBlackTreeMapSync as Map;
 
-use super::{KeyStore, KeyStoreRef, StoredKey};
-use crate::KeyRef;
+use crate::records::key::KeyRef;
+use crate::records::key_store::{KeyStore, KeyStoreRef, StoredKey};
 
 #[derive(Clone)]
 pub(crate) struct KeyStores {
@@ -36,11 +36,11 @@ impl KeyStores {
         self.keys.iter().map(|(key, stored)| (*key, stored))
     }
 
-    pub(super) fn store(&self, store: KeyStoreRef) -> Option<&Arc<KeyStore>> {
+    pub(crate) fn store(&self, store: KeyStoreRef) -> Option<&Arc<KeyStore>> {
         self.stores.get(&store)
     }
 
-    pub(super) fn of(
+    pub(crate) fn of(
         &self,
         account: AccountId,
         after: Option<KeyStoreId>,
@@ -58,20 +58,20 @@ impl KeyStores {
             .take_while(move |store| store.account == account)
     }
 
-    pub(super) fn key(&self, key: KeyRef) -> Option<&Arc<StoredKey>> {
+    pub(crate) fn key(&self, key: KeyRef) -> Option<&Arc<StoredKey>> {
         self.keys.get(&key)
     }
 
-    pub(super) fn named(&self, store: KeyStoreRef, name: &str) -> Option<KeyRef> {
+    pub(crate) fn named(&self, store: KeyStoreRef, name: &str) -> Option<KeyRef> {
         self.named.get(&(store, name.to_owned())).copied()
     }
 
-    pub(super) fn has_keys(&self, store: KeyStoreRef) -> bool {
+    pub(crate) fn has_keys(&self, store: KeyStoreRef) -> bool {
         let first = self.named.range((store, String::new())..).next();
         first.is_some_and(|((of, _), _)| *of == store)
     }
 
-    pub(super) fn left_over(&self) -> impl Iterator<Item = (KeyRef, &Arc<StoredKey>)> {
+    pub(crate) fn left_over(&self) -> impl Iterator<Item = (KeyRef, &Arc<StoredKey>)> {
         let keys = self.left_over.keys();
         keys.filter_map(|key| Some((*key, self.keys.get(key)?)))
     }

@@ -1,0 +1,143 @@
+//! The indexes of a Region's grants, and the queries on them.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use keyrum_types::{AccountId, GrantId};
+use rpds::RedBlackTreeMapSync as Map;
+
+use crate::contents::State;
+use crate::grantees::Granted;
+use crate::records::grant::{Grant, GrantPrincipal, GrantTerms};
+use crate::records::key::KeyRef;
+
+/// All grants of a Region, and the ways they are looked for.
+#[derive(Clone)]
+pub(crate) struct Grants {
+    all: Map<(KeyRef, GrantId), Arc<Grant>>,
+    counts: Map<KeyRef, u32>,
+    named: Map<(KeyRef, String, GrantId), ()>,
+    pub(crate) granted: Granted,
+    /// By grant id first, since the real service lists them so.
+    retirable: Map<GrantPrincipal, Map<(GrantId, KeyRef), ()>>,
+}
+
+impl Grants {
+    pub(crate) fn new() -> Self {
+        Self {
+            all: Map::new_sync(),
+            counts: Map::new_sync(),
+            named: Map::new_sync(),
+            granted: Granted::new(),
+            retirable: Map::new_sync(),
+        }
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Grant>> {
+        self.all.values()
+    }
+
+    /// Enters a grant; the former one of its name.
+    pub(crate) fn put(&mut self, grant: &Arc<Grant>) -> Option<Arc<Grant>> {
+        let (key, id) = (grant.key, grant.id);
+        let former = self.remove(key, id);
+        let count = self.count(key);
+        self.counts.insert_mut(key, count + 1);
+        if let Some(name) = &grant.terms.name {
+            self.named.insert_mut((key, name.clone(), id), ());
+        }
+        self.granted.put(grant);
+        if let Some(retiring) = &grant.terms.retiring {
+            let theirs = self.retirable.get(retiring).cloned();
+            let theirs = theirs.unwrap_or_else(Map::new_sync).insert((id, key), ());
+            self.retirable.insert_mut(retiring.clone(), theirs);
+        }
+        self.all.insert_mut((key, id), Arc::clone(grant));
+        former
+    }
+
+    pub(crate) fn remove(&mut self, key: KeyRef, id: GrantId) -> Option<Arc<Grant>> {
+        let former = Arc::clone(self.all.get(&(key, id))?);
+        match self.count(key) {
+            0 | 1 => _ = self.counts.remove_mut(&key),
+            count => self.counts.insert_mut(key, count - 1),
+        }
+        if let Some(name) = &former.terms.name {
+            self.named.remove_mut(&(key, name.clone(), id));
+        }
+        self.granted.remove(&former);
+        if let Some(retiring) = &former.terms.retiring {
+            let theirs = self.retirable.get(retiring)?.remove(&(id, key));
+            match theirs.is_empty() {
+                true => _ = self.retirable.remove_mut(retiring),
+                false => self.retirable.insert_mut(retiring.clone(), theirs),
+            }
+        }
+        self.all.remove_mut(&(key, id));
+        Some(former)
+    }
+
+    fn count(&self, key: KeyRef) -> u32 {
+        self.counts.get(&key).copied().unwrap_or(0)
+    }
+}
+
+impl State {
+    /// A grant on a key.
+    pub fn grant(&self, key: KeyRef, id: GrantId) -> Option<&Arc<Grant>> {
+        self.all_grants().all.get(&(key, id))
+    }
+
+    /// How many grants a key has.
+    pub fn grant_count(&self, key: KeyRef) -> u32 {
+        self.all_grants().count(key)
+    }
+
+    /// A key's grants after `after`, in the order of their ids.
+    pub fn grants_on(
+        &self,
+        key: KeyRef,
+        after: Option<GrantId>,
+    ) -> impl Iterator<Item = &Arc<Grant>> {
+        let start = match after {
+            Some(id) => Bound::Excluded((key, id)),
+            None => Bound::Included((key, GrantId([0; 32]))),
+        };
+        let range = self.all_grants().all.range((start, Bound::Unbounded));
+        range
+            .map(|(_, grant)| grant)
+            .take_while(move |grant| grant.key == key)
+    }
+
+    /// The grants that a principal may retire since they name it, after `after`, in the order of their
+    /// ids.
+    pub fn grants_retirable_by(
+        &self,
+        principal: &GrantPrincipal,
+        after: Option<(KeyRef, GrantId)>,
+    ) -> impl Iterator<Item = &Arc<Grant>> {
+        let start = after.map_or(Bound::Unbounded, |(key, id)| Bound::Excluded((id, key)));
+        let theirs = self.all_grants().retirable.get(principal);
+        let rest = theirs.map(|theirs| theirs.range((start, Bound::Unbounded)));
+        rest.into_iter().flatten().map(|((id, key), ())| {
+            let grant = self.grant(*key, *id);
+            grant.expect("the index lists only grants that exist")
+        })
+    }
+
+    /// The grant that the same issuer gave the same name and terms before; `None` without a name.
+    pub fn same_grant(
+        &self,
+        key: KeyRef,
+        issuer: AccountId,
+        terms: &GrantTerms,
+    ) -> Option<&Arc<Grant>> {
+        let name = terms.name.as_ref()?;
+        let start = (key, name.clone(), GrantId([0; 32]));
+        let range = self.all_grants().named.range(start..);
+        range
+            .take_while(|((of, called, _), ())| *of == key && called == name)
+            .filter_map(|((_, _, id), ())| self.grant(key, *id))
+            .find(|grant| grant.issuer == issuer && grant.terms.same_as(terms))
+    }
+}

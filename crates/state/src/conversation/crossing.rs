@@ -1,0 +1,76 @@
+//! Conversion of a caller to and from the form that messages between Regions carry.
+
+use keyrum_types::UnixMillis;
+
+use crate::contents::State;
+use crate::records::caller::{Caller, CallerDetails};
+
+/// The condition keys that ask for the time.
+const TIMES: [&str; 2] = ["aws:currenttime", "aws:epochtime"];
+
+/// Under these names, which no condition key has, conditions of a caller in a message carry what its
+/// details said.
+const UNIQUE_ID: &str = "keyrum:uniqueid";
+
+const SESSION_POLICIES: &str = "keyrum:sessionpolicies";
+
+impl Caller {
+    /// As a message to another Region carries it: messages have no details, so those that
+    /// authorization asks for stand among the conditions.
+    pub(crate) fn to_cross(&self) -> Self {
+        let details = &self.details;
+        let mut conditions = self.conditions.clone();
+        let mut add = |name: &str, values: Vec<String>| {
+            conditions.insert(name.to_owned(), values);
+        };
+        if !details.unique_id.is_empty() {
+            add(UNIQUE_ID, vec![details.unique_id.clone()]);
+        }
+        if !details.session_policies.is_empty() {
+            add(SESSION_POLICIES, details.session_policies.clone());
+        }
+        if let Some(ip) = details.source_ip {
+            add("aws:sourceip", vec![ip.to_string()]);
+        }
+        if let Some(user_agent) = &details.user_agent {
+            add("aws:useragent", vec![user_agent.clone()]);
+        }
+        if let Some(at) = details.at {
+            for name in TIMES {
+                add(name, vec![(at.0 / 1000).to_string()]);
+            }
+            add("aws:securetransport", vec![details.secure.to_string()]);
+        }
+        Self {
+            conditions,
+            details: CallerDetails::default(),
+            ..self.clone()
+        }
+    }
+
+    /// The reverse, where the message arrived at `at`. What policies ask of the time is this Region's
+    /// clock there; below [`REVISED_LEVEL`](crate::REVISED_LEVEL), that of the machine it came from.
+    pub(crate) fn come_across(&self, state: &State, at: UnixMillis) -> Self {
+        let mut conditions = self.conditions.clone();
+        if state.is_revised() {
+            let seconds = (at.0 / 1000).to_string();
+            for name in TIMES {
+                conditions.insert(name.to_owned(), vec![seconds.clone()]);
+            }
+        }
+        let first = |name: &str| self.conditions.get(name).and_then(|values| values.first());
+        Self {
+            details: CallerDetails {
+                unique_id: first(UNIQUE_ID).cloned().unwrap_or_default(),
+                session_policies: self
+                    .conditions
+                    .get(SESSION_POLICIES)
+                    .cloned()
+                    .unwrap_or_default(),
+                ..CallerDetails::default()
+            },
+            conditions,
+            ..self.clone()
+        }
+    }
+}

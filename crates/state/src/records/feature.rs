@@ -1,0 +1,11 @@
+//! The feature levels that rules in several modules depend on; `crate::feature` lists all levels.
+
+/// From which level on policies, grants and identities decide.
+pub const AUTHORIZATION_LEVEL: u32 = 4;
+
+/// From which level on the rules hold that correct earlier ones. Below it each wrong rule stays as it
+/// was, since logs of its time are replayed by it.
+pub const REVISED_LEVEL: u32 = 6;
+
+/// From which level on a Region can go on with another one that knows more of it than it does itself.
+pub const REUNION_LEVEL: u32 = 8;

@@ -1,0 +1,15 @@
+//! Plain data that commands, events and rows are made of; nothing here depends on the state.
+
+pub(crate) mod caller;
+pub(crate) mod channel;
+pub(crate) mod domain_key;
+pub(crate) mod family;
+pub(crate) mod feature;
+pub(crate) mod grant;
+pub(crate) mod identity;
+pub(crate) mod import;
+pub(crate) mod key;
+pub(crate) mod key_store;
+pub(crate) mod last_use;
+pub(crate) mod rotation;
+pub(crate) mod row;
