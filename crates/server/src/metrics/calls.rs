@@ -97,15 +97,16 @@ impl Calls {
     pub(crate) fn new() -> Self {
         let count = Opts::new(
             "keyrum_calls_total",
-            "Calls answered, by operation, Region and result: ok, or the error's name.",
+            "Number of requests that the listener has responded to. The result label is `ok` or the error name. An \
+             unrecognized operation or Region is counted as `unknown`.",
         );
         let faulted = Opts::new(
             "keyrum_calls_faulted_total",
-            "Calls that a tester's fault answered in place of KMS, by operation, Region and error.",
+            "Number of requests in `keyrum_calls_total` whose response came from an injected fault instead of KMS.",
         );
         let time = HistogramOpts::new(
             "keyrum_call_duration_seconds",
-            "How long calls took from the whole request to the answer.",
+            "Request latency, from the receipt of the complete request to the response.",
         );
         let time = time.buckets(TIMES.to_vec());
         let right = "names and labels are constants, and a test makes one";

@@ -117,7 +117,7 @@ pub(crate) fn page(
     for region in regions {
         let about = (
             "keyrum_region_info",
-            "A Region behind this listener, even if none of its nodes responds; the value is always 1.",
+            "Always 1 for each Region behind the listener, even if none of the Region's nodes responds.",
         );
         families.gauge(about, &[("region", region.as_str())], true);
     }
@@ -127,7 +127,7 @@ pub(crate) fn page(
     let version = [("version", env!("CARGO_PKG_VERSION"))];
     let about = (
         "keyrum_build_info",
-        "The program's version; the value is always 1.",
+        "Always 1. The version label holds the version of Keyrum.",
     );
     families.gauge(about, &version, true);
     let mut all: Vec<_> = families.0.into_values().collect();

@@ -57,7 +57,8 @@ pub struct SyncHistogram(Histogram);
 
 pub(super) const CERTIFICATE: (&str, &str) = (
     "keyrum_certificate_expiry_timestamp_seconds",
-    "When a certificate ends, in seconds since 1970: the one that the node shows to other nodes, or to callers.",
+    "Expiry time of the node's peer certificate, in Unix seconds. With the additional label `shown_to=callers`, the \
+     expiry time of the API's certificate (`tls_cert`).",
 );
 
 /// What tells a certificate that callers are shown from those of nodes.
@@ -65,7 +66,7 @@ pub(super) const TO_CALLERS: (&str, &str) = ("shown_to", "callers");
 
 const SYNCS: (&str, &str) = (
     "keyrum_log_sync_duration_seconds",
-    "How long it took to make entries of the log durable on the node's disk.",
+    "Time that the node's disk takes to sync Raft log entries.",
 );
 
 /// In seconds: from a good SSD to a disk that holds its Region up.
@@ -91,32 +92,36 @@ impl SyncHistogram {
 fn add_readiness(families: &mut Families, node: &NodeFigures, own: [(&str, &str); 2]) {
     let NodeFigures { status, disk, .. } = node;
     let current = status.not_ready.as_ref().map(|why| why.cause);
-    let about = ("keyrum_node_ready", "1 while the node can serve requests.");
+    let about = (
+        "keyrum_node_ready",
+        "1 if the node is ready to serve requests, otherwise 0.",
+    );
     families.gauge(about, &own, current.is_none());
     for cause in Cause::ALL {
         let about = (
             "keyrum_node_not_ready",
-            "1 for the cause for which the node is not ready.",
+            "1 if the node is not ready for the reason in the cause label, otherwise 0.",
         );
         let labels = [("cause", cause.name()), own[0], own[1]];
         families.gauge(about, &labels, current == Some(cause));
     }
     let about = (
         "keyrum_clock_skew_seconds",
-        "How far the node's clock is ahead of its Region's majority; negative if it is behind.",
+        "How far the node's clock is ahead of the majority of its Region. The value is negative if the clock is \
+         behind.",
     );
     families.gauge(about, &own, status.clock_skew_ms as f64 / 1000.0);
     if let Some(now) = status.machine_clock {
         let about = (
             "keyrum_clock_timestamp_seconds",
-            "The clock of the node's machine, in seconds since 1970.",
+            "System time of the node's machine, in Unix seconds.",
         );
         families.gauge(about, &own, now.0 as f64 / 1000.0);
     }
     if let Some((free, total)) = disk.free_bytes.zip(disk.total_bytes) {
         let about = (
             "keyrum_disk_free_bytes",
-            "Free space of the file system that holds the node's data.",
+            "Free space on the file system that holds the node's data.",
         );
         families.gauge(about, &own, free);
         let about = (
@@ -145,82 +150,84 @@ pub(super) fn tell(families: &mut Families, node: &NodeFigures) {
 
     gauge(
         "keyrum_node_up",
-        "1 while the node takes part in its Region, 0 once it has stopped by itself.",
+        "1 while the node is an active member of its Region, and 0 after it has stopped itself.",
         whether(status.stopped.is_none()),
     );
     gauge(
         "keyrum_leader",
-        "1 while the node leads its Region and a quorum follows it.",
+        "1 if the node is its Region's leader and has a quorum, otherwise 0.",
         whether(status.leads_quorum()),
     );
     gauge(
         "keyrum_term",
-        "The term that the node is in; each election begins another.",
+        "The node's current Raft term.",
         number(status.term),
     );
     gauge(
         "keyrum_voters",
-        "How many nodes of the Region have a vote, as the node knows.",
+        "Number of voters in the node's current Raft configuration.",
         number(status.voters.len() as u64),
     );
     gauge(
         "keyrum_log_last_index",
-        "Where the node's log ends.",
+        "Index of the last entry in the node's Raft log.",
         index(status.last_log),
     );
     gauge(
         "keyrum_log_committed_index",
-        "The last entry that the node knows to be on a majority's disks.",
+        "Index of the last log entry that the node knows to be committed.",
         index(status.committed),
     );
     gauge(
         "keyrum_log_applied_index",
-        "The last entry that the node has carried out.",
+        "Index of the last log entry that the node has applied.",
         index(status.applied),
     );
     gauge(
         "keyrum_snapshot_index",
-        "The last entry in the node's newest snapshot.",
+        "Index of the last log entry in the node's newest snapshot.",
         index(status.snapshot),
     );
     gauge(
         "keyrum_proposals_pending",
-        "Changes that were proposed at the node and have no outcome yet.",
+        "Number of writes that the node has proposed and whose outcome is still pending.",
         number(status.proposing),
     );
     gauge(
         "keyrum_log_size_bytes",
-        "Size of the log's files.",
+        "Size of the node's Raft log files.",
         number(disk.log_bytes),
     );
     gauge(
         "keyrum_history_size_bytes",
-        "Size of the files with the history of events.",
+        "Size of the node's event history files.",
         number(disk.history_bytes),
     );
     gauge(
         "keyrum_snapshots_size_bytes",
-        "Size of the snapshots' files.",
+        "Size of the node's snapshot files.",
         number(disk.snapshots_bytes),
     );
     gauge(
         "keyrum_faults_active",
-        "Faults that `keyrum fault` or an experiment has put into the node.",
+        "Number of active faults that `keyrum fault` or an experiment has injected into the node.",
         number(*faults as u64),
     );
     gauge(
         "keyrum_mutations_stopped",
-        "1 while the node refuses changes because replicas differ and no majority can judge.",
+        "1 while the node rejects writes because the Region's nodes have diverged and no majority agrees on the \
+         state. `keyrum cluster status` shows the details.",
         whether(status.mutations_stopped.is_some()),
     );
     gauge(
         "keyrum_audit_failing",
-        "1 while the node cannot write audit records.",
+        "1 while the node cannot write audit records. `keyrum cluster status` shows the cause.",
         whether(status.audit_trouble.is_some()),
     );
     gauge(
         "keyrum_domain_key_trouble",
-        "1 while something is wrong with the files of the Region's domain key.",
+        "1 while the node has a problem with the files of the domain key, which encrypts the Region's key material. \
+         `keyrum cluster status` shows the cause.",
         whether(status.keys_trouble.is_some()),
     );
     if let Some(tls) = &status.tls {
@@ -236,7 +243,7 @@ pub(super) fn tell(families: &mut Families, node: &NodeFigures) {
     metric.set_counter(changes);
     let about = (
         "keyrum_leader_changes_total",
-        "How often another leader became known to the node since its start.",
+        "Number of leader changes that the node has observed since it started.",
     );
     families.add(MetricType::COUNTER, about, &own, metric);
 
@@ -246,7 +253,10 @@ pub(super) fn tell(families: &mut Families, node: &NodeFigures) {
 
     for (state, count) in &status.keys_by_state {
         let labels = [own[0], own[1], ("state", state)];
-        let about = ("keyrum_keys", "Keys of all accounts, by state.");
+        let about = (
+            "keyrum_keys",
+            "Number of keys in the Region across all accounts, by key state.",
+        );
         families.gauge(about, &labels, *count);
     }
     // Only the leader carries them, and knows since when.
@@ -257,12 +267,14 @@ pub(super) fn tell(families: &mut Families, node: &NodeFigures) {
         let labels = [own[0], own[1], ("to", channel.to.as_str())];
         let about = (
             "keyrum_messages_waiting",
-            "Messages that wait to be delivered to another Region; told by the leader.",
+            "Number of replication messages that await delivery to the Region in the `to` label. Only the leader \
+             reports this metric.",
         );
         families.gauge(about, &labels, channel.waiting);
         let about = (
             "keyrum_messages_oldest_seconds",
-            "For how long the oldest of them has been seen to wait; 0 if none does.",
+            "How long the leader has seen the oldest replication message wait for delivery to the Region in the `to` \
+             label, or 0 if no message is waiting.",
         );
         let oldest = channel.oldest_ms.filter(|_| channel.waiting > 0);
         families.gauge(about, &labels, oldest.unwrap_or(0) as f64 / 1000.0);
