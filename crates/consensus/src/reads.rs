@@ -37,20 +37,21 @@ const ROUND_TIMEOUT: Duration = Duration::from_millis(1500);
 /// under way at once; fewer than what a frozen node would be asked meanwhile.
 const ASKED_MAX: u32 = 16;
 
-/// How fresh a read is; those that promise less are greater.
+/// The read mode determines how fresh the result of a read is. The modes are ordered from strongest to weakest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ReadMode {
-    /// Reflects every command acknowledged before the read began: the leader proves with a round
-    /// to a quorum that it still leads.
+    /// The read reflects every write that was acknowledged before the read began. The leader confirms its leadership
+    /// with a quorum first.
     #[default]
     Linearizable,
-    /// As fresh as that, as long as no clock runs away: the leader relies on its lease instead.
+    /// The read is linearizable as long as the nodes' clocks run at nearly the same rate. The leader relies on its
+    /// lease instead of contacting a quorum.
     Lease,
-    /// What this node has applied so far; possibly stale.
+    /// The read returns the state that the receiving node has applied so far, which may be stale.
     Local,
-    /// What this node had applied some time ago; the same as `Local` unless
-    /// [`Group::delay_eventual_reads`] says how long.
+    /// The read returns the receiving node's state as of up to `propagation_delay` ago. Without a delay, this mode
+    /// equals `local`.
     Eventual,
 }
 

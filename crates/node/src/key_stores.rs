@@ -19,23 +19,24 @@ use serde_json::{Value, json};
 /// The id of another stand-in cluster, which takes its own certificate alone: so the two are not related.
 pub const STRANGER_CLUSTER: &str = "cluster-keyrumstranger";
 
-/// What is said of external key store proxies and clusters of hardware security modules. What is not named is never
-/// called.
+/// The external key store (XKS) proxies and HSMs behind custom key stores. Apart from the mocks of a test cluster,
+/// Keyrum connects only to the proxies and HSMs that are listed here.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct KeyStoresPlan {
-    /// Where each proxy's host is.
+    /// Maps the host name in an `XksProxyUriEndpoint` to the proxy's actual `HOST:PORT`, as in
+    /// `{ "xks.example.com" = "127.0.0.1:8443" }`. This field requires `xks_authority`.
     pub xks_hosts: BTreeMap<String, ProxyAddress>,
-    /// Certificates in PEM of the authorities that may say who those hosts are; relative to the working folder.
+    /// A PEM file with the CA certificates that Keyrum trusts for the TLS certificates of the proxies.
     pub xks_authority: Option<PathBuf>,
-    /// A PKCS#11 library; relative to the working folder.
+    /// The PKCS#11 library that provides the tokens in `hsm_clusters`.
     pub hsm_library: Option<PathBuf>,
-    /// The label of each cluster's token in it.
+    /// Maps a CloudHSM cluster id to the label of a PKCS#11 token. This field requires `hsm_library`.
     pub hsm_clusters: BTreeMap<String, String>,
-    /// The certificate that each cluster's own is signed with, in PEM; relative to the working folder. A cluster that is
-    /// not named here takes any.
+    /// Maps a cluster id in `hsm_clusters` to a PEM file with the cluster's trust anchor certificate. A cluster without
+    /// an entry accepts any trust anchor.
     pub hsm_trust_anchors: BTreeMap<String, PathBuf>,
-    /// What test clusters bring along.
+    /// The mock proxy and mock HSMs of a test cluster.
     #[serde(skip)]
     pub stand_ins: StandIns,
 }

@@ -39,152 +39,166 @@ pub const DEFAULT_PORT: u16 = 4599;
 /// Log entries between two snapshots unless the file says otherwise.
 pub const DEFAULT_SNAPSHOT_ENTRIES: u64 = 10_000;
 
-/// The Regions, their nodes and the settings all of them share.
+/// The settings that all nodes of the cluster share, and the list of Regions.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Topology {
-    /// Port of the endpoint that serves every Region; 0 takes a free one.
+    /// The port of the endpoint that serves all Regions. With 0, Keyrum picks a free port and reports it in the ready
+    /// file.
     #[serde(default = "default_port")]
     pub port: u16,
-    /// Address that endpoint listens on.
+    /// The IP address on which the endpoint listens. Each node has its own `address` and `bind`.
     #[serde(default = "default_bind")]
     pub bind: IpAddr,
-    /// Account of a caller whose access key id names none.
+    /// The AWS account of a caller whose access key id is neither declared nor itself a 12-digit account id.
     #[serde(default = "default_account", deserialize_with = "from_text")]
     pub account: AccountId,
-    /// Who may call.
+    /// Which access keys the cluster accepts. `"declared"` requires `identities`.
     #[serde(default)]
     pub credentials: Credentials,
-    /// Whether `credentials = "any"` is meant for everybody who reaches a node over the network.
+    /// Confirms that anyone who can reach a node over the network may use and delete every key. A cluster with nodes on
+    /// several hosts accepts `credentials = "any"` only if this is `true`.
     #[serde(default)]
     pub anybody_on_the_network: bool,
-    /// Accounts, users and roles that are declared when the cluster starts; relative to the working
-    /// folder.
+    /// An identity file. The cluster creates the file's accounts, users and roles when it starts.
     #[serde(default)]
     pub identities: Option<PathBuf>,
-    /// The API's certificate and those it leads through, in PEM; relative to the working folder.
-    /// Without it, calls are not protected.
+    /// A PEM file with a server certificate, followed by its intermediate certificates. With this setting, the endpoint
+    /// and each node's `api` port serve HTTPS instead of HTTP. The file is reloaded when it changes.
     #[serde(default)]
     pub tls_cert: Option<PathBuf>,
-    /// Its private key, in PEM; relative to the working folder.
+    /// A PEM file with the private key for `tls_cert`. Set both fields or neither.
     #[serde(default)]
     pub tls_key: Option<PathBuf>,
-    /// Whether the Regions' clocks may be moved ahead.
+    /// Marks the cluster as a test cluster, which allows `keyrum clock advance` and fault injection.
     #[serde(default)]
     pub test_clock: bool,
-    /// How reads see the state when a request does not say, as far as the file tells.
+    /// The read mode for requests without an `x-keyrum-consistency` header. It must not be weaker than `weakest_reads`.
+    /// Default: `"linearizable"`, or `"eventual"` if `propagation_delay` is above zero.
     #[serde(default)]
     pub reads: Option<ReadMode>,
-    /// The weakest reads that a request may choose for itself.
+    /// The weakest read mode that a request may select with the `x-keyrum-consistency` header. With `"local"` or
+    /// `"eventual"`, a caller can reach a node that has not yet applied the revocation of the caller's access.
     #[serde(default = "any_reads")]
     pub weakest_reads: ReadMode,
-    /// Whose web pages may call the APIs.
+    /// The web origins whose pages may call the API, such as `"http://localhost:3000"`. Requests from other web pages
+    /// are rejected. Clients that are not browsers are unaffected.
     #[serde(default, deserialize_with = "origins")]
     pub allow_origins: Vec<WebOrigin>,
-    /// How long eventual reads may miss a change; 0 to 5 minutes.
+    /// The longest time for which `"eventual"` reads may miss a write, from `"0s"` to `"5m"`. Each node lags by a
+    /// different amount.
     #[serde(default, deserialize_with = "wait")]
     pub propagation_delay: Duration,
-    /// How long Creating and Updating, and CONNECTING and DISCONNECTING, are kept at least; 0 to 5 minutes.
+    /// The minimum time for which a multi-Region key stays in the state Creating or Updating, and a custom key store in
+    /// CONNECTING or DISCONNECTING. The range is `"0s"` to `"5m"`.
     #[serde(default, deserialize_with = "wait")]
     pub hold_transient: Duration,
-    /// The roots of attested callers, in PEM; relative to the working folder. Without it, that of
-    /// the real enclaves.
+    /// A PEM file with the root certificates for the attestation documents in `Recipient` parameters. A node reads the
+    /// file when it starts. Default: the AWS Nitro Enclaves root.
     #[serde(default)]
     pub attestation_root: Option<PathBuf>,
-    /// Where what is behind custom key stores is.
+    /// The external key store (XKS) proxies and HSMs that custom key stores may connect to.
     #[serde(default)]
     pub key_stores: KeyStoresPlan,
-    /// The page for people that a node has, if it has one.
+    /// The web console that a node serves, if any.
     #[serde(skip)]
     pub console: Option<Arc<dyn ConsoleHandler>>,
-    /// Whether tags of CreateKey choose a key's id and material; `dev` only.
+    /// Whether CreateKey tags can set a key's id and material. Only `keyrum dev` enables this.
     #[serde(skip)]
     pub custom_tags: bool,
-    /// Whether accounts may make only so many calls in a second.
+    /// Throttles each account at the default request quotas of AWS KMS.
     #[serde(default)]
     pub request_quotas: bool,
-    /// What the real service's request quotas are multiplied with; greater than 0.
+    /// The factor by which `request_quotas` multiplies the AWS quotas. It must be greater than 0.
     #[serde(default = "one")]
     pub request_quota_factor: f64,
-    /// Where and how records of calls are kept; none are without it.
+    /// Enables audit records in CloudTrail's format. Without this table, no records are written.
     #[serde(default)]
     pub audit: Option<AuditPlan>,
-    /// How far back the history reaches.
+    /// How many log entries of event history each node keeps for `keyrum log show`. A node deletes older entries when
+    /// it writes its next snapshot. Default: as many as fit in 1 GiB.
     #[serde(default)]
     pub history: History,
-    /// Log entries between two snapshots of a node; 1 or more.
+    /// The number of log entries after which a node writes a snapshot and compacts its Raft log. The minimum is 1.
     #[serde(default = "default_snapshot_entries")]
     pub snapshot_entries: u64,
-    /// The interval between a leader's heartbeats.
+    /// The interval between a Raft leader's heartbeats, from `"10ms"` to a third of `election_timeout`. Default:
+    /// `"200ms"`, or 2/7 of `election_timeout` if that is shorter.
     #[serde(default, deserialize_with = "some_duration")]
     heartbeat: Option<Duration>,
-    /// How long a follower waits for its leader before it votes for another.
+    /// How long a follower waits for its leader before it votes for another node, from `"100ms"` to `"30s"`. Use at
+    /// least four times the round-trip time between a Region's nodes. Failover takes 1.5 to 2 times this long. Default:
+    /// `"700ms"`.
     #[serde(default, deserialize_with = "some_duration")]
     election_timeout: Option<Duration>,
-    /// The data folder when the command line names none; relative to the working folder.
+    /// The data directory, if the command line has no `--data`. Default: `".keyrum"`.
     #[serde(default)]
     pub data: Option<PathBuf>,
-    /// In the file's order; the first takes unsigned requests.
+    /// The Regions, each in a `[[region]]` table. The first Region serves unsigned requests.
     #[serde(rename = "region")]
     pub regions: Vec<RegionPlan>,
-    /// How far apart they are; without a link they are as near as this machine makes them.
+    /// Simulated latency and packet loss between pairs of Regions, each in a `[[link]]` table.
     #[serde(default, rename = "link")]
     links: Vec<Spanned<LinkPlan>>,
 }
 
-/// One Region as asked for.
+/// A Region, which is one Raft group. A cluster needs at least one Region.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RegionPlan {
-    /// Its name.
+    /// The Region's name, such as `"us-east-1"`. It must be unique in the file.
     #[serde(deserialize_with = "spanned_from_text")]
     pub name: Spanned<Region>,
-    /// Its first members.
+    /// The Region's initial members. At least one node is required.
     pub nodes: Vec<Spanned<NodePlan>>,
 }
 
-/// One node as asked for. A port of 0 is chosen at the first start and remembered.
+/// A node of a Region. For a port of 0, the node picks a free port at its first start and records it in the data
+/// directory. A node whose `address` is not a loopback address must specify all three ports.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodePlan {
-    /// Its id, 1 or greater.
+    /// The node's id. It must be 1 or greater, and unique in the Region.
     pub id: NodeId,
-    /// Where others reach it.
+    /// The IP address or host name at which other nodes reach this node. Either all nodes of the cluster have loopback
+    /// addresses, or none does.
     #[serde(default = "localhost")]
     pub address: Address,
-    /// Where it listens, if that is elsewhere than at its address.
+    /// The IP address on which the node listens, if that differs from `address`.
     #[serde(default)]
     pub bind: Option<IpAddr>,
-    /// Where it answers KMS calls.
+    /// The port for KMS requests to this node.
     #[serde(default)]
     pub api: u16,
-    /// Where it hears its peers.
+    /// The port for Raft traffic from other nodes, which uses mutual TLS.
     #[serde(default)]
     pub peer: u16,
-    /// Where it answers operators.
+    /// The port for the admin API, which the `keyrum cluster` commands use.
     #[serde(default)]
     pub admin: u16,
-    /// How requests that come to it directly read; as everywhere if absent.
+    /// The read mode for requests to this node's own `api` port. Requests through the endpoint use the top-level
+    /// `reads`. Default: the top-level `reads`.
     #[serde(default)]
     pub reads: Option<ReadMode>,
 }
 
-/// Where and how records of calls are kept.
+/// The settings for audit records. Each node writes one line of JSON for each request that it serves.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuditPlan {
-    /// One file for each node goes there; relative to the working folder.
+    /// The directory for the audit files. Each node writes its own files.
     pub folder: PathBuf,
-    /// Whether calls are refused while their records cannot be written.
+    /// If `true`, a node responds only after it has written the request's audit record, and rejects requests while it
+    /// cannot write records.
     #[serde(default)]
     pub required: bool,
-    /// Whether each write waits for the disk.
+    /// If `true`, each write to an audit file is synced to disk.
     #[serde(default)]
     pub sync: bool,
-    /// A file that has this many MiB is followed by a new one; 1 or more.
+    /// The size in MiB at which a node starts a new audit file. The minimum is 1. Default: `64`.
     #[serde(default)]
     pub file_mib: Option<NonZeroU32>,
-    /// How many older files are kept.
+    /// The number of older audit files that each node keeps. Default: `100`.
     #[serde(default)]
     pub files: Option<u32>,
 }
@@ -207,13 +221,14 @@ impl AuditPlan {
     }
 }
 
-/// Who may call.
+/// The `credentials` setting determines which access keys the cluster accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Credentials {
-    /// Everybody, as the root of the account the access key id names.
+    /// Also accepts undeclared access keys, without checking their signatures. Such a caller acts as the root user of
+    /// its account.
     Any,
-    /// Declared identities only.
+    /// Accepts only the access keys of declared identities.
     #[default]
     Declared,
 }

@@ -13,85 +13,119 @@ use super::material::Given;
 use super::{Entry, Problem, or_default, yaml};
 
 // Without Debug: they hold material.
+/// A local-kms seed file that groups its keys by type.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Grouped {
+    /// The keys to create, grouped by type.
     #[serde(default, deserialize_with = "or_default")]
     keys: Groups,
+    /// The aliases to create.
     #[serde(default, deserialize_with = "or_default")]
     aliases: Vec<Spanned<Alias>>,
 }
 
+/// A local-kms seed file that has all keys in one list, as files with `Version: 2` do.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Listed {
+    /// The keys to create. A key without `KeySpec` is a symmetric encryption key.
     keys: Vec<Spanned<Key>>,
+    /// The aliases to create.
     #[serde(default, deserialize_with = "or_default")]
     aliases: Vec<Spanned<Alias>>,
 }
 
+/// The two groups of keys in a local-kms seed file.
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "PascalCase")]
 struct Groups {
+    /// The AES and HMAC keys.
     #[serde(default, deserialize_with = "or_default")]
     symmetric: Symmetric,
+    /// The RSA and elliptic curve keys.
     #[serde(default, deserialize_with = "or_default")]
     asymmetric: Asymmetric,
 }
 
+/// The symmetric keys in a local-kms seed file.
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "PascalCase")]
 struct Symmetric {
+    /// The symmetric encryption keys.
     #[serde(default, deserialize_with = "or_default")]
     aes: Vec<Spanned<Key>>,
+    /// The HMAC keys.
     #[serde(default, deserialize_with = "or_default")]
     hmac: Vec<Spanned<Key>>,
 }
 
+/// The asymmetric keys in a local-kms seed file.
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "PascalCase")]
 struct Asymmetric {
+    /// The RSA keys.
     #[serde(default, deserialize_with = "or_default")]
     rsa: Vec<Spanned<Key>>,
+    /// The elliptic curve keys.
     #[serde(default, deserialize_with = "or_default")]
     ecc: Vec<Spanned<Key>>,
 }
 
+/// A key in a local-kms seed file. The key must have key material unless its origin is `EXTERNAL`.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Key {
-    /// Since version 2 it stands here.
+    /// The key id, in files of version 2. Either this field or `Metadata.KeyId` is required.
     key_id: Option<String>,
+    /// The key's attributes.
     metadata: Metadata,
+    /// The versions of a symmetric key's material in hexadecimal, oldest first.
     #[serde(default, deserialize_with = "or_default")]
     backing_keys: Vec<String>,
+    /// The unencrypted private key of an asymmetric key, in PEM format.
     private_key_pem: Option<String>,
+    /// The key material, in files of version 2. If present, this field replaces `BackingKeys` and `PrivateKeyPem`.
     material: Option<Material>,
+    /// Enables yearly automatic rotation, and sets the time of the next rotation in RFC 3339 format.
     next_key_rotation: Option<String>,
 }
 
+/// The attributes of a key in a local-kms seed file.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Metadata {
+    /// The key id: a lowercase UUID, or `mrk-` and 32 hexadecimal digits.
     key_id: Option<String>,
+    /// The key's description.
     description: Option<String>,
+    /// The origin of the key material: `AWS_KMS` or `EXTERNAL`. Default: `AWS_KMS`.
     origin: Option<String>,
+    /// The key usage, as in CreateKey. It is required if the key spec supports several usages, except in the `Ecc`
+    /// group. Default: `SIGN_VERIFY` in the `Ecc` group, otherwise the key spec's only usage.
     key_usage: Option<String>,
+    /// The key spec, as in CreateKey. Default: derived from the key's group and material.
     key_spec: Option<String>,
 }
 
+/// The key material in a local-kms seed file of version 2.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Material {
+    /// The versions of a symmetric key's material in hexadecimal, oldest first.
     #[serde(default, deserialize_with = "or_default")]
     backing_keys: Vec<String>,
+    /// The unencrypted private key of an asymmetric key, in PEM format.
     private_key_pem: Option<String>,
 }
 
+/// An alias in a local-kms seed file.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Alias {
+    /// The alias name, such as `alias/app`.
     alias_name: String,
+    /// The id of the key that the alias points to. The key must be in the same file.
     target_key_id: String,
 }
 

@@ -17,47 +17,48 @@ pub const FAMILIES: &str = "families";
 const CLIENTS_MAX: usize = 1_000;
 const OBJECTS_MAX: usize = 1_000;
 
-/// What some clients do.
+/// A group of concurrent clients that run the same kind of workload.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Workload {
-    /// Its name: one of [`Kind`]'s, or `sessions` or `families` in a simulation.
+    /// The kind of workload, such as `"key-lifecycle"`.
     pub kind: String,
-    /// How many clients; as many as usual if absent.
+    /// The number of clients, from 1 to 1000. Default: `3`.
     #[serde(default)]
     pub clients: Option<usize>,
-    /// How many keys, aliases or families they share; as many as usual if absent.
+    /// The number of keys, aliases or multi-Region keys that the clients share, from 1 to 1000. Default: `3`.
     #[serde(default)]
     pub objects: Option<usize>,
-    /// How they read; as the workload does if absent.
+    /// The read mode of the clients. Default: `"linearizable"`.
     #[serde(default)]
     pub reads: Option<ReadMode>,
-    /// Which node they call; any if absent.
+    /// The node that the clients call, resolved from `named`. `None` means any node.
     #[serde(skip)]
     pub node: Option<NodeChoice>,
-    /// The same as the file has it, perhaps with its Region.
+    /// The node that the clients call: `"leader"`, `"follower"`, a node id, or a name that includes the Region, such as
+    /// `"us-east-1/2"`. Default: any node.
     #[serde(default, rename = "node")]
     named: Option<Named>,
-    /// Which Region they call; as the workload does if absent.
+    /// The name of the Region that the clients call. Default: the clients are spread over the Regions.
     #[serde(default)]
     pub region: Option<String>,
-    /// Clients beside them that only read.
+    /// Additional clients that only read the objects that this workload writes.
     #[serde(default)]
     pub readers: Option<Readers>,
 }
 
-/// Clients that only read.
+/// Clients that only read the objects that the other clients of their workload write.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Readers {
-    /// How many.
+    /// The number of readers, from 1 to 1000.
     pub clients: usize,
-    /// How they read.
+    /// The read mode of the readers.
     pub reads: ReadMode,
-    /// Which node they call; any if absent.
+    /// The node that the readers call, resolved from `named`. `None` means any node.
     #[serde(skip)]
     pub node: Option<NodeChoice>,
-    /// The same as the file has it, perhaps with its Region.
+    /// The node that the readers call, in the same form as the workload's `node`. Default: any node.
     #[serde(default, rename = "node")]
     named: Option<Named>,
 }

@@ -7,28 +7,29 @@ use serde::de::{self, Deserializer};
 
 use super::{Stage, Topology};
 
-/// An event that a fault can wait for. It happens in one Region, and a Raft event on one node.
+/// An event that can trigger a fault. Each event occurs in one Region, and a Raft event occurs on one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
-    /// A node has just won an election.
+    /// A node has won an election.
     VoteWon,
-    /// A leader has just appended a configuration with a new learner.
+    /// A leader has appended a Raft configuration with a new learner.
     LearnerAdded,
-    /// A leader has just appended a configuration that adds or drops a voter.
+    /// A leader has appended a Raft configuration that adds or removes a voter.
     MembershipChange,
-    /// A node has just begun to receive a snapshot.
+    /// A node has begun to receive a snapshot.
     SnapshotInstall,
-    /// Step 1 of UpdatePrimaryRegion: the old primary has committed the request.
+    /// The old primary Region has committed an UpdatePrimaryRegion request (step 1 of 4).
     PrimaryRequested,
-    /// Step 2: the new primary has reserved its key.
+    /// The new primary Region has reserved its key for UpdatePrimaryRegion (step 2 of 4).
     PrimaryReserved,
-    /// Step 3: the old primary has stepped down.
+    /// The old primary key has become a replica (step 3 of 4 of UpdatePrimaryRegion).
     PrimarySteppedDown,
-    /// Step 4: the new primary has stepped up, and the old one does not know yet.
+    /// The new primary key has taken over, and the old primary Region does not know yet (step 4 of 4 of
+    /// UpdatePrimaryRegion).
     PrimarySteppedUp,
-    /// A primary is moving to this Region, at any step.
+    /// UpdatePrimaryRegion is moving a key's primary to the Region, at any step.
     PrimaryMoves,
-    /// A rotation of a family waits for this Region.
+    /// The rotation of a multi-Region key is waiting for the Region.
     FamilyRotates,
 }
 

@@ -70,86 +70,92 @@ impl fmt::Display for Setting {
     }
 }
 
-/// What goes wrong.
+/// The kind of a fault. The doc comments of the variants appear in the reference page for scenario files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
-    /// A node ends without warning and starts again.
+    /// The node is killed without warning, and restarts when the fault ends.
     Crash,
-    /// All nodes of a Region lose power at once.
+    /// All nodes of the Region are killed at the same time, and restart when the fault ends.
     Blackout,
-    /// A node stands still.
+    /// The node's process is frozen. Only `keyrum lab run` supports this kind. In a simulation, use `stall`.
     Pause,
-    /// Power goes in the middle of a sync, and what was not synced is gone.
+    /// The node loses power during a disk sync, and its unsynced writes are lost. `keyrum lab run` requires
+    /// `--power-loss` for this kind.
     LostWrites,
-    /// Power goes in the middle of a sync, and what was not synced is torn or damaged.
+    /// The node loses power during a disk sync, and its unsynced writes are partly written or corrupted.
+    /// `keyrum lab run` requires `--power-loss` for this kind.
     TornWrites,
-    /// A sync fails.
+    /// A sync of the node's disk fails with an error.
     SyncFails,
-    /// A disk is full.
+    /// The node's disk has no free space.
     DiskFull,
-    /// A disk is slow.
+    /// Every operation that waits for the node's disk takes longer by `latency`.
     SlowDisk,
-    /// A bit flips in what a node that is down has stored.
+    /// One bit is flipped in the node's files while the node is down. The lab replaces the node if it cannot start.
+    /// Needs 3 nodes.
     BitFlip,
-    /// A node is put back on a copy of its disk that was made before.
+    /// The node's disk is copied when the fault begins, and restored from that copy when the fault ends. Needs 3 nodes.
+    /// Simulation only.
     OldDisk,
-    /// A node loses all that it has stored.
+    /// The node loses all of its stored data. Needs 3 nodes. Simulation only.
     LostDisk,
-    /// A node is cut off from the others.
+    /// The node is partitioned from the other nodes. Needs 2 nodes.
     Isolate,
-    /// A node is cut off from the others in one direction.
+    /// The node is partitioned from the other nodes in one direction only. Needs 2 nodes.
     OneWay,
-    /// Two halves.
+    /// The Region is partitioned into two halves, each with half of the nodes and half of the clients. Needs 2 nodes.
     Halves,
-    /// A minority with a certain node, and the others.
+    /// A minority of the Region's nodes, including the target node, is partitioned from the majority. Needs 3 nodes.
     Minority,
-    /// Two halves and one node that sees both.
+    /// The Region is partitioned into two halves, and only the target node can reach both. Needs 3 nodes.
     Bridge,
-    /// Each node sees its two neighbours only.
+    /// The Region's nodes form a ring in which each node can reach only its two neighbors. Needs 4 nodes.
     Ring,
-    /// Two nodes do not see each other.
+    /// The link between the target node and the next node of the Region is partitioned. Needs 2 nodes.
     CutPair,
-    /// One host of clients does not see a node.
+    /// One client host cannot reach the target node.
     CutClient,
-    /// A node and the others get what they send each other when the fault is over.
+    /// All traffic to and from the node is held back, and delivered when the fault ends.
     Stall,
-    /// Messages to and from a node take long.
+    /// Messages to and from the node are delayed by `latency`. Needs 2 nodes.
     Slow,
-    /// Segments get lost and are sent again.
+    /// A percentage of the TCP segments between nodes is lost and retransmitted.
     Lose,
-    /// Links have limited bandwidth.
+    /// Each affected link is limited to `rate` in each direction.
     Bandwidth,
-    /// Calls between nodes come twice.
+    /// A percentage of the requests between nodes is delivered twice. Simulation only.
     Repeat,
-    /// Calls between nodes come out of order.
+    /// A percentage of the requests between nodes is delivered out of order. Simulation only.
     Reorder,
-    /// A Region is cut off from another or all others.
+    /// The Region is partitioned from the Region `to`, or from all other Regions. Needs 2 Regions.
     Sever,
-    /// A node is cut off from another Region.
+    /// The node is partitioned from the Region `to`, so it cannot exchange replication messages for multi-Region keys
+    /// with that Region. Needs 2 Regions.
     CutCourier,
-    /// Regions get what they send each other when the fault is over.
+    /// Messages between Regions are held back, and delivered when the fault ends. Needs 2 Regions.
     Delay,
-    /// Messages between Regions take long.
+    /// Messages between Regions are delayed by `latency`. Needs 2 Regions.
     Distant,
-    /// A clock is off for a while.
+    /// The node's clock is offset by `by` for the duration of the fault. Simulation only.
     ClockOff,
-    /// A clock jumps ahead and back.
+    /// The node's clock repeatedly jumps ahead by `by` and back again. Simulation only.
     ClockJump,
-    /// A new node joins.
+    /// A new node joins the Region.
     MemberAdded,
-    /// A node leaves for good.
+    /// The node is permanently removed from the Region.
     MemberRemoved,
-    /// A node takes a snapshot.
+    /// The node writes a snapshot. Simulation only.
     SnapshotNow,
-    /// A node forgets its log behind a snapshot.
+    /// The node deletes the log entries that its snapshot covers. Simulation only.
     PurgeNow,
-    /// No fault: a Region's clock is moved ahead.
+    /// The Region's clock advances by `days`, so that key rotations and deletions become due.
     TimePasses,
-    /// No fault: a Region's domain key is rotated, or a version destroyed.
+    /// The Region's domain key, which encrypts all stored key material, is rotated, or an old version of it is
+    /// destroyed. Simulation only.
     DomainKeyTurns,
-    /// What comes only where it is named.
+    /// A fault that is never drawn at random.
     Named(NamedFault),
-    /// What is behind custom key stores does something wrong.
+    /// A fault of the mock XKS proxy or the mock HSM.
     Store(StoreFault),
 }
 

@@ -47,53 +47,64 @@ const FAILOVER_TIMEOUTS: u32 = 11;
 /// Most faults a minute that come by chance.
 const PER_MINUTE_MAX: f64 = 600.0;
 
-/// A file that says what a run is to be.
+/// A scenario describes one experiment: the cluster, the clients, the faults and the expected results.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// In a line.
+    /// A one-line title, which appears in the output and in the report.
     pub title: String,
-    /// What it shows, for a reader.
+    /// A description of the experiment for readers of the report.
     #[serde(default)]
     pub about: String,
-    /// How long faults may come, in minutes: simulated ones, or real ones.
+    /// The length of the period in which faults are injected, in minutes from 0.05 to 1440. `keyrum lab sim` counts
+    /// simulated minutes.
     #[serde(default = "one")]
     minutes: Spanned<f64>,
-    /// How long a program that is the workload may go on when the faults are over.
+    /// How long the command in `keyrum lab run FILE -- COMMAND` may keep running after the faults have ended. Default:
+    /// `"1m"`.
     #[serde(default, deserialize_with = "some_time")]
     pub program_limit: Option<Duration>,
-    /// Regions and nodes.
+    /// The Regions and nodes of the cluster. Default: three Regions of three nodes.
     #[serde(default)]
     pub topology: Topology,
-    /// Faults that come by chance; none if absent.
+    /// Faults that are injected at random times.
     #[serde(default)]
     pub random: Option<Random>,
-    /// Faults that come at their times.
+    /// Faults that are injected at fixed times, each in a `[[fault]]` table.
     #[serde(default, rename = "fault")]
     faults: Vec<Spanned<FaultPlan>>,
-    /// What clients do; as without a scenario if there is none.
+    /// Groups of clients, each in a `[[workload]]` table. Default: the lab's standard clients.
     #[serde(default, rename = "workload")]
     workloads: Vec<Spanned<Workload>>,
-    /// What the checkers are to say.
+    /// The expected verdicts of checkers, each in an `[[expect]]` table.
     #[serde(default, rename = "expect")]
     pub expectations: Vec<Expectation>,
 }
 
-/// Regions and nodes.
+/// The cluster on which the experiment runs.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Topology {
+    /// The number of Regions, from 1 to 3, or their names. A simulation always uses `us-east-1`, `eu-west-1` and
+    /// `us-west-2`, in this order.
     #[serde(default = "all_regions")]
     regions: Spanned<Regions>,
+    /// The number of initial nodes in each Region, from 1 to 5.
     #[serde(default = "three")]
     nodes: Spanned<NodeId>,
+    /// The number of log entries between two snapshots. The minimum is 1. Default: chosen by the seed in a simulation,
+    /// otherwise as in a topology file.
     #[serde(default)]
     snapshot_every: Option<Spanned<u64>>,
-    /// How long `eventual` reads may lag behind.
+    /// The longest time for which `"eventual"` reads may miss a write. Each node lags by a different amount.
     #[serde(default, deserialize_with = "time")]
     pub propagation_delay: Duration,
+    /// The interval between a Raft leader's heartbeats, from `"10ms"` to a third of `election_timeout`. Default:
+    /// `"200ms"`, or 2/7 of `election_timeout` if that is shorter.
     #[serde(default)]
     heartbeat: Option<Spanned<Interval>>,
+    /// How long a follower waits for its leader before it votes for another node, from `"100ms"` to `"30s"`. Default:
+    /// `"700ms"`.
     #[serde(default)]
     election_timeout: Option<Spanned<Interval>>,
 }
@@ -112,16 +123,21 @@ enum Regions {
     Names(Vec<String>),
 }
 
-/// Faults that come by chance.
+/// Faults whose kinds, targets and times are drawn from the run's random seed.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Random {
+    /// The fault kinds to draw from. `"all"` selects every kind that the topology and the command support, except
+    /// `old-disk`, `lost-disk`, the `store-*` kinds and the kinds that require a `[[fault]]` table.
     kinds: Spanned<RandomKinds>,
-    /// How many a minute in each Region, more or less.
+    /// The mean number of faults per minute in each Region. It must be above 0 and at most 600.
     per_minute: Spanned<f64>,
-    /// The events that trigger additional faults.
+    /// The events that trigger additional random faults. The lab also injects the crashes, partitions and membership
+    /// changes that cause Raft events. `keyrum lab run` ignores `"all"` and rejects a list.
     #[serde(default)]
     events: Option<Spanned<RandomEvents>>,
+    /// The mean number of event-triggered faults per minute in each Region, above 0 and at most 600. This field
+    /// requires `events`. Default: the value of `per_minute`.
     #[serde(default)]
     events_per_minute: Option<Spanned<f64>>,
 }
@@ -152,73 +168,82 @@ enum AllKinds {
     All,
 }
 
-/// A fault with its time.
+/// A fault that is injected at a fixed time or on an event. Every fault accepts `kind`, `at`, `when` and `region`. The
+/// other fields depend on the kind. A run passes only if each of these faults had an effect.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FaultPlan {
-    /// What goes wrong.
+    /// The kind of fault, such as `"crash"` or `"isolate"`.
     pub kind: FaultKind,
-    /// When it begins, after the clients began.
+    /// When the fault begins, measured from the start of the clients.
     #[serde(deserialize_with = "time")]
     pub at: Duration,
-    /// How long it lasts; not for what is done at once.
+    /// How long the fault lasts. The fault must end before the scenario's `minutes` are over.
     #[serde(default, rename = "for", deserialize_with = "some_time")]
     pub lasts: Option<Duration>,
-    /// The event that it waits for from its time on. `region` and `node` then default to the event's.
+    /// An event, such as `"vote-won"`. From the time `at` on, the fault waits for this event, and `region` and `node`
+    /// default to the event's Region and node. Only simulations support events, and `certificates-end` does not.
     #[serde(default)]
     pub when: Option<Event>,
-    /// The Region that it hits; the first if absent.
+    /// The name of the target Region. Default: the first Region.
     #[serde(default)]
     pub region: Option<String>,
-    /// The node that it hits; the leader if absent.
+    /// The target node, resolved from `named`. `None` means the leader.
     #[serde(skip)]
     pub node: Option<NodeChoice>,
-    /// The same as the file has it, perhaps with its Region.
+    /// The target node: `"leader"`, `"follower"`, a node id, or a name that includes the Region, such as
+    /// `"us-east-1/2"` or `"us-east-1/leader"`. Default: `"leader"`.
     #[serde(default, rename = "node")]
     named: Option<Named>,
-    /// The other Region; all others if absent.
+    /// The Region at the other end of the partitioned links. `cut-courier` requires this field. Default: all other
+    /// Regions.
     #[serde(default)]
     pub to: Option<String>,
-    /// Which direction of links is cut; both if absent.
+    /// The direction of the traffic that is blocked. `one-way` requires `"in"` or `"out"`. Default: `"both"`.
     #[serde(default)]
     pub direction: Option<Direction>,
-    /// Whether half of the clients are cut off too.
+    /// If `true`, the partition also affects clients. In a simulation, it cuts off half of the clients. With
+    /// `keyrum lab run`, it cuts off all clients of the partitioned nodes. Default: `false`.
     #[serde(default)]
     pub clients: Option<bool>,
-    /// Which host of clients, from 1.
+    /// The simulated client host that is cut off, from 1 to 3. With `keyrum lab run`, the fault affects all clients.
+    /// Default: `1`.
     #[serde(default)]
     pub client: Option<usize>,
-    /// What becomes of writes that were not synced; kept if absent.
+    /// The fate of the node's disk writes that were not yet synced. With `keyrum lab run`, `"lost"` and `"torn"`
+    /// require `--power-loss`. Default: `"kept"`.
     #[serde(default)]
     pub unsynced: Option<Unsynced>,
-    /// After how many syncs more.
+    /// The number of disk syncs that still succeed before the fault takes effect. Default: `0`.
     #[serde(default)]
     pub after_syncs: Option<u64>,
-    /// How long messages or the disk take.
+    /// The latency that the fault adds to messages, disk operations or key store responses.
     #[serde(default, deserialize_with = "some_time")]
     pub latency: Option<Duration>,
-    /// How far off a clock is; behind if it begins with a minus sign.
+    /// The clock offset, such as `"20s"`. A negative value, such as `"-5s"`, sets the clock back.
     #[serde(default)]
     pub by: Option<Offset>,
-    /// Of a hundred, how many.
+    /// The percentage of TCP segments or requests that the fault affects, from 1 to 100.
     #[serde(default)]
     pub percent: Option<u64>,
-    /// The bandwidth limit.
+    /// The bandwidth limit, from `"1kbit"` to `"100Gbit"` per second. The units are `kbit`, `Mbit` and `Gbit`.
     #[serde(default, deserialize_with = "some_rate")]
     pub rate: Option<Rate>,
-    /// How far a Region's clock is moved ahead.
+    /// The number of days by which the fault advances the Region's clock.
     #[serde(default)]
     pub days: Option<u64>,
-    /// What calls are answered: an error's name, `silence`, or `slow=300ms`.
+    /// The injected response: the name of a KMS error such as `"ThrottlingException"`, `"silence"` for no response, or
+    /// a delay such as `"slow=300ms"`.
     #[serde(default)]
     pub answer: Option<String>,
-    /// Calls of which operations.
+    /// The KMS operations that receive the injected response, such as `["Decrypt"]`. Default: all operations.
     #[serde(default)]
     pub operations: Option<Vec<String>>,
-    /// Whether they are carried out first.
+    /// If `true`, the request is executed before the injected response replaces the real one. Default: `false`.
     #[serde(default)]
     pub after_change: Option<bool>,
-    /// Whether the other end of each fault's links, where it has the choice, is other Regions' nodes.
+    /// If `true`, the fault affects the links between Regions instead of a node's links within its Region. It cannot be
+    /// combined with `node`. Default: `false`.
     #[serde(default)]
     pub between_regions: Option<bool>,
 }
@@ -234,15 +259,15 @@ pub enum NodeChoice {
     Number(NodeId),
 }
 
-/// What becomes of writes that were not synced.
+/// The `unsynced` setting determines what a crash does to disk writes that were not yet synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Unsynced {
-    /// They survive: only the process ends.
+    /// The writes survive, because only the process is killed.
     Kept,
-    /// They are gone.
+    /// The writes are lost, as in a power failure.
     Lost,
-    /// Each meets its own fate: gone, there, torn or damaged.
+    /// Each write independently survives, is lost, is partly written or is corrupted, as in a power failure.
     Torn,
 }
 
@@ -250,25 +275,25 @@ pub enum Unsynced {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Offset(pub i64);
 
-/// What a checker is to say.
+/// The verdict that a checker is expected to return. The run fails if the checker returns another verdict.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Expectation {
-    /// The checker's name, such as `linearizable`.
+    /// The checker's name, such as `"linearizable"`.
     pub checker: String,
-    /// What it is to say.
+    /// The expected verdict, as a string in quotes.
     pub verdict: ExpectedVerdict,
 }
 
-/// What a checker is to say.
+/// A verdict is a checker's conclusion about one property of the run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ExpectedVerdict {
-    /// Its property holds.
+    /// The property held.
     True,
-    /// It does not.
+    /// The checker found a violation of the property.
     False,
-    /// That cannot be told.
+    /// The checker could not determine whether the property held.
     Unknown,
 }
 

@@ -6,20 +6,24 @@ use keyrum_server::answers::{Answer, AnswerFault};
 
 use super::{FaultPlan, Setting, Stage};
 
-/// What goes wrong.
+/// A fault that is never drawn at random, and so requires a `[[fault]]` table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NamedFault {
-    /// Calls are answered with an error, late or not at all.
+    /// A percentage of KMS requests receives an error, a late response or no response. Requires a `[[fault]]` table.
     Answer,
-    /// A node's clock runs away from the others', and the next one's falls behind.
+    /// The node's clock gradually drifts ahead until it is off by `by`, and the next node's clock drifts behind. Needs
+    /// 2 nodes. Simulation only. Requires a `[[fault]]` table.
     ClockDrift,
-    /// A node's connections with others are open at both ends, and nothing comes through any more.
+    /// The node's existing connections to other nodes stay open but no longer carry data. Needs 2 nodes. Simulation
+    /// only. Requires a `[[fault]]` table.
     HalfOpen,
-    /// A second process is started on a running node's folder.
+    /// A second process is started on the running node's data directory. Simulation only. Requires a `[[fault]]` table.
     SecondStart,
-    /// A Region is cut off from the others while time passes for all.
+    /// The Region is partitioned from all other Regions while every Region's clock advances by `days`. Needs 2 Regions.
+    /// Simulation only. Requires a `[[fault]]` table.
     Away,
-    /// The certificates of all nodes of a Region end, and others come when it is over.
+    /// The TLS certificates of all nodes in the Region expire, and are renewed when the fault ends. Needs 2 nodes.
+    /// Simulation only. Requires a `[[fault]]` table.
     CertificatesEnd,
 }
 

@@ -7,24 +7,24 @@ use keyrum_xks::Trouble;
 use super::{FaultKind, Scenario};
 use crate::workload::Workload;
 
-/// What the stand-ins for a proxy and an HSM do wrong, each where it means something.
+/// A fault of the mock XKS proxy or the mock HSM behind custom key stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StoreFault {
-    /// Answers come late.
+    /// The mock key stores delay their responses by `latency`. A node waits 250 ms for an XKS proxy and 2 s for an HSM.
     Slow,
-    /// Calls are refused.
+    /// The mock key stores reject every request.
     Refuses,
-    /// Answers are no JSON.
+    /// The mock key stores send responses that are not valid JSON.
     Garbage,
-    /// Ciphertexts are damaged on their way.
+    /// The mock key stores corrupt ciphertexts in transit.
     WrongIntegrity,
-    /// Keys are not found.
+    /// The mock key stores report that their keys do not exist.
     Forgets,
-    /// External keys have new material, which opens nothing older.
+    /// The mock XKS proxy replaces the material of its keys, so earlier ciphertexts cannot be decrypted.
     Rotates,
-    /// The HSM's crypto user cannot log in.
+    /// The mock HSM locks out its crypto user.
     LocksOut,
-    /// The other end dies in the middle of each call.
+    /// The mock key stores crash in the middle of every request.
     Dies,
 }
 

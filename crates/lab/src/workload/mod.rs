@@ -38,29 +38,30 @@ use recorder::Recorder;
 use crate::checks::Finding;
 use crate::dice::Dice;
 
-/// What the clients of a workload do.
+/// The kind of a workload, which determines the requests that its clients send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
-    /// Enable, disable, describe, tag, schedule and cancel the deletion of shared keys.
+    /// Clients enable, disable, describe, tag and use shared keys, and schedule and cancel their deletion.
     KeyLifecycle,
-    /// Point aliases at one key after the other, and look where they point.
+    /// Clients point shared aliases at one key after another, and read where the aliases point.
     AliasMoves,
-    /// Give grants and take them back while another account uses them.
+    /// Clients create and revoke grants while another account uses them.
     Grants,
-    /// Allow and forbid another account by key policies while it calls.
+    /// Clients change key policies to allow and deny another account while that account uses the keys.
     PolicyRaces,
-    /// Move the primary of multi-Region keys about, and decrypt everywhere.
+    /// Clients move the primary Region of multi-Region keys, and decrypt in every Region. This kind needs at least two
+    /// Regions.
     PrimaryMoves,
-    /// Make and delete aliases while others walk the lists page by page.
+    /// Clients create and delete aliases while other clients paginate through the list.
     Lists,
-    /// Count in a tag of a key of one's own: read it, and write one more.
+    /// Each client increments a counter in a tag of its own key, by reading the tag and writing it back.
     Counters,
-    /// Make a key and use it at once.
+    /// Clients create a key and use it immediately, without retrying.
     FreshKeys,
-    /// Use new keys, and try again while the key is not known.
+    /// Clients create a key and use it immediately, and retry while the key is not found.
     PatientKeys,
-    /// Connect and disconnect custom key stores of one's own, and use keys in them.
+    /// Each client connects and disconnects its own custom key stores, and uses keys in them.
     KeyStores,
 }
 

@@ -16,19 +16,20 @@ const ROUND_TRIP_MS_MAX: u32 = 400;
 /// Greatest loss: beyond it hardly anything gets through.
 const LOSS_MAX: f64 = 0.5;
 
-/// The distance between two Regions, in both directions.
+/// The simulated network between two Regions, which applies in both directions. Regions without a link have no added
+/// latency.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct LinkPlan {
-    /// Which two.
+    /// The names of the two Regions. Each pair of Regions may have one link.
     #[serde(deserialize_with = "two_regions")]
     between: [Region; 2],
-    /// What a round trip takes at least; at most 400 together with the jitter.
+    /// The minimum round-trip time, in milliseconds. The sum of this and `jitter_ms` must be at most 400.
     round_trip_ms: u32,
-    /// How much longer it may take.
+    /// The maximum random time that is added to a round trip, in milliseconds.
     #[serde(default)]
     jitter_ms: u32,
-    /// The probability that a segment gets lost, 0 to 0.5.
+    /// The probability that a TCP segment is lost, from 0 to 0.5. Later data waits for the retransmission.
     #[serde(default)]
     loss: f64,
 }

@@ -92,16 +92,16 @@ pub enum With {
     These(BTreeSet<Party>),
 }
 
-/// Which way of a connection, as the node that has the fault sees it.
+/// The direction of the traffic that a network fault affects, as seen from the fault's target.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Direction {
-    /// Both ways.
+    /// The fault affects incoming and outgoing traffic.
     #[default]
     Both,
-    /// What it would receive.
+    /// The fault affects only the traffic that the target receives.
     In,
-    /// What it sends.
+    /// The fault affects only the traffic that the target sends.
     Out,
 }
 

@@ -34,76 +34,105 @@ use super::Refused;
 /// How long an answer waits for other Regions to have a change.
 const SPREAD_WAIT: Duration = Duration::from_secs(10);
 
-/// Accounts, users and roles as a file has them.
+/// An identity file is a list of accounts with their users and roles.
 #[derive(Deserialize, Serialize, Default)]
 #[serde(deny_unknown_fields)]
 pub struct IdentitiesForm {
+    /// The accounts, each in an `[[account]]` table.
     #[serde(default, rename = "account")]
     accounts: Vec<AccountForm>,
 }
 
 // Without Debug: they hold secrets.
+/// An AWS account.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct AccountForm {
+    /// The 12-digit account id, in quotes.
     id: String,
+    /// The account alias: 3 to 63 lowercase letters, digits and hyphens.
     #[serde(default)]
     alias: Option<String>,
+    /// The access keys of the account's root user, at most two.
     #[serde(default)]
     access_keys: Vec<KeyForm>,
+    /// The account's IAM users, each in an `[[account.user]]` table.
     #[serde(default, rename = "user")]
     users: Vec<UserForm>,
+    /// The account's IAM roles, each in an `[[account.role]]` table.
     #[serde(default, rename = "role")]
     roles: Vec<RoleForm>,
 }
 
+/// An access key of an account's root user or of an IAM user.
 #[derive(Deserialize, Serialize)]
 #[serde(
     deny_unknown_fields,
     expecting = "a table such as { id = \"AKIA...\" }"
 )]
 struct KeyForm {
+    /// The access key id: 16 to 128 letters, digits and underscores. The id must be unique, must not consist only of
+    /// digits, and must not start with `ASIA`.
     id: String,
+    /// The secret access key. Default: a random secret, which is printed when the access key is created.
     #[serde(default)]
     secret: Option<String>,
+    /// Whether the access key can be used to sign requests.
     #[serde(default = "yes")]
     active: bool,
 }
 
+/// An IAM user.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct UserForm {
+    /// The user name: 1 to 64 letters, digits and characters from `_+=,.@-`.
     name: String,
+    /// The IAM path in the user's ARN, such as `"/engineering/"`. It starts and ends with `/` and has at most 512
+    /// characters.
     #[serde(default = "root_path")]
     path: String,
+    /// The user's tags, at most 50. Policies can refer to a tag as `aws:PrincipalTag/KEY`.
     #[serde(default)]
     tags: BTreeMap<String, String>,
+    /// The user's inline policies, by name. Together they may have 10,240 characters, not counting whitespace.
     #[serde(default)]
     policies: BTreeMap<String, Document>,
+    /// The user's permissions boundary. It may have 6,144 characters, not counting whitespace.
     #[serde(default)]
     boundary: Option<Document>,
+    /// The user's access keys, at most two.
     #[serde(default)]
     access_keys: Vec<KeyForm>,
 }
 
+/// An IAM role, which callers assume with STS AssumeRole.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct RoleForm {
+    /// The role name: 1 to 64 letters, digits and characters from `_+=,.@-`.
     name: String,
+    /// The IAM path in the role's ARN, such as `"/ci/"`. It starts and ends with `/` and has at most 512 characters.
     #[serde(default = "root_path")]
     path: String,
+    /// The role's tags, at most 50. Policies can refer to a tag as `aws:PrincipalTag/KEY`.
     #[serde(default)]
     tags: BTreeMap<String, String>,
+    /// The trust policy, which determines who may assume the role. It may have 8,192 characters, not counting
+    /// whitespace.
     trust: Document,
+    /// The role's inline policies, by name. Together they may have 10,240 characters, not counting whitespace.
     #[serde(default)]
     policies: BTreeMap<String, Document>,
+    /// The role's permissions boundary. It may have 6,144 characters, not counting whitespace.
     #[serde(default)]
     boundary: Option<Document>,
+    /// The maximum duration of a role session in seconds, from 3600 to 43200. Default: `3600`.
     #[serde(default)]
     max_session_seconds: Option<u32>,
 }
 
-/// A policy: its text, or the same in the form of the file.
+/// A policy document, written as JSON text or as a table with the same structure.
 #[derive(Deserialize, Serialize)]
 #[serde(untagged)]
 enum Document {
