@@ -19,7 +19,7 @@ REGIONS ?= 3
 # The scenario file that `make lab-night` runs.
 SCENARIO ?= cluster-config/experiments/all-faults.toml
 
-.PHONY: run dist test test-long verify verify-model fix bench lab lab-night bugs pages browser tools
+.PHONY: run dist test test-long verify verify-model fix bench lab lab-night bugs pages reference browser tools
 
 # Builds Keyrum and starts two Regions of three nodes each in one process.
 run: tools
@@ -88,6 +88,11 @@ bugs: tools
 pages: tools
 	$(CARGO) build --release --package keyrum
 	python3 tests/pages.py
+
+# Regenerates the pages in docs/reference from the source files and the binary.
+reference: tools
+	$(CARGO) build --workspace
+	$(BUILT) KEYRUM_UPDATE_GOLDEN=1 $(CARGO) test --workspace --test reference
 
 # Installs Chromium for the tests of the console and the lab report. Keyrum itself does not need a browser.
 browser:

@@ -25,7 +25,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("lab", &["console"]),
     ("sim", &["lab"]),
     ("keyrum", &["sim"]),
-    ("tests", &["keyrum", "prerequisites"]),
+    ("tests", "reference", &["keyrum", "prerequisites"]),
     ("benches", &["keyrum"]),
     // The handle of other people's tests: it knows the program's commands, and nothing of its code.
     ("cluster", &[]),
@@ -33,6 +33,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("powerloss", &[]),
     // What tests need of the machine.
     ("prerequisites", &[]),
+    // Generates the reference pages from the source files and the binary, without linking Keyrum.
+    ("reference", &[]),
 ];
 
 /// Outside crates that only some of ours may know, and why.

@@ -1,0 +1,58 @@
+//! Generates `cli.md` from the help of every command.
+
+use keyrum_reference::golden;
+
+use crate::help::{self, Block, Entry};
+use crate::text::{anchor, code, paragraph, table};
+
+/// Appends the section of a command, and then those of its subcommands.
+fn describe(words: &[&str], page: &mut String) {
+    let command = [&["keyrum"], words].concat().join(" ");
+    let level = if words.len() < 2 { "##" } else { "###" };
+    *page += &format!("{level} {command}\n\n");
+    let blocks = help::of(words);
+    let mut subcommands = Vec::new();
+    for block in &blocks {
+        *page += &match block {
+            Block::Prose(text) => paragraph(text),
+            Block::Usage(forms) => verbatim(forms),
+            Block::Verbatim(introduction, lines) => paragraph(introduction) + &verbatim(lines),
+            Block::Entries(_, entries) if entries.is_empty() => String::new(),
+            Block::Entries(heading, entries) if heading == "Commands" => {
+                subcommands.extend(entries.iter().map(|entry| entry.name.as_str()));
+                let link =
+                    |name: &str| format!("[`{name}`](#{})", anchor(&format!("{command} {name}")));
+                list(&command, heading, entries, link)
+            }
+            Block::Entries(heading, entries) => list(&command, heading, entries, |name| code(name)),
+        };
+    }
+    for subcommand in subcommands {
+        describe(&[words, &[subcommand]].concat(), page);
+    }
+}
+
+fn verbatim(lines: &[String]) -> String {
+    format!("```text\n{}\n```\n\n", lines.join("\n"))
+}
+
+fn list(command: &str, heading: &str, entries: &[Entry], name: impl Fn(&str) -> String) -> String {
+    let row = |entry: &Entry| {
+        assert!(
+            !entry.description.is_empty(),
+            "`{command} --help` does not describe {}: add a doc comment",
+            entry.name
+        );
+        vec![name(&entry.name), entry.description.clone()]
+    };
+    let rows: Vec<_> = entries.iter().map(row).collect();
+    table(&[heading, "Description"], &rows)
+}
+
+/// Catches a command or flag that the page lacks or describes differently from `--help`.
+#[test]
+fn the_page_is_current() {
+    let mut page = String::new();
+    describe(&[], &mut page);
+    golden("docs/reference/cli.md", "commands", &page);
+}

@@ -1,0 +1,330 @@
+//! Describes a file format from the `Deserialize` types that read it.
+//!
+//! Each struct becomes a section with a table of its fields, and each field's doc comment becomes its description.
+//! Defaults are taken from the code. Where the type has none, as with an `Option`, the doc comment may end with a
+//! sentence that starts with "Default:".
+
+use std::collections::VecDeque;
+
+use syn::{Expr, Field, GenericArgument, Item, ItemEnum, ItemStruct, Lit, PathArguments, Type};
+
+use crate::serde_attributes::Serde;
+use crate::source::{self, File, Found, Source};
+use crate::text::{anchor, code, one_of, paragraph, table};
+
+/// The types that a file writes as one value, each with its name on the page and its `Default` value, if any.
+const SCALARS: [(&str, &str, &str); 24] = [
+    ("bool", "boolean", "false"),
+    ("u16", "integer", "0"),
+    ("u32", "integer", "0"),
+    ("u64", "integer", "0"),
+    ("i64", "integer", "0"),
+    ("usize", "integer", "0"),
+    ("NodeId", "integer", ""),
+    ("NonZeroU32", "integer", ""),
+    ("f64", "number", "0"),
+    ("String", "string", "\"\""),
+    ("AccountId", "string", ""),
+    ("Address", "string", ""),
+    ("Event", "string", ""),
+    ("FaultKind", "string", ""),
+    ("IpAddr", "string", ""),
+    ("ProxyAddress", "string", ""),
+    ("Rate", "string", ""),
+    ("Region", "string", ""),
+    ("WebOrigin", "string", ""),
+    ("PathBuf", "path", ""),
+    ("Duration", "duration", "\"0s\""),
+    ("Interval", "duration", ""),
+    ("Offset", "duration", ""),
+    ("Map", "table", ""),
+];
+
+/// The types with a hand-written `Deserialize` that accepts several forms.
+const UNIONS: [(&str, &str); 2] = [
+    ("History", "`\"all\"` or integer"),
+    ("Named", "string or integer"),
+];
+
+/// The syntax of a file.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Syntax {
+    Toml,
+    Yaml,
+}
+
+/// Generates the sections of one file format.
+pub(crate) struct Schema<'s> {
+    source: &'s Source,
+    syntax: Syntax,
+    /// The structs that have a section, each with the section's heading.
+    headings: Vec<(&'s ItemStruct, String)>,
+    /// The structs whose sections are not written yet, each with its path in the file.
+    pending: VecDeque<(&'s File, &'s ItemStruct, String)>,
+    /// The enums whose values need a table.
+    enums: Vec<(&'s File, &'s ItemEnum)>,
+    /// The path of the field that is being described, such as `region.nodes`.
+    path: String,
+    /// The text after each path in a heading, which keeps headings unique on a page with several formats.
+    pub(crate) qualifier: &'static str,
+}
+
+impl<'s> Schema<'s> {
+    /// Returns a generator that has described nothing yet.
+    pub(crate) fn new(source: &'s Source, syntax: Syntax) -> Self {
+        Self {
+            source,
+            syntax,
+            headings: Vec::new(),
+            pending: VecDeque::new(),
+            enums: Vec::new(),
+            path: String::new(),
+            qualifier: "",
+        }
+    }
+
+    /// Returns the sections of a root struct and of the structs below it that have no section yet.
+    pub(crate) fn sections(&mut self, root: Found<'s>) -> String {
+        let Item::Struct(item) = root.item else {
+            panic!("the root of a file format is a struct");
+        };
+        self.headings
+            .push((item, format!("Top level{}", self.qualifier)));
+        self.pending.push_back((root.file, item, String::new()));
+        let mut text = String::new();
+        while let Some((file, item, path)) = self.pending.pop_front() {
+            let heading = self.heading(item).expect("a pending struct has a heading");
+            text += &format!("### {heading}\n\n");
+            text += &paragraph(&source::doc(&item.attrs, file, &item.ident.to_string()));
+            let fields = item.fields.iter();
+            let rows: Vec<_> = fields
+                .filter_map(|field| self.row(file, item, field, &path))
+                .collect();
+            text += &table(&["Field", "Type", "Default", "Description"], &rows);
+        }
+        text
+    }
+
+    /// Returns a table of values for each enum that the sections use.
+    pub(crate) fn values(&self) -> String {
+        let describe = |(file, item): &(&File, &ItemEnum)| {
+            paragraph(&source::doc(&item.attrs, file, &item.ident.to_string()))
+                + &table(&["Value", "Meaning"], &variant_rows(file, item))
+        };
+        self.enums.iter().map(describe).collect()
+    }
+
+    fn heading(&self, item: &ItemStruct) -> Option<String> {
+        let mut headings = self.headings.iter();
+        let found = headings.find(|(known, _)| std::ptr::eq(*known, item));
+        found.map(|(_, heading)| heading.clone())
+    }
+
+    /// Returns the table row of a field, or `None` if files do not have the field.
+    fn row(
+        &mut self,
+        file: &'s File,
+        item: &ItemStruct,
+        field: &Field,
+        path: &str,
+    ) -> Option<Vec<String>> {
+        let (container, serde) = (Serde::of(&item.attrs), Serde::of(&field.attrs));
+        if serde.get("skip").is_some() {
+            return None;
+        }
+        let name = serde.name(field.ident.as_ref()?, &container);
+        self.path = format!("{path}.{name}").trim_start_matches('.').to_owned();
+        let doc = source::doc(&field.attrs, file, &format!("{}.{name}", item.ident));
+        let (description, documented) = match doc.rsplit_once(" Default: ") {
+            Some((description, default)) => (description, Some(default.trim_end_matches('.'))),
+            None => (doc.as_str(), None),
+        };
+        let is_option = split(&field.ty).0 == "Option";
+        let default = match serde.get("default").or(container.get("default")) {
+            None if !is_option => Some("required".to_owned()),
+            None | Some("") => self.type_default(&field.ty, file).map(code),
+            Some(function) => Some(code(self.named_value(function, file))),
+        };
+        assert!(
+            default.is_none() || documented.is_none(),
+            "{}: remove \"Default:\" from the doc comment of {name}, because the code determines the default",
+            file.path
+        );
+        let default = default.as_deref().or(documented).unwrap_or("none");
+        let names = std::iter::once(name.as_str()).chain(serde.all("alias"));
+        Some(vec![
+            one_of(&names.map(code).collect::<Vec<_>>()),
+            self.type_name(&field.ty, file),
+            default.to_owned(),
+            description.to_owned(),
+        ])
+    }
+
+    /// Returns a type's name in the user's terms, and schedules the description of the structs and enums in it.
+    fn type_name(&mut self, ty: &Type, file: &'s File) -> String {
+        let (list, map) = match self.syntax {
+            Syntax::Toml => ("array", "table"),
+            Syntax::Yaml => ("list", "mapping"),
+        };
+        let (name, arguments) = split(ty);
+        let scalars = SCALARS.iter().map(|(name, shown, _)| (*name, *shown));
+        if let Some((_, shown)) = scalars.chain(UNIONS).find(|(known, _)| *known == name) {
+            return shown.to_owned();
+        }
+        match (name.as_str(), &arguments[..]) {
+            ("Option" | "Spanned", [inner]) => return self.type_name(inner, file),
+            ("Vec", [inner]) => return format!("{list} of {}", self.plural(inner, file)),
+            ("BTreeMap", [_, value]) => return format!("{map} of {}", self.plural(value, file)),
+            _ => {}
+        }
+        let Found { file, item } = self.source.resolve(&name, file);
+        match item {
+            Item::Struct(item) => {
+                let heading = self.heading(item).unwrap_or_else(|| {
+                    let heading = code(&self.path) + self.qualifier;
+                    self.headings.push((item, heading.clone()));
+                    self.pending.push_back((file, item, self.path.clone()));
+                    heading
+                });
+                format!("[{map}](#{})", anchor(&heading))
+            }
+            Item::Enum(item) if Serde::of(&item.attrs).get("untagged").is_some() => {
+                let forms = item.variants.iter().flat_map(|variant| &variant.fields);
+                let forms: Vec<_> = forms.map(|form| self.type_name(&form.ty, file)).collect();
+                one_of(&forms)
+            }
+            Item::Enum(item) => {
+                let is_new = !self
+                    .enums
+                    .iter()
+                    .any(|(_, known)| std::ptr::eq(*known, item));
+                if is_new && item.variants.len() > 1 {
+                    self.enums.push((file, item));
+                }
+                let values = item.variants.iter();
+                one_of(&Vec::from_iter(values.map(|one| code(value(item, one)))))
+            }
+            _ => panic!("{name} is not a type"),
+        }
+    }
+
+    /// Returns the plural of a type's name, such as "strings or tables".
+    fn plural(&mut self, ty: &Type, file: &'s File) -> String {
+        let plural = |name: &str| match name.split_once("](") {
+            Some((label, target)) => format!("{label}s]({target}"),
+            None if name.ends_with('`') => name.to_owned(),
+            None => format!("{name}s"),
+        };
+        let name = self.type_name(ty, file);
+        Vec::from_iter(name.split(" or ").map(plural)).join(" or ")
+    }
+
+    /// Returns a type's `Default` value as a file would write it, or `None` if omitting the field is the only way.
+    fn type_default(&self, ty: &Type, file: &File) -> Option<String> {
+        let (name, _) = split(ty);
+        if let Some((.., default)) = SCALARS.iter().find(|(known, ..)| *known == name) {
+            return (!default.is_empty()).then(|| (*default).to_owned());
+        }
+        let is_union = UNIONS.iter().any(|(known, _)| *known == name);
+        if is_union || ["Option", "Vec", "BTreeMap"].contains(&name.as_str()) {
+            return None;
+        }
+        let Item::Enum(item) = self.source.resolve(&name, file).item else {
+            return None;
+        };
+        let is_marked = |attribute: &syn::Attribute| attribute.path().is_ident("default");
+        let mut variants = item.variants.iter();
+        let default = variants.find(|variant| variant.attrs.iter().any(is_marked))?;
+        Some(value(item, default))
+    }
+
+    /// Returns the value of a constant, or the value that a function without arguments returns.
+    fn named_value(&self, name: &str, from: &File) -> String {
+        let Found { file, item } = self.source.resolve(name, from);
+        match item {
+            Item::Fn(item) => self.evaluate(source::tail(&item.block), file),
+            Item::Const(item) => self.evaluate(&item.expr, file),
+            _ => panic!("{name} is neither a function nor a constant"),
+        }
+    }
+
+    /// Evaluates a default. Conversions such as `.parse()` and wrappers such as `Spanned::new` keep the value.
+    fn evaluate(&self, expression: &Expr, file: &File) -> String {
+        let unsupported = || panic!("tests/reference cannot evaluate a default in {}", file.path);
+        match expression {
+            Expr::Lit(literal) => match &literal.lit {
+                Lit::Str(text) => format!("{:?}", text.value()),
+                Lit::Int(number) => number.base10_digits().to_owned(),
+                Lit::Float(number) => number.base10_digits().to_owned(),
+                Lit::Bool(flag) => flag.value.to_string(),
+                _ => unsupported(),
+            },
+            Expr::MethodCall(call)
+                if ["parse", "expect", "into", "to_owned"].contains(&&*call.method.to_string()) =>
+            {
+                self.evaluate(&call.receiver, file)
+            }
+            Expr::Call(call) => match (&source::Leaves::of(&call.func).names[..], call.args.last())
+            {
+                ([name], Some(inner)) if name == "new" || name.starts_with(char::is_uppercase) => {
+                    self.evaluate(inner, file)
+                }
+                _ => unsupported(),
+            },
+            Expr::Path(path) => {
+                let names = path.path.segments.iter().map(|one| one.ident.to_string());
+                match &names.collect::<Vec<_>>()[..] {
+                    [constant] => self.named_value(constant, file),
+                    [_, constant] if constant == "LOCALHOST" => "\"127.0.0.1\"".to_owned(),
+                    [name, variant] => match self.source.with_member(name, variant).item {
+                        Item::Enum(item) => {
+                            let found = item.variants.iter().find(|one| one.ident == variant);
+                            value(item, found.expect("the enum has the variant"))
+                        }
+                        _ => unsupported(),
+                    },
+                    _ => unsupported(),
+                }
+            }
+            _ => unsupported(),
+        }
+    }
+}
+
+/// Returns one row for each variant of an enum: its value in a file, and its doc comment.
+pub(crate) fn variant_rows(file: &File, item: &ItemEnum) -> Vec<Vec<String>> {
+    let row = |variant: &syn::Variant| {
+        let owner = format!("{}::{}", item.ident, variant.ident);
+        let aliases = Serde::of(&variant.attrs);
+        let aliases = aliases.all("alias").map(|alias| format!("{alias:?}"));
+        let values = std::iter::once(value(item, variant)).chain(aliases);
+        vec![
+            one_of(&values.map(code).collect::<Vec<_>>()),
+            source::doc(&variant.attrs, file, &owner),
+        ]
+    };
+    item.variants.iter().map(row).collect()
+}
+
+/// Returns a variant's name in a file, in quotes.
+fn value(item: &ItemEnum, variant: &syn::Variant) -> String {
+    let name = Serde::of(&variant.attrs).name(&variant.ident, &Serde::of(&item.attrs));
+    format!("{name:?}")
+}
+
+/// Returns a type's name and type arguments. A fixed-size array counts as a `Vec`.
+fn split(ty: &Type) -> (String, Vec<&Type>) {
+    let path = match ty {
+        Type::Array(array) => return ("Vec".to_owned(), vec![&array.elem]),
+        Type::Path(path) => &path.path,
+        _ => panic!("tests/reference supports only named types and arrays"),
+    };
+    let mut types = Vec::new();
+    if let Some(PathArguments::AngleBracketed(list)) = path.segments.last().map(|s| &s.arguments) {
+        types.extend(list.args.iter().filter_map(|argument| match argument {
+            GenericArgument::Type(ty) => Some(ty),
+            _ => None,
+        }));
+    }
+    (source::last(path), types)
+}

@@ -1,0 +1,215 @@
+//! Finds items in Keyrum's source files by name, so that moving a file does not break a page.
+
+use std::cell::OnceCell;
+use std::path::Path;
+
+use keyrum_reference::root;
+use syn::visit::Visit;
+use syn::{Attribute, Expr, Item, Lit, Meta};
+
+/// Directories that hold build output or installed packages.
+const SKIPPED: [&str; 4] = ["target", "node_modules", "__pycache__", ".keyrum"];
+
+/// Returns the path from the repository's root and the content of every text file at or below `path`, sorted by path.
+pub(crate) fn texts(path: &str) -> Vec<(String, String)> {
+    let full = root().join(path);
+    let Ok(entries) = std::fs::read_dir(&full) else {
+        let text = std::fs::read_to_string(&full).ok();
+        return Vec::from_iter(text.map(|text| (path.to_owned(), text)));
+    };
+    let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+    let mut names: Vec<_> = names.filter(|name| !SKIPPED.contains(&&**name)).collect();
+    names.sort();
+    let below = |name: &String| texts(&format!("{path}/{name}"));
+    names.iter().flat_map(below).collect()
+}
+
+/// A Rust file, which is parsed when it is first needed.
+pub(crate) struct File {
+    /// The path from the repository's root.
+    pub(crate) path: String,
+    /// The file's content.
+    pub(crate) text: String,
+    syntax: OnceCell<syn::File>,
+}
+
+impl File {
+    /// Returns the file's top-level items.
+    pub(crate) fn items(&self) -> &[Item] {
+        let parse =
+            || syn::parse_file(&self.text).unwrap_or_else(|error| panic!("{}: {error}", self.path));
+        &self.syntax.get_or_init(parse).items
+    }
+
+    /// Returns how closely another file is related to this one: whether it is in the same crate or in a crate that
+    /// this file names, and how many leading path components the two share.
+    fn closeness(&self, other: &Self) -> (usize, bool) {
+        let [ours, theirs] = [self, other].map(|file| Path::new(&file.path).with_extension(""));
+        let pairs = ours.iter().zip(&theirs);
+        let shared = pairs.take_while(|(one, other)| one == other).count();
+        let package = other.path.split('/').nth(1).unwrap_or_default();
+        (shared, self.text.contains(&format!("keyrum_{package}::")))
+    }
+}
+
+/// An item and the file that defines it.
+#[derive(Clone, Copy)]
+pub(crate) struct Found<'s> {
+    pub(crate) file: &'s File,
+    pub(crate) item: &'s Item,
+}
+
+/// The source files of all crates, without their tests.
+pub(crate) struct Source {
+    pub(crate) files: Vec<File>,
+}
+
+impl Source {
+    /// Reads the files.
+    pub(crate) fn read() -> Self {
+        let is_source =
+            |path: &str| path.contains("/src/") && path.ends_with(".rs") && !path.contains("tests");
+        let files = texts("crates").into_iter();
+        let files = files.filter(|(path, _)| is_source(path));
+        let file = |(path, text)| File {
+            path,
+            text,
+            syntax: OnceCell::new(),
+        };
+        Self {
+            files: files.map(file).collect(),
+        }
+    }
+
+    /// Returns every struct, enum, constant and function with this name.
+    fn all(&self, name: &str) -> Vec<Found<'_>> {
+        let starts = ["struct", "enum", "const", "fn"].map(|keyword| format!("{keyword} {name}"));
+        let mut found = Vec::new();
+        for file in &self.files {
+            if starts.iter().any(|start| file.text.contains(start)) {
+                let items = file.items().iter();
+                let items = items.filter(|item| name_of(item).is_some_and(|own| own == name));
+                found.extend(items.map(|item| Found { file, item }));
+            }
+        }
+        found
+    }
+
+    /// Returns the one struct or enum with this name that has this field or variant.
+    pub(crate) fn with_member(&self, name: &str, member: &str) -> Found<'_> {
+        let mut found = self.all(name);
+        found.retain(|found| match found.item {
+            Item::Struct(item) => {
+                let mut names = item.fields.iter().filter_map(|field| field.ident.as_ref());
+                names.any(|name| name == member)
+            }
+            Item::Enum(item) => item.variants.iter().any(|variant| variant.ident == member),
+            _ => false,
+        });
+        match found[..] {
+            [one] => one,
+            _ => panic!(
+                "{} types are named {name} and have the member {member}: update the name in tests/reference",
+                found.len()
+            ),
+        }
+    }
+
+    /// Returns the item that a name in `from` most likely refers to: the one in the most closely related file.
+    pub(crate) fn resolve(&self, name: &str, from: &File) -> Found<'_> {
+        let mut found = self.all(name);
+        let best = found.iter().map(|one| from.closeness(one.file)).max();
+        found.retain(|one| Some(from.closeness(one.file)) == best);
+        match found[..] {
+            [one] => one,
+            _ => panic!(
+                "{} uses {name}, which has {} equally likely definitions: if it is a scalar in the file format, add \
+                 it to SCALARS in tests/reference",
+                from.path,
+                found.len()
+            ),
+        }
+    }
+}
+
+fn name_of(item: &Item) -> Option<&syn::Ident> {
+    match item {
+        Item::Struct(item) => Some(&item.ident),
+        Item::Enum(item) => Some(&item.ident),
+        Item::Const(item) => Some(&item.ident),
+        Item::Fn(item) => Some(&item.sig.ident),
+        _ => None,
+    }
+}
+
+/// Returns the last segment of a path, such as `Crash` for `FaultKind::Crash`.
+pub(crate) fn last(path: &syn::Path) -> String {
+    let segment = path.segments.last().expect("a path has a segment");
+    segment.ident.to_string()
+}
+
+/// Returns the value of a string literal.
+pub(crate) fn string(expression: &Expr) -> Option<String> {
+    match expression {
+        Expr::Lit(syn::ExprLit {
+            lit: Lit::Str(text),
+            ..
+        }) => Some(text.value()),
+        _ => None,
+    }
+}
+
+/// Returns a doc comment on one line, and fails the test if there is none. `owner` names the commented item.
+pub(crate) fn doc(attributes: &[Attribute], file: &File, owner: &str) -> String {
+    let lines = attributes
+        .iter()
+        .filter_map(|attribute| match &attribute.meta {
+            Meta::NameValue(pair) if pair.path.is_ident("doc") => string(&pair.value),
+            _ => None,
+        });
+    let text: String = lines.collect();
+    assert!(
+        !text.trim().is_empty(),
+        "{}: {owner} needs a doc comment, which becomes its description in docs/reference",
+        file.path
+    );
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Collects the paths and string literals in a syntax tree, in source order.
+#[derive(Default)]
+pub(crate) struct Leaves {
+    /// The last segment of each path.
+    pub(crate) names: Vec<String>,
+    /// The value of each string literal outside attributes and macro calls.
+    pub(crate) strings: Vec<String>,
+}
+
+impl Leaves {
+    /// Returns the leaves of an expression.
+    pub(crate) fn of(expression: &Expr) -> Self {
+        let mut leaves = Self::default();
+        leaves.visit_expr(expression);
+        leaves
+    }
+}
+
+impl Visit<'_> for Leaves {
+    fn visit_attribute(&mut self, _: &Attribute) {}
+
+    fn visit_path(&mut self, path: &syn::Path) {
+        self.names.push(last(path));
+    }
+
+    fn visit_lit_str(&mut self, text: &syn::LitStr) {
+        self.strings.push(text.value());
+    }
+}
+
+/// Returns the expression that ends a block.
+pub(crate) fn tail(block: &syn::Block) -> &Expr {
+    match block.stmts.last() {
+        Some(syn::Stmt::Expr(expression, None)) => expression,
+        _ => panic!("expected a block that ends with an expression"),
+    }
+}

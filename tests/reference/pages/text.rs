@@ -1,0 +1,70 @@
+//! Formats text as Markdown.
+
+/// The longest line of prose, in characters.
+const WIDTH: usize = 120;
+
+/// Returns text as a paragraph: wrapped, and followed by an empty line. Returns nothing for an empty text.
+pub(crate) fn paragraph(text: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + word.chars().count() < WIDTH => {
+                *line += &format!(" {word}");
+            }
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    match lines.is_empty() {
+        true => String::new(),
+        false => lines.join("\n") + "\n\n",
+    }
+}
+
+/// Returns a table followed by an empty line, and escapes the `|` in its cells.
+pub(crate) fn table(columns: &[&str], rows: &[Vec<String>]) -> String {
+    let escape = |row: &Vec<String>| row.iter().map(|cell| cell.replace('|', "\\|")).collect();
+    let rows: Vec<Vec<String>> = rows.iter().map(escape).collect();
+    keyrum_reference::markdown(columns, &rows) + "\n"
+}
+
+/// Escapes the characters of plain text that Markdown would interpret. Spans in backticks are left unchanged.
+pub(crate) fn escape(text: &str) -> String {
+    let mut in_code = false;
+    let mut escaped = String::new();
+    for character in text.chars() {
+        in_code ^= character == '`';
+        if !in_code && matches!(character, '<' | '*') {
+            escaped.push('\\');
+        }
+        escaped.push(character);
+    }
+    escaped
+}
+
+/// Returns text in backticks.
+pub(crate) fn code(text: impl AsRef<str>) -> String {
+    format!("`{}`", text.as_ref())
+}
+
+/// Returns text that ends with a period, unless it is empty or already ends with punctuation.
+pub(crate) fn sentence(text: &str) -> String {
+    match text.is_empty() || text.ends_with(['.', ':', '?']) {
+        true => text.to_owned(),
+        false => format!("{text}."),
+    }
+}
+
+/// Returns alternatives in the form "a, b or c".
+pub(crate) fn one_of(items: &[String]) -> String {
+    match items.split_last() {
+        Some((last, rest)) if !rest.is_empty() => format!("{} or {last}", rest.join(", ")),
+        _ => items.concat(),
+    }
+}
+
+/// Returns the anchor that GitHub gives to a heading.
+pub(crate) fn anchor(heading: &str) -> String {
+    let kept = |c: &char| c.is_alphanumeric() || " -_".contains(*c);
+    let kept: String = heading.chars().filter(kept).collect();
+    kept.to_lowercase().replace(' ', "-")
+}
