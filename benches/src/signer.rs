@@ -1,5 +1,6 @@
 //! Signs requests as the guide says, by itself, so that both sides are not wrong in the same way.
 
+use keyrum_types::hex;
 use ring::{digest, hmac};
 
 /// Who signs, for whom and when.
@@ -43,10 +44,6 @@ impl Signer<'_> {
             "AWS4-HMAC-SHA256 Credential={access_key}/{scope}, SignedHeaders={names}, Signature={signature}"
         )
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn sha256(bytes: &[u8]) -> String {

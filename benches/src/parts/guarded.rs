@@ -191,24 +191,10 @@ fn signed(body: &str) -> Result<Vec<u8>, Failure> {
     Ok(text.into_bytes())
 }
 
-/// Seconds since 1970 as `YYYYMMDDTHHMMSSZ`. Source: H. Hinnant, "chrono-Compatible Low-Level Date
-/// Algorithms", `civil_from_days`.
+/// Formats seconds since 1970 as `YYYYMMDDTHHMMSSZ`.
 pub(crate) fn date(seconds: u64) -> String {
-    let (days, rest) = (seconds / 86_400 + 719_468, seconds % 86_400);
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 {
-        shifted + 3
-    } else {
-        shifted - 9
-    };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    let (hour, minute, second) = (rest / 3600, rest / 60 % 60, rest % 60);
-    format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z")
+    let stamp = keyrum_sigv4::date::basic(seconds);
+    keyrum_sigv4::date::text(&stamp).to_owned()
 }
 
 #[cfg(test)]

@@ -339,13 +339,8 @@ fn event_id(line: &[u8]) -> Option<[u8; 16]> {
     const NAME: &[u8] = b"\"eventID\":\"";
     let at = line.windows(NAME.len()).rposition(|part| part == NAME)?;
     let text = line.get(at + NAME.len()..)?.get(..36)?;
-    let mut id = [0; 16];
-    let mut digits = text.iter().filter(|byte| **byte != b'-');
-    for byte in &mut id {
-        let mut digit = || char::from(*digits.next()?).to_digit(16);
-        *byte = u8::try_from(digit()? << 4 | digit()?).ok()?;
-    }
-    Some(id)
+    let digits: Vec<u8> = text.iter().copied().filter(|byte| *byte != b'-').collect();
+    keyrum_types::from_hex(&digits)
 }
 
 #[cfg(test)]

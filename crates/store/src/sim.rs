@@ -96,17 +96,17 @@ struct Sector {
     dirty: bool,
 }
 
-/// splitmix64: small, and good enough to choose fates.
+/// Seeded choices of what a crash does to unsynced writes.
 #[derive(Debug)]
-struct Dice(u64);
+struct Dice(fastrand::Rng);
 
 impl Dice {
+    fn new(seed: u64) -> Self {
+        Self(fastrand::Rng::with_seed(seed))
+    }
+
     fn roll(&mut self, sides: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % sides.max(1)
+        self.0.u64(..sides.max(1))
     }
 
     fn index(&mut self, length: usize) -> usize {
@@ -132,7 +132,7 @@ impl SimDisk {
         machine.generation += 1;
         machine.full = false;
         machine.syncs_before_failure = None;
-        let mut dice = Dice(match fate {
+        let mut dice = Dice::new(match fate {
             Fate::Seeded(seed) | Fate::Torn(seed) => seed,
             Fate::DropUnsynced | Fate::KeepAll => 0,
         });
@@ -206,7 +206,7 @@ impl SimDisk {
     pub fn flip_bit(&self, folder: &Path, seed: u64) -> Option<String> {
         let mut machine = self.lock();
         let content = machine.folders.get_mut(folder)?;
-        let mut dice = Dice(seed);
+        let mut dice = Dice::new(seed);
         let chosen = dice.index(content.names.len());
         let (name, inode) = content.names.iter().nth(chosen)?;
         let file = content.files.get_mut(inode)?;

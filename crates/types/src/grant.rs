@@ -4,8 +4,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::key::bytes_of_hex;
-
 /// Names one grant; 64 lower-case hex digits in text.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct GrantId(pub [u8; 32]);
@@ -13,13 +11,13 @@ pub struct GrantId(pub [u8; 32]);
 impl GrantId {
     /// The reverse of its text; `None` for any other.
     pub fn from_hex(text: &str) -> Option<Self> {
-        bytes_of_hex(text).map(Self)
+        crate::from_hex(text.as_bytes()).map(Self)
     }
 }
 
 impl fmt::Display for GrantId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        write!(f, "{:x}", base16ct::HexDisplay(&self.0))
     }
 }
 

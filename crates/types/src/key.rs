@@ -144,11 +144,7 @@ impl fmt::Display for KeyId {
 /// Bytes as lower-case hex digits. Every answer has some: a formatter a byte would take half a
 /// microsecond of it.
 fn hex(bytes: &[u8], digits: &mut [u8]) {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    for (pair, byte) in digits.chunks_exact_mut(2).zip(bytes) {
-        pair[0] = DIGITS[usize::from(byte >> 4)];
-        pair[1] = DIGITS[usize::from(byte & 15)];
-    }
+    base16ct::lower::encode(bytes, digits).expect("there are two digits for each byte");
 }
 
 /// Names one version of a KMS key's material; 64 lower-case hex digits in text.
@@ -158,22 +154,8 @@ pub struct MaterialId(pub [u8; 32]);
 impl MaterialId {
     /// The reverse of its text; `None` for any other.
     pub fn from_hex(text: &str) -> Option<Self> {
-        bytes_of_hex(text).map(Self)
+        crate::from_hex(text.as_bytes()).map(Self)
     }
-}
-
-/// The bytes that 64 lower-case hex digits stand for; `None` for any other text.
-pub(crate) fn bytes_of_hex(text: &str) -> Option<[u8; 32]> {
-    let mut bytes = [0; 32];
-    if text.len() != 2 * bytes.len()
-        || !text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
-    {
-        return None;
-    }
-    for (byte, at) in bytes.iter_mut().zip((0..).step_by(2)) {
-        *byte = u8::from_str_radix(&text[at..at + 2], 16).ok()?;
-    }
-    Some(bytes)
 }
 
 impl MaterialId {

@@ -28,7 +28,7 @@ pub use alias::{ALIAS_NAME_CHARS_MAX, AliasName, InvalidAliasName};
 pub use arn::{Arn, Resource, alias_arn, key_arn, resource_of};
 pub use fingerprint::{Fingerprint, InvalidFingerprint};
 pub use grant::{GrantId, GrantOperation};
-pub use hex::hex;
+pub use hex::{from_hex, hex};
 pub use import::{ExpirationModel, ImportType};
 pub use key::{
     CryptographicOperation, InvalidKeyId, KeyId, KeySpec, KeyState, KeyUsage, MaterialId,

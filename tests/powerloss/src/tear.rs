@@ -13,20 +13,16 @@ use crate::track::Overwritten;
 const SECTOR_BYTES: u64 = 512;
 
 /// Choices that a seed fixes (`SplitMix64`).
-pub(crate) struct Dice(u64);
+pub(crate) struct Dice(fastrand::Rng);
 
 impl Dice {
     pub(crate) fn new(seed: u32) -> Self {
-        Self(u64::from(seed))
+        Self(fastrand::Rng::with_seed(seed.into()))
     }
 
     /// A number below `limit`, which is at least 1.
     pub(crate) fn below(&mut self, limit: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((mixed ^ (mixed >> 31)) % limit as u64) as usize
+        self.0.usize(..limit)
     }
 }
 

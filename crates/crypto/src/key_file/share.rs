@@ -184,11 +184,9 @@ pub(super) fn combine(needed: u8, shares: &[&Share]) -> Option<UnlockKey> {
 }
 
 pub(super) fn hex(bytes: &[u8]) -> Zeroizing<String> {
-    let mut text = Zeroizing::new(String::with_capacity(2 * bytes.len()));
-    for byte in bytes {
-        write!(text, "{byte:02x}").expect("memory takes every write");
-    }
-    text
+    let mut digits = Zeroizing::new(vec![0; 2 * bytes.len()]);
+    let text = base16ct::lower::encode_str(bytes, &mut digits);
+    Zeroizing::new(text.expect("there are two digits for each byte").to_owned())
 }
 
 pub(super) fn unhex(text: &str) -> Option<Zeroizing<[u8; UNLOCK_KEY_BYTES]>> {
@@ -196,9 +194,6 @@ pub(super) fn unhex(text: &str) -> Option<Zeroizing<[u8; UNLOCK_KEY_BYTES]>> {
     if text.len() != 2 * UNLOCK_KEY_BYTES {
         return None;
     }
-    for (byte, digits) in bytes.iter_mut().zip(text.as_bytes().chunks(2)) {
-        let digit = |at: usize| char::from(digits[at]).to_digit(16);
-        *byte = u8::try_from(digit(0)? << 4 | digit(1)?).ok()?;
-    }
+    base16ct::mixed::decode(text, &mut *bytes).ok()?;
     Some(bytes)
 }

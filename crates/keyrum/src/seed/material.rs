@@ -50,12 +50,9 @@ fn bytes(given: &Given) -> Result<Zeroizing<Vec<u8>>, String> {
 }
 
 fn hex(text: &str) -> Option<Zeroizing<Vec<u8>>> {
-    let digits: Option<Vec<u32>> = text.chars().map(|digit| digit.to_digit(16)).collect();
-    let digits = digits.map(Zeroizing::new)?;
-    let byte = |pair: &[u32]| u8::try_from(pair[0] << 4 | pair[1]).ok();
-    let whole = digits.len().is_multiple_of(2);
-    let bytes = whole.then(|| digits.chunks_exact(2).map(byte).collect::<Option<_>>())?;
-    bytes.map(Zeroizing::new)
+    let mut bytes = Zeroizing::new(vec![0; text.len() / 2]);
+    base16ct::mixed::decode(text, &mut bytes).ok()?;
+    Some(bytes)
 }
 
 /// The first private key in PEM (RFC 7468); other blocks, such as curve parameters, are skipped.

@@ -3,18 +3,6 @@
 
 use super::tests::{ACCESS_KEY, Client, identify, keys};
 
-/// Pseudo-random numbers, the same in every run (Marsaglia, "Xorshift RNGs").
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, limit: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 % limit.max(1) as u64) as usize
-    }
-}
-
 const PIECES: [&str; 20] = [
     "AWS4-HMAC-SHA256",
     "Credential=",
@@ -67,12 +55,12 @@ fn changed_headers_are_refused() {
         headers.push(format!("{before}{old}{old}{after}"));
     }
     // Pieces in the wrong places, parts cut out, swapped and repeated.
-    let mut dice = Dice(0x9e37_79b9_7f4a_7c15);
+    let mut dice = fastrand::Rng::with_seed(1);
     for _ in 0..30_000 {
         let mut header = right.clone();
-        for _ in 0..=dice.below(4) {
+        for _ in 0..=dice.usize(..4) {
             let mut place = || {
-                let at = dice.below(header.len() + 1);
+                let at = dice.usize(..header.len() + 1);
                 (0..=at)
                     .rev()
                     .find(|at| header.is_char_boundary(*at))
@@ -80,12 +68,12 @@ fn changed_headers_are_refused() {
             };
             let (one, two) = (place(), place());
             let (from, to) = (one.min(two), one.max(two));
-            let piece = match dice.below(3) {
-                0 => PIECES[dice.below(PIECES.len())].to_owned(),
+            let piece = match dice.usize(..3) {
+                0 => PIECES[dice.usize(..PIECES.len())].to_owned(),
                 1 => header[from..to].to_owned(),
                 _ => String::new(),
             };
-            match dice.below(3) {
+            match dice.usize(..3) {
                 0 => header.insert_str(from, &piece),
                 1 => header.replace_range(from..to, &piece),
                 _ => header = format!("{}{piece}", &header[..from]),

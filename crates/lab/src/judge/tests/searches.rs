@@ -5,18 +5,15 @@ use super::super::shrink::smallest;
 use super::super::spec::{Does, FREE, NOTHING, Needs, Shape, Spec};
 
 /// Numbers that look random, the same in each run.
-pub(super) struct Numbers(u64);
+pub(super) struct Numbers(fastrand::Rng);
 
 impl Numbers {
     pub(super) fn new(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
+        Self(fastrand::Rng::with_seed(seed))
     }
 
     pub(super) fn below(&mut self, limit: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) % limit
+        self.0.u64(..limit)
     }
 }
 
