@@ -25,7 +25,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("lab", &["console"]),
     ("sim", &["lab"]),
     ("keyrum", &["sim"]),
-    ("tests", "reference", &["keyrum", "prerequisites"]),
+    ("tests", &["keyrum", "prerequisites", "reference"]),
     ("benches", &["keyrum"]),
     // The handle of other people's tests: it knows the program's commands, and nothing of its code.
     ("cluster", &[]),

@@ -335,7 +335,7 @@ fn numbers(folder: &Path, name: &str) -> io::Result<Vec<u64>> {
 
 /// A record's event id. The last member of that name is it: behind it nothing has names that callers
 /// choose, and in texts the quotes are escaped.
-fn event_id(line: &[u8]) -> Option<[u8; 16]> {
+pub(crate) fn event_id(line: &[u8]) -> Option<[u8; 16]> {
     const NAME: &[u8] = b"\"eventID\":\"";
     let at = line.windows(NAME.len()).rposition(|part| part == NAME)?;
     let text = line.get(at + NAME.len()..)?.get(..36)?;

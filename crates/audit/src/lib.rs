@@ -14,6 +14,7 @@ mod call;
 mod file;
 mod parameters;
 mod record;
+mod storage;
 mod told;
 mod trail;
 mod words;
@@ -31,6 +32,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 pub use file::Rotation;
+pub use storage::{EventId, MemoryTrail};
 
 use call::{Call, Facts, carried_out, code, identity, refused, withheld};
 use file::TrailFile;
@@ -40,6 +42,7 @@ use keyrum_server::http::Incoming;
 use keyrum_server::json::ObjectWriter;
 use keyrum_server::model::Operation;
 use record::{Record, Resource, Who};
+use storage::TrailStorage;
 use told::Place;
 use trail::Trail;
 
@@ -65,6 +68,14 @@ pub struct AuditSettings {
     pub sync: bool,
     /// Which files are kept.
     pub rotation: Rotation,
+}
+
+/// Where a node's records go.
+pub enum AuditTarget {
+    /// Files, as a topology configures them.
+    Files(AuditSettings),
+    /// Memory, for a simulation.
+    Memory(MemoryTrail),
 }
 
 /// The trail cannot be opened.
@@ -101,29 +112,31 @@ impl Audit {
     /// cluster, so that a new one in the same folder does not go on with the old one's.
     pub async fn start(
         world: &World,
-        settings: &AuditSettings,
+        target: AuditTarget,
         service: Service,
         cluster: &str,
     ) -> Result<Self, AuditError> {
         let group = service.group();
         let name = format!("{}-{}", group.region(), group.node());
+        let (folder, required) = match &target {
+            AuditTarget::Files(settings) => (settings.folder.clone(), settings.required),
+            AuditTarget::Memory(_) => (PathBuf::new(), false),
+        };
         let failed = |cause| AuditError {
-            folder: settings.folder.clone(),
+            folder: folder.clone(),
             name: name.clone(),
             cause,
         };
-        let (chosen, file_name) = (settings.clone(), name.clone());
-        let open = move || {
-            let AuditSettings {
-                folder,
-                rotation,
-                sync,
-                ..
-            } = chosen;
-            TrailFile::open(&folder, &file_name, rotation, sync)
+        let storage: Box<dyn TrailStorage> = match target {
+            AuditTarget::Memory(memory) => Box::new(memory),
+            AuditTarget::Files(files) => {
+                let name = name.clone();
+                let open =
+                    move || TrailFile::open(&files.folder, &name, files.rotation, files.sync);
+                Box::new(world.blocking.run(open).await.map_err(failed)?)
+            }
         };
-        let file = world.blocking.run(open).await.map_err(failed)?;
-        let trail = Trail::start(file, settings.required, world.blocking);
+        let trail = Trail::start(storage, required, world.blocking);
         let resumed = trail.resume().await.map_err(failed)?;
         let (through, known) = match resumed.filter(|(mark, _)| mark.cluster == cluster) {
             Some((mark, known)) => (mark.through, known),
@@ -139,7 +152,7 @@ impl Audit {
             service,
             trail,
             cluster: cluster.to_owned(),
-            required: settings.required,
+            required,
             ids,
             next_id: AtomicU64::new(0),
             told: watch::Sender::new(through),

@@ -7,7 +7,6 @@
 
 use std::borrow::Cow;
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -19,7 +18,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use crate::file::{Mark, TrailFile};
+use crate::storage::{Resumed, TrailStorage};
 
 /// Most bytes that wait to be written.
 const WAITING_BYTES_MAX: usize = 8 << 20;
@@ -74,7 +73,7 @@ struct Shared {
     progress: watch::Sender<Progress>,
     required: bool,
     /// Given up when the trail is closed, so that another may open it.
-    file: Arc<Mutex<Option<TrailFile>>>,
+    file: Arc<Mutex<Option<Box<dyn TrailStorage>>>>,
     blocking: Blocking,
 }
 
@@ -94,7 +93,7 @@ pub(crate) struct Trail {
 }
 
 impl Trail {
-    pub(crate) fn start(file: TrailFile, required: bool, blocking: Blocking) -> Self {
+    pub(crate) fn start(file: Box<dyn TrailStorage>, required: bool, blocking: Blocking) -> Self {
         let shared = Arc::new(Shared {
             buffer: Mutex::default(),
             wake: Notify::new(),
@@ -253,17 +252,9 @@ impl Trail {
     }
 
     /// Where the history was told to, and the records behind that place.
-    pub(crate) async fn resume(&self) -> io::Result<Option<(Mark, BTreeSet<[u8; 16]>)>> {
+    pub(crate) async fn resume(&self) -> io::Result<Resumed> {
         let file = self.shared.file.clone();
-        let read = move || {
-            let file = lock(&file);
-            let file = file.as_ref().ok_or_else(closed)?;
-            let Some(mark) = file.mark() else {
-                return Ok(None);
-            };
-            let ids = file.ids_behind(mark.place)?;
-            Ok(Some((mark, ids)))
-        };
+        let read = move || lock(&file).as_ref().ok_or_else(closed)?.resume();
         self.shared.blocking.run(read).await
     }
 
@@ -387,7 +378,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::file::Rotation;
+    use crate::file::{Rotation, TrailFile};
 
     const ONE_LINE: Rotation = Rotation {
         file_bytes_max: 1,
@@ -401,7 +392,7 @@ mod tests {
 
     fn start(folder: &std::path::Path, required: bool) -> Trail {
         let file = TrailFile::open(folder, "n", ONE_LINE, false).unwrap();
-        Trail::start(file, required, Blocking::Threads)
+        Trail::start(Box::new(file), required, Blocking::Threads)
     }
 
     /// Catches an answer that is given before its record is in the file, although records are

@@ -1,40 +1,41 @@
 //! One node, put together: its store, its part in the group, the service on top, its listeners.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use keyrum_audit::Audit;
-use keyrum_consensus::{
-    Group, GroupConfig, NodeStatus, ReadMode, StopReason, check_owner, is_new, last_start,
-};
-use keyrum_crypto::{DomainKeyring, Fingerprint, Unlock};
+use keyrum_consensus::{Group, NodeStatus, ReadMode, StopReason, last_start};
+use keyrum_crypto::Unlock;
 use keyrum_peers::{DomainKeyName, NodeName};
 use keyrum_runtime::{BoxFuture, World};
-use keyrum_server::http::{Limits, Options, ProxyToken, Server, Tls, TlsError};
+use keyrum_server::http::{Limits, Options, Server, Tls, TlsError};
 use keyrum_server::{
     AcceptedCredentials, Admin, Endpoint, EndpointSettings, Feed, Regions, ServedNode,
 };
-use keyrum_service::{AttestationRoots, Found, Neighbourhood, RequestQuotas, Service, Settings};
-use keyrum_store::{Disk, Store, StoreConfig, StoreError};
+use keyrum_service::{AttestationRoots, Service};
+use keyrum_store::StoreConfig;
 use rustix::process::{Resource, getrlimit};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use crate::data::DataFolder;
-use crate::files;
 use crate::topology::{Credentials, HISTORY_BYTES_MAX, History, Topology};
 
+mod blueprint;
+mod directory;
 mod error;
 mod figures;
+mod guards;
 mod listening;
 mod needed;
 mod storage;
 
-use listening::{check_address, clients_world, listen, peers_world, wait_for_ports};
+use listening::{clients_world, listen, wait_for_ports};
 
+pub use blueprint::Blueprint;
 pub use error::NodeError;
 pub use figures::Figures;
+pub use guards::StartRecord;
 pub use needed::Needed;
 pub use storage::Storage;
 
@@ -131,9 +132,7 @@ impl Running {
         unlock: &'a Unlock,
     ) -> Starting<'a> {
         let storage = Storage::of(world, folder, topology, name);
-        Box::pin(Self::start_on(
-            storage, world, folder, topology, name, unlock,
-        ))
+        Self::start_again(&storage, world, folder, topology, name, unlock)
     }
 
     /// Starts a node again that was stopped because its disk was full. Its store is read and checked as at
@@ -147,210 +146,83 @@ impl Running {
         unlock: &'a Unlock,
     ) -> Starting<'a> {
         let storage = storage.clone();
-        Box::pin(Self::start_on(
-            storage, world, folder, topology, name, unlock,
-        ))
+        Box::pin(async move {
+            let blueprint = directory::read(storage, world, folder, topology, name, unlock)?;
+            Self::assemble(blueprint).await
+        })
     }
 
-    async fn start_on(
-        storage: Arc<Storage>,
-        world: &World,
-        folder: &DataFolder,
-        topology: &Topology,
-        name: &NodeName,
-        unlock: &Unlock,
-    ) -> Result<Self, NodeError> {
-        let record = folder
-            .node(name)
-            .expect("the caller took the name from the folder");
-        let region = folder.region(&name.region).expect("the node has a Region");
-        let (path, faults) = (storage.path.clone(), storage.faults.clone());
-        if folder.is_gone(name) {
-            return Err(NodeError::DataGone {
-                node: name.clone(),
-                store: path,
-            });
-        }
-        let Needed {
-            token,
-            domain_keys,
-            keyring,
-            region_key,
-            pinned,
-            links,
-            attestation_roots,
-            key_stores,
-            tls,
-        } = Needed::read(world, folder, topology, name, unlock)?;
-        check_address(name, &record)?;
-        let key_file = folder.domain_key(&name.region);
-        let links = links
-            .for_domain_key(DomainKeyName {
-                fingerprint: keyring.fingerprint(),
-                file: key_file.clone(),
-            })
-            .over_distances(topology.distances(&name.region), world.entropy.clone());
-        let links = match &faults {
-            None => links,
-            Some(faults) => links.with_faults(faults.clone()),
-        };
+    /// Checks a node's store, joins its Raft group, and opens its listeners.
+    pub fn assemble(blueprint: Blueprint) -> Starting<'static> {
+        Box::pin(Self::build(blueprint))
+    }
 
-        let store_config = store_config(topology.history, folder.record().bounded_history);
-        let store = open_store(
-            world,
-            storage.disk.clone(),
-            &path,
-            &folder.started_file(name),
-            store_config,
-        )
-        .await?;
-        // First: another node's data would look older than this node.
-        check_owner(&store, &name.region, name.id, &folder.record().cluster_id)?;
-        check_domain_key(&store, &path, &keyring, &key_file)?;
-        let start_file = folder.start_file(name);
-        // A node alone has told nobody anything.
-        if region.nodes.len() > 1 && last_start(&store)? < folder.last_start(name) {
-            return Err(NodeError::DataOlder {
-                node: name.clone(),
-                store: path,
-                file: start_file,
-            });
+    async fn build(node: Blueprint) -> Result<Self, NodeError> {
+        let store = guards::open_checked(&node).await?;
+        wait_for_ports(&node.ports).await;
+        let (name, world, storage) = (node.name, node.world, node.storage);
+        let faults = storage.faults.clone();
+        let mut links = node.links.for_domain_key(DomainKeyName {
+            fingerprint: node.keyring.fingerprint(),
+            file: node.key_file,
+        });
+        if let Some(faults) = &faults {
+            links = links.with_faults(faults.clone());
         }
-        wait_for_ports(&record).await;
-        let config = GroupConfig {
-            cluster_id: folder.record().cluster_id.clone(),
-            region: name.region.clone(),
-            node: name.id,
-            listen: record.listens_at(record.peer).to_string(),
-            peers: folder.peers(&name.region),
-            neighbours: folder.neighbours(&name.region),
-            // After a reset, the nodes that were added later bootstrap too. Only clusters on one host are reset.
-            bootstrap: !region.founded
-                && (region.founders.contains(&name.id) || !folder.record().is_spread()),
-            snapshot_every: topology.snapshot_entries,
-            timing: topology.timing(),
-            history_rows_max: match topology.history {
-                History::Bounded | History::All => None,
-                History::Entries(count) => Some(count),
-            },
+        let (cluster, data) = (node.group.cluster_id.clone(), store.clone());
+        let group = match node.host {
+            Some(_) => Group::start_apart(node.group, node.peers_world, data, links).await?,
+            None => Group::start(node.group, node.peers_world, data, links).await?,
         };
-        let credentials = links.credentials().cloned();
-        let (around, data) = (peers_world(world, &record), store.clone());
-        let group = match folder.record().is_spread() {
-            true => Group::start_apart(config, around, data, links).await?,
-            false => Group::start(config, around, data, links).await?,
-        };
-        let noted = note_start(world, store, start_file).await;
-        if let Err(error) = noted {
-            group.shutdown().await;
-            return Err(error);
-        }
-        group.delay_eventual_reads(topology.propagation_delay);
-        let settings = Settings {
-            test_clock: topology.test_clock,
-            hold_transient: topology.hold_transient,
-            attestation_roots: Arc::new(attestation_roots),
-            custom_tags: topology.custom_tags,
-            identity_home: folder
-                .record()
-                .regions
-                .first()
-                .map(|home| home.name.clone()),
-            request_quotas: topology.request_quotas.then(|| {
-                let factor = topology.request_quota_factor;
-                Arc::new(RequestQuotas::new(&name.region, factor))
-            }),
-            domain_keys: Some(Arc::new(domain_keys)),
-            key_stores: Arc::new(key_stores),
-        };
-        let (root, own_region) = (folder.root().to_owned(), name.region.clone());
-        let neighbourhood = Neighbourhood {
-            own: region_key,
-            pinned,
-            look_up: Box::new(move || {
-                let folder = DataFolder::look(&root).ok()?;
-                Some(Found {
-                    addresses: folder.neighbours(&own_region),
-                    pinned: folder.pinned_keys(&own_region).ok()?,
-                })
-            }),
-        };
+        let record_start = move || node.starts.record_start(last_start(&store)?);
+        or_shut_down(&group, world.blocking.run(record_start).await).await?;
+        group.delay_eventual_reads(node.propagation_delay);
         let service = Service::among_regions(
             group.clone(),
-            keyring,
-            neighbourhood,
+            node.keyring,
+            node.neighbourhood,
             world.clone(),
-            settings,
+            node.service,
         );
-
-        let audit = match &topology.audit {
+        let audit = match node.audit {
             None => None,
-            Some(plan) => {
-                let (settings, cluster) = (plan.settings(), &folder.record().cluster_id);
-                match Audit::start(world, &settings, service.clone(), cluster).await {
-                    Ok(audit) => Some(audit),
-                    Err(error) => {
-                        group.shutdown().await;
-                        return Err(error.into());
-                    }
-                }
+            Some(target) => {
+                let audit = Audit::start(&world, target, service.clone(), &cluster).await;
+                Some(or_shut_down(&group, audit.map_err(NodeError::from)).await?)
             }
         };
-
-        let reads = topology.reads_at(&name.region, name.id);
-        let regions = Regions::default();
-        let auditor = audit.clone().map(|audit| Arc::new(audit) as _);
-        let served = ServedNode {
-            service: service.clone(),
-            audit: auditor.clone(),
-            // Its listener applies them.
-            client_faults: None,
-        };
-        regions.set_served(vec![(name.region.clone(), vec![served])]);
+        let ((api_address, api_options), (admin_address, admin_options)) = (node.api, node.admin);
+        let tls = api_options.tls.clone();
         let figures = Figures {
             service: service.clone(),
             storage: storage.clone(),
             audit: audit.clone(),
             tls: tls.clone(),
         };
+        let served = ServedNode {
+            // Its listener applies them.
+            client_faults: None,
+            ..figures.served()
+        };
         let calls = Feed::new(false);
-        let endpoint = Endpoint::new(regions, endpoint_settings(topology, reads), None)
-            .measuring(Arc::new(figures))
-            .with_console(topology.console.clone())
-            .with_feed(calls.clone());
-        let is_spread = folder.record().is_spread();
-        let options = Options {
-            proxy: Some(ProxyToken::of_node(&token)),
-            endpoints: credentials.clone().filter(|_| is_spread),
-            ..api_options(topology, tls.clone())
-        };
-        let outside = clients_world(world, faults.as_ref());
-        let at = record.listens_at(record.api);
-        let api = listen(&outside, name, at, endpoint, options).await;
-        let mut admin = Admin::new(service.clone(), token)
-            .with_faults(faults)
-            .with_calls(calls)
-            .with_audit(auditor);
-        let mut for_operators = Options {
-            limits: admin_limits(),
-            for_operators: true,
-            ..Options::default()
-        };
-        let at = record.listens_at(record.admin);
-        if is_spread {
-            for_operators.tls = credentials.map(Tls::for_operators);
-            admin = admin
-                .without_token()
-                .of_machine(folder.answers(world, name));
+        let mut admin = Admin::new(service.clone(), node.admin_token)
+            .with_faults(faults.clone())
+            .with_calls(calls.clone())
+            .with_audit(served.audit.clone());
+        if let Some(host) = node.host {
+            admin = admin.without_token().of_machine(host);
         }
-        let admin = listen(world, name, at, admin, for_operators).await;
-        let (api, admin) = match (api, admin) {
-            (Ok(api), Ok(admin)) => (api, admin),
-            (Err(error), _) | (_, Err(error)) => {
-                group.shutdown().await;
-                return Err(error);
-            }
-        };
+        let regions = Regions::default();
+        regions.set_served(vec![(name.region.clone(), vec![served])]);
+        let endpoint = Endpoint::new(regions, node.endpoint, None)
+            .measuring(Arc::new(figures))
+            .with_console(node.console)
+            .with_feed(calls);
+        let outside = clients_world(&world, faults.as_ref());
+        let api = listen(&outside, &name, api_address, endpoint, api_options).await;
+        let api = or_shut_down(&group, api).await?;
+        let admin = listen(&world, &name, admin_address, admin, admin_options).await;
+        let admin = or_shut_down(&group, admin).await?;
         let tasks = &world.tasks;
         let ticking = service.clone();
         let clock = tasks.spawn_background(async move { ticking.run_clock().await });
@@ -362,7 +234,7 @@ impl Running {
         let key_stores = tasks.spawn_background(async move { connecting.run_key_stores().await });
         let space = tasks.spawn_background(storage.clone().watch_space(group));
         Ok(Self {
-            name: name.clone(),
+            name,
             service,
             storage,
             audit,
@@ -445,6 +317,14 @@ impl Running {
     }
 }
 
+/// Shuts the group down if a step of a node's start has failed.
+async fn or_shut_down<T>(group: &Group, step: Result<T, NodeError>) -> Result<T, NodeError> {
+    if step.is_err() {
+        group.shutdown().await;
+    }
+    step
+}
+
 /// A node that takes no more calls.
 pub struct Quiet {
     service: Service,
@@ -512,90 +392,6 @@ fn store_config(history: History, is_bounded: bool) -> StoreConfig {
     StoreConfig {
         history_bytes_max: (history == History::Bounded && is_bounded).then_some(HISTORY_BYTES_MAX),
         ..StoreConfig::default()
-    }
-}
-
-/// Opens a node's store and notes that it has one. Waits for a former process of the node that is
-/// just ending, as one does whose supervisor was killed.
-async fn open_store(
-    world: &World,
-    disk: Arc<dyn Disk>,
-    path: &Path,
-    started: &Path,
-    config: StoreConfig,
-) -> Result<Store, NodeError> {
-    let deadline = Instant::now() + FORMER_WAIT;
-    loop {
-        let (disk, path, started) = (disk.clone(), path.to_owned(), started.to_owned());
-        let config = config.clone();
-        let open = move || {
-            let store = Store::open(disk, &path, config)?;
-            // Before the node can vote.
-            match files::touch(&started) {
-                Ok(()) => Ok(store),
-                Err(cause) => Err(NodeError::Started {
-                    file: started,
-                    cause,
-                }),
-            }
-        };
-        // Threads that the store starts step back as those of the background do.
-        let blocking = world.blocking;
-        let open = world
-            .tasks
-            .in_background(async move { blocking.run(open).await });
-        match open.await {
-            Err(NodeError::Store(StoreError::Locked { .. })) if Instant::now() < deadline => {
-                sleep(FORMER_LOOK_EVERY).await;
-            }
-            opened => return opened,
-        }
-    }
-}
-
-/// Notes the number of a node's start outside its folder.
-async fn note_start(world: &World, store: Store, file: PathBuf) -> Result<(), NodeError> {
-    let number = last_start(&store)?;
-    let note = move || {
-        let noted = files::replace(&file, number.to_string().as_bytes());
-        noted.map_err(|cause| NodeError::Started { file, cause })
-    };
-    world.blocking.run(note).await
-}
-
-/// Compares the domain key with the one the node's data was sealed under, and notes it with the
-/// first data. Blocks on the disk, once.
-fn check_domain_key(
-    store: &Store,
-    store_folder: &Path,
-    keyring: &DomainKeyring,
-    key_file: &Path,
-) -> Result<(), NodeError> {
-    let unusable = |problem: String| NodeError::DomainKeyRecord {
-        store: store_folder.to_owned(),
-        problem,
-    };
-    let noted = match store.meta(FINGERPRINT)? {
-        None => None,
-        Some(bytes) => Some(<[u8; 8]>::try_from(&bytes[..]).map_err(|_| {
-            unusable(format!(
-                "damaged: it has {} bytes instead of 8",
-                bytes.len()
-            ))
-        })?),
-    };
-    match noted.map(|expected| keyring.check(Fingerprint(expected))) {
-        Some(Ok(())) => Ok(()),
-        // Nothing was sealed under what was noted: the node met the Region's domain key, and had
-        // another, before it got any data.
-        None | Some(Err(_)) if is_new(store) => {
-            Ok(store.put_meta(FINGERPRINT, &keyring.fingerprint().0)?)
-        }
-        Some(Err(cause)) => Err(NodeError::WrongDomainKey {
-            file: key_file.to_owned(),
-            cause,
-        }),
-        None => Err(unusable("missing".to_owned())),
     }
 }
 

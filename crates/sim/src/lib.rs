@@ -83,6 +83,9 @@ pub(crate) const FAMILY_SESSIONS_PER_HOST: usize = 2;
 const API_PORT: u16 = 4599;
 const PEER_PORT: u16 = 4600;
 
+/// The port of a node's admin API.
+const ADMIN_PORT: u16 = 4601;
+
 fn client_host(client: usize) -> String {
     format!("client-{}", client + 1)
 }

@@ -1,37 +1,33 @@
 //! One simulated machine with a node on it: its disk, its clock, and its lives.
 
+mod blueprint;
 mod domain_key;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
-use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_consensus::{Group, GroupConfig, ReadMode, Timing};
-use keyrum_crypto::{
-    DomainKeyring, DomainKeys as _, FIRST_DOMAIN_KEY_VERSION, MemoryDomainKeys, RegionKey,
-};
-use keyrum_peers::Links;
-use keyrum_runtime::{Blocking, Slowness, Tasks, World};
-use keyrum_server::http::{Limits, Server};
-use keyrum_server::{AcceptedCredentials, Endpoint, EndpointSettings, Regions};
-use keyrum_service::{Addresses, Found, Neighbourhood, Service, Settings};
+use keyrum_audit::MemoryTrail;
+use keyrum_consensus::{Group, Timing};
+use keyrum_crypto::{DomainKeyring, DomainKeys as _, FIRST_DOMAIN_KEY_VERSION, MemoryDomainKeys};
+use keyrum_node::assembly::Running;
+use keyrum_runtime::Slowness;
+use keyrum_service::Service;
 use keyrum_state::Command;
-use keyrum_store::{SimDisk, Store, StoreConfig};
+use keyrum_store::SimDisk;
 use keyrum_types::{Clock as _, LogIndex, NodeId};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::certificates::Certificates;
 use crate::effects::Effects;
-use crate::network::{SimNetwork, Wires};
-use crate::place::{self, CLUSTER, Place, Roster, account};
+use crate::network::Wires;
+use crate::place::{self, Place, Roster};
 use crate::raft_events::RaftEvents;
 use crate::seed::{SeededEntropy, SimClock, Time};
 use crate::stores::Outside;
 use crate::trace::Trace;
-use crate::{API_PORT, PEER_PORT};
+use blueprint::LastStart;
 
 /// A machine. It outlives its node's crashes.
 pub(crate) struct Machine {
@@ -47,6 +43,10 @@ pub(crate) struct Machine {
     /// The file of the domain key; nodes share none, so that they have to ask each other. It loses
     /// nothing in a crash: what is written to it is synced.
     pub(crate) domain_keys: Arc<MemoryDomainKeys>,
+    /// The record of the node's starts, which is beside its store on the same disk.
+    pub(crate) last_start: RefCell<Arc<LastStart>>,
+    /// The node's audit records.
+    pub(crate) audit: RefCell<MemoryTrail>,
     pub(crate) life: RefCell<Life>,
     pub(crate) shape: Shape,
 }
@@ -157,6 +157,8 @@ impl Machine {
             clock,
             founder,
             founds: Cell::new(founder),
+            last_start: RefCell::default(),
+            audit: RefCell::default(),
             life: RefCell::default(),
             shape,
         })
@@ -179,7 +181,8 @@ impl Machine {
         };
         let end = match self.start(boot).await {
             Err(reason) => End::Refused(reason),
-            Ok((service, _server)) => {
+            Ok(node) => {
+                let service = node.service.clone();
                 let group = service.group().clone();
                 self.shape
                     .trace
@@ -272,117 +275,9 @@ impl Machine {
         }
     }
 
-    /// Puts a node together as the `keyrum` binary does.
-    async fn start(&self, boot: u64) -> Result<(Service, Server), String> {
-        let Shape {
-            seed, time, wires, ..
-        } = &self.shape;
-        let host = self.place.host();
-        let region = place::region(self.place.region);
-        let network = SimNetwork {
-            host: host.as_str().into(),
-            wires: wires.clone(),
-            time: time.clone(),
-        };
-        let world = World {
-            clock: Arc::new(self.clock.clone()),
-            entropy: Arc::new(SeededEntropy::new(*seed, &format!("{host} boot {boot}"))),
-            network: Arc::new(network),
-            blocking: Blocking::Slowed(self.slowness),
-            tasks: Tasks::together(),
-        };
-        let keyring = self.kept_domain_key();
-        let region_key = |number| RegionKey::generate(&secret(*seed, "region key", number));
-        let roster = self.shape.roster.clone();
-        let others = (0..roster.regions()).filter(|number| *number != self.place.region);
-        let (everyone, foreign) = (roster.clone(), others.collect::<Vec<usize>>());
-        let neighbours = move || -> Addresses {
-            let numbers = foreign.iter();
-            numbers
-                .map(|&number| (place::region(number), everyone.addresses(number)))
-                .collect()
-        };
-        let disk = self.disk.borrow().shared();
-        let store = Store::open(disk, Path::new(&host), StoreConfig::default())
-            .map_err(|error| error.to_string())?;
-        let config = GroupConfig {
-            cluster_id: CLUSTER.to_owned(),
-            region: region.clone(),
-            node: self.place.node,
-            listen: format!("0.0.0.0:{PEER_PORT}"),
-            peers: match self.founder {
-                true => founders(self.place.region, self.shape.founders),
-                false => roster.addresses(self.place.region),
-            },
-            neighbours: neighbours(),
-            bootstrap: self.founds.get(),
-            snapshot_every: self.shape.snapshot_every,
-            history_rows_max: None,
-            timing: self.shape.timing,
-        };
-        let links = match &self.shape.certificates {
-            None => Links::simulated(CLUSTER, &region, self.place.node),
-            Some(certificates) => certificates.links(self.place, world.clock.clone())?,
-        };
-        let group = Group::start(config, world.clone(), store, links)
-            .await
-            .map_err(|error| error.to_string())?;
-        group.delay_eventual_reads(self.shape.propagation_delay);
-        let pinned: BTreeMap<_, _> = (0..roster.regions())
-            .map(|number| (place::region(number), region_key(number).public()))
-            .collect();
-        let found_pinned = pinned.clone();
-        let neighbourhood = Neighbourhood {
-            own: region_key(self.place.region),
-            pinned,
-            look_up: Box::new(move || {
-                Some(Found {
-                    addresses: neighbours(),
-                    pinned: found_pinned.clone(),
-                })
-            }),
-        };
-        let outside = self.shape.outside.as_ref();
-        let service = Service::among_regions(
-            group,
-            keyring,
-            neighbourhood,
-            world.clone(),
-            Settings {
-                test_clock: true,
-                domain_keys: Some(self.domain_keys.clone()),
-                key_stores: Arc::new(outside.map(Outside::places).unwrap_or_default()),
-                ..Settings::default()
-            },
-        );
-        let regions = Regions::default();
-        regions.set(vec![(region, vec![service.clone()])]);
-        let settings = EndpointSettings {
-            default_account: account(),
-            consistency: ReadMode::Linearizable,
-            weakest: ReadMode::Eventual,
-            credentials: AcceptedCredentials::Any,
-        };
-        let endpoint = Endpoint::new(regions, settings, None);
-        let server = Server::start(
-            &world,
-            &format!("0.0.0.0:{API_PORT}"),
-            endpoint,
-            Limits::default(),
-        )
-        .await
-        .map_err(|error| error.to_string())?;
-        let ticking = service.clone();
-        keyrum_runtime::spawn(async move { ticking.run_clock().await });
-        let keeping = service.clone();
-        keyrum_runtime::spawn(async move { keeping.run_domain_key().await });
-        let carrying = service.clone();
-        keyrum_runtime::spawn(async move { carrying.run_courier().await });
-        if outside.is_some() {
-            let connecting = service.clone();
-            keyrum_runtime::spawn(async move { connecting.run_key_stores().await });
-        }
-        Ok((service, server))
+    async fn start(&self, boot: u64) -> Result<Running, String> {
+        let started = Running::assemble(self.blueprint(boot)?).await;
+        started.map_err(|error| error.to_string())
     }
 
     /// The domain key as the machine has it: what was added and what was destroyed in former lives.
@@ -414,14 +309,6 @@ fn secret(seed: u64, what: &str, region: usize) -> SeededEntropy {
 
 fn first_domain_key(seed: u64, region: usize) -> DomainKeyring {
     DomainKeyring::generate(&secret(seed, "domain key", region))
-}
-
-/// Where the first nodes of a Region hear each other.
-fn founders(region: usize, nodes: NodeId) -> BTreeMap<NodeId, String> {
-    let places = (1..=nodes).map(|node| Place { region, node });
-    places
-        .map(|place| (place.node, crate::place::peer_addr(place)))
-        .collect()
 }
 
 async fn change_members(group: &Group, change: MemberChange) -> Result<(), String> {

@@ -1,10 +1,10 @@
 //! One run, from start to verdict.
 
-mod audit;
 mod between;
 mod cast;
 mod damage;
 mod domain_key;
+mod final_checks;
 mod inflict;
 mod members;
 mod named;

@@ -12,7 +12,7 @@ use crate::track::Overwritten;
 /// The bytes that a disk writes whole.
 const SECTOR_BYTES: u64 = 512;
 
-/// Choices that a seed fixes (`SplitMix64`).
+/// Seeded random choices.
 pub(crate) struct Dice(fastrand::Rng);
 
 impl Dice {

@@ -1,6 +1,6 @@
 //! Choices that a seed fixes.
 
-/// SplitMix64: short, and the same everywhere.
+/// Seeded random choices.
 #[derive(Debug, Clone)]
 pub(crate) struct Dice(fastrand::Rng);
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-/// SplitMix64: small, and nobody else's to change.
+/// Seeded random choices.
 pub(crate) struct Dice(fastrand::Rng);
 
 impl Dice {

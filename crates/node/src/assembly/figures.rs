@@ -43,7 +43,7 @@ impl Figures {
         }
     }
 
-    pub(super) fn auditor(&self) -> Option<Arc<dyn Auditor>> {
+    fn auditor(&self) -> Option<Arc<dyn Auditor>> {
         self.audit.clone().map(|audit| Arc::new(audit) as _)
     }
 

@@ -32,9 +32,9 @@ pub(super) async fn listen<H: keyrum_server::http::Handler>(
 
 /// Waits until nobody listens on a node's ports: a former process of the node lets go of its store
 /// a little before. Somebody else who has one is found when the node listens.
-pub(super) async fn wait_for_ports(record: &NodeRecord) {
+pub(super) async fn wait_for_ports(addresses: &[SocketAddr]) {
     let deadline = Instant::now() + FORMER_WAIT;
-    while !record.listeners().into_iter().all(ports::is_free) && Instant::now() < deadline {
+    while !addresses.iter().copied().all(ports::is_free) && Instant::now() < deadline {
         sleep(FORMER_LOOK_EVERY).await;
     }
 }

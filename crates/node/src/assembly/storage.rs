@@ -58,6 +58,17 @@ impl Storage {
         })
     }
 
+    /// Returns the storage of a node on a simulated disk, which injects its own faults.
+    pub fn simulated(disk: Arc<dyn Disk>, path: PathBuf, blocking: Blocking) -> Arc<Self> {
+        Arc::new(Self {
+            disk,
+            path,
+            faults: None,
+            blocking,
+            syncs: SyncHistogram::default(),
+        })
+    }
+
     /// Returns the size and free space of the node's file system.
     pub(super) async fn space(&self) -> Option<DiskSpace> {
         let (disk, path) = (self.disk.clone(), self.path.clone());

@@ -61,6 +61,7 @@ impl Run {
                 .line(&name, format_args!("{keys} keys, {lines} history entries"));
             histories.push((state, merged));
         }
+        self.check_audit_trails();
         if self.has_families() {
             let told = || {
                 let told = histories.iter();
@@ -74,6 +75,23 @@ impl Run {
             }
             for (_, history) in &histories {
                 count(history, &mut self.figures);
+            }
+        }
+    }
+
+    /// Checks that no node has written an audit record twice, although it resumes from its history after a crash.
+    fn check_audit_trails(&mut self) {
+        for machine in &self.machines {
+            let (host, ids) = (machine.place.host(), machine.audit.borrow().event_ids());
+            self.trace
+                .line(&host, format_args!("{} audit records", ids.len()));
+            let repeated = ids.len() - BTreeSet::from_iter(&ids).len();
+            if repeated > 0 {
+                let what = format!(
+                    "node {} wrote {repeated} audit records twice",
+                    machine.place
+                );
+                self.findings.push(Finding::new("audit", what));
             }
         }
     }

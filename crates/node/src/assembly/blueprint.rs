@@ -1,0 +1,68 @@
+//! Everything from which a node is assembled. A real node reads it from its data directory and topology; the simulator
+//! fills it with simulated parts.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyrum_audit::AuditTarget;
+use keyrum_consensus::GroupConfig;
+use keyrum_crypto::DomainKeyring;
+use keyrum_peers::{Links, NodeName};
+use keyrum_runtime::World;
+use keyrum_server::console::ConsoleHandler;
+use keyrum_server::http::Options;
+use keyrum_server::{EndpointSettings, Machine};
+use keyrum_service::{Neighbourhood, Settings};
+use keyrum_store::StoreConfig;
+
+use super::{StartRecord, Storage};
+
+/// The parts and settings of one node.
+pub struct Blueprint {
+    /// The node's name.
+    pub name: NodeName,
+    /// Its clock, randomness, network and tasks.
+    pub world: World,
+    /// The same, with the network from which it connects to peers.
+    pub peers_world: World,
+    /// Its disk.
+    pub storage: Arc<Storage>,
+    /// How its store is opened.
+    pub store: StoreConfig,
+    /// The record of its starts.
+    pub starts: Arc<dyn StartRecord>,
+    /// Whether it is the only node of its Region.
+    pub is_alone: bool,
+    /// Its Region's domain key.
+    pub keyring: DomainKeyring,
+    /// The file of the domain key, for error messages.
+    pub key_file: PathBuf,
+    /// Its Raft group.
+    pub group: GroupConfig,
+    /// Its links to peers.
+    pub links: Links,
+    /// How long `eventual` reads may lag.
+    pub propagation_delay: Duration,
+    /// The other Regions.
+    pub neighbourhood: Neighbourhood,
+    /// The settings of the KMS operations.
+    pub service: Settings,
+    /// Where its audit records go, if it writes any.
+    pub audit: Option<AuditTarget>,
+    /// The settings of its KMS endpoint.
+    pub endpoint: EndpointSettings,
+    /// Its console, if it serves one.
+    pub console: Option<Arc<dyn ConsoleHandler>>,
+    /// The listener of the KMS API.
+    pub api: (SocketAddr, Options),
+    /// The listener of the admin API.
+    pub admin: (SocketAddr, Options),
+    /// The token that the admin API requires on a single-host cluster.
+    pub admin_token: String,
+    /// On a multi-host cluster, the admin API's operations on this host.
+    pub host: Option<Machine>,
+    /// Ports that a previous process of the node may still hold.
+    pub ports: Vec<SocketAddr>,
+}

@@ -1,0 +1,134 @@
+//! Opens a node's store, and checks that the node may start on it.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use keyrum_consensus::{check_owner, is_new, last_start};
+use keyrum_crypto::{DomainKeyring, Fingerprint};
+use keyrum_store::{Store, StoreError};
+use tokio::time::{Instant, sleep};
+
+use super::blueprint::Blueprint;
+use super::{FINGERPRINT, FORMER_LOOK_EVERY, FORMER_WAIT, NodeError};
+use crate::files;
+
+/// Records a node's starts outside its store, so that a store that was deleted or restored from a backup is detected.
+/// Its methods block.
+pub trait StartRecord: Send + Sync + 'static {
+    /// Records that the node has a store.
+    fn store_exists(&self) -> Result<(), NodeError>;
+
+    /// Returns the number of the last recorded start, or 0.
+    fn last_start(&self) -> u64;
+
+    /// Records the number of this start.
+    fn record_start(&self, number: u64) -> Result<(), NodeError>;
+
+    /// Returns the record's location, for error messages.
+    fn location(&self) -> PathBuf;
+}
+
+/// The start record in a data directory.
+pub(super) struct StartFiles {
+    pub(super) store_marker: PathBuf,
+    pub(super) number_file: PathBuf,
+    pub(super) last_start: u64,
+}
+
+impl StartRecord for StartFiles {
+    fn store_exists(&self) -> Result<(), NodeError> {
+        let file = self.store_marker.clone();
+        files::touch(&file).map_err(|cause| NodeError::Started { file, cause })
+    }
+
+    fn last_start(&self) -> u64 {
+        self.last_start
+    }
+
+    fn record_start(&self, number: u64) -> Result<(), NodeError> {
+        let file = self.location();
+        let written = files::replace(&file, number.to_string().as_bytes());
+        written.map_err(|cause| NodeError::Started { file, cause })
+    }
+
+    fn location(&self) -> PathBuf {
+        self.number_file.clone()
+    }
+}
+
+/// Opens the store, and fails if it is another node's, sealed under another domain key, or out of date.
+pub(super) async fn open_checked(node: &Blueprint) -> Result<Store, NodeError> {
+    let (store, path, name) = (open(node).await?, &node.storage.path, &node.name);
+    // First, because another node's data would look out of date.
+    check_owner(&store, &name.region, name.id, &node.group.cluster_id)?;
+    check_domain_key(&store, path, &node.keyring, &node.key_file)?;
+    // The only node of a Region has promised nothing to a peer.
+    if !node.is_alone && last_start(&store)? < node.starts.last_start() {
+        return Err(NodeError::DataOlder {
+            node: name.clone(),
+            store: path.clone(),
+            file: node.starts.location(),
+        });
+    }
+    Ok(store)
+}
+
+/// Opens the store. Waits for a previous process of the node that is exiting, as after its supervisor was killed.
+async fn open(node: &Blueprint) -> Result<Store, NodeError> {
+    let deadline = Instant::now() + FORMER_WAIT;
+    loop {
+        let (storage, starts) = (Arc::clone(&node.storage), Arc::clone(&node.starts));
+        let config = node.store.clone();
+        let open = move || {
+            let store = Store::open(storage.disk.clone(), &storage.path, config)?;
+            // Before the node can vote.
+            starts.store_exists()?;
+            Ok(store)
+        };
+        // The store's threads inherit the priority of the background threads.
+        let blocking = node.world.blocking;
+        let open = async move { blocking.run(open).await };
+        match node.world.tasks.in_background(open).await {
+            Err(NodeError::Store(StoreError::Locked { .. })) if Instant::now() < deadline => {
+                sleep(FORMER_LOOK_EVERY).await;
+            }
+            opened => return opened,
+        }
+    }
+}
+
+/// Compares the domain key with the one the node's data was sealed under, and notes it with the
+/// first data. Blocks on the disk, once.
+pub(super) fn check_domain_key(
+    store: &Store,
+    store_folder: &Path,
+    keyring: &DomainKeyring,
+    key_file: &Path,
+) -> Result<(), NodeError> {
+    let unusable = |problem: String| NodeError::DomainKeyRecord {
+        store: store_folder.to_owned(),
+        problem,
+    };
+    let noted = match store.meta(FINGERPRINT)? {
+        None => None,
+        Some(bytes) => Some(<[u8; 8]>::try_from(&bytes[..]).map_err(|_| {
+            unusable(format!(
+                "damaged: it has {} bytes instead of 8",
+                bytes.len()
+            ))
+        })?),
+    };
+    match noted.map(|expected| keyring.check(Fingerprint(expected))) {
+        Some(Ok(())) => Ok(()),
+        // Nothing was sealed under what was noted: the node met the Region's domain key, and had
+        // another, before it got any data.
+        None | Some(Err(_)) if is_new(store) => {
+            Ok(store.put_meta(FINGERPRINT, &keyring.fingerprint().0)?)
+        }
+        Some(Err(cause)) => Err(NodeError::WrongDomainKey {
+            file: key_file.to_owned(),
+            cause,
+        }),
+        None => Err(unusable("missing".to_owned())),
+    }
+}
