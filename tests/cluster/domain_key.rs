@@ -280,7 +280,7 @@ async fn a_rotation_waits_for_every_node_and_disturbs_nobody() {
     says(
         &domain_key(&cluster, &["destroy", "9"]).await,
         false,
-        &["version 9", "not known"],
+        &["version 9", "unknown"],
     );
 }
 

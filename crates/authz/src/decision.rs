@@ -131,7 +131,7 @@ impl fmt::Display for DeniedReason {
             Self::NoIdentityBasedPolicy => "no identity-based policy allows it",
             Self::NoResourceBasedPolicy => "no resource-based policy allows it",
             Self::NoCaller => "the command has no caller",
-            Self::RegionOnly => "only the Region gives itself this command",
+            Self::RegionOnly => "only the Region itself can issue this command",
             Self::DeniedByIdentityPolicy => "an identity-based policy denies it",
             Self::DeniedByResourcePolicy => "a resource-based policy denies it",
             Self::DeniedBySessionPolicy => "a session policy denies it",

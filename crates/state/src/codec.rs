@@ -35,34 +35,38 @@ const READ_CONFIG: bincode::config::Configuration<
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// Not even a version.
-    #[error("an empty record")]
+    #[error("the record is empty")]
     Empty,
     /// Written by a build with another format.
-    #[error("a record of format version {version}; this build reads version {FORMAT_VERSION}")]
+    #[error(
+        "the record has format version {version}, but this build reads version {FORMAT_VERSION}"
+    )]
     UnknownVersion {
         /// The record's version.
         version: u8,
     },
     /// Not a record of this kind.
-    #[error("a malformed record: {reason}")]
+    #[error("malformed record: {reason}")]
     Malformed {
         /// What the decoder says.
         reason: String,
     },
     /// More bytes than the record has.
-    #[error("{bytes} bytes after the end of a record")]
+    #[error("{bytes} unexpected bytes after the end of a record")]
     TrailingBytes {
         /// How many.
         bytes: usize,
     },
     /// A snapshot's rows are not the rows of one state.
-    #[error("a snapshot that is not one state: {reason}")]
+    #[error("the snapshot does not contain a valid state: {reason}")]
     NotAState {
         /// What is wrong.
         reason: &'static str,
     },
     /// A snapshot's rows are not the ones that were written.
-    #[error("a snapshot with digest {computed}, written with digest {recorded}")]
+    #[error(
+        "the snapshot's computed digest {computed} does not match its recorded digest {recorded}"
+    )]
     DigestDiffers {
         /// As written at its end.
         recorded: Digest,
@@ -131,7 +135,7 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, CodecError> {
         (Some(caller), 0) => caller.details = details,
         (None, 0) => {
             return Err(CodecError::Malformed {
-                reason: "details of a caller, and no caller".to_owned(),
+                reason: "the record has caller details but no caller".to_owned(),
             });
         }
         (_, bytes) => return Err(CodecError::TrailingBytes { bytes }),

@@ -22,7 +22,7 @@ pub enum Refusal {
     #[error("not authorized: {0}")]
     NotAuthorized(keyrum_authz::Denied),
     /// A key of that id exists already (an id drawn twice).
-    #[error("key {} exists already", key.id)]
+    #[error("key {} already exists", key.id)]
     KeyExists {
         /// Which key.
         key: KeyRef,
@@ -42,13 +42,13 @@ pub enum Refusal {
         key: KeyRef,
     },
     /// The account has as many keys as it may.
-    #[error("the account has {limit} keys, the most it may have")]
+    #[error("the account has reached its quota of {limit} keys")]
     TooManyKeys {
         /// The limit.
         limit: u32,
     },
     /// An alias of that name exists in the account.
-    #[error("{alias} exists already")]
+    #[error("{alias} already exists")]
     AliasExists {
         /// The name.
         alias: AliasName,
@@ -60,7 +60,7 @@ pub enum Refusal {
         alias: AliasName,
     },
     /// The key has as many aliases as it may.
-    #[error("key {} has {limit} aliases, the most it may have", key.id)]
+    #[error("key {} has reached its quota of {limit} aliases", key.id)]
     TooManyAliases {
         /// Which key.
         key: KeyRef,
@@ -74,7 +74,7 @@ pub enum Refusal {
         alias: AliasName,
     },
     /// An alias moves only between keys of one kind and usage.
-    #[error("{alias} cannot move to a key of another kind or usage")]
+    #[error("{alias} cannot be moved to a key of a different type or usage")]
     AliasKindMismatch {
         /// The name.
         alias: AliasName,
@@ -99,7 +99,9 @@ pub enum Refusal {
     MalformedPolicy(keyrum_authz::MalformedPolicy),
     /// The command's clock is too far ahead of the Region's and nobody confirms it. The
     /// proposer asks the other nodes' clocks (`ConfirmClock`) and proposes again.
-    #[error("the proposer's clock {proposed} is unconfirmed, the Region's is {region}")]
+    #[error(
+        "the proposer's time {proposed} is not confirmed by a quorum; the Region's time is {region}"
+    )]
     ClockUnconfirmed {
         /// What the proposer's clock said.
         proposed: UnixMillis,
@@ -107,13 +109,13 @@ pub enum Refusal {
         region: UnixMillis,
     },
     /// A feature level can only rise.
-    #[error("the feature level is {level} already")]
+    #[error("the feature level is already {level}")]
     FeatureLevelNotHigher {
         /// The present level.
         level: u32,
     },
     /// The request id is older than the state remembers: whether it was applied is unknown.
-    #[error("the request is too old to tell whether it was applied")]
+    #[error("the request is too old to determine whether it was applied")]
     OutcomeUnknown,
     /// The operation is not for keys whose material comes from there.
     #[error("key {} has the origin {origin}", key.id)]
@@ -132,7 +134,7 @@ pub enum Refusal {
         spec: KeySpec,
     },
     /// An automatic rotation is under way or so close that none can be had on demand.
-    #[error("key {} is rotated automatically at {due}", key.id)]
+    #[error("key {} is due for automatic rotation at {due}", key.id)]
     RotationDue {
         /// Which key.
         key: KeyRef,
@@ -140,7 +142,7 @@ pub enum Refusal {
         due: UnixMillis,
     },
     /// The key was rotated on demand as often as it may be.
-    #[error("key {} was rotated on demand {limit} times, the most it may be", key.id)]
+    #[error("key {} has reached its quota of {limit} on-demand rotations", key.id)]
     TooManyRotations {
         /// Which key.
         key: KeyRef,
@@ -166,19 +168,19 @@ pub enum Refusal {
         key: KeyRef,
     },
     /// Only the primary of a family can be asked to move.
-    #[error("key {} is not a multi-Region primary key, so it cannot move", key.id)]
+    #[error("key {} is not a multi-Region primary key, so its primary Region cannot be changed", key.id)]
     NoPrimaryToMove {
         /// Which key.
         key: KeyRef,
     },
     /// The primary's own Region cannot have a replica.
-    #[error("the primary of key {} is in that Region", key.id)]
+    #[error("the primary of key {} is already in that Region", key.id)]
     PrimaryIsThere {
         /// Which key.
         key: KeyRef,
     },
     /// A Region has one member of a family at most.
-    #[error("key {} has a member in {region} already", key.id)]
+    #[error("key {} already exists in {region}", key.id)]
     ReplicaExists {
         /// Which key.
         key: KeyRef,
@@ -218,7 +220,7 @@ pub enum Refusal {
         number: u64,
     },
     /// What is shared is set on the primary alone.
-    #[error("key {} is a multi-Region replica key, which is not for {operation}", key.id)]
+    #[error("key {} is a multi-Region replica key, which does not support {operation}", key.id)]
     ReplicaNotForOperation {
         /// Which key.
         key: KeyRef,
@@ -226,7 +228,7 @@ pub enum Refusal {
         operation: String,
     },
     /// A parameter of ImportKeyMaterial that is for symmetric keys only.
-    #[error("{parameter} is for symmetric keys, not for {spec}")]
+    #[error("{parameter} is valid only for symmetric keys, not for {spec}")]
     ImportParameterNotForSpec {
         /// The parameter's name in the API, beginning with a small letter.
         parameter: String,
@@ -237,7 +239,7 @@ pub enum Refusal {
     #[error("a material id was given for new material")]
     NewMaterialNamed,
     /// Material cannot have expired before it is there.
-    #[error("the material would expire at {expires}, which is past")]
+    #[error("the material would expire at {expires}, which is in the past")]
     ExpiryPast {
         /// When it would.
         expires: UnixMillis,
@@ -251,7 +253,7 @@ pub enum Refusal {
         days_max: u32,
     },
     /// The bytes are not the ones wanted.
-    #[error("the material of key {} is not the expected one", key.id)]
+    #[error("the imported material does not match the material expected for key {}", key.id)]
     OtherMaterialExpected {
         /// Which key.
         key: KeyRef,
@@ -260,7 +262,7 @@ pub enum Refusal {
         expected: Option<MaterialId>,
     },
     /// Material said to be new is the key's already.
-    #[error("material {material} is associated with key {} already", key.id)]
+    #[error("material {material} is already associated with key {}", key.id)]
     MaterialAssociated {
         /// Which key.
         key: KeyRef,
@@ -278,19 +280,19 @@ pub enum Refusal {
         new: MaterialId,
     },
     /// Replicas know only material that the primary has.
-    #[error("new material is imported into the primary of key {}, not into a replica", key.id)]
+    #[error("new material must be imported into the primary of key {}, not into a replica", key.id)]
     NewMaterialOnReplica {
         /// Which key.
         key: KeyRef,
     },
     /// The primary's description is every member's.
-    #[error("material is described on the primary of key {}, not on a replica", key.id)]
+    #[error("a material description must be set on the primary of key {}, not on a replica", key.id)]
     DescriptionOnReplica {
         /// Which key.
         key: KeyRef,
     },
     /// A family uses no material that a member lacks.
-    #[error("the material that key {} would be rotated to is not known to be with its replicas", key.id)]
+    #[error("key {} cannot be rotated until all of its replicas have confirmed that they have the new material", key.id)]
     ReplicasLackMaterial {
         /// Which key.
         key: KeyRef,
@@ -304,7 +306,11 @@ pub enum Refusal {
         material: MaterialId,
     },
     /// A grant can only allow what keys of that kind can do.
-    #[error("grants on key {}, a key of spec {spec} for {usage}, cannot allow {operations:?}", key.id)]
+    #[error(
+        "a grant on key {} (spec {spec}, usage {usage}) cannot allow {}",
+        key.id,
+        operations.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    )]
     OperationsNotForKey {
         /// Which key.
         key: KeyRef,
@@ -316,16 +322,16 @@ pub enum Refusal {
         usage: KeyUsage,
     },
     /// Who may only create grants could grant nothing.
-    #[error("a grant that allows CreateGrant alone")]
+    #[error("a grant cannot allow only CreateGrant")]
     OnlyCreateGrant,
     /// Only symmetric encryption keys have encryption contexts.
-    #[error("a grant on key {} cannot depend on an encryption context", key.id)]
+    #[error("a grant on key {} cannot have an encryption context constraint", key.id)]
     ContextConstraintNotForKey {
         /// Which key.
         key: KeyRef,
     },
     /// The key has as many grants as it may.
-    #[error("key {} has {limit} grants, the most it may have", key.id)]
+    #[error("key {} has reached its quota of {limit} grants", key.id)]
     TooManyGrants {
         /// Which key.
         key: KeyRef,
@@ -333,7 +339,7 @@ pub enum Refusal {
         limit: u32,
     },
     /// A grant of that id exists already (an id drawn twice).
-    #[error("grant {grant} on key {} exists already", key.id)]
+    #[error("grant {grant} on key {} already exists", key.id)]
     GrantExists {
         /// Which key.
         key: KeyRef,
@@ -350,20 +356,21 @@ pub enum Refusal {
     },
     /// What is asked follows rules that do not hold yet.
     #[error(
-        "the Region's feature level is below {needed}; it rises once every node runs a program that knows it"
+        "the Region's feature level is below {needed}; upgrade every node of the Region, and the level rises \
+         automatically"
     )]
     FeatureLevelTooLow {
         /// The level from which on it can be.
         needed: u32,
     },
     /// Identities are changed in one Region's log.
-    #[error("identities are changed in {home} and not here")]
+    #[error("identities can be changed only in {home}; send the request to that Region")]
     IdentitiesLedElsewhere {
         /// Which Region's.
         home: Region,
     },
     /// Somebody changed it since the author looked.
-    #[error("{name} was changed meanwhile: its last change is number {revision}")]
+    #[error("{name} was changed concurrently and is now at revision {revision}")]
     IdentityChanged {
         /// Which.
         name: IdentityName,
@@ -377,7 +384,7 @@ pub enum Refusal {
         name: IdentityName,
     },
     /// It cannot be so.
-    #[error("{name} cannot be so: {problem}")]
+    #[error("{name} is invalid: {problem}")]
     InvalidIdentity {
         /// Which.
         name: IdentityName,
@@ -385,7 +392,7 @@ pub enum Refusal {
         problem: String,
     },
     /// There are as many as there may be.
-    #[error("{limit} {what} are the most there can be")]
+    #[error("the limit of {limit} {what} has been reached")]
     TooManyIdentities {
         /// Of what.
         what: String,
@@ -393,7 +400,7 @@ pub enum Refusal {
         limit: u32,
     },
     /// A unique id or an access key's id is another's, or was given twice.
-    #[error("the id {id} is taken")]
+    #[error("the id {id} is already in use")]
     IdentityIdTaken {
         /// Which.
         id: String,
@@ -406,7 +413,8 @@ pub enum Refusal {
     },
     /// What the command brings is sealed under a version of the domain key that does not seal.
     #[error(
-        "it is sealed under version {version} of the domain key, and version {seals} seals. Nothing was changed"
+        "the secret is sealed under domain key version {version}, but the active version is {seals}. Nothing was \
+         changed"
     )]
     SealingRetired {
         /// The version it is sealed under.
@@ -415,7 +423,7 @@ pub enum Refusal {
         seals: u32,
     },
     /// A version of the domain key has not come, or not only come, so far.
-    #[error("version {version} of the domain key is {}", stage.map_or("not known", DomainKeyStage::name))]
+    #[error("version {version} of the domain key is {}", stage.map_or("unknown", DomainKeyStage::name))]
     DomainKeyStage {
         /// Which version.
         version: u32,
@@ -423,7 +431,10 @@ pub enum Refusal {
         stage: Option<DomainKeyStage>,
     },
     /// Not every node has said that it is ready.
-    #[error("version {version} of the domain key waits for nodes {nodes:?}")]
+    #[error(
+        "version {version} of the domain key is not confirmed by all nodes yet (missing: {})",
+        nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    )]
     DomainKeyUnconfirmed {
         /// Which version.
         version: u32,
@@ -450,7 +461,7 @@ pub enum Refusal {
     },
     /// The access key or the session that the caller used was good where it was looked up, and has ended
     /// since.
-    #[error("the caller's credentials have ended")]
+    #[error("the caller's credentials have expired or were revoked")]
     CredentialsEnded,
     /// No such custom key store in the caller's account.
     #[error("custom key store {store} does not exist")]
@@ -459,19 +470,19 @@ pub enum Refusal {
         store: KeyStoreId,
     },
     /// A custom key store of that id exists already (an id drawn twice).
-    #[error("custom key store {store} exists already")]
+    #[error("custom key store {store} already exists")]
     KeyStoreExists {
         /// Which store.
         store: KeyStoreId,
     },
     /// Another custom key store of the account has that name.
-    #[error("there is a custom key store {name:?} already")]
+    #[error("a custom key store named {name:?} already exists")]
     KeyStoreNameInUse {
         /// The name.
         name: String,
     },
     /// The account has as many custom key stores as it may.
-    #[error("the account has {limit} custom key stores, the most it may have")]
+    #[error("the account has reached its quota of {limit} custom key stores")]
     TooManyKeyStores {
         /// The limit.
         limit: u32,
@@ -485,7 +496,7 @@ pub enum Refusal {
         state: ConnectionState,
     },
     /// The custom key store has keys, if only some that wait to be deleted.
-    #[error("custom key store {store} has keys")]
+    #[error("custom key store {store} still contains keys")]
     KeyStoreHasKeys {
         /// Which store.
         store: KeyStoreId,
@@ -497,31 +508,31 @@ pub enum Refusal {
         problem: String,
     },
     /// Another custom key store of the account has that cluster.
-    #[error("another custom key store has the cluster {cluster}")]
+    #[error("another custom key store already uses the cluster {cluster}")]
     ClusterInUse {
         /// The cluster's id.
         cluster: String,
     },
     /// Another custom key store of the account has that proxy.
-    #[error("another custom key store has the proxy at {uri}")]
+    #[error("another custom key store already uses the proxy at {uri}")]
     ProxyUriInUse {
         /// The proxy's endpoint and path.
         uri: String,
     },
     /// Another custom key store of the account has the same host, and one of them has it in a private network.
-    #[error("another custom key store has the endpoint {endpoint}")]
+    #[error("another custom key store already uses the endpoint {endpoint}")]
     ProxyEndpointInUse {
         /// The proxy's endpoint.
         endpoint: String,
     },
     /// Another custom key store of the account has that endpoint service.
-    #[error("another custom key store has the VPC endpoint service {service}")]
+    #[error("another custom key store already uses the VPC endpoint service {service}")]
     VpcServiceInUse {
         /// The service's name.
         service: String,
     },
     /// Another key of the custom key store is that key outside.
-    #[error("another key of the custom key store has the external key {name}")]
+    #[error("another key in the custom key store already uses the external key {name}")]
     ExternalKeyInUse {
         /// What the key manager calls it.
         name: String,

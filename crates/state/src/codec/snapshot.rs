@@ -73,7 +73,7 @@ impl StateDecoder {
             let item;
             (item, rest) = take(rest)?;
             if self.end.is_some() {
-                return Err(not_a_state("it goes on after its end"));
+                return Err(not_a_state("there is data after its end marker"));
             }
             match item {
                 Item::Row(row) => self.push_row(row)?,
@@ -92,8 +92,8 @@ impl StateDecoder {
                 state.put(Row::Registers(registers));
                 self.state = Some(state);
             }
-            (None, _) => return Err(not_a_state("it does not begin with the registers")),
-            (Some(_), Row::Registers(_)) => return Err(not_a_state("it has two registers")),
+            (None, _) => return Err(not_a_state("it does not start with the registers row")),
+            (Some(_), Row::Registers(_)) => return Err(not_a_state("it has two registers rows")),
             (Some(state), row) => {
                 if let Row::Answer { outcome, .. } = &row {
                     // Read once here, so that a later repeated request can rely on it.
@@ -108,7 +108,7 @@ impl StateDecoder {
     /// The state, once all chunks were taken.
     pub fn finish(self) -> Result<State, CodecError> {
         let (Some(state), Some((rows, recorded))) = (self.state, self.end) else {
-            return Err(not_a_state("its end is missing"));
+            return Err(not_a_state("its end marker is missing"));
         };
         if rows != self.rows {
             return Err(not_a_state("rows are missing"));
@@ -146,20 +146,20 @@ mod tests {
         assert_eq!(decode_all(&chunks).unwrap().digest(), state.digest());
         assert_eq!(
             decode_all(&[]).unwrap_err(),
-            not_a_state("its end is missing")
+            not_a_state("its end marker is missing")
         );
         assert_eq!(decode_all(&[vec![]]).unwrap_err(), CodecError::Empty);
         let twice = [chunks[0].clone(), chunks[0].clone()];
         assert_eq!(
             decode_all(&twice).unwrap_err(),
-            not_a_state("it goes on after its end")
+            not_a_state("there is data after its end marker")
         );
         let mut newer = chunks[0].clone();
         newer[0] = 2;
         let error = decode_all(&[newer]).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "a record of format version 2; this build reads version 1"
+            "the record has format version 2, but this build reads version 1"
         );
         let mut changed = chunks[0].clone();
         let at = changed.windows(4).position(|w| w == b"us-e").unwrap();
