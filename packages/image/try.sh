@@ -185,7 +185,7 @@ refused() {
 }
 
 step 'startup errors state their cause'
-refused stranger "it is user 0's, and this is user 1234" --user 1234 --volume keyrum-try:/var/lib/keyrum
+refused stranger "it is owned by user 0, and this process runs as user 1234" --user 1234 --volume keyrum-try:/var/lib/keyrum
 refused variable 'port was set by KEYRUM_PORT' --env KEYRUM_PORT=x
 refused taken 'cannot listen on 0.0.0.0:4566' --env KEYRUM_PORT=4566,4566
 

@@ -101,11 +101,14 @@ async fn every_kind_of_key_takes_its_material() {
 
     let code = "ValidationException";
     let wrong = with_tags(signs, None, Some(&secret)).send().await;
-    let says = format!("The tag {MATERIAL} is no material of a ECC_NIST_P256 key.");
+    let says = format!(
+        "The value of the tag {MATERIAL} is not valid key material for key spec ECC_NIST_P256."
+    );
     refused(wrong, code, &says);
     let wrong = with_tags(create(), Some("mine"), None).send().await;
-    let says =
-        format!("The tag {ID} must be a UUID in lower case, or mrk- and 32 hexadecimal digits.");
+    let says = format!(
+        "The tag {ID} must be a lower-case UUID, or mrk- followed by 32 hexadecimal digits."
+    );
     refused(wrong, code, &says);
     let wrong = with_tags(create(), Some(FAMILY), None).send().await;
     let says = format!("The tag {ID} begins with mrk-, so MultiRegion must be true.");

@@ -229,7 +229,7 @@ async fn callers_do_not_change_managed_keys() {
     refused(
         nameless,
         "ValidationException",
-        "The header x-keyrum-via-service must be a service's name such as s3.",
+        "The header x-keyrum-via-service must be a service name such as s3.",
     );
     assert_eq!(
         desk.describe(id).await.key_state(),

@@ -166,7 +166,7 @@ async fn fixtures_are_there_from_the_start() {
     let failed = fails(&data, &file);
     let says = String::from_utf8_lossy(&failed.stderr);
     let expected = format!(
-        "the seed file {}, line 2: key {AES} is in us-east-1 already, and its material is another; nothing was changed",
+        "the seed file {}, line 2: key {AES} already exists in us-east-1, and its key material is different; nothing was changed",
         file.display()
     );
     assert!(
@@ -243,8 +243,9 @@ async fn a_family_that_has_moved_stays_one() {
     let opened = here.decrypt().key_id("alias/family").ciphertext_blob(blob);
     let opened = opened.send().await.unwrap();
     assert_eq!(opened.plaintext().unwrap().as_ref(), b"secret");
-    let told =
-        format!("line 3: alias/moved in {HERE} names key {other} instead of {AES}, and stays so");
+    let told = format!(
+        "line 3: alias/moved in {HERE} points to key {other} instead of {AES}, and was left unchanged"
+    );
     let output = dev.output();
     assert!(
         output.contains("1 created, 1 already existed") && output.contains(&told),

@@ -190,7 +190,7 @@ async fn clusters_speak_tls() {
     for url in urls.iter().chain([&ready.endpoint]) {
         let plain = url.replace("https://", "http://");
         let answer = list_keys(HERE).send(&plain).await.unwrap();
-        let message = "This port speaks HTTPS: use an endpoint URL that begins with https://.";
+        let message = "This port requires HTTPS: use an endpoint URL that starts with https://.";
         answer.is_error(400, "HttpsRequired", message);
         // The proxy's word is the proxy's alone.
         let forged = list_keys(HERE).header("x-keyrum-forwarded", "x 192.0.2.1 - - -");
@@ -216,11 +216,11 @@ async fn unusable_files_are_told() {
     for (lines, said) in [
         (
             format!("tls_cert = \"{cert}\""),
-            "tls_cert and tls_key belong together",
+            "tls_cert and tls_key must be set together",
         ),
         (
             format!("tls_cert = \"{cert}\"\ntls_key = \"{cert}\""),
-            "there is no private key in it",
+            "it contains no private key",
         ),
         (
             format!("tls_cert = \"{cert}.x\"\ntls_key = \"{cert}\""),

@@ -23,11 +23,11 @@ async fn without_a_record_there_is_no_answer() {
     let first = ask("CreateKey").await;
     assert_eq!(first.status.as_u16(), 500);
     let message = first.json()["message"].as_str().unwrap().to_owned();
-    let known = message.starts_with("The call was refused, since the audit record");
+    let known = message.starts_with("The request was rejected because the audit record");
     if !known {
         assert_eq!(first.header("x-keyrum-outcome"), Some("unknown"));
         assert!(
-            message.starts_with("The call was carried out, but the audit record"),
+            message.starts_with("The request was executed, but the audit record"),
             "{message}"
         );
     }

@@ -84,7 +84,7 @@ async fn a_replica_that_differs_stops() {
     wait::until("end of the altered replica", wait::LONG, stopped).await;
     let words = cluster.node_output(victim);
     assert!(words.contains("differs from the majority's"), "{words}");
-    assert!(words.contains("keep a copy of its folder"), "{words}");
+    assert!(words.contains("keep a copy of its directory"), "{words}");
     // The others go on, and another takes its place.
     for _ in 0..5 {
         kms.create_key().send().await.unwrap();

@@ -322,7 +322,7 @@ async fn what_is_wrong_is_said_and_not_used() {
     );
     assert_eq!(cluster.shown().await, shown);
     let log = cluster.node_output("us-east-1/2");
-    assert!(log.contains("the former one stays in use"), "{log}");
+    assert!(log.contains("the previous one stays in use"), "{log}");
     let kms = sdk::client(cluster.endpoint(), HERE, "test");
     kms.create_key().send().await.unwrap();
 

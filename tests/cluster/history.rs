@@ -133,5 +133,5 @@ async fn a_cut_history_says_where_it_begins() {
         "{beside}"
     );
     let why = past(&cluster, &id, "1000000").unwrap_err();
-    assert!(why.contains("what was before is cut"), "{why}");
+    assert!(why.contains("past states cannot be reconstructed"), "{why}");
 }

@@ -212,7 +212,7 @@ async fn two_of_three_shares_open_the_domain_key() {
     cluster.reshape(&unlocked_by(&shape, &given));
     unlock(&shares[1]);
     let refused = cluster.try_start().await.unwrap_err();
-    says(&refused, &["2 different shares", "only number 2"]);
+    says(&refused, &["2 different shares", "only share 2 was given"]);
     unlock(&shares.concat().replacen('7', "8", 1));
     let refused = cluster.try_start().await.unwrap_err();
     says(&refused, &["line 1", "mistyped"]);
@@ -238,7 +238,7 @@ async fn two_of_three_shares_open_the_domain_key() {
         .collect();
     assert_eq!(new.len(), 2);
     let refused = cluster.try_start().await.unwrap_err();
-    says(&refused, &["another lock of this domain key"]);
+    says(&refused, &["a different lock of this domain key"]);
     unlock(&new.join("\n"));
     cluster.start().await;
     decrypts(&sdk::client(cluster.endpoint(), HERE, "test"), &blob).await;
@@ -270,7 +270,7 @@ async fn a_backup_brings_a_lost_domain_key_back() {
     );
     says(
         &back_up(&plain, &["--plain"]).unwrap_err(),
-        &["exists already"],
+        &["already exists"],
     );
     let shares = cluster.folder().join("shares").display().to_string();
     let how = ["--shares", "2/2", "--out", &shares];

@@ -39,9 +39,9 @@ async fn an_older_record_is_made_up_for() {
     cluster.start().await;
     let said = cluster.output();
     for node in [
-        "us-east-1/4 has joined since",
-        "us-east-1/5 has joined since",
-        "us-east-1/2 has left since, and is not started",
+        "us-east-1/4 has since been added",
+        "us-east-1/5 has since been added",
+        "us-east-1/2 has since been removed and will not be started",
     ] {
         assert!(said.contains(node), "{said}");
     }
@@ -142,7 +142,7 @@ async fn lost_certificates_are_made_anew() {
     fs::write(&file, "correct horse battery").unwrap();
     let lock = ["lock", "--passphrase-file", file.to_str().unwrap()];
     assert!(cluster.ask("domain-key", &lock).await.status.success());
-    refused("stays locked").await;
+    refused("cannot be unlocked").await;
 }
 
 /// Catches a `keyrum dev` that is killed after its record was lost, and whose data no start takes any more.

@@ -114,7 +114,7 @@ async fn running_nodes_write_their_keys_again() {
     assert!(said.contains("lacks version 2 of the domain key"), "{said}");
     wait::until_true("a word of it", wait::SHORT, async || {
         let status = words(&cluster.command(&["status"]).await);
-        status.contains("no node that answers has version 2")
+        status.contains("no reachable node has version 2")
     })
     .await;
     says(

@@ -196,7 +196,7 @@ async fn nodes_join_and_leave() {
     let refused = cluster.try_command(&["add", &leader]).await;
     let words = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(
-        !refused.status.success() && words.contains("never used twice"),
+        !refused.status.success() && words.contains("never reused"),
         "{words}"
     );
 

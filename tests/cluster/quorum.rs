@@ -132,7 +132,7 @@ async fn frozen_nodes_cost_no_more_than_one_limit() {
     cluster.command(&["pause", &other]).await;
     for answer in ask_all("ListKeys").await {
         // The node that still runs says so itself.
-        let words = "No quorum of the Region's nodes answered in time. Nothing was changed.";
+        let words = "A quorum of the Region's nodes did not respond in time. Nothing was changed.";
         answer.is_error(500, "DependencyTimeoutException", words);
     }
     for answer in ask_all("CreateKey").await {

@@ -22,7 +22,10 @@ async fn every_node_answers_enclaves() {
     let hypervisor = Hypervisor::make();
     std::fs::write(&root, "no certificate").unwrap();
     let words = cluster.try_start().await.unwrap_err();
-    assert!(words.contains("it holds no certificate"), "{words}");
+    assert!(
+        words.contains("the file contains no certificate"),
+        "{words}"
+    );
 
     std::fs::write(&root, &hypervisor.root_pem).unwrap();
     cluster.start().await;

@@ -192,10 +192,7 @@ async fn a_new_node_needs_its_regions_domain_key() {
     let refused = cluster.try_command(&["add", "us-east-1/4"]).await;
     assert!(!refused.status.success(), "{refused:?}");
     let words = String::from_utf8_lossy(&refused.stderr).into_owned();
-    says(
-        &words,
-        &[&file.display().to_string(), "domain key is the wrong one"],
-    );
+    says(&words, &[&file.display().to_string(), "wrong domain key"]);
     for line in cluster.agree().await {
         assert_eq!(line.say("voters"), &json!([1, 2, 3]), "{line:?}");
         assert_eq!(line.say("learners"), &json!([]), "{line:?}");
@@ -232,7 +229,7 @@ async fn a_region_key_is_the_pinned_one() {
 
     std::fs::copy(&other, &file).unwrap();
     let words = cluster.try_start().await.unwrap_err();
-    says(&words, &[&name, "the wrong one"]);
+    says(&words, &[&name, "wrong Region key"]);
 
     std::fs::write(&file, right).unwrap();
     cluster.start().await;
@@ -250,7 +247,7 @@ async fn a_node_without_its_data_does_not_come_back() {
     assert!(!output.status.success(), "{output:?}");
     says(
         &cluster.node_output(node),
-        &["gone", "cluster remove us-east-1/2"],
+        &["is missing", "cluster remove us-east-1/2"],
     );
 }
 
@@ -263,7 +260,7 @@ async fn an_added_node_without_its_folder_does_not_come_back() {
     cluster.stop().await;
     std::fs::remove_dir_all(cluster.data().join(HERE).join("node-4")).unwrap();
     cluster.start().await;
-    let parts = ["is gone", "cluster remove us-east-1/4"];
+    let parts = ["is missing", "cluster remove us-east-1/4"];
     wait::until_true("end of the fourth node", wait::SHORT, async || {
         cluster.status().await[3].process.starts_with("ended")
     })
@@ -306,18 +303,24 @@ async fn lost_data_is_told_with_what_helps() {
     lose(2);
     let help = [
         "us-east-1/2",
-        "is gone",
+        "is missing",
         "cluster up --data",
         "cluster remove",
     ];
     says(&start("dev"), &help);
     lose(3);
     for verb in ["dev", "cluster"] {
-        says(&start(verb), &["2 of the 3 nodes", "no majority", "--data"]);
+        says(
+            &start(verb),
+            &["2 of the 3 nodes", "cannot reach a quorum", "--data"],
+        );
     }
     lose(1);
     for verb in ["dev", "cluster"] {
-        says(&start(verb), &["all 3 nodes", "put it back", "--data"]);
+        says(
+            &start(verb),
+            &["all 3 nodes", "Restore the missing data", "--data"],
+        );
     }
 }
 

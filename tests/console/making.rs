@@ -65,7 +65,7 @@ async fn a_key_is_made_in_a_custom_key_store() {
     page.press("Disconnect").await;
     page.press("Delete <b>outside</b>").await;
     page.press("Delete").await;
-    page.says("has KMS keys").await;
+    page.says("still contains KMS keys").await;
     page.is_well();
 }
 

@@ -148,11 +148,11 @@ async fn what_kms_never_answers_is_refused() {
     for (args, says) in [
         (
             &["answer", "ThrottlingException", "decrypt"][..],
-            "is it Decrypt?",
+            "did you mean Decrypt?",
         ),
         (
             &["answer", "InvalidCiphertextException", "Encrypt"],
-            "Encrypt never answers",
+            "Encrypt never returns",
         ),
         (&["answer", "NoSuchException"], "KMS has no error"),
         (

@@ -27,7 +27,7 @@ async fn a_node_stops_at_a_failed_sync() {
     wait::until_true("end of the node", wait::LONG, ended).await;
     let said = cluster.node_output(&leader);
     let last = said.lines().last().unwrap();
-    assert!(last.contains("nothing more is accepted"), "{last}");
+    assert!(last.contains("accepts no more writes"), "{last}");
     make_progress(&writers).await;
     let healed = fault(&cluster, &["heal"]).await;
     assert!(healed.contains("has restarted; it was ended"), "{healed}");
@@ -110,7 +110,7 @@ async fn dev_goes_on_when_its_disk_has_room() {
     })
     .await;
     assert!(
-        why.contains("too large for this process") && why.contains("ulimit -f"),
+        why.contains("file size limit") && why.contains("ulimit -f"),
         "{why}"
     );
     let told = kms

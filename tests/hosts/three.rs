@@ -192,7 +192,7 @@ async fn lose_hosts() {
     site.start(1);
     site.start(2);
     let waits =
-        "once all its nodes have been there at the same time: cannot reach node 3: [fd77::3]:4701";
+        "all of its nodes to be online at the same time: cannot reach node 3: [fd77::3]:4701";
     says(&site.hosts[0], "us-east-1/1", waits).await;
     site.start(3);
     let clients = [0, 1].map(Site::clients);
@@ -267,7 +267,7 @@ async fn make_mistakes() {
     }
     wait_for_leader(&Site::clients(0)).await;
     if site.hosts[1].has_own_clock() {
-        let ahead = "s ahead of those of the other nodes";
+        let ahead = "s ahead of the clocks of the other nodes";
         says(&site.hosts[1], "us-east-1/2", ahead).await;
         let first = text(&site.hosts[0].data);
         let status = done(&["cluster", "status", "--data", &first], "");
@@ -299,7 +299,7 @@ async fn make_mistakes() {
 
     let third = site.hosts[2].data.clone();
     site.hosts[1].start_on("us-east-1/3", &config, &third);
-    let elsewhere = "fd77::3, which is no address of this machine";
+    let elsewhere = "fd77::3, which is not an address of this host";
     says(&site.hosts[1], "us-east-1/3", elsewhere).await;
 
     // The same node once more, with its data, on another host.
@@ -315,7 +315,7 @@ async fn make_mistakes() {
     wait_for(&Site::clients(0)[2]).await;
     site.hosts[0].inside("ip addr add 10.77.0.22/24 dev eth0");
     site.hosts[0].start_on("us-east-1/3", &wrong, &copy);
-    let twice = "us-east-1/3 was started on another machine, too";
+    let twice = "us-east-1/3 was also started on another host";
     says(&site.hosts[2], "us-east-1/3", twice).await;
     site.hosts[0].cut_power();
     site.hosts[2].cut_power();
@@ -325,7 +325,7 @@ async fn make_mistakes() {
     std::fs::remove_dir_all(&third).unwrap();
     site.unpack(3, &third);
     site.start(3);
-    let empty = "node 3 has a vote in its group, and no data";
+    let empty = "node 3 is a voter in its Region but has no data";
     says(&site.hosts[2], "us-east-1/3", empty).await;
 
     let first = site.hosts[0].data.clone();

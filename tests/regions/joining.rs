@@ -291,7 +291,12 @@ async fn what_cannot_join_is_refused() {
     let node = cluster.data().join(west).join("node-1");
     std::fs::create_dir_all(&node).unwrap();
     std::fs::write(node.join("started"), "").unwrap();
-    refused_with(&cluster, &args, &["cluster.json", "move that folder away"]).await;
+    refused_with(
+        &cluster,
+        &args,
+        &["cluster.json", "move that directory away"],
+    )
+    .await;
     assert!(node.join("started").exists());
     std::fs::remove_dir_all(cluster.data().join(west)).unwrap();
 

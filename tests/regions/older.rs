@@ -52,10 +52,13 @@ async fn a_region_that_went_back_is_told_of() {
     wait::until_true("a word of it", wait::LONG, async || {
         let status = cluster.command(&["status"]).await;
         said = String::from_utf8(status.stdout).unwrap();
-        said.contains("the data of eu-west-1 is older than what us-east-1 knows of it")
+        said.contains("the data of eu-west-1 is older than us-east-1 expects")
     })
     .await;
-    assert!(said.contains("start all Regions from one copy"), "{said}");
+    assert!(
+        said.contains("start all Regions from the same copy"),
+        "{said}"
+    );
     for (from, to) in [(HERE, THERE), (THERE, HERE)] {
         let kms = sdk::client(cluster.endpoint(), from, "test");
         let made = kms.create_key().multi_region(true).send().await.unwrap();
@@ -64,7 +67,7 @@ async fn a_region_that_went_back_is_told_of() {
         let error = replicate.send().await.unwrap_err().into_service_error();
         let words = error.to_string();
         assert!(error.is_kms_internal_exception(), "{words}");
-        assert!(words.contains("do not fit together"), "{words}");
+        assert!(words.contains("have diverged"), "{words}");
     }
 
     // The other Region tells it again: of a replica, of a primary, and of material.

@@ -98,7 +98,7 @@ test('an SDK retries what it is told to', async () => {
   await kms.send(new CreateKeyCommand({}));
   const listed = await kms.send(new ListKeysCommand({}));
   assert.equal(listed.Keys?.length, 3);
-  await assert.rejects(cluster.answer('ThrottlingException', { operations: ['decrypt'] }), /is it Decrypt/);
+  await assert.rejects(cluster.answer('ThrottlingException', { operations: ['decrypt'] }), /did you mean Decrypt/);
   await cluster.stop();
 });
 

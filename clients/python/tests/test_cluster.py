@@ -69,7 +69,7 @@ def test_an_sdk_retries_what_it_is_told_to() -> None:
         cluster.answer("KMSInternalException", "CreateKey", times=1, after_change=True)
         kms.create_key()
         assert len(kms.list_keys()["Keys"]) == 2
-        with pytest.raises(keyrum.KeyrumError, match="is it Decrypt"):
+        with pytest.raises(keyrum.KeyrumError, match="did you mean Decrypt"):
             cluster.answer("ThrottlingException", "decrypt")
 
 

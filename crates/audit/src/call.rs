@@ -20,7 +20,7 @@ use keyrum_server::model::Operation;
 /// No record can be written, so nothing is done.
 pub(crate) fn refused(unwritable: Unwritable) -> ApiError {
     ApiError::dependency_timeout(format!(
-        "The call was refused, since {unwritable}. Nothing was changed."
+        "The request was rejected because {unwritable}. Nothing was changed."
     ))
 }
 
@@ -31,7 +31,8 @@ pub(crate) fn carried_out(unwritable: Unwritable) -> ApiError {
         ..ApiError::fault(
             "KMSInternalException",
             format!(
-                "The call was carried out, but {unwritable}. It is written once that is possible again."
+                "The request was executed, but {unwritable}. The record will be written when the audit trail is \
+                 writable again."
             ),
         )
     }
@@ -40,7 +41,7 @@ pub(crate) fn carried_out(unwritable: Unwritable) -> ApiError {
 /// The call has changed nothing, and its answer is not given.
 pub(crate) fn withheld(unwritable: Unwritable) -> ApiError {
     ApiError::dependency_timeout(format!(
-        "The answer is withheld, since {unwritable}. Nothing was changed."
+        "The response was withheld because {unwritable}. Nothing was changed."
     ))
 }
 

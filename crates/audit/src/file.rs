@@ -92,7 +92,7 @@ impl TrailFile {
         let mut file = open_locked(&current).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => io::Error::new(
                 error.kind(),
-                "the folder of audit records is gone; calls go on once it is there again",
+                "the audit directory is missing; requests resume when it exists again",
             ),
             _ => error,
         })?;
@@ -138,7 +138,7 @@ impl TrailFile {
                 return Ok(());
             }
         }
-        Err(io::Error::other("the file is removed again and again"))
+        Err(io::Error::other("the audit file keeps being removed"))
     }
 
     /// What has become of the file that is written.
@@ -164,7 +164,7 @@ impl TrailFile {
         *self = Self::open_in(&self.folder, &self.name, self.rotation, self.sync)?;
         tracing::warn!(
             file = %self.current().display(),
-            "the file with audit records was removed or renamed; another one begins"
+            "the audit file was removed or renamed; starting a new one"
         );
         self.move_mark()
     }
@@ -295,7 +295,7 @@ fn open_locked(path: &Path) -> io::Result<File> {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(io::Error::new(
             io::ErrorKind::ResourceBusy,
-            "another process writes to it",
+            "another process is writing to it",
         )),
         Err(TryLockError::Error(error)) => Err(error),
     }

@@ -81,7 +81,7 @@ pub enum AuditTarget {
 /// The trail cannot be opened.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "cannot write the audit trail {name} in {}: {cause}; choose a folder that this node alone writes to",
+    "cannot write the audit trail {name} in {}: {cause}; choose a directory that only this node writes to",
     folder.display()
 )]
 pub struct AuditError {
@@ -173,7 +173,8 @@ impl Audit {
         let all = told.wait_for(|told| *told >= applied);
         if !matches!(timeout(STOP_WAIT, all).await, Ok(Ok(_))) {
             tracing::warn!(
-                "the audit trail stops behind the history; it goes on with the next start"
+                "shutting down before the audit trail has caught up with the event history; it will catch up at the \
+                 next start"
             );
         }
         inner.closing.send_replace(true);
@@ -299,7 +300,7 @@ async fn tell_forever(audit: Audit, mut known: std::collections::BTreeSet<[u8; 1
         let taken = match group.taken_after(through, patient).await {
             Ok(taken) => taken,
             Err(reason) => {
-                tracing::warn!(%reason, "the history cannot be told any more");
+                tracing::warn!(%reason, "cannot read the event history for the audit trail any more");
                 return;
             }
         };
@@ -315,7 +316,8 @@ async fn tell_forever(audit: Audit, mut known: std::collections::BTreeSet<[u8; 1
             tracing::error!(
                 from,
                 to,
-                "no node has the history of these log entries any more: records of them are missing from the audit trail"
+                "no node still has the event history for these log entries, so their records are missing from the \
+                 audit trail"
             );
         }
         if taken.through > through {

@@ -125,9 +125,14 @@ impl Trail {
     pub(crate) fn trouble(&self) -> Option<String> {
         let reason = self.shared.progress.borrow().failing.clone()?;
         let effect = match (self.shared.required, lock(&self.shared.buffer).dropped) {
-            (true, _) => "calls are refused until they can".to_owned(),
-            (false, 0) => "calls go on, and records will be lost once too many wait".to_owned(),
-            (false, lost) => format!("calls go on, and the records of {lost} are lost"),
+            (true, _) => "requests are rejected until records can be written again".to_owned(),
+            (false, 0) => {
+                "requests are still served, and records will be lost when the buffer is full"
+                    .to_owned()
+            }
+            (false, lost) => {
+                format!("requests are still served, and the records of {lost} requests are lost")
+            }
         };
         Some(format!(
             "audit records cannot be written ({reason}): {effect}"
@@ -247,7 +252,7 @@ impl Trail {
         };
         if let Err(error) = self.shared.blocking.run(set).await {
             // Then the next start reads more than it must.
-            tracing::warn!(%error, "the audit trail's mark cannot be written");
+            tracing::warn!(%error, "cannot save the audit trail's position in the log");
         }
     }
 
@@ -349,7 +354,7 @@ async fn write_forever(shared: Arc<Shared>) {
                     buffer.bytes.extend_from_slice(&newer);
                 }
                 let hint = match error.kind() {
-                    io::ErrorKind::FileTooLarge => "; `ulimit -f` says how large files may be",
+                    io::ErrorKind::FileTooLarge => "; check the file size limit with `ulimit -f`",
                     _ => "",
                 };
                 let reason: Arc<str> = format!("{error}{hint}").into();
@@ -361,7 +366,7 @@ async fn write_forever(shared: Arc<Shared>) {
                 });
                 if closing {
                     let lost = lock(&shared.buffer).bytes.len();
-                    tracing::error!(bytes = lost, "audit records are lost");
+                    tracing::error!(bytes = lost, "audit records were lost");
                     break;
                 }
                 sleep(RETRY_PAUSE).await;
@@ -411,9 +416,7 @@ mod tests {
         fs::remove_dir_all(&place).unwrap();
         let refused = put(&trail, b"2\n").await.unwrap_err();
         assert!(
-            refused
-                .to_string()
-                .contains("folder of audit records is gone"),
+            refused.to_string().contains("audit directory is missing"),
             "{refused}"
         );
         assert_eq!(trail.check(), Err(refused));

@@ -40,7 +40,7 @@ impl Refusals {
             return;
         }
         told.insert(refusal, Instant::now());
-        tracing::warn!(%from, %error, "a peer was refused");
+        tracing::warn!(%from, %error, "rejected a connection from a peer");
     }
 }
 
@@ -95,7 +95,7 @@ pub(crate) async fn accept_peers(
                     }
                     // A peer that goes away before it has greeted is nobody's fault.
                     Err(error) if went_away(&error) => {
-                        tracing::debug!(%from, %error, "a peer went away");
+                        tracing::debug!(%from, %error, "a peer disconnected");
                     }
                     Err(error) => refusals.tell(&from, &error),
                 }

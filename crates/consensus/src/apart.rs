@@ -136,9 +136,9 @@ impl Inner {
         if superseded {
             let (region, me) = (&self.config.region, self.config.node);
             self.stop(format!(
-                "node {region}/{me} was started on another machine, too, and a node is on one machine only: its data \
-                 are two histories from now on. Stop the other one if this one has the newest data, and start this one \
-                 again; else leave this one stopped"
+                "node {region}/{me} was also started on another host, so the two copies of its data have diverged. A \
+                 node must run on only one host. If this host has the newest data, stop the other copy and restart \
+                 this one. Otherwise leave this one stopped"
             ));
         }
         superseded
@@ -163,7 +163,9 @@ impl Inner {
             let store = self.store.clone();
             match self.world.blocking.run(move || lost::begin(&store)).await {
                 Ok(()) => self.newcomer.store(false, Ordering::Release),
-                Err(error) => tracing::warn!(%error, "that this node has begun could not be noted"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot record that this node has joined the bootstrap of its Region")
+                }
             }
             return false;
         }
@@ -176,7 +178,7 @@ impl Inner {
         match self.raft.initialize(members).await {
             Ok(()) => true,
             Err(error) => {
-                tracing::warn!(%error, "the group could not be founded; this is tried again");
+                tracing::warn!(%error, "cannot bootstrap the Raft group; retrying");
                 false
             }
         }
@@ -208,8 +210,8 @@ impl Remarks {
         let missing: Vec<_> = errors.map(CallError::to_string).collect();
         if !missing.is_empty() && missing != self.missing {
             tracing::warn!(
-                "the Region begins once all its nodes have been there at the same time: {}. Start them on their \
-                 machines, or correct where the topology file says that they are",
+                "waiting to bootstrap the Region, which requires all of its nodes to be online at the same time: {}. \
+                 Start the missing nodes on their hosts, or correct their addresses in the topology file",
                 missing.join("; ")
             );
         }
@@ -227,8 +229,9 @@ impl Remarks {
             others.sort_unstable();
             let other = others[others.len() / 2];
             tracing::warn!(
-                "this machine's clock is {} s {} those of the other nodes: it refuses callers whose signatures look \
-                 old or too new to it. Set it, best by NTP; no restart is needed",
+                "this host's clock is {} s {} the clocks of the other nodes, so this node may reject request \
+                 signatures as expired or not yet valid. Synchronize the clock, preferably with NTP; no restart is \
+                 needed",
                 now.0.abs_diff(other) / 1000,
                 if now.0 > other { "ahead of" } else { "behind" }
             );

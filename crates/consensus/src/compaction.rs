@@ -22,7 +22,7 @@ impl Group {
         let deadline = Instant::now() + Duration::from_secs(60);
         while self.inner.shared.snapshot_index.load(Ordering::Acquire) < target {
             if Instant::now() > deadline || self.inner.stop_reason().is_some() {
-                return Err(StopReason("the snapshot did not come about".to_owned()));
+                return Err(StopReason("the snapshot was not created".to_owned()));
             }
             let _ = tokio::time::timeout(Duration::from_millis(20), applied.changed()).await;
         }
@@ -38,7 +38,12 @@ impl Group {
         let without = self.without(target).await;
         if !without.is_empty() {
             return Err(ends(format!(
-                "nodes {without:?} lack a part of the log, or do not answer; it is kept until they have it"
+                "the log is kept until these nodes respond and have caught up: {}",
+                without
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect::<Vec<_>>()
+                    .join(", ")
             )));
         }
         self.snapshot().await?;

@@ -41,9 +41,9 @@ pub struct GroupConfig {
 pub enum StartError {
     /// The folder belongs to another node.
     #[error(
-        "this data belongs to node {found}, not to {expected}; nothing was changed. Put each node's own folder \
-         back where it was; a node whose folder is gone is replaced with `keyrum cluster remove` and `keyrum \
-         cluster add`. If only the clusters differ, it is cluster.json that is another cluster's"
+        "this data belongs to node {found}, not to {expected}; nothing was changed. Move each node's directory back to \
+         its original location. If a node's directory is lost, replace the node with `keyrum cluster remove` and \
+         `keyrum cluster add`. If only the cluster ids differ, cluster.json belongs to another cluster"
     )]
     OtherIdentity {
         /// Whose data it is.
@@ -53,8 +53,8 @@ pub enum StartError {
     },
     /// The peer address cannot be listened on.
     #[error(
-        "cannot listen for peers on {addr} ({source}): stop whoever has the port, or name another one for the node in \
-         the topology file"
+        "cannot listen for peers on {addr} ({source}): stop the process that uses the port, or set another port for \
+         the node in the topology file"
     )]
     Listen {
         /// The address.

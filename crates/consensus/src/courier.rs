@@ -67,7 +67,7 @@ impl Group {
             let nodes = neighbours.get(region);
             nodes.and_then(|nodes| Some(nodes.get(&node)?.1.clone()))
         };
-        let peer = peer.ok_or_else(|| undelivered(format!("it has no node {node}")))?;
+        let peer = peer.ok_or_else(|| undelivered(format!("the Region has no node {node}")))?;
         let timeout = timeout + transmit_allowance(codec::encode(delivery).len());
         let receipt = peer.call(Kind::Deliver, delivery, timeout).await;
         receipt.map_err(|error| undelivered(error.to_string()))
@@ -87,8 +87,8 @@ pub(crate) async fn carry_out(
     body: &[u8],
 ) -> Result<Vec<u8>, String> {
     if kind != Kind::Deliver {
-        tracing::warn!(%from, ?kind, "a node of another Region asked for more than it may");
-        return Err("a node of another Region may only deliver".to_owned());
+        tracing::warn!(%from, "rejected a request from a node of another Region, which may only deliver messages");
+        return Err("a node of another Region may only deliver messages".to_owned());
     }
     let delivery: Delivery = codec::decode(body).map_err(|error| error.to_string())?;
     let receiver = lock(&inner.receiver).clone();

@@ -96,26 +96,25 @@ async fn compare(inner: &Inner, voters: impl Iterator<Item = NodeId>) -> Option<
             if inner.mutations_stopped.swap(None).is_some() {
                 tracing::warn!(
                     index,
-                    "a majority agrees on the state again; mutations go on"
+                    "a majority of nodes agrees on the state again; writes resume"
                 );
             }
             return Some(index);
         }
         Verdict::TooFew => {}
         Verdict::Wrong => inner.stop(format!(
-            "the state of node {me} differs from the majority's at log index {index} (digest {mine}, of all: \
-             {}), so it stops. If a change is missing that a caller was told of, it may be in the data of node \
-             {me} alone: keep a copy of its folder. Then remove node {me} from its group and add one with \
-             another id",
+            "node {me} is stopping because its state differs from the majority's at log index {index} (its digest is \
+             {mine}; all digests: {}). An acknowledged write may exist only on node {me}, so keep a copy of its \
+             directory. Then remove node {me} from its Region and add a node with another id",
             show(&digests)
         )),
         Verdict::Undecided => {
             let reason = format!(
-                "the replicas differ at log index {index} ({}) and no majority can tell which is \
-                 right; start the missing nodes",
+                "the nodes' states differ at log index {index} ({}), and no majority agrees on one state; start the \
+                 missing nodes",
                 show(&digests)
             );
-            tracing::error!(%reason, "mutations stop");
+            tracing::error!(%reason, "writes are suspended");
             inner.mutations_stopped.store(Some(Arc::new(reason)));
         }
     }

@@ -205,7 +205,7 @@ impl Inner {
     pub(crate) fn check_lease_forgotten(&self) -> Result<(), String> {
         match self.restarted {
             Some(restarted) if restarted.elapsed() < VOTE_HOLD_MAX => {
-                Err("this node has just restarted and gives no vote yet".to_owned())
+                Err("this node has just restarted and does not grant votes yet".to_owned())
             }
             _ => self.directory.vote_hold.check(),
         }
@@ -230,7 +230,7 @@ impl Inner {
             let first = stop.is_none();
             if first {
                 tracing::error!(region = %self.config.region, node = self.config.node, %reason,
-                    "this node stops");
+                    "this node is stopping");
                 *stop = Some(StopReason(reason));
             }
             first

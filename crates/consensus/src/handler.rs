@@ -69,7 +69,7 @@ impl Handler for NodeHandler {
         body: Vec<u8>,
     ) -> BoxFuture<'static, Result<Vec<u8>, String>> {
         Box::pin(async move {
-            let inner = self.node.upgrade().ok_or("the node is gone")?;
+            let inner = self.node.upgrade().ok_or("the node has shut down")?;
             if let Some(reason) = inner.stop_reason() {
                 return Err(reason);
             }
@@ -126,7 +126,10 @@ async fn carry_out(
         Kind::SnapshotChunk => {
             inner.readiness.heard_leader();
             let mut session = session.lock().await;
-            let incoming = session.0.as_mut().ok_or("a chunk before its snapshot")?;
+            let incoming = session
+                .0
+                .as_mut()
+                .ok_or("received a snapshot chunk before the start of the snapshot")?;
             incoming
                 .push(body, &*inner.world.entropy)
                 .map_err(|error| error.to_string())?;
@@ -134,7 +137,7 @@ async fn carry_out(
         }
         Kind::SnapshotEnd => {
             let incoming = session.lock().await.0.take();
-            let incoming = incoming.ok_or("an end before its snapshot")?;
+            let incoming = incoming.ok_or("received the end of a snapshot before its start")?;
             answer(incoming.install(&inner).await)
         }
         Kind::Propose => {
@@ -185,7 +188,7 @@ async fn carry_out(
         }
         Kind::Voters => Ok(codec::encode(&inner.voters())),
         Kind::Presence => Ok(codec::encode(&inner.hear_of_presence(question(body)?))),
-        Kind::Deliver => Err("only a courier of another Region delivers".to_owned()),
+        Kind::Deliver => Err("only the courier of another Region may deliver messages".to_owned()),
     }
 }
 

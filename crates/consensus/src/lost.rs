@@ -99,7 +99,7 @@ impl Inner {
         let (store, text) = (self.store.clone(), reason.clone());
         let keep = move || store.put_meta(LOST, text.as_bytes());
         if let Err(error) = self.world.blocking.run(keep).await {
-            tracing::error!(%error, "why this node must not go on could not be noted");
+            tracing::error!(%error, "cannot record the reason why this node must not restart");
         }
         self.stop(reason);
     }
@@ -164,7 +164,7 @@ impl Inner {
         match self.newcomer.load(Ordering::Acquire) {
             false => Ok(()),
             true => Err(
-                "this node has no data, and nobody has told it yet that it has no vote".to_owned(),
+                "this node has no data, and its peers have not yet confirmed that it is not a voter".to_owned(),
             ),
         }
     }
@@ -187,9 +187,9 @@ impl Inner {
         let answers: Vec<BTreeSet<NodeId>> = answers.into_iter().flatten().collect();
         if answers.iter().any(|voters| voters.contains(&me)) {
             self.stop(format!(
-                "node {me} has a vote in its group, and no data: what it had is gone, or it is on another machine. It \
-                 may have voted, so it must not come back empty: put its newest data back, or remove node {me} from \
-                 its group and add one with another id"
+                "node {me} is a voter in its Region but has no data: the data is lost or is on another host. The node \
+                 may have voted, so it must not rejoin with an empty log. Restore its newest data, or remove node \
+                 {me} from its Region and add a node with another id"
             ));
             return true;
         }
@@ -200,7 +200,7 @@ impl Inner {
         }
         let store = self.store.clone();
         if let Err(error) = self.world.blocking.run(move || begin(&store)).await {
-            tracing::warn!(%error, "that this node has no vote could not be noted");
+            tracing::warn!(%error, "cannot record that this node is not a voter");
             return false;
         }
         self.newcomer.store(false, Ordering::Release);

@@ -49,8 +49,8 @@ impl Machine {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
                     format!(
-                        "the snapshot at index {} has digest {}, its header says {}; stop using \
-                         this folder: remove the node from its group and add a new one",
+                        "the snapshot at index {} has digest {}, but its header records {}; stop using this directory: \
+                         remove the node from its Region and add a new one",
                         stored.meta.last_log_id.map_or(0, |id| id.index),
                         state.digest(),
                         stored.digest
@@ -204,8 +204,8 @@ fn apply_proposal(state: &mut State, proposal: &Proposal) -> Result<Applied, io:
         return Err(io::Error::new(
             io::ErrorKind::Unsupported,
             format!(
-                "the Region's feature level is {}, this program knows {FEATURE_LEVEL_SUPPORTED}; \
-                     nothing is lost, start this node with a newer keyrum",
+                "the Region's feature level is {}, but this binary supports only level {FEATURE_LEVEL_SUPPORTED}; \
+                 nothing is lost, start this node with a newer keyrum",
                 state.feature_level()
             ),
         ));

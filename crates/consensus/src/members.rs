@@ -26,8 +26,8 @@ pub enum MembershipError {
     /// No leader carried the change out in time, or the node did not catch up; it may still come
     /// about.
     #[error(
-        "the change was not carried out in time: there is no leader, or the node does not catch \
-         up; look at the cluster's status"
+        "the membership change timed out: the Region has no leader, or the node is not catching up; check `keyrum \
+         cluster status`"
     )]
     NoQuorum,
     /// The leader refused.
@@ -120,7 +120,7 @@ impl Group {
             MemberChange::Remove { node } => {
                 let voters = self.inner.voters();
                 if voters.len() == 1 && voters.contains(&node) {
-                    let reason = format!("node {node} is the last of its group");
+                    let reason = format!("node {node} is the last voter of its Region");
                     return Some(Err(MembershipError::Refused { reason }));
                 }
                 let nodes = BTreeSet::from([node]);
@@ -143,7 +143,7 @@ impl Group {
                 }))
             }
             Err(error) => {
-                tracing::debug!(%error, "a change of nodes was not taken");
+                tracing::debug!(%error, "a membership change was not accepted");
                 None
             }
         }
@@ -163,7 +163,7 @@ impl Inner {
                     return Some(Ok(()));
                 }
                 if membership.get_node(&node).is_none() {
-                    let reason = format!("node {node} is no member of the group");
+                    let reason = format!("node {node} is not a member of the Region");
                     return Some(Err(MembershipError::Refused { reason }));
                 }
                 let matched = metrics.replication.as_ref()?.get(&node).copied().flatten();

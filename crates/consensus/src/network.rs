@@ -145,13 +145,17 @@ impl Client {
     /// for impossible, so it hears of one that cannot be reached.
     async fn forgot(&self, me: NodeId, had: LogId, timeout: Duration) -> RPCError<TypeConfig> {
         let (node, index) = (self.target, had.index);
-        tracing::error!(node, index, "a node has lost a part of the log that it had");
+        tracing::error!(
+            node,
+            index,
+            "a node has lost log entries that it had acknowledged"
+        );
         let had = (me, index);
         let told = self.calls.call::<_, ()>(Kind::Forgot, &had, timeout);
         if let Err(error) = told.await {
-            tracing::warn!(node, %error, "it could not be told");
+            tracing::warn!(node, %error, "cannot notify the node that it has lost log entries");
         }
-        unreachable("it has lost a part of the log that it had").into()
+        unreachable("the node has lost log entries that it had acknowledged").into()
     }
 }
 

@@ -43,10 +43,10 @@ pub enum ProposeError {
     #[error("the Region has no quorum; nothing was proposed")]
     NoQuorum,
     /// It was sent, and no answer came in time. It may be carried out, now or later, or not.
-    #[error("the outcome is unknown: the command was sent, and no answer came in time")]
+    #[error("the outcome is unknown: the command was sent, but no response arrived in time")]
     OutcomeUnknown,
     /// Replicas of the state differ and no majority can tell which is right.
-    #[error("mutations are stopped: {reason}")]
+    #[error("writes are suspended: {reason}")]
     MutationsStopped {
         /// What differs.
         reason: String,
@@ -160,7 +160,7 @@ impl Group {
         };
         match applied.outcome {
             Ok(_) => *last_confirmed = confirmed,
-            Err(refusal) => tracing::warn!(%refusal, "a jump of the clock was refused"),
+            Err(refusal) => tracing::warn!(%refusal, "a clock jump was rejected"),
         }
         Ok(now.min(confirmed))
     }
@@ -342,7 +342,7 @@ impl Inner {
                 ProposeAnswer::NotLeader
             }
             Err(error) => {
-                tracing::debug!(%error, "a proposal's fate is unknown");
+                tracing::debug!(%error, "the outcome of a proposal is unknown");
                 ProposeAnswer::Unknown
             }
         }

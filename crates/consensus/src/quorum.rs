@@ -90,7 +90,7 @@ impl Inner {
     /// missing.
     async fn be_silent(&self, periods: u32) -> bool {
         tracing::warn!(region = %self.config.region, node = self.config.node,
-            "no majority follows this leader: it is silent for a moment, so that another can be elected");
+            "this leader has lost its quorum and is pausing heartbeats so that another node can be elected");
         self.silent.store(true, Ordering::Release);
         let mut is_alone = true;
         for period in 0..periods {

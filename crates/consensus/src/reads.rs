@@ -187,7 +187,7 @@ async fn one_round(inner: &Arc<Inner>, lease: bool) -> Option<LogIndex> {
         Ok(ReadAnswer::Index(index)) => Some(index),
         Ok(ReadAnswer::NotNow | ReadAnswer::Follows(_) | ReadAnswer::VoteHold(_)) => None,
         Err(error) => {
-            tracing::debug!(%error, "no read index from the leader");
+            tracing::debug!(%error, "cannot get a read index from the leader");
             None
         }
     }
@@ -395,7 +395,7 @@ impl Inner {
                 Some(read.index())
             }
             Err(error) => {
-                tracing::debug!(%error, "no read index");
+                tracing::debug!(%error, "cannot get a read index");
                 None
             }
         }

@@ -68,7 +68,8 @@ pub(crate) fn last(store: &Store) -> Result<Option<LogId>, StartError> {
 
 /// Makes a node the only member of its group; `addr` is where its peers will reach it.
 pub fn begin_alone(store: &Store, node: NodeId, addr: &str) -> Result<(), StartError> {
-    let nothing = || StartError::Storage("the node has nothing to begin with".to_owned());
+    let nothing =
+        || StartError::Storage("the node has no data to recover the Region from".to_owned());
     let last = last(store)?.ok_or_else(nothing)?;
     let voted = store.vote()?;
     let voted: Option<Vote> = voted

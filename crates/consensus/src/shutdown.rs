@@ -29,7 +29,7 @@ impl Group {
         self.inner.closing.send_replace(true);
         self.inner.directory.close();
         if let Err(error) = self.inner.raft.shutdown().await {
-            tracing::warn!(%error, "the consensus layer ended badly");
+            tracing::warn!(%error, "the consensus layer did not shut down cleanly");
         }
         let store = self.inner.store.clone();
         self.inner.world.blocking.run(move || store.close()).await;
@@ -38,7 +38,7 @@ impl Group {
     /// Ends the node as a crash would: hands nothing over, and whoever still waits here learns that it
     /// stopped. What is on its way to the disk arrives, as it does when a process is killed.
     pub async fn crash(&self) {
-        let reason = StopReason("it was killed".to_owned());
+        let reason = StopReason("the node was killed".to_owned());
         self.inner.stop.send_replace(Some(reason));
         self.shutdown_with_all().await;
     }

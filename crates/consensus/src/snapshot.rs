@@ -50,11 +50,11 @@ impl SnapshotSource {
     pub(crate) fn open(&self) -> Result<(SnapshotMeta, Digest, SnapshotReader), io::Error> {
         let Self::Stored(store) = self else {
             return Err(io::Error::other(
-                "a received snapshot is installed, not sent",
+                "a received snapshot can only be installed, not sent",
             ));
         };
         let latest = store.latest_snapshot().map_err(io::Error::other)?;
-        let reader = latest.ok_or_else(|| io::Error::other("the snapshot is gone"))?;
+        let reader = latest.ok_or_else(|| io::Error::other("the snapshot no longer exists"))?;
         let stored: StoredMeta = codec::decode(reader.meta())?;
         Ok((stored.meta, stored.digest, reader))
     }
@@ -82,8 +82,8 @@ impl Builder {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
                     format!(
-                        "this node's memory is damaged: the state's digest is {digest}, it should \
-                         be {}; nothing acknowledged is lost, start the node again",
+                        "this node's in-memory state is corrupt: its digest is {digest} instead of {}; nothing \
+                         acknowledged is lost, restart the node",
                         state.digest()
                     ),
                 ));

@@ -145,7 +145,7 @@ impl Incoming {
         let state = self.decoder.finish()?;
         if state.digest() != digest && !planted::is(Bug::DigestSkipped) {
             return Err(format!(
-                "the snapshot has digest {}, announced was {digest}",
+                "the snapshot has digest {}, but the sender announced {digest}",
                 state.digest()
             )
             .into());

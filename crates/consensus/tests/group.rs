@@ -429,7 +429,7 @@ async fn a_node_that_does_not_catch_up_gets_no_vote() {
             );
             asked.remove(9).await.unwrap();
             let refused = asked.promote(9).await.unwrap_err().to_string();
-            assert!(refused.contains("no member"), "{refused}");
+            assert!(refused.contains("not a member"), "{refused}");
         }
         create_key(&groups[0], 2).await.unwrap();
     }

@@ -52,16 +52,16 @@ pub struct AttestationRoots {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidAttestationRoots {
     /// Not PEM.
-    #[error("it is not in PEM: {cause}")]
+    #[error("the file is not valid PEM: {cause}")]
     NotPem {
         /// What the parser said.
         cause: String,
     },
     /// PEM without any certificate.
-    #[error("it holds no certificate")]
+    #[error("the file contains no certificate")]
     Empty,
     /// A certificate cannot be parsed.
-    #[error("certificate {number} in it cannot be a root: {cause}")]
+    #[error("certificate {number} in the file cannot be used as a root: {cause}")]
     NotARoot {
         /// Which, counted from 1.
         number: usize,
@@ -69,7 +69,7 @@ pub enum InvalidAttestationRoots {
         cause: String,
     },
     /// A certificate's key cannot have signed what a document's chain needs.
-    #[error("the key of certificate {number} in it is not on the curve P-384")]
+    #[error("the key of certificate {number} in the file is not on the curve P-384")]
     OtherCurve {
         /// Which, counted from 1.
         number: usize,
@@ -80,19 +80,19 @@ pub enum InvalidAttestationRoots {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AttestationError {
     /// Not an attestation document.
-    #[error("it is not one: {what}")]
+    #[error("it is malformed: {what}")]
     Malformed {
         /// What is wrong with it.
         what: &'static str,
     },
     /// Its certificates lead to no root that is configured.
-    #[error("its certificates do not lead to a root that is trusted here")]
+    #[error("its certificate chain does not lead to a trusted root")]
     Untrusted,
     /// A certificate's time is over.
-    #[error("a certificate in it has expired")]
+    #[error("a certificate in its chain has expired")]
     Expired,
     /// A certificate's time has not begun.
-    #[error("a certificate in it is not valid yet")]
+    #[error("a certificate in its chain is not valid yet")]
     NotYetValid,
     /// The signer did not sign this.
     #[error("its signature does not verify")]
@@ -104,7 +104,7 @@ pub enum AttestationError {
     #[error("it has no public_key")]
     NoPublicKey,
     /// Not a key of the one kind that answers are encrypted to.
-    #[error("its public_key is no RSA key of 2048 to 4096 bits in DER")]
+    #[error("its public_key is not a DER-encoded RSA key of 2048 to 4096 bits")]
     InvalidPublicKey,
 }
 
@@ -160,7 +160,7 @@ impl AttestationRoots {
                 number,
                 cause: match error {
                     webpki::Error::BadDer | webpki::Error::TrailingData(_) => {
-                        "it is damaged".to_owned()
+                        "it is corrupt".to_owned()
                     }
                     other => other.to_string(),
                 },
@@ -186,7 +186,7 @@ impl AttestationRoots {
 
         let certificate = CertificateDer::from(payload.certificate);
         let malformed = |_| AttestationError::Malformed {
-            what: "its certificate is not one of a signer",
+            what: "its signing certificate is invalid",
         };
         let signer = EndEntityCert::try_from(&certificate).map_err(malformed)?;
         let above = payload.bundle.iter().map(|&der| CertificateDer::from(der));

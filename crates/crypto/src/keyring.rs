@@ -97,9 +97,9 @@ impl DomainSecret {
 /// The domain key is not the one the data was sealed under.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the domain key is the wrong one: the data was sealed under {expected}, this is {found}. \
-     Nothing is lost and nothing was changed; move the file away, put the Region's own in its place, \
-     from a backup with `keyrum domain-key restore` or from another node of the Region, and start again"
+    "wrong domain key: the data was sealed under {expected}, but the file contains {found}. Nothing is lost and \
+     nothing was changed. Move the file away, restore the Region's own file from a backup with `keyrum domain-key \
+     restore` or copy it from another node of the Region, and start again"
 )]
 pub struct WrongDomainKey {
     /// The fingerprint stored with the data.
@@ -118,13 +118,15 @@ pub enum UnsealError {
         format: u8,
     },
     /// Sealed under another version of the domain key.
-    #[error("material is sealed under version {version} of the domain key, which is not here")]
+    #[error(
+        "the material is sealed under version {version} of the domain key, which this node does not have"
+    )]
     OtherDomainKey {
         /// The version found.
         version: u32,
     },
     /// Damaged, or of another key, or under another domain key.
-    #[error("sealed material does not open: it is damaged, or belongs to another key or Region")]
+    #[error("cannot unseal the material: it is corrupt, or belongs to another key or Region")]
     Damaged,
 }
 

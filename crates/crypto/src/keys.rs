@@ -43,13 +43,13 @@ pub use import::{InvalidMaterial, import_material};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum UseError {
     /// The operation or algorithm is not one of the key's spec.
-    #[error("the algorithm does not belong to key spec {spec}")]
+    #[error("the algorithm is not valid for key spec {spec}")]
     OtherAlgorithm {
         /// The key's spec.
         spec: KeySpec,
     },
     /// The algorithm does not sign messages of this type.
-    #[error("algorithm {algorithm} does not take messages of type {message_type}")]
+    #[error("algorithm {algorithm} does not accept messages of type {message_type}")]
     OtherMessageType {
         /// The algorithm asked for.
         algorithm: SigningAlgorithm,
@@ -57,7 +57,7 @@ pub enum UseError {
         message_type: MessageType,
     },
     /// A digest or mu has not the length that the algorithm's has.
-    #[error("a message of this type for {algorithm} has {expected} bytes, not {found}")]
+    #[error("a message of this type for {algorithm} must have {expected} bytes, not {found}")]
     DigestLength {
         /// The algorithm asked for.
         algorithm: SigningAlgorithm,
@@ -67,7 +67,7 @@ pub enum UseError {
         found: usize,
     },
     /// The plaintext is empty or too long for the algorithm and key.
-    #[error("a plaintext for this algorithm and key has 1 to {max} bytes, not {found}")]
+    #[error("the plaintext for this algorithm and key must have 1 to {max} bytes, not {found}")]
     PlaintextLength {
         /// The most bytes it takes.
         max: usize,
@@ -87,7 +87,7 @@ pub enum UseError {
 
 /// The material does not make a key of the spec.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the material is no {spec} key")]
+#[error("the material is not a valid {spec} key")]
 pub struct UnusableMaterial {
     /// The spec it was to have.
     pub spec: KeySpec,

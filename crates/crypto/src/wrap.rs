@@ -65,15 +65,15 @@ pub struct RegionPublicKey([u8; REGION_KEY_BYTES]);
 
 /// The text is not a Region's public key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a Region's public key: 32 bytes in base64")]
+#[error("invalid Region public key: expected 32 bytes in base64")]
 pub struct InvalidRegionPublicKey;
 
 /// A Region's key is not the one that the others wrap to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the Region's key is the wrong one: the cluster's record pins {pinned}, this is {found}. \
-     Nothing is lost and nothing was changed; move the file away, put the Region's own in its place, \
-     from a backup with `keyrum domain-key restore` or from another node of the Region, and start again"
+    "wrong Region key: cluster.json pins {pinned}, but the file contains {found}. Nothing is lost and nothing was \
+     changed. Move the file away, restore the Region's own file from a backup with `keyrum domain-key restore` or \
+     copy it from another node of the Region, and start again"
 )]
 pub struct WrongRegionKey {
     /// The public key in the cluster's record.
@@ -84,7 +84,7 @@ pub struct WrongRegionKey {
 
 /// The pinned public key is no point to wrap to, such as zeros.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the pinned public key {0} cannot be wrapped to: the cluster's record is damaged")]
+#[error("cannot wrap material for the pinned public key {0}: the entry in cluster.json is corrupt")]
 pub struct WrapError(pub RegionPublicKey);
 
 /// Why wrapped material does not open.
@@ -98,8 +98,7 @@ pub enum UnwrapError {
     },
     /// Damaged, of another key or material, or from or for another Region.
     #[error(
-        "wrapped material does not open: it is damaged, of another key, or from or for another \
-         Region"
+        "cannot unwrap the material: it is corrupt, belongs to another key, or was wrapped by or for another Region"
     )]
     Damaged,
 }

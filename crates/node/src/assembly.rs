@@ -302,9 +302,11 @@ impl Running {
         let until = (begun + STOP_WAIT).max(Instant::now() + USES_WAIT_MIN);
         match timeout_at(until, self.service.commit_uses()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "the last uses of keys are not recorded"),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot record the last use of keys"),
             Err(_) => {
-                tracing::warn!("the last uses of keys may not be recorded: no majority in time")
+                tracing::warn!(
+                    "the last use of keys may not have been recorded: a quorum did not respond in time"
+                )
             }
         }
         if let Some(audit) = &self.audit {

@@ -6,10 +6,10 @@ use keyrum_types::text;
 const WORDS: [(&str, &str); 13] = [
     (
         "invalid type: map, expected a sequence",
-        "this is one table where a list of them is expected: it begins with two brackets, such as [[account]]",
+        "expected a list of tables but found a single table: use double brackets, such as [[account]]",
     ),
     ("expected a sequence", "expected a list"),
-    ("expected a string", "expected a text in quotes"),
+    ("expected a string", "expected a quoted string"),
     ("expected u16", "expected a number without quotes"),
     ("expected u32", "expected a number without quotes"),
     ("expected u64", "expected a number without quotes"),
@@ -21,19 +21,16 @@ const WORDS: [(&str, &str); 13] = [
         "expected mapping start",
         "fields are expected here, such as {hex: ...}",
     ),
-    ("expected string scalar", "a text is expected here"),
+    ("expected string scalar", "a string is expected here"),
     ("invalid i64", "a whole number is expected here"),
     (
         "cannot deserialize null into string; use Option<String>",
         "a value is missing here",
     ),
-    (
-        "unexpected end of input",
-        "the file ends too early, or there is nothing in it",
-    ),
+    ("unexpected end of input", "the file is empty or truncated"),
     (
         "carriage return must be followed by newline",
-        "lines end in CR alone: save the file with other line ends",
+        "lines end in CR only: save the file with LF or CRLF line endings",
     ),
 ];
 
@@ -77,6 +74,6 @@ mod tests {
         assert_eq!(shown(place), "unknown field `x`");
         let text = "a: 1\nb:\u{a0}2\nc = \u{201c}d\u{201d}\n";
         assert_eq!(in_words("x", text, 1), "x");
-        assert!(in_words("x", text, 2).contains("a blank that is no plain one"));
+        assert!(in_words("x", text, 2).contains("a non-ASCII space"));
     }
 }

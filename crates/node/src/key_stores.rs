@@ -205,11 +205,12 @@ impl KeyStoresPlan {
     pub fn places(&self) -> Result<StorePlaces, String> {
         let authorities = match &self.xks_authority {
             Some(file) => std::fs::read(file).map_err(|error| {
-                format!("cannot read the authority of external key store proxies {}: {error}; name a PEM file with --xks-authority, or as xks_authority in the topology file", file.display())
+                format!("cannot read the CA certificate for external key store proxies {}: {error}; specify a PEM file \
+                     with --xks-authority, or as xks_authority in the topology file", file.display())
             })?,
             None if self.xks_hosts.is_empty() => Vec::new(),
             None => {
-                return Err("--xks-host needs --xks-authority: the PEM file of the authority that the proxy's certificate is by".to_owned());
+                return Err("--xks-host requires --xks-authority, the PEM file of the CA that signed the proxy's certificate".to_owned());
             }
         };
         let authorities: Arc<[u8]> = authorities.into();
@@ -232,12 +233,13 @@ impl KeyStoresPlan {
             .find(|id| !self.hsm_clusters.contains_key(*id))
         {
             return Err(format!(
-                "--hsm-trust-anchor names the cluster {id}, of which nothing else is said: name its token with --hsm-cluster {id}=LABEL"
+                "--hsm-trust-anchor refers to the cluster {id}, which is not configured: specify its token with \
+                 --hsm-cluster {id}=LABEL"
             ));
         }
         if !self.hsm_clusters.is_empty() {
             let library = self.hsm_library.as_ref().ok_or(
-                "--hsm-cluster needs --hsm-library: the PKCS#11 library that knows the cluster's token",
+                "--hsm-cluster requires --hsm-library, the PKCS#11 library that provides the cluster's token",
             )?;
             let program = std::env::current_exe().map_err(|error| error.to_string())?;
             for (id, token) in &self.hsm_clusters {
@@ -273,16 +275,17 @@ fn read_anchor(file: &Path) -> Result<TrustAnchor, String> {
     let name = file.display();
     let wrong = |problem: String| {
         format!(
-            "the trust anchor {name} {problem}; name the cluster's customerCA.crt with --hsm-trust-anchor, or in hsm_trust_anchors of the topology file"
+            "the trust anchor {name} {problem}; specify the cluster's customerCA.crt with --hsm-trust-anchor, or in \
+             hsm_trust_anchors in the topology file"
         )
     };
     let pem = std::fs::read(file).map_err(|error| wrong(format!("cannot be read: {error}")))?;
-    TrustAnchor::read(&pem).ok_or_else(|| wrong("is no certificate in PEM".to_owned()))
+    TrustAnchor::read(&pem).ok_or_else(|| wrong("is not a PEM certificate".to_owned()))
 }
 
 /// What a flag says of a host or a cluster: `NAME=VALUE`.
 pub fn named<T: std::str::FromStr<Err: fmt::Display>>(text: &str) -> Result<(String, T), String> {
-    let (name, value) = text.split_once('=').ok_or("it has the form NAME=VALUE")?;
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     if name.is_empty() {
         return Err("the name before = is missing".to_owned());
     }

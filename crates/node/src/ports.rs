@@ -32,7 +32,7 @@ pub struct Ports {
 
 /// No port is free.
 #[derive(Debug, thiserror::Error)]
-#[error("no free port between {FIRST} and {} on 127.0.0.1: name ports in the topology file", FIRST + BLOCKS * BLOCK_PORTS - 1)]
+#[error("no free port between {FIRST} and {} on 127.0.0.1: set the ports in the topology file", FIRST + BLOCKS * BLOCK_PORTS - 1)]
 pub struct NoFreePort;
 
 impl Ports {

@@ -237,7 +237,8 @@ pub enum Credentials {
 #[derive(Debug, thiserror::Error)]
 pub enum TopologyError {
     /// The file cannot be read.
-    #[error("cannot read the topology file {}: {cause}; name an existing one with --config, such as cluster-config/two-regions.toml", file.display())]
+    #[error("cannot read the topology file {}: {cause}; pass an existing file with --config, such as \
+         cluster-config/two-regions.toml", file.display())]
     Unreadable {
         /// Which file.
         file: PathBuf,
@@ -432,9 +433,8 @@ impl Topology {
         Err((
             place,
             format!(
-                "requests that do not say how they read would read {reads}{why}, which is weaker \
-                 than the weakest reads allowed, {weakest}: choose other reads for them, or allow \
-                 weaker ones"
+                "the default read mode{why} is {reads}, which is weaker than the weakest allowed read mode, {weakest}: \
+                 choose a stronger default, or allow weaker reads"
             ),
         ))
     }
@@ -444,27 +444,27 @@ impl Topology {
         if self.regions.is_empty() {
             return Err((
                 Place::Field("region"),
-                "a cluster has at least one Region".to_owned(),
+                "a cluster must have at least one Region".to_owned(),
             ));
         }
         let factor = self.request_quota_factor;
         if !factor.is_finite() || factor <= 0.0 {
             return Err((
                 Place::Field("request_quota_factor"),
-                "request_quota_factor is greater than 0".to_owned(),
+                "request_quota_factor must be greater than 0".to_owned(),
             ));
         }
         if self.snapshot_entries == 0 {
             return Err((
                 Place::Field("snapshot_entries"),
-                "snapshot_entries is 1 or more".to_owned(),
+                "snapshot_entries must be at least 1".to_owned(),
             ));
         }
         if self.credentials == Credentials::Declared && self.identities.is_none() {
             return Err((
                 Place::Field("credentials"),
-                "without declared identities nobody could call this cluster: name a file of them \
-                 with identities = \"FILE\", or say credentials = \"any\""
+                "no identities are declared, so the cluster would reject every request: set identities = \"FILE\", or \
+                 set credentials = \"any\""
                     .to_owned(),
             ));
         }
@@ -476,7 +476,7 @@ impl Topology {
             };
             return Err((
                 Place::Field(there),
-                "tls_cert and tls_key belong together: name both files, or none".to_owned(),
+                "tls_cert and tls_key must be set together: set both or neither".to_owned(),
             ));
         }
         Timing::new(self.heartbeat, self.election_timeout).map_err(|error| {
@@ -495,7 +495,7 @@ impl Topology {
                 Place::Offset(region.name.span().start),
             );
             if !regions.insert(name) {
-                return Err((offset, format!("the Region {name} is named twice")));
+                return Err((offset, format!("the Region {name} is listed twice")));
             }
             if region.nodes.is_empty() {
                 return Err((offset, format!("the Region {name} has no nodes")));
@@ -504,12 +504,12 @@ impl Topology {
             for node in &region.nodes {
                 let (plan, offset) = (node.get_ref(), Place::Offset(node.span().start));
                 if plan.id == 0 {
-                    return Err((offset, "a node's id is 1 or greater".to_owned()));
+                    return Err((offset, "a node id must be at least 1".to_owned()));
                 }
                 if !ids.insert(plan.id) {
                     return Err((
                         offset,
-                        format!("the node {name}/{} is named twice", plan.id),
+                        format!("the node {name}/{} is listed twice", plan.id),
                     ));
                 }
                 for port in [plan.api, plan.peer, plan.admin] {
@@ -596,7 +596,7 @@ const WAIT_MAX: Duration = Duration::from_secs(300);
 pub fn short_wait(text: &str) -> Result<Duration, String> {
     let wait = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     if wait > WAIT_MAX {
-        return Err(format!("{text} is too long: at most 5m"));
+        return Err(format!("{text} is too long: the maximum is 5m"));
     }
     Ok(wait)
 }

@@ -42,7 +42,7 @@ pub enum CallError {
         reason: String,
     },
     /// The call may have been carried out.
-    #[error("node {node} did not answer: {reason}")]
+    #[error("node {node} did not respond: {reason}")]
     NoAnswer {
         /// Which node.
         node: NodeId,
@@ -161,7 +161,7 @@ impl PeerClient {
         let connection = match tokio::time::timeout_at(deadline, connecting).await {
             Ok(connection) => connection?,
             Err(_) => {
-                let reason = "connecting took too long".to_owned();
+                let reason = "the connection attempt timed out".to_owned();
                 return Err(CallError::Unreachable { node, reason });
             }
         };
@@ -182,14 +182,14 @@ impl PeerClient {
         if connection.dead.load(Ordering::Acquire) || !matches!(sending.await, Ok(Ok(()))) {
             // A full queue that does not move is as good as closed: start afresh next time.
             connection.dead.store(true, Ordering::Release);
-            let reason = "the connection is closed or takes no more".to_owned();
+            let reason = "the connection is closed or its send queue is full".to_owned();
             return Err(CallError::Unreachable { node, reason });
         }
         let answer = match tokio::time::timeout_at(deadline, answered).await {
             Ok(Ok(Ok(bytes))) => bytes,
             Ok(Ok(Err(reason))) => return Err(CallError::Failed { node, reason }),
-            Ok(Err(_)) => return Err(no_answer("the connection broke")),
-            Err(_) => return Err(no_answer("it took too long")),
+            Ok(Err(_)) => return Err(no_answer("the connection was lost")),
+            Err(_) => return Err(no_answer("the request timed out")),
         };
         codec::decode(&answer).map_err(|error| no_answer(&error.to_string()))
     }
@@ -329,8 +329,8 @@ async fn renew(
             Err(error) if !told => {
                 told = true;
                 tracing::warn!(target = %inner.target, %error,
-                    "cannot make a link anew for other certificates; the former one is used on \
-                     for at most {} s", RENEW_LIMIT.as_secs());
+                    "cannot reconnect to a peer with the new certificates; the old connection stays in use for at most \
+                     {} s", RENEW_LIMIT.as_secs());
             }
             Err(_) => {}
         }

@@ -16,16 +16,18 @@ pub const WITH_ORIGIN: u8 = 2;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// There is nothing.
-    #[error("an empty record")]
+    #[error("the record is empty")]
     Empty,
     /// A newer program wrote them.
-    #[error("format version {found}, this program knows {FORMAT}; use a newer keyrum")]
+    #[error(
+        "the record has format version {found}, but this binary supports {FORMAT}; use a newer keyrum"
+    )]
     Format {
         /// The version they begin with.
         found: u8,
     },
     /// They are not what was written.
-    #[error("a damaged record: {0}")]
+    #[error("corrupt record: {0}")]
     Damaged(String),
 }
 
@@ -77,7 +79,7 @@ pub fn decode_as<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Result<T, Cod
         .map_err(|error| CodecError::Damaged(error.to_string()))?;
     if used != body.len() {
         return Err(CodecError::Damaged(format!(
-            "{} bytes too many",
+            "{} unexpected bytes at the end",
             body.len() - used
         )));
     }

@@ -20,9 +20,9 @@ pub struct DomainKeyName {
 /// A peer holds another domain key than this node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{}: the domain key is the wrong one: this is {ours}, but node {peer} of the Region holds \
-     {theirs}. Nothing was changed; move the file away, put the Region's own in its place, from a backup \
-     with `keyrum domain-key restore` or from another node of the Region, and start again", file.display()
+    "{}: wrong domain key: this node has {ours}, but node {peer} of the same Region has {theirs}. Nothing was changed. \
+     Move the file away, restore the Region's own file from a backup with `keyrum domain-key restore` or copy it from \
+     another node of the Region, and start again", file.display()
 )]
 pub struct OtherDomainKey {
     /// This node's file.

@@ -341,7 +341,12 @@ impl Faults {
         let other = Other::Peer(peer.clone());
         // Whoever is cut off could not have come in: its connection hangs, and nothing is told.
         let held = timeout(GREETING_HELD, self.passes(&other)).await;
-        held.map_err(|_| io::Error::new(io::ErrorKind::NetworkUnreachable, "a fault cuts it off"))?;
+        held.map_err(|_| {
+            io::Error::new(
+                io::ErrorKind::NetworkUnreachable,
+                "blocked by an injected network partition",
+            )
+        })?;
         gate.name(other);
         Ok(())
     }

@@ -80,7 +80,12 @@ pub(crate) async fn read_frame<R: AsyncRead + Unpin>(
     let body_length = length
         .checked_sub(HEADER_BYTES - 4)
         .filter(|_| length <= FRAME_BYTES_MAX)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a frame of impossible size"))?;
+        .ok_or_else(|| {
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                "received a frame with an invalid size",
+            )
+        })?;
     let number = u64::from_be_bytes(header[4..12].try_into().expect("8 bytes"));
     let mut body = vec![0; body_length];
     reader.read_exact(&mut body).await?;

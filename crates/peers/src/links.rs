@@ -187,7 +187,9 @@ impl Links {
             let answer = receive_greeting(&mut stream).await?;
             let answers = self.check(&answer)?;
             if answers != *target {
-                return Err(refused(format!("node {answers} answers for node {target}")));
+                return Err(refused(format!(
+                    "expected node {target} at this address, but node {answers} responded"
+                )));
             }
             self.compare(&answer)?;
             Ok(stream)
@@ -216,7 +218,8 @@ impl Links {
                     let stream = set.acceptor.accept(stream).await?;
                     let chain = stream.get_ref().1.peer_certificates();
                     let presented = chain.and_then(|chain| chain.first()).cloned();
-                    let presented = presented.ok_or_else(|| refused("no certificate".into()))?;
+                    let presented = presented
+                        .ok_or_else(|| refused("the peer presented no certificate".into()))?;
                     let stream = MadeWith::new(stream, set);
                     (Box::new(stream) as BoxStream, Some(presented))
                 }
@@ -230,7 +233,9 @@ impl Links {
                         .is_ok_and(|name| cert.verify_is_valid_for_subject_name(&name).is_ok())
                 });
                 if !valid {
-                    return Err(refused(format!("the certificate is not that of {name}")));
+                    return Err(refused(format!(
+                        "the peer's certificate is not valid for {name}"
+                    )));
                 }
             }
             if let Some((faults, gate)) = &gate {
@@ -252,11 +257,15 @@ impl Links {
         let courier = greeting.purpose == Purpose::Courier;
         if *greeting.cluster_id != *self.cluster_id || foreign != courier {
             return Err(refused(format!(
-                "the peer is of cluster {}, Region {}, and comes for {:?}; this node of cluster \
-                 {}, Region {}",
+                "the peer belongs to cluster {}, Region {}, and requested {} connection, but this node belongs to \
+                 cluster {}, Region {}",
                 greeting.cluster_id,
                 greeting.region,
-                greeting.purpose,
+                if courier {
+                    "a cross-Region"
+                } else {
+                    "a same-Region"
+                },
                 self.cluster_id,
                 self.region
             )));
@@ -297,7 +306,9 @@ async fn receive_greeting(stream: &mut BoxStream) -> io::Result<Greeting> {
     stream.read_exact(&mut length).await?;
     let length = u32::from_be_bytes(length) as usize;
     if length > GREETING_BYTES_MAX {
-        return Err(refused(format!("a greeting of {length} bytes")));
+        return Err(refused(format!(
+            "the handshake message has an invalid length of {length} bytes"
+        )));
     }
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await?;
@@ -305,7 +316,7 @@ async fn receive_greeting(stream: &mut BoxStream) -> io::Result<Greeting> {
 }
 
 fn too_slow(step: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, format!("{step} took too long"))
+    io::Error::new(io::ErrorKind::TimedOut, format!("{step} timed out"))
 }
 
 fn refused(reason: String) -> io::Error {
@@ -384,7 +395,7 @@ mod tests {
             let (_, accepted) = greet_for(&foreign, &server, name(2), purpose).await;
             let refusal = accepted.unwrap_err().to_string();
             assert!(
-                refusal.contains("Region eu-west-1, and comes for"),
+                refusal.contains("Region eu-west-1, and requested"),
                 "{refusal}"
             );
         }
@@ -396,7 +407,7 @@ mod tests {
             impostor.region = claimed.parse().unwrap();
             let (_, accepted) = greet_for(&impostor, &server, name(2), purpose).await;
             let refusal = accepted.unwrap_err().to_string();
-            assert!(refusal.contains("not that of node-1"), "{refusal}");
+            assert!(refusal.contains("not valid for node-1"), "{refusal}");
         }
         let insider = links(folder.path(), "c", 1);
         let (_, accepted) = greet_for(&insider, &server, name(2), Purpose::Courier).await;
@@ -436,7 +447,7 @@ mod tests {
             accepted
                 .unwrap_err()
                 .to_string()
-                .contains("not that of node-1")
+                .contains("not valid for node-1")
         );
 
         certs::ensure_operator(home.path(), "c").unwrap();
@@ -448,7 +459,7 @@ mod tests {
         let operator = links(home.path(), "c", 1);
         let (_, accepted) = greet(&operator, &server, 2).await;
         let refusal = accepted.unwrap_err().to_string();
-        assert!(refusal.contains("not that of node-1"), "{refusal}");
+        assert!(refusal.contains("not valid for node-1"), "{refusal}");
 
         let plain = Links::simulated("c", &region(), 1);
         let (connected, accepted) = greet(&plain, &server, 2).await;

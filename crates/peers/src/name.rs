@@ -22,7 +22,7 @@ impl fmt::Display for NodeName {
 
 /// The text does not name a node.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("a node is named REGION/ID, such as us-east-1/2")]
+#[error("expected a node name of the form REGION/ID, such as us-east-1/2")]
 pub struct InvalidNodeName;
 
 impl FromStr for NodeName {

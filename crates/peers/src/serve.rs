@@ -51,7 +51,9 @@ pub async fn serve<H: Handler>(
         let ask = seal_frame(frame_header(NO_CALL, LEAVE));
         let _ = frames.clone().send(ask).await;
         tokio::time::sleep(LEAVE_LIMIT).await;
-        tracing::warn!("a peer did not leave a link that was made with former certificates");
+        tracing::warn!(
+            "closing a connection that uses the old certificates, because the peer did not close it in time"
+        );
     };
     tokio::select! {
         biased;

@@ -143,7 +143,7 @@ impl TlsCredentials {
         let problem = set.check(&files.name, clock.now()).err();
         if let Some(problem) = &problem {
             tracing::warn!(certificate = %files.cert.display(),
-                "no peer will believe this node's certificate: {problem}; {ADVICE}");
+                "peers will reject this node's certificate: {problem}; {ADVICE}");
         }
         Ok(Self {
             files,
@@ -213,8 +213,7 @@ impl TlsCredentials {
             Err(problem) => {
                 if look.problem.as_ref() != Some(&problem) {
                     tracing::warn!(certificate = %self.files.cert.display(),
-                        "the new certificate cannot be used, the former one stays in use: \
-                         {problem}; {ADVICE}");
+                        "the new certificate cannot be used, so the previous one stays in use: {problem}; {ADVICE}");
                 }
                 look.problem = Some(problem);
             }
@@ -243,7 +242,7 @@ impl TlsCredentials {
 }
 
 /// What helps where TLS credentials cannot be used.
-const ADVICE: &str = "`keyrum cluster certs rotate` makes a new one, no restart is needed";
+const ADVICE: &str = "run `keyrum cluster certs rotate` to issue a new one (no restart is needed)";
 
 /// Looks at the files for as long as the node runs.
 pub async fn watch(
@@ -394,7 +393,7 @@ impl Set {
         let checked = check_server(cert, others, by, name, now)
             .and_then(|()| check_client(cert, others, by, now));
         checked.map_err(|reason| {
-            format!("the authorities here do not vouch for it as that of {name} ({reason})")
+            format!("it is not a valid certificate for {name} from a CA that this node trusts ({reason})")
         })
     }
 }
@@ -554,7 +553,7 @@ mod tests {
         for (what, part) in [
             ("garbage", "no certificate"),
             ("another node's", "cannot be used together"),
-            ("ended", "do not vouch"),
+            ("ended", "from a CA that this node trusts"),
         ] {
             match what {
                 "garbage" => fs::write(&cert, "garbage").unwrap(),

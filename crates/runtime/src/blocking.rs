@@ -129,7 +129,7 @@ impl Blocking {
             work();
         });
         if let Err(error) = started {
-            tracing::debug!(%error, "nothing is done ahead");
+            tracing::debug!(%error, "cannot start the thread for background precomputation");
         }
     }
 }

@@ -59,7 +59,9 @@ impl Network for Tcp {
                     Err(error) => failure = Some(error),
                 }
             }
-            Err(failure.unwrap_or_else(|| io::Error::other("the name has no address")))
+            Err(failure.unwrap_or_else(|| {
+                io::Error::other("the host name does not resolve to an address")
+            }))
         })
     }
 

@@ -8,6 +8,6 @@ pub(crate) fn step_back(nice: i32) {
     if rustix::process::getpriority_process(None).is_ok_and(|now| now < nice)
         && let Err(error) = rustix::process::setpriority_process(None, nice)
     {
-        tracing::debug!(%error, "a thread keeps its priority");
+        tracing::debug!(%error, "cannot lower the priority of a background thread");
     }
 }

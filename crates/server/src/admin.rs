@@ -177,7 +177,12 @@ impl Admin {
 
     fn machine(&self) -> Result<&Machine, Refused> {
         let machine = self.machine.as_ref();
-        machine.ok_or_else(|| Refused(404, "this cluster has one machine".to_owned()))
+        machine.ok_or_else(|| {
+            Refused(
+                404,
+                "this route is available only in a multi-host cluster".to_owned(),
+            )
+        })
     }
 
     async fn act(&self, request: &Incoming) -> Result<Value, Refused> {
@@ -204,7 +209,10 @@ impl Admin {
                     let page = calls.page(asked, request.at);
                     page.map_err(|error| Refused(400, error))
                 }
-                None => Err(Refused(404, "no calls are kept here".to_owned())),
+                None => Err(Refused(
+                    404,
+                    "this node does not record recent requests".to_owned(),
+                )),
             },
             (&Method::POST, "/keys") => {
                 let asked = KeysAsked::of(&read(body)?).map_err(|why| Refused(400, why))?;
@@ -290,7 +298,8 @@ impl Handler for Admin {
             } else {
                 Err(Refused(
                     401,
-                    "the header Authorization must be Bearer and the node's token".to_owned(),
+                    "the Authorization header must be Bearer followed by the node's token"
+                        .to_owned(),
                 ))
             };
             let (status, value) = match answered {
@@ -321,7 +330,8 @@ fn done<E: std::fmt::Display>(result: Result<(), E>) -> Result<Value, Refused> {
 }
 
 fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Refused> {
-    serde_json::from_slice(body).map_err(|error| Refused(400, format!("the body: {error}")))
+    serde_json::from_slice(body)
+        .map_err(|error| Refused(400, format!("invalid request body: {error}")))
 }
 
 #[cfg(test)]

@@ -44,7 +44,8 @@ fn named(parts: &Parts) -> Option<String> {
 fn told(name: &str) -> String {
     let own = SERVICES.join(" and ");
     format!(
-        "Keyrum answers here: it has {own}, not {name}. Give clients of {name} another endpoint."
+        "This endpoint is Keyrum, which provides {own} but not {name}. Configure a different endpoint for {name} \
+         clients."
     )
 }
 

@@ -505,7 +505,8 @@ pub(crate) fn no_hooks() -> ApiError {
         status: 404,
         ..ApiError::client(
             "UnknownOperationException",
-            "This path is not served here. A node's own port has only /_keyrum/health and /_keyrum/live; the control API is at the cluster's endpoint, and /_localstack/ at that of `keyrum dev`.",
+            "This path is not served on this port. A node's own port serves only /_keyrum/health and /_keyrum/live. \
+             The control API is at the cluster's endpoint, and /_localstack/ is at the endpoint of `keyrum dev`.",
         )
     }
 }
@@ -544,8 +545,8 @@ fn consistency(headers: &HeaderMap, settings: &EndpointSettings) -> Result<ReadM
             .filter(|mode| *mode <= settings.weakest);
         let allowed: Vec<_> = allowed.map(ReadMode::name).collect();
         return Err(ApiError::validation(format!(
-            "The header x-keyrum-consistency must be {} here: whoever runs this endpoint allows \
-             nothing weaker (weakest_reads).",
+            "The header x-keyrum-consistency must be {} on this endpoint, because its weakest_reads setting does not \
+             allow weaker read modes.",
             allowed.join(" or ")
         )));
     }

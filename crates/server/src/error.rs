@@ -66,7 +66,7 @@ impl ApiError {
     pub fn not_yet(operation: &str) -> Self {
         Self::client(
             "UnsupportedOperationException",
-            format!("Keyrum does not have the operation {operation} yet."),
+            format!("Keyrum does not support the operation {operation} yet."),
         )
     }
 

@@ -32,7 +32,7 @@ pub(crate) fn caller(claim: Option<&Claim<'_>>, default: AccountId, region: &Reg
 pub(crate) fn speaks_for_itself(headers: &HeaderMap) -> Result<(), ApiError> {
     if headers.contains_key(VIA) {
         return Err(ApiError::validation(
-            "The header x-keyrum-via-service is for callers without declared credentials.",
+            "The header x-keyrum-via-service cannot be used with the credentials of a declared identity.",
         ));
     }
     Ok(())
@@ -52,7 +52,7 @@ pub(crate) fn conditions(
     let plain = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || *byte == b'-';
     let name = via.to_str().ok();
     let name = name.filter(|name| !name.is_empty() && name.bytes().all(|byte| plain(&byte)));
-    let wrong = "The header x-keyrum-via-service must be a service's name such as s3.";
+    let wrong = "The header x-keyrum-via-service must be a service name such as s3.";
     let name = name.ok_or_else(|| ApiError::validation(wrong))?;
     let value = format!("{name}.{region}.amazonaws.com");
     Ok(BTreeMap::from([(VIA_SERVICE.to_owned(), vec![value])]))

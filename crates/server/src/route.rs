@@ -76,11 +76,11 @@ impl Route {
             // POST unless told otherwise.
             ("/", &Method::GET | &Method::POST) if asks_action(parts) => return Ok(Self::Sts),
             ("/", &Method::POST) => {}
-            ("/", _) => return Err(wrong(405, "Operations are asked for with POST.")),
+            ("/", _) => return Err(wrong(405, "Operations must be sent with POST.")),
             _ => {
                 return Err(wrong(
                     404,
-                    "There is nothing at this path. Operations are asked for with POST /.",
+                    "This path does not exist. Send operations with POST /.",
                 ));
             }
         }

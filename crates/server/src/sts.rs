@@ -164,8 +164,8 @@ fn assume_role(form: &Form) -> Result<AssumeRoleInput, ApiError> {
     for (member, what) in [
         (
             "PolicyArns.",
-            "PolicyArns is not supported, since there are no managed policies here: send the \
-             policy itself in Policy.",
+            "PolicyArns is not supported, because Keyrum has no managed policies. Send the policy document in Policy \
+             instead.",
         ),
         ("TransitiveTagKeys.", "TransitiveTagKeys is not supported."),
         ("ProvidedContexts.", "ProvidedContexts is not supported."),
@@ -218,7 +218,7 @@ fn tags(form: &Form) -> Result<Vec<(String, String)>, ApiError> {
             Some((number, "Key")) => tags.entry(number).or_default().0 = Some(value.clone()),
             Some((number, "Value")) => tags.entry(number).or_default().1.clone_from(value),
             _ => {
-                let text = format!("{name} is no member of Tags.");
+                let text = format!("{name} is not a valid member of Tags.");
                 return Err(ApiError::client("MalformedInput", text));
             }
         }

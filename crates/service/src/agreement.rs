@@ -41,11 +41,11 @@ impl From<String> for Trouble {
 /// One of two Regions does not know what the other one heard from it, or told it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the data of {older} is older than what {newer} knows of it, as after all of its nodes were put back from an older \
-     copy. Nothing that one tells the other arrives, such as replica keys and identities, and replicating keys between \
-     them is refused; each goes on by itself. To mend it, stop the cluster, and either put the newest data of {older} \
-     back, or start all Regions from one copy (`keyrum cluster copy`). If that data is gone for good, `keyrum cluster \
-     reunite {older}` has them go on with what there is"
+    "the Regions have diverged: the data of {older} is older than {newer} expects, for example because all nodes of \
+     {older} were restored from a backup. Each Region stays available, but replica keys, identities and other updates \
+     no longer pass between them, and requests to replicate keys between them fail. To fix this, stop the cluster and \
+     either restore the newest data of {older} or start all Regions from the same copy (`keyrum cluster copy`). If \
+     that data is permanently lost, run `keyrum cluster reunite {older}` to continue with the remaining data"
 )]
 pub(crate) struct Broken {
     older: Region,

@@ -125,7 +125,7 @@ impl Service {
                         Ok(0) => Some(RETRY_MS),
                         Ok(_) => continue,
                         Err(error) => {
-                            tracing::debug!(%error, "what is due could not be proposed");
+                            tracing::debug!(%error, "cannot propose the scheduled deletions, expirations or rotations that are due");
                             Some(RETRY_MS)
                         }
                     },

@@ -196,7 +196,7 @@ impl Service {
                     }
                     Ok(false) => self.inner.couriers.clear(&route.to),
                     Err(error) => {
-                        tracing::debug!(to = %route.to, %error, "a delivery failed");
+                        tracing::debug!(to = %route.to, %error, "cannot deliver messages to another Region");
                         (route.agrees, route.taken) = (false, None);
                         self.inner.couriers.failed(&route.to, error);
                         // New messages do not end the pause: they wait for the same Region.
@@ -323,7 +323,7 @@ impl Service {
         delivery: &Delivery,
     ) -> Result<Receipt, String> {
         let group = &self.inner.group;
-        let mut failure = "it has no nodes".to_owned();
+        let mut failure = "the Region has no nodes".to_owned();
         let mut nodes = group.nodes_of(&route.to);
         nodes.sort_by_key(|node| Some(*node) != route.first);
         for node in nodes {

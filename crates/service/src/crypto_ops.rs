@@ -610,7 +610,7 @@ impl Service {
 
     fn prepare(&self, key: &Key, material: &NewMaterial) -> Result<Ready, ServiceError> {
         let failed = |error: &dyn std::fmt::Display| {
-            tracing::error!(key = %key.id, material = %material.id, %error, "unusable material");
+            tracing::error!(key = %key.id, material = %material.id, %error, "cannot use a key's material");
             ServiceError::Internal
         };
         let keyring = &self.inner.keyring;
@@ -659,7 +659,7 @@ pub(crate) fn use_error(error: UseError) -> ServiceError {
         | UseError::OtherMessageType { .. }
         | UseError::DigestLength { .. }
         | UseError::Library(_) => {
-            tracing::error!(%error, "a key did not do what it must");
+            tracing::error!(%error, "a cryptographic operation failed unexpectedly");
             ServiceError::Internal
         }
     }

@@ -51,7 +51,7 @@ pub(crate) fn take(
         [text] if origin == Origin::AwsKms => Some(secret(text, spec, partition)?),
         [_] => {
             return Err(refused(format!(
-                "The tag {MATERIAL} is for keys of origin AWS_KMS, not {origin}."
+                "The tag {MATERIAL} is valid only for keys with origin AWS_KMS, not {origin}."
             )));
         }
         _ => return Err(keyrum_state::Refusal::DuplicateTags.into()),
@@ -62,7 +62,7 @@ pub(crate) fn take(
 fn key_id(text: &str, multi_region: bool) -> Result<KeyId, ServiceError> {
     let id: KeyId = text.trim().parse().map_err(|_| {
         refused(format!(
-            "The tag {ID} must be a UUID in lower case, or mrk- and 32 hexadecimal digits."
+            "The tag {ID} must be a lower-case UUID, or mrk- followed by 32 hexadecimal digits."
         ))
     })?;
     match (id.is_multi_region(), multi_region) {
@@ -78,10 +78,14 @@ fn key_id(text: &str, multi_region: bool) -> Result<KeyId, ServiceError> {
 
 fn secret(text: &str, spec: KeySpec, partition: &str) -> Result<MaterialSecret, ServiceError> {
     let bytes = STANDARD.decode(text.trim()).map(Zeroizing::new);
-    let bytes = bytes.map_err(|_| refused(format!("The tag {MATERIAL} is not base64.")))?;
+    let bytes = bytes.map_err(|_| {
+        refused(format!(
+            "The value of the tag {MATERIAL} is not valid base64."
+        ))
+    })?;
     given_material(spec, partition, &bytes).map_err(|_| {
         refused(format!(
-            "The tag {MATERIAL} is no material of a {spec} key."
+            "The value of the tag {MATERIAL} is not valid key material for key spec {spec}."
         ))
     })
 }
@@ -122,15 +126,15 @@ mod tests {
 
         let short = STANDARD.encode([7; 31]);
         for (tag, multi_region, spec, says) in [
-            ((ID, "my-key"), false, aes, "a UUID in lower case"),
+            ((ID, "my-key"), false, aes, "a lower-case UUID"),
             ((ID, FAMILY), false, aes, "MultiRegion must be true"),
             ((ID, UUID), true, aes, "must begin with mrk-"),
-            ((MATERIAL, "?"), false, aes, "not base64"),
+            ((MATERIAL, "?"), false, aes, "not valid base64"),
             (
                 (MATERIAL, &short),
                 false,
                 aes,
-                "no material of a SYMMETRIC_DEFAULT key",
+                "not valid key material for key spec SYMMETRIC_DEFAULT",
             ),
             (
                 (MATERIAL, &material),

@@ -47,7 +47,7 @@ pub enum DomainKeyError {
     #[error(transparent)]
     Service(ServiceError),
     /// The new version could not be kept.
-    #[error("the new version could not be kept: {0}")]
+    #[error("cannot store the new domain key version: {0}")]
     Keys(DomainKeysError),
 }
 
@@ -198,7 +198,10 @@ impl Service {
             let reason = looked.err().unwrap_or_default();
             // Once, however long it lasts.
             if !reason.is_empty() && reason != said {
-                tracing::warn!(reason, "the domain key is not as the log wants it yet");
+                tracing::warn!(
+                    reason,
+                    "a domain key change in the log has not been completed on this node yet"
+                );
             }
             said = reason;
             sleep(LOOK_PAUSE).await;
@@ -321,7 +324,7 @@ impl Service {
     ) -> Result<std::sync::Arc<DomainSecret>, String> {
         let (inner, region) = (&self.inner, self.region());
         let own = inner.couriers.own();
-        let own = own.ok_or_else(|| "this node has no key of the Region".to_owned())?;
+        let own = own.ok_or_else(|| "this node has no Region key".to_owned())?;
         let mut unwrapping = own.unwrapping(Crossing {
             from: region,
             to: region,
@@ -333,8 +336,7 @@ impl Service {
         let found = opened.find(|secret| secret.fingerprint() == named);
         found.map(Into::into).ok_or_else(|| {
             format!(
-                "no node that answers has version {version} of the domain key, {named}; it is asked \
-                 for again"
+                "no reachable node has version {version} of the domain key (fingerprint {named}); retrying"
             )
         })
     }
@@ -412,8 +414,13 @@ impl Service {
                 return match unopened.pop_first() {
                     None => Ok(true),
                     Some((place, problem)) => Err(format!(
-                        "{place:?} cannot be sealed under version {version}: {problem}; it stays as \
-                         it is"
+                        "{} cannot be resealed under version {version} and is left unchanged: {problem}",
+                        match place {
+                            Place::Key(key) => format!("key {}", key.id),
+                            Place::Sent(to, number) => format!("message {number} to {to}"),
+                            Place::Identity(name) => name.to_string(),
+                            Place::KeyStore(store) => format!("custom key store {}", store.id),
+                        }
                     )),
                 };
             }
@@ -453,7 +460,7 @@ impl Service {
         if let Some(named) = named
             && let Err(reason) = self.hold_version(seals, named).await
         {
-            tracing::warn!(%reason, "a command cannot be sealed as the log wants it");
+            tracing::warn!(%reason, "cannot seal a command under the active domain key version");
             return false;
         }
         if !inner.keyring.seal_under(seals) {

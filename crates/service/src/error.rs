@@ -20,14 +20,14 @@ pub enum ServiceError {
 
     /// This node lacks the version of the domain key that a key's material is sealed under.
     /// DependencyTimeoutException.
-    #[error("version {version} of the domain key is not here")]
+    #[error("this node does not have version {version} of the domain key")]
     DomainKeyMissing {
         /// Which version.
         version: u32,
     },
 
     /// The account has made as many calls in this second as it may. ThrottlingException.
-    #[error("the account makes too many calls in a second")]
+    #[error("the account has exceeded its request rate quota")]
     Throttled,
     /// A tag that chooses a key's id or material, and cannot be meant. ValidationException.
     #[error("{why}")]
@@ -36,7 +36,7 @@ pub enum ServiceError {
         why: String,
     },
     /// The id that a caller chose is a key's. AlreadyExistsException.
-    #[error("key {arn} exists already")]
+    #[error("key {arn} already exists")]
     CustomIdTaken {
         /// That key's ARN.
         arn: String,
@@ -44,19 +44,19 @@ pub enum ServiceError {
 
     // How the request names a key.
     /// Neither a key id, an ARN nor an alias. NotFoundException.
-    #[error("{text:?} has no form of a key identifier")]
+    #[error("{text:?} is not a valid key identifier")]
     InvalidKeyId {
         /// As the caller wrote it.
         text: String,
     },
     /// A key ARN whose last part is no key id. NotFoundException, with another text.
-    #[error("the ARN's key id {text:?} has no form of a key id")]
+    #[error("the key id {text:?} in the ARN is not valid")]
     InvalidKeyIdInArn {
         /// The id as the caller wrote it.
         text: String,
     },
     /// An ARN of another Region than the one that answers. NotFoundException.
-    #[error("the ARN is of Region {region:?}")]
+    #[error("the ARN belongs to Region {region:?}")]
     OtherRegion {
         /// The Region as the caller wrote it.
         region: String,
@@ -86,7 +86,7 @@ pub enum ServiceError {
         text: String,
     },
     /// An ARN whose account is no number. AccessDeniedException, as for a key of another account.
-    #[error("the ARN's account is none")]
+    #[error("the ARN's account id is not valid")]
     NoSuchAccount,
     /// An ARN of another account on an operation for one's own account only.
     #[error("this operation cannot be called cross account")]
@@ -94,7 +94,7 @@ pub enum ServiceError {
 
     // Names of aliases.
     /// An alias name without `alias/`. ValidationException.
-    #[error("an alias starts with alias/")]
+    #[error("an alias must start with alias/")]
     AliasPrefix,
     /// An alias name with characters it may not have, or nothing after `alias/`.
     /// ValidationException.
@@ -106,7 +106,7 @@ pub enum ServiceError {
 
     // Parameters. All are ValidationException unless they say otherwise.
     /// Both the key spec and its deprecated name.
-    #[error("the key spec is given twice, once by its deprecated name")]
+    #[error("the key spec is given twice, once under its deprecated name")]
     SpecGivenTwice,
     /// No usage for a key whose spec has none by default.
     #[error("a usage must be given for every key but symmetric encryption keys")]
@@ -136,10 +136,10 @@ pub enum ServiceError {
         spec: KeySpec,
     },
     /// Origin, custom key store and external key id do not fit together.
-    #[error("the origin does not fit the custom key store or external key given")]
+    #[error("the origin is not compatible with the given custom key store or external key")]
     OriginNotForStore,
     /// The waiting period is outside 7 to 30 days.
-    #[error("a waiting period has 7 to 30 days")]
+    #[error("the waiting period must be 7 to 30 days")]
     WaitingDaysOutOfRange,
     /// Neither or both of a data key's spec and length.
     #[error("either a number of bytes or a key spec must be given")]
@@ -157,26 +157,26 @@ pub enum ServiceError {
     #[error("a ciphertext is required")]
     CiphertextRequired,
     /// The ciphertext is to be ignored, but the request is no dry run.
-    #[error("a ciphertext can be ignored in a dry run only")]
+    #[error("the ciphertext can be ignored only in a dry run")]
     IgnoreCiphertextWithoutDryRun,
     /// The encryption context has an empty name or value, or is too long.
-    #[error("the encryption context has an empty part or too many bytes")]
+    #[error("the encryption context has an empty key or value, or is too large")]
     InvalidContext,
     /// A choice of material for a key that has one only.
-    #[error("which material to include can be said for symmetric keys only")]
+    #[error("IncludeKeyMaterial is valid only for symmetric keys")]
     IncludeMaterialOfAsymmetric,
     /// A marker that this operation did not give for the same filter. InvalidMarkerException.
-    #[error("the marker is not one of this operation's")]
+    #[error("the marker is not valid for this operation")]
     InvalidMarker,
     /// A marker that ListResourceTags never gave; it repeats it.
-    #[error("{marker:?} is not one of this operation's markers")]
+    #[error("the marker {marker:?} is not valid for this operation")]
     InvalidTagMarker {
         /// As the caller sent it.
         marker: String,
     },
 
     /// A character that tags cannot have. TagException.
-    #[error("a tag has a character that tags cannot have")]
+    #[error("a tag contains an invalid character")]
     TagCharacters,
 
     // Policies.
@@ -187,12 +187,12 @@ pub enum ServiceError {
     #[error("the AWS_RAM policy can only be managed by the RAM service")]
     RamPolicy,
     /// A policy name other than `default`. ValidationException.
-    #[error("a key's policy is named default")]
+    #[error("the name of a key policy must be default")]
     PolicyName,
 
     // Use of keys.
     /// The key is not for this operation. InvalidKeyUsageException.
-    #[error("key {arn} is for {usage}, not for {operation}")]
+    #[error("key {arn} has usage {usage}, which is not valid for {operation}")]
     UsageNotForOperation {
         /// Which key.
         arn: String,
@@ -216,7 +216,9 @@ pub enum ServiceError {
     #[error("a data key pair cannot be generated with an asymmetric key")]
     DataKeyPairFromAsymmetric,
     /// The plaintext does not fit the key's modulus or the algorithm's bound. ValidationException.
-    #[error("with algorithm {algorithm} and spec {spec} a plaintext has at most {bytes_max} bytes")]
+    #[error(
+        "with algorithm {algorithm} and spec {spec}, the plaintext must have at most {bytes_max} bytes"
+    )]
     PlaintextTooLong {
         /// What was asked.
         algorithm: EncryptionAlgorithm,
@@ -242,13 +244,13 @@ pub enum ServiceError {
         algorithm: SigningAlgorithm,
     },
     /// The digest is not as long as the algorithm's. ValidationException.
-    #[error("the digest has not the length of algorithm {algorithm}")]
+    #[error("the digest has the wrong length for algorithm {algorithm}")]
     DigestLength {
         /// What was asked.
         algorithm: SigningAlgorithm,
     },
     /// An external mu that is not 64 bytes long. ValidationException.
-    #[error("the external mu has not the length of algorithm {algorithm}")]
+    #[error("the external mu has the wrong length for algorithm {algorithm}")]
     MuLength {
         /// What was asked.
         algorithm: SigningAlgorithm,
@@ -261,16 +263,16 @@ pub enum ServiceError {
     InvalidMac,
     /// No public key that the key can agree with: another form or curve, or not on the curve.
     /// ValidationException, no message.
-    #[error("the public key is not one to agree with")]
+    #[error("the public key is not valid for key agreement with this key")]
     InvalidPeerKey,
     /// An encryption context with an asymmetric key. ValidationException.
-    #[error("an encryption context is for symmetric keys only")]
+    #[error("an encryption context is valid only for symmetric keys")]
     ContextWithAsymmetric,
     /// Damaged, made elsewhere, or with another context. InvalidCiphertextException, no message.
     #[error("the ciphertext is invalid")]
     InvalidCiphertext,
     /// An encapsulated secret that no key of this spec can have made. InvalidCiphertextException.
-    #[error("with spec {spec} an encapsulated secret has {expected} bytes, not {bytes}")]
+    #[error("with spec {spec}, an encapsulated secret must have {expected} bytes, not {bytes}")]
     EncapsulationLength {
         /// The key's spec.
         spec: KeySpec,
@@ -280,11 +282,11 @@ pub enum ServiceError {
         bytes: usize,
     },
     /// The key named is not the one that made the ciphertext. IncorrectKeyException.
-    #[error("the key named cannot decrypt this ciphertext")]
+    #[error("the specified key cannot decrypt this ciphertext")]
     IncorrectKey,
     /// A recipient without a document or an algorithm. ValidationException, in the grammar of model
     /// constraints.
-    #[error("a recipient has a key encryption algorithm and an attestation document")]
+    #[error("a recipient requires a key encryption algorithm and an attestation document")]
     RecipientIncomplete {
         /// Whether it has a document.
         document_given: bool,
@@ -296,7 +298,7 @@ pub enum ServiceError {
     #[error("the attestation document was not accepted: {0}")]
     Attestation(#[from] AttestationError),
     /// Nothing that an id of a grant can be. InvalidGrantIdException.
-    #[error("a grant's id has 64 lower-case hex digits")]
+    #[error("a grant id must have 64 lower-case hex digits")]
     InvalidGrantId,
     /// Parameters of an operation on grants that do not go together, or a constraint that is too long.
     /// ValidationException.
@@ -318,7 +320,7 @@ pub enum ServiceError {
         arn: String,
     },
     /// A principal's unique id that nobody has. InvalidArnException.
-    #[error("{member} names no principal")]
+    #[error("{member} does not refer to a valid principal")]
     PrincipalIdUnknown {
         /// The API's name of the member it stands in.
         member: &'static str,
@@ -330,7 +332,7 @@ pub enum ServiceError {
         id: String,
     },
     /// A key id where only a key ARN is taken. NotFoundException.
-    #[error("{text:?} is not a key's ARN")]
+    #[error("{text:?} is not a key ARN")]
     KeyArnRequired {
         /// As the caller wrote it.
         text: String,
@@ -345,10 +347,10 @@ pub enum ServiceError {
 
     // Imported material.
     /// No date at which the material expires, though it shall. ValidationException.
-    #[error("a date must be given for material that expires")]
+    #[error("an expiration date is required for material that expires")]
     ValidToRequired,
     /// A date, though the material shall not expire. ValidationException.
-    #[error("no date can be given for material that does not expire")]
+    #[error("an expiration date is not allowed for material that does not expire")]
     ValidToForbidden,
     /// Material of this spec is not wrapped that way. ValidationException.
     #[error("{algorithm} with a key of spec {wrapping} cannot wrap material of spec {spec}")]
@@ -361,7 +363,7 @@ pub enum ServiceError {
         spec: KeySpec,
     },
     /// Damaged, or another key's. InvalidImportTokenException, no message.
-    #[error("the import token is not one of this key's")]
+    #[error("the import token does not belong to this key")]
     InvalidImportToken,
     /// Older than a day. ExpiredImportTokenException, no message.
     #[error("the import token has expired")]
@@ -369,7 +371,7 @@ pub enum ServiceError {
 
     // Families of multi-Region keys.
     /// A replica in a Region of another partition. ValidationException.
-    #[error("the replica's Region is in another partition than the primary's")]
+    #[error("the replica Region is not in the same partition as the primary Region")]
     OtherPartition,
     /// A Region that this cluster does not have. ValidationException.
     #[error("the cluster has no Region {region:?}")]
@@ -378,14 +380,14 @@ pub enum ServiceError {
         region: String,
     },
     /// The other Region did not answer, so nothing was begun. DependencyTimeoutException.
-    #[error("Region {region} does not answer; nothing was changed")]
+    #[error("Region {region} is not responding; nothing was changed")]
     RegionUnreachable {
         /// Which.
         region: Region,
     },
     /// One of the two was put back from an older copy by itself, so nothing that one tells the other arrives.
     /// KMSInternalException.
-    #[error("this Region and {region} do not fit together any more; nothing was changed")]
+    #[error("this Region and {region} have diverged; nothing was changed")]
     RegionsDisagree {
         /// The other one.
         region: Region,
@@ -410,7 +412,7 @@ pub enum ServiceError {
         why: &'static str,
     },
     /// A proxy did not answer as it must when a custom key store was made or changed.
-    #[error("the external key store proxy did not do what was asked: {text}")]
+    #[error("the external key store proxy request failed: {text}")]
     ProxyFailed {
         /// Which error it is.
         trouble: StoreTrouble,
@@ -426,31 +428,31 @@ pub enum ServiceError {
         text: &'static str,
     },
     /// What is behind a custom key store did not do what was asked. KMSInvalidStateException.
-    #[error("what is behind the custom key store did not do what was asked: {text}")]
+    #[error("the request to the custom key store's backend failed: {text}")]
     OutsideFailed {
         /// What the API tells.
         text: &'static str,
     },
     /// No cluster of that id is known here. CloudHsmClusterNotFoundException.
-    #[error("no cluster {id} is known")]
+    #[error("the CloudHSM cluster {id} was not found")]
     ClusterNotFound {
         /// Which.
         id: String,
     },
     /// No HSM of a cluster answers. CloudHsmClusterNotActiveException.
-    #[error("no HSM of the cluster answers")]
+    #[error("no HSM in the cluster is responding")]
     ClusterNotActive,
     /// A cluster has too few HSMs that answer. CloudHsmClusterInvalidConfigurationException.
-    #[error("the cluster has fewer than two HSMs that answer")]
+    #[error("fewer than two HSMs in the cluster are responding")]
     ClusterTooSmall,
     /// Another cluster than a custom key store's has another trust anchor. CloudHsmClusterNotRelatedException.
-    #[error("the cluster has another trust anchor than the custom key store")]
+    #[error("the cluster's trust anchor differs from that of the custom key store")]
     ClusterNotRelated,
     /// The certificate is none, or not the cluster's. IncorrectTrustAnchorException.
     #[error("the trust anchor is not the cluster's certificate")]
     IncorrectTrustAnchor,
     /// Key managers behind proxies give no random bytes. UnsupportedOperationException.
-    #[error("an external key store gives no random bytes")]
+    #[error("an external key store does not generate random bytes")]
     NoRandomOfProxy,
     /// A multi-Region key in a custom key store. UnsupportedOperationException.
     #[error("a multi-Region key cannot be in a custom key store")]
@@ -458,11 +460,13 @@ pub enum ServiceError {
 
     // What cannot be done now.
     /// The Region's clock may be moved in test clusters only.
-    #[error("the Region's clock can be moved in test clusters only")]
+    #[error(
+        "the Region's clock can be moved only in test clusters (`test_clock = true` in the topology file)"
+    )]
     ClockNotForTests,
     /// The Region's clock would pass [`CLOCK_MAX`](crate::CLOCK_MAX); nothing was moved.
     #[error(
-        "it cannot be moved past 9999-12-31T23:59:59Z, which is {} days ahead of it",
+        "the clock cannot be moved past 9999-12-31T23:59:59Z, which is {} days from its current time",
         left_ms / 86_400_000
     )]
     ClockTooFar {
@@ -470,11 +474,11 @@ pub enum ServiceError {
         left_ms: u64,
     },
     /// No quorum answered in time and nothing was changed. DependencyTimeoutException.
-    #[error("no quorum of the Region's nodes answered in time; nothing was changed")]
+    #[error("a quorum of the Region's nodes did not respond in time; nothing was changed")]
     DependencyTimeout,
     /// A key pair's primes were not found in time. DependencyTimeoutException.
     #[error(
-        "this machine is too busy: no key pair was found within {seconds} s; nothing was changed"
+        "key pair generation did not finish within {seconds} s because the host is too busy; nothing was changed"
     )]
     GenerationTimeout {
         /// How long was looked.
@@ -482,7 +486,7 @@ pub enum ServiceError {
     },
     /// The request was proposed and no answer came: it may still take effect.
     /// KMSInternalException, with the outcome marked unknown.
-    #[error("the request was passed on and no answer came; it may still take effect")]
+    #[error("the request was forwarded, but no response arrived; it may still take effect")]
     OutcomeUnknown,
     /// This node or Region takes no such request now. KMSInternalException.
     #[error("{reason}")]
@@ -491,7 +495,7 @@ pub enum ServiceError {
         reason: String,
     },
     /// A fault of this node, told in its log. KMSInternalException.
-    #[error("an internal error; the node's log tells more")]
+    #[error("internal error; see the node's log for details")]
     Internal,
 }
 

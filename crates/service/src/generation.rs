@@ -60,6 +60,6 @@ impl Service {
 }
 
 fn failed(error: impl std::fmt::Display) -> ServiceError {
-    tracing::error!(%error, "cannot make new material");
+    tracing::error!(%error, "cannot generate key material");
     ServiceError::Internal
 }

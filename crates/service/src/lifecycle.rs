@@ -379,7 +379,7 @@ impl Service {
 pub(crate) fn missing_event(command: &'static str) -> ServiceError {
     tracing::error!(
         command,
-        "a command was accepted without the event it must give"
+        "a command was accepted but did not produce the expected event"
     );
     ServiceError::Internal
 }

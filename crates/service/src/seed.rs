@@ -183,22 +183,22 @@ impl KeySeed {
         let (id, region) = (self.key.id, state.region());
         let Some(key) = state.key(self.key) else {
             return vec![format!(
-                "key {id} is not in {region}, since its family lives on in another Region and cannot have a \
-                 replica there now"
+                "key {id} was not created in {region}, because the multi-Region key still exists in another Region and \
+                 cannot be replicated to {region} now"
             )];
         };
         let mut left = Vec::new();
         if key.state == KeyState::PendingImport && !self.materials.is_empty() {
             left.push(format!(
-                "the imported material of key {id} in {region} was deleted or has expired, and stays so until \
-                 somebody imports it again"
+                "the imported material of key {id} in {region} was deleted or has expired, and the seed does not \
+                 restore it; import it again to use the key"
             ));
         }
         left.extend(self.aliases.iter().filter_map(|alias| {
             let target = state.alias(self.key.account, alias)?.target;
             (target != self.key).then(|| {
                 format!(
-                    "{alias} in {region} names key {} instead of {id}, and stays so",
+                    "{alias} in {region} points to key {} instead of {id}, and was left unchanged",
                     target.id
                 )
             })
@@ -364,7 +364,7 @@ fn cannot(at: usize) -> impl FnOnce(ServiceError) -> SeedError {
 fn differs(state: &State, seed: &KeySeed) -> Option<String> {
     let (id, region) = (seed.key.id, state.region());
     let what = key_differs(state.key(seed.key)?, seed)?;
-    Some(format!("key {id} is in {region} already, and {what}"))
+    Some(format!("key {id} already exists in {region}, and {what}"))
 }
 
 fn key_differs(key: &Key, seed: &KeySeed) -> Option<String> {
@@ -389,7 +389,7 @@ fn key_differs(key: &Key, seed: &KeySeed) -> Option<String> {
     let fewer = key.materials.len() < seed.materials.len();
     let awaited = key.materials.is_empty() && key.origin == Origin::External;
     if !seed.materials.iter().all(same) || (fewer && !awaited) {
-        return Some("its material is another".to_owned());
+        return Some("its key material is different".to_owned());
     }
     None
 }
@@ -484,7 +484,7 @@ mod tests {
             change(&mut seed);
             differs(&region.state, &seed).unwrap()
         };
-        let there = format!("key {} is in us-east-1 already, and its ", one.id);
+        let there = format!("key {} already exists in us-east-1, and its ", one.id);
         for (change, what) in [
             (
                 &(|seed: &mut KeySeed| seed.spec = KeySpec::Hmac256) as &dyn Fn(&mut KeySeed),
@@ -500,14 +500,14 @@ mod tests {
             ),
             (
                 &|seed: &mut KeySeed| seed.materials = vec![other_secret()],
-                "material is another",
+                "key material is different",
             ),
             (
                 &|seed: &mut KeySeed| {
                     let more = [(); 2].map(|()| TestRegion::secret(one.id));
                     seed.materials.extend(more);
                 },
-                "material is another",
+                "key material is different",
             ),
         ] {
             assert_eq!(says(change), format!("{there}{what}"));
@@ -515,7 +515,7 @@ mod tests {
         // An alias that callers have moved keeps no cluster from starting.
         assert_eq!(differs(&region.state, &seed(two)), None);
         let expected = format!(
-            "alias/a in us-east-1 names key {} instead of {}, and stays so",
+            "alias/a in us-east-1 points to key {} instead of {}, and was left unchanged",
             one.id, two.id
         );
         assert_eq!(seed(two).left_alone(&region.state), [expected]);

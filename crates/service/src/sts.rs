@@ -96,7 +96,7 @@ pub enum StsError {
     #[error("{0}")]
     TooLarge(String),
     /// No session can be sealed here yet. InternalFailure, to be tried again.
-    #[error("the key for sessions has not reached this Region yet; try again")]
+    #[error("the session key has not been replicated to this Region yet; try again")]
     NoSessionKey,
     /// Anything else.
     #[error(transparent)]

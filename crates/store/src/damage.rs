@@ -65,7 +65,7 @@ pub fn damage(
     });
     if !below || !path.is_file() {
         return Err(StoreError::misuse(format!(
-            "there is no file {name} in {}; name one of {}, or a path below that folder",
+            "there is no file {name} in {}; specify one of {}, or a path relative to that directory",
             folder.display(),
             DAMAGE_FILES.join(", ")
         )));
@@ -79,7 +79,7 @@ pub fn damage(
     let done = done.of(path.display(), "damaging")?;
     let (offset, bytes) = done.ok_or_else(|| {
         StoreError::misuse(format!(
-            "{} has nothing in it that could be damaged: every byte is zero",
+            "{} cannot be corrupted because every byte is zero",
             path.display()
         ))
     })?;

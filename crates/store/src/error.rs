@@ -5,8 +5,8 @@ use std::fmt::Display;
 use std::io;
 
 /// What to do about a folder whose content cannot be trusted.
-const REPLACE: &str = "stop using this folder; move it away and add the node again under a new \
-id, so that it catches up from the others";
+const REPLACE: &str = "stop using this directory: move it away and add the node again under a new id, so that it catches up from the \
+     other nodes";
 
 /// A node's own trouble with its disk. It stops the node; it is never part of a replicated result.
 ///
@@ -26,8 +26,7 @@ pub enum StoreError {
     },
     /// The disk is full. Nothing acknowledged was lost.
     #[error(
-        "{file}: disk full during {during} ({message}); nothing acknowledged was lost; free \
-         space on this disk"
+        "{file}: disk full during {during} ({message}); nothing acknowledged was lost; free up space on this disk"
     )]
     DiskFull {
         /// The file, with its folder.
@@ -40,9 +39,9 @@ pub enum StoreError {
     /// A file may not grow any more, though the disk may have room: a limit of the process, `ulimit -f`, says
     /// so. Nothing acknowledged was lost.
     #[error(
-        "{file}: too large for this process during {during} ({message}); nothing acknowledged was lost; \
-         the limit is `ulimit -f`: `prlimit --fsize=unlimited --pid {pid}` raises it while the process \
-         runs, if it may be raised, and `ulimit -f unlimited` before another start"
+        "{file}: file size limit (`ulimit -f`) exceeded during {during} ({message}); nothing acknowledged was lost. \
+         Raise the limit of the running process with `prlimit --fsize=unlimited --pid {pid}` if you have the \
+         privilege, or run `ulimit -f unlimited` and restart the process"
     )]
     FileLimit {
         /// The file, with its folder.
@@ -57,8 +56,8 @@ pub enum StoreError {
     /// Writing or syncing failed, so what the disk holds beyond the last acknowledgement is
     /// unknown until the folder is opened again. Nothing acknowledged was lost.
     #[error(
-        "{file}: {during} failed ({message}); nothing acknowledged was lost, and nothing more is \
-         accepted; check the disk, then start the node again"
+        "{file}: {during} failed ({message}); nothing acknowledged was lost, but the node accepts no more writes. \
+         Check the disk, then restart the node"
     )]
     Io {
         /// The file, with its folder.
@@ -69,15 +68,15 @@ pub enum StoreError {
         message: String,
     },
     /// Another process, or another store of this process, has the folder open.
-    #[error("{folder}: in use by another process; stop that one or name another data folder")]
+    #[error("{folder}: in use by another process; stop that process or use another data directory")]
     Locked {
         /// The data folder.
         folder: String,
     },
     /// A record written by a version of this program that this one does not know.
     #[error(
-        "{file}: {row}: written in format {found}, this program reads format {supported}; start \
-         the version that wrote it, or a newer one"
+        "{file}: {row}: written in format {found}, but this version of Keyrum reads format {supported}; run the \
+         version that wrote it, or a newer one"
     )]
     OtherFormat {
         /// The file, with its folder.
@@ -125,8 +124,8 @@ impl StoreError {
     /// If the folder can be opened again by itself: once what is so.
     pub fn goes_on_once(&self) -> Option<&'static str> {
         match self {
-            Self::DiskFull { .. } => Some("there is room"),
-            Self::FileLimit { .. } => Some("the limit is higher"),
+            Self::DiskFull { .. } => Some("the disk has free space"),
+            Self::FileLimit { .. } => Some("the file size limit is raised"),
             _ => None,
         }
     }

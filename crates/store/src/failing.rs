@@ -295,10 +295,7 @@ mod tests {
     #[test]
     fn a_store_stops_at_a_fault() {
         for (fault, words) in [
-            (
-                DiskFault::SyncFails { after: 1 },
-                "nothing more is accepted",
-            ),
+            (DiskFault::SyncFails { after: 1 }, "accepts no more writes"),
             (DiskFault::Full { after: 0 }, "disk full"),
         ] {
             let (folder, store, faults) = failing(fault);

@@ -226,7 +226,7 @@ impl Reading {
 
     /// The error for a record that was acknowledged and is not whole.
     pub(crate) fn damaged(&self) -> StoreError {
-        let what = "checksum differs, or it is missing, though it was acknowledged";
+        let what = "the record was acknowledged, but is missing or has a checksum mismatch";
         StoreError::corrupt(&self.name, format!("record {}", self.next), what)
     }
 }

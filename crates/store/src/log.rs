@@ -90,5 +90,7 @@ impl Log {
 /// Makes the names in a subfolder durable.
 pub(crate) fn sync_names(folder: &dyn Folder, subfolder: &str) -> Result<(), StoreError> {
     let name = format_args!("{}/{subfolder}", folder.name());
-    folder.sync_names(subfolder).of(name, "syncing names")
+    folder
+        .sync_names(subfolder)
+        .of(name, "syncing the directory")
 }

@@ -55,7 +55,11 @@ pub(crate) fn read(folder: &dyn Folder) -> Result<Found, StoreError> {
     }
     let newest = slots.chunks(SLOT_BYTES).filter_map(parse).max();
     let Some((_, format, body)) = newest else {
-        return Err(StoreError::corrupt(&path, "both slots", "checksum differs"));
+        return Err(StoreError::corrupt(
+            &path,
+            "both slots",
+            "checksum mismatch",
+        ));
     };
     if format < FORMAT {
         return Ok(Found::Released(body.to_vec()));
@@ -69,7 +73,7 @@ pub(crate) fn read(folder: &dyn Folder) -> Result<Found, StoreError> {
         });
     }
     let next = Cursor(&body[9..]).u64();
-    let damaged = || StoreError::corrupt(&path, "mark", "its content does not parse");
+    let damaged = || StoreError::corrupt(&path, "mark", "its content cannot be parsed");
     next.map(Found::Next).ok_or_else(damaged)
 }
 

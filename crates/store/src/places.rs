@@ -192,7 +192,7 @@ impl Places {
             let mut rest = &bytes[..];
             while !rest.is_empty() {
                 let Some(Ok(record)) = record::parse(rest) else {
-                    let what = "checksum differs, though it was whole when the store was opened";
+                    let what = "checksum mismatch, although the record was intact when the store was opened";
                     return Err(StoreError::corrupt(&name, format!("near row {from}"), what));
                 };
                 for (index, bytes) in record.rows {

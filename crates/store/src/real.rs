@@ -119,14 +119,14 @@ impl RealFolder {
     fn open(path: &Path) -> Result<Self, StoreError> {
         let mut subfolders = SUBFOLDERS.iter();
         let made = subfolders.try_for_each(|name| fs::create_dir_all(path.join(name)));
-        made.of(path.display(), "creating the folder")?;
+        made.of(path.display(), "creating the directory")?;
         let lock = lock(path, true)?;
         // Whoever made them may have ended before they were synced.
         let parent = path
             .parent()
             .filter(|parent| !parent.as_os_str().is_empty());
         for folder in [path, parent.unwrap_or(Path::new("."))] {
-            sync_folder(folder).of(folder.display(), "syncing the folder")?;
+            sync_folder(folder).of(folder.display(), "syncing the directory")?;
         }
         Ok(Self {
             path: path.to_owned(),

@@ -78,7 +78,7 @@ fn refuse_data(folder: &dyn Folder) -> Result<(), StoreError> {
     if snapshots.is_empty() && log.is_empty() && !released::has_data(folder)? {
         return Ok(());
     }
-    let what = "missing though the folder has data";
+    let what = "missing, although the directory contains data";
     let file = mark::path(folder);
     Err(StoreError::corrupt(&file, "the whole file", what))
 }
@@ -135,7 +135,7 @@ impl Replay {
         };
         let expected = self.state.last_index().map_or(*begin, |last| last + 1);
         if *begin != expected || end - begin + 1 != record.rows.len() as u64 {
-            let what = format!("rows are missing, from row {expected} on");
+            let what = format!("rows are missing, starting at row {expected}");
             return Err(StoreError::corrupt(file, format!("log row {begin}"), what));
         }
         self.places

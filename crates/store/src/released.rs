@@ -28,7 +28,7 @@ const JOURNAL_HEADER_BYTES: usize = 24;
 const ROW_FORMAT: u8 = 1;
 /// Rows are written anew this many bytes at a time.
 const BATCH_BYTES: usize = 512 << 10;
-const UNREADABLE: &str = "its content does not parse";
+const UNREADABLE: &str = "its content cannot be parsed";
 const MISSING: &str = "rows are missing before it";
 
 /// What the mark said, but for its format version.
@@ -260,7 +260,7 @@ fn copy_journal(folder: &dyn Folder, mark: u64, log: &mut Log) -> Result<(), Sto
     match later.any(|page| parse(&bytes[page..], mark).is_some()) {
         true => corrupt(
             format!("record {next}"),
-            "checksum differs, though another one follows",
+            "checksum mismatch in a record that is not the last one",
         ),
         false => Ok(()),
     }
@@ -293,7 +293,7 @@ impl Rows {
         let found = found.map_or("none".into(), |found| found.to_string());
         self.corrupt(
             what,
-            format!("acknowledged up to {marked}, but there is {found}"),
+            format!("acknowledged up to {marked}, but found {found}"),
         )
     }
 
@@ -315,7 +315,7 @@ impl Rows {
             };
             let crc = crc32c::crc32c_append(crc32c::crc32c(key), &header[..1]);
             if header[1..] != crc32c::crc32c_append(crc, body).to_le_bytes() {
-                return Err(self.corrupt(row, "checksum differs"));
+                return Err(self.corrupt(row, "checksum mismatch"));
             }
             match header[0] {
                 ROW_FORMAT => visit(&row, key, body),
@@ -354,14 +354,14 @@ impl Rows {
             rare.as_ref().map(|rare| rare.sequence),
         );
         if found.unwrap_or(0) < marked {
-            return Err(self.below("versions of vote and purge", marked, found));
+            return Err(self.below("vote and purge records", marked, found));
         }
         if let Some(rare) = rare {
             self.mark.rare = rare;
         }
         let (marked, found) = (self.mark.rare.named, named.len() as u64);
         match found < marked {
-            true => Err(self.below("small named records", marked, Some(found))),
+            true => Err(self.below("metadata records", marked, Some(found))),
             false => Ok(named),
         }
     }

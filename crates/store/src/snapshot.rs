@@ -83,8 +83,12 @@ pub(crate) fn write_temporary(
     let mut header = Vec::with_capacity(HEADER_BYTES + meta.len() + 4);
     header.extend_from_slice(MAGIC);
     header.push(FORMAT);
-    let meta_bytes = u32::try_from(meta.len())
-        .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "snapshot meta above 4 GiB"))?;
+    let meta_bytes = u32::try_from(meta.len()).map_err(|_| {
+        io::Error::new(
+            io::ErrorKind::InvalidInput,
+            "the snapshot metadata exceeds 4 GiB",
+        )
+    })?;
     header.extend_from_slice(&meta_bytes.to_le_bytes());
     header.extend_from_slice(meta);
     let crc = crc32c::crc32c(&header);
@@ -146,14 +150,14 @@ impl SnapshotReader {
         };
         let mut header = reader.take(HEADER_BYTES as u64, "header")?;
         if &header[..8] != MAGIC {
-            return Err(reader.damaged("header", "does not begin like a snapshot"));
+            return Err(reader.damaged("header", "not a snapshot header"));
         }
         let meta_bytes = u32::from_le_bytes([header[9], header[10], header[11], header[12]]);
         let rest = reader.take(u64::from(meta_bytes) + 4, "header")?;
         let (meta, crc) = rest.split_at(rest.len() - 4);
         header.extend_from_slice(meta);
         if crc32c::crc32c(&header).to_le_bytes() != crc {
-            return Err(reader.damaged("header", "checksum differs"));
+            return Err(reader.damaged("header", "checksum mismatch"));
         }
         if header[8] != FORMAT {
             return Err(StoreError::OtherFormat {
@@ -195,7 +199,7 @@ impl SnapshotReader {
                 let bytes = self.take(number, &row)?;
                 let crc = crc32c::crc32c_append(crc32c::crc32c(&self.chunks.to_le_bytes()), &bytes);
                 if crc.to_le_bytes() != frame[9..] {
-                    return Err(self.damaged(&row, "checksum differs"));
+                    return Err(self.damaged(&row, "checksum mismatch"));
                 }
                 self.chunks += 1;
                 Ok(Some(bytes))
@@ -203,10 +207,12 @@ impl SnapshotReader {
             TRAILER => {
                 let crc = crc32c::crc32c(&number.to_le_bytes());
                 if number != self.chunks || crc.to_le_bytes() != frame[9..] {
-                    return Err(self.damaged("trailer", "chunks are missing or it is damaged"));
+                    return Err(
+                        self.damaged("trailer", "chunks are missing or the trailer is corrupt")
+                    );
                 }
                 if self.offset != self.length {
-                    return Err(self.damaged("trailer", "bytes follow it"));
+                    return Err(self.damaged("trailer", "unexpected bytes follow the trailer"));
                 }
                 self.ended = true;
                 Ok(None)
@@ -228,13 +234,13 @@ impl SnapshotReader {
     fn take(&mut self, count: u64, row: &str) -> Result<Vec<u8>, StoreError> {
         // Checked before allocating: a damaged length must not exhaust memory.
         if count > self.length - self.offset {
-            return Err(self.damaged(row, "the file ends too early"));
+            return Err(self.damaged(row, "the file is truncated"));
         }
         let mut bytes = vec![0; usize::try_from(count).expect("a file's part fits memory")];
         let read = self.file.read_at(self.offset, &mut bytes);
         let read = read.of(&self.name, "reading")?;
         if read != bytes.len() {
-            return Err(self.damaged(row, "the file ends too early"));
+            return Err(self.damaged(row, "the file is truncated"));
         }
         self.offset += count;
         Ok(bytes)

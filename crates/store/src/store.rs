@@ -73,7 +73,7 @@ impl std::fmt::Debug for Store {
 fn check_id(id: &[u8]) -> Result<(), StoreError> {
     if id.len() > ID_BYTES_MAX {
         return Err(StoreError::misuse(format!(
-            "an identifier has {} bytes, at most {ID_BYTES_MAX}",
+            "an identifier has {} bytes, but the limit is {ID_BYTES_MAX}",
             id.len()
         )));
     }
@@ -84,7 +84,7 @@ fn check_rows(rows: &[LogRow]) -> Result<(), StoreError> {
     if let Some(row) = rows.iter().find(|row| row.bytes.len() > ROW_BYTES_MAX) {
         let (index, bytes) = (row.index, row.bytes.len());
         return Err(StoreError::misuse(format!(
-            "row {index} has {bytes} bytes, at most {ROW_BYTES_MAX}"
+            "row {index} has {bytes} bytes, but the limit is {ROW_BYTES_MAX}"
         )));
     }
     Ok(())
@@ -208,7 +208,8 @@ impl Store {
         if let Some(pair) = pairs.find(|pair| pair[0].index + 1 != pair[1].index) {
             let file = format!("{}/{}", shared.name, shared.log.kind);
             let row = format!("log row {}", pair[0].index);
-            let what = "rows are missing after it that were there when the store was opened";
+            let what =
+                "the following rows are missing, although they existed when the store was opened";
             return Err(StoreError::corrupt(&file, row, what));
         }
         Ok(rows)
@@ -285,7 +286,9 @@ impl Store {
             let purged = view.state.purged_index();
             if last.is_some() && index < purged {
                 return Err(StoreError::misuse(format!(
-                    "cannot truncate to {index:?}: purged to {purged:?}"
+                    "cannot truncate the log to {}: it is purged through {}",
+                    index.unwrap_or_default(),
+                    purged.unwrap_or_default()
                 )));
             }
             if index >= view.last_index() {
@@ -338,7 +341,7 @@ impl Store {
         check_id(&id)?;
         if self.view().state.purged_index() > Some(index) {
             return Err(StoreError::misuse(format!(
-                "cannot begin after {index}: purged further already"
+                "cannot restart the log after {index}: it is already purged beyond that index"
             )));
         }
         self.call(Request::Reset {
@@ -504,7 +507,7 @@ impl Store {
     pub fn put_meta(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
         if name.len() > 200 || bytes.len() > 3000 {
             return Err(StoreError::misuse(format!(
-                "the record {name:?} is too large for a small record"
+                "the metadata record {name:?} is too large"
             )));
         }
         self.call(Request::Record {

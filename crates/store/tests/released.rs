@@ -135,7 +135,7 @@ fn what_an_old_folder_lacks_is_noticed() {
         disk.put_rows(Path::new(FOLDER), rows);
         let error = open(&disk).unwrap_err().to_string();
         assert!(error.contains("data/rows/db"), "{key:?}: {error}");
-        assert!(error.contains("stop using this folder"), "{error}");
+        assert!(error.contains("stop using this directory"), "{error}");
     }
     for damaged in 0..all.len() {
         let disk = released_folder();
@@ -144,7 +144,7 @@ fn what_an_old_folder_lacks_is_noticed() {
         rows[damaged].1[at] ^= 8;
         disk.put_rows(Path::new(FOLDER), rows);
         let error = open(&disk).unwrap_err().to_string();
-        assert!(error.contains("checksum differs"), "{error}");
+        assert!(error.contains("checksum mismatch"), "{error}");
     }
 }
 

@@ -17,10 +17,10 @@ pub struct AliasName(Arc<str>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidAliasName {
     /// The prefix is missing.
-    #[error("an alias name starts with alias/")]
+    #[error("an alias name must start with alias/")]
     Prefix,
     /// A character outside the set, an empty name, or too many characters.
-    #[error("an alias name has 1 to 250 characters of a-zA-Z0-9/_- after alias/")]
+    #[error("an alias name must have 1 to 250 characters from a-zA-Z0-9/_- after alias/")]
     Characters,
 }
 

@@ -19,7 +19,7 @@ impl fmt::Display for Fingerprint {
 
 /// The text is not 16 lower-case hex digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a domain key's fingerprint: 16 lower-case hex digits")]
+#[error("invalid domain key fingerprint: expected 16 lower-case hex digits")]
 pub struct InvalidFingerprint;
 
 impl FromStr for Fingerprint {

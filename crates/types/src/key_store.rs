@@ -27,7 +27,7 @@ impl KeyStoreId {
 
 /// No id of a custom key store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a custom key store's id is cks- and 17 lower-case hex digits")]
+#[error("a custom key store id must be cks- followed by 17 lower-case hex digits")]
 pub struct InvalidKeyStoreId;
 
 impl FromStr for KeyStoreId {

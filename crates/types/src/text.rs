@@ -4,9 +4,10 @@
 /// What some editors put before a text, to say how it is encoded.
 pub const BYTE_ORDER_MARK: char = '\u{feff}';
 
-const OLD_ENCODING: &str = "this is not UTF-8, but probably an older encoding such as Windows-1252: save the file as UTF-8";
-const NO_TEXT: &str = "there is a zero byte, so this is UTF-16 without a byte order mark, or no text: save the file as UTF-8";
-const BROKEN_UTF_16: &str = "this is not UTF-16, as which the file begins: save the file as UTF-8";
+const OLD_ENCODING: &str = "the text is not UTF-8 and is probably in an older encoding such as Windows-1252: save the file as UTF-8";
+const NO_TEXT: &str = "the file contains a zero byte, so it is binary or UTF-16 without a byte order mark: save the file as UTF-8";
+const BROKEN_UTF_16: &str =
+    "the file starts with a UTF-16 byte order mark but is not valid UTF-16: save the file as UTF-8";
 
 /// Why a file's bytes give no text. Shows nothing of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -91,11 +92,17 @@ pub fn oddity(text: &str, line: usize) -> Option<&'static str> {
     let line = text.lines().nth(line.saturating_sub(1))?;
     let curly = ['\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}', '\u{201e}'];
     if line.contains(BYTE_ORDER_MARK) {
-        Some("the line has a byte order mark, which nobody sees: save the file as UTF-8 without it")
+        Some(
+            "the line contains an invisible byte order mark: save the file as UTF-8 without a byte order mark",
+        )
     } else if line.contains(|c: char| c.is_whitespace() && !c.is_ascii()) {
-        Some("the line has a blank that is no plain one, as text from web pages does: type it anew")
+        Some(
+            "the line contains a non-ASCII space, which often comes from copying a web page: retype the line",
+        )
     } else if line.contains(curly) {
-        Some("the line has curly quotes, as word processors make them: type them anew")
+        Some(
+            "the line contains curly quotes, which often come from a word processor: replace them with straight quotes",
+        )
     } else {
         None
     }
@@ -105,13 +112,16 @@ const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const DASHES: &str = "-----";
 
-const NO_BEGIN: &str = "a block of PEM ends here whose first line (-----BEGIN ...-----) is missing or damaged: put the whole file in place";
-const NO_END: &str = "the block of PEM that begins here lacks its last line (-----END ...-----): the file was cut off, or lines are missing; put the whole file in place";
-const NO_DASHES: &str = "this line must end with five dashes: put the whole file in place";
-const OF_OPENSSL: &str = "the certificate that begins here is in a form of OpenSSL's own: `openssl x509 -in FILE` writes it as others read it";
-const IS_DER: &str = "this is DER, not PEM: `openssl x509 -inform DER -in FILE` writes a certificate in PEM, `openssl pkey -inform DER -in FILE` a key";
-const NO_BASE64: &str =
-    "this is no base64, of which a block of PEM consists: put the whole file in place";
+const NO_BEGIN: &str = "the PEM block that ends here has a missing or corrupt first line (-----BEGIN ...-----): copy the complete file \
+     again";
+const NO_END: &str = "the PEM block that starts here has no last line (-----END ...-----), so the file is truncated or lines are \
+     missing: copy the complete file again";
+const NO_DASHES: &str = "this line must end with five dashes: copy the complete file again";
+const OF_OPENSSL: &str = "the certificate that starts here is in an OpenSSL-specific format: convert it to standard PEM with `openssl x509 \
+     -in FILE`";
+const IS_DER: &str = "the file is DER, not PEM: convert a certificate with `openssl x509 -inform DER -in FILE`, or a key with `openssl \
+     pkey -inform DER -in FILE`";
+const NO_BASE64: &str = "the PEM block contains invalid base64: copy the complete file again";
 
 /// The text of a file in PEM (RFC 7468) as every reader takes it: each line of a block on a line of its own,
 /// whatever an editor or a form made of them. Readers skip a block without a word whose first line they do not
@@ -262,7 +272,7 @@ mod tests {
         let text = "a: 1\nb:\u{a0}2\nc = \u{201c}d\u{201d}\n\u{feff}\n";
         let named = |line| oddity(text, line).unwrap_or_default();
         assert_eq!([named(0), named(1), named(9)], [""; 3]);
-        assert!(named(2).contains("blank") && named(3).contains("quotes"));
+        assert!(named(2).contains("non-ASCII space") && named(3).contains("quotes"));
         assert!(named(4).contains("byte order mark"));
     }
 

@@ -125,7 +125,7 @@ impl Connections {
         // Ends when the sender is dropped or the other side closes.
         self.world.tasks.spawn_serving(async move {
             if let Err(error) = connection.await {
-                tracing::debug!(%error, "a connection to a key store ended");
+                tracing::debug!(%error, "a connection to a key store was closed");
             }
         });
         Ok(sender)

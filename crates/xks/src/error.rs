@@ -8,29 +8,29 @@ use keyrum_types::{ConnectionError, KeyStoreType};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// There was no connection in the time allotted.
-    #[error("no connection to the key store: {cause}")]
+    #[error("cannot connect to the key store: {cause}")]
     Unreachable {
         /// What the system says.
         cause: String,
     },
     /// There was a connection, but it ended before the answer.
-    #[error("the connection to the key store ended: {cause}")]
+    #[error("the connection to the key store was closed: {cause}")]
     Ended {
         /// What the connection says.
         cause: String,
     },
     /// There was a connection, but no TLS: a certificate of an unknown authority, for another name or expired, or
     /// something that does not speak TLS.
-    #[error("no TLS with the key store: {cause}")]
+    #[error("the TLS handshake with the key store failed: {cause}")]
     Tls {
         /// What is wrong.
         cause: String,
     },
     /// There was a connection, but no whole answer in the time allotted.
-    #[error("the key store did not answer in time")]
+    #[error("the key store did not respond in time")]
     TimedOut,
     /// The answer is a refusal.
-    #[error("the key store refused: {error}{}", said(.message))]
+    #[error("the key store rejected the request: {error}{}", said(.message))]
     Refused {
         /// By its name, which alone decides.
         error: ProxyError,
@@ -38,7 +38,7 @@ pub enum CallError {
         message: Option<String>,
     },
     /// The answer is not one of the protocol's.
-    #[error("the key store's answer cannot be used: {0}")]
+    #[error("the key store's response is invalid: {0}")]
     Malformed(#[from] Malformed),
 }
 
@@ -89,13 +89,13 @@ pub enum Malformed {
         member: &'static str,
     },
     /// A member has a value that it must not have, such as text that is not Base64.
-    #[error("{member} has a wrong value")]
+    #[error("{member} has an invalid value")]
     Value {
         /// Its name on the wire.
         member: &'static str,
     },
     /// A member has a wrong length.
-    #[error("{member} has {found} bytes")]
+    #[error("{member} has an invalid length of {found} bytes")]
     Length {
         /// Its name on the wire.
         member: &'static str,
@@ -103,7 +103,7 @@ pub enum Malformed {
         found: usize,
     },
     /// The integrity value is not that of the other members: what was encrypted may not decrypt.
-    #[error("ciphertextDataIntegrityValue does not fit the ciphertext")]
+    #[error("ciphertextDataIntegrityValue does not match the ciphertext")]
     Integrity,
 }
 

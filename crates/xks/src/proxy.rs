@@ -27,19 +27,19 @@ pub struct Proxy {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidProxy {
     /// No host's name.
-    #[error("{host:?} is no name of a host")]
+    #[error("{host:?} is not a valid host name")]
     Host {
         /// What was given.
         host: String,
     },
     /// No path of a URI.
-    #[error("{path:?} is no path of a URI")]
+    #[error("{path:?} is not a valid URI path")]
     Path {
         /// What was given.
         path: String,
     },
     /// The authorities are none.
-    #[error("the authorities' certificates cannot be used: {reason}")]
+    #[error("the CA certificates cannot be used: {reason}")]
     Authorities {
         /// What is wrong.
         reason: String,
@@ -86,7 +86,7 @@ impl Trust {
                 .map_err(|error| wrong(error.to_string()))?;
         }
         if roots.is_empty() {
-            return Err(wrong("there is none".to_owned()));
+            return Err(wrong("no certificate was found".to_owned()));
         }
         let client_certificate = Arc::<NoClientCertificate>::default();
         let provider = Arc::new(rustls::crypto::ring::default_provider());

@@ -48,7 +48,7 @@ async fn the_default_log_has_the_cause() {
     for (fault, cause) in [
         ("garbage", "not valid JSON"),
         ("wrong-integrity-value", "ciphertextDataIntegrityValue"),
-        ("AccessDeniedException", "a fault on purpose"),
+        ("AccessDeniedException", "injected fault"),
     ] {
         scene.faults("proxy", &json!({ "answer": fault }));
         logs(&scene, "Encrypt", &encrypt, cause).await;

@@ -50,7 +50,7 @@ async fn grow() {
     let rotate = ["cluster", "certs", "rotate", "--data", &first];
     let elsewhere = ask(&["cluster", "certs", "rotate", "--data", &second], "");
     let words = String::from_utf8_lossy(&elsewhere.stderr);
-    assert!(words.contains("where the cluster was made"), "{words}");
+    assert!(words.contains("where the cluster was created"), "{words}");
     site.hosts[2].cut_power();
     let partly = ask(&rotate, "");
     let (words, said) = [&partly.stderr, &partly.stdout]

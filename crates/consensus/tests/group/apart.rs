@@ -37,7 +37,7 @@ async fn a_group_is_founded_once_all_are_there() {
     let stopped = timeout(Duration::from_secs(20), first.stopped()).await;
     let words = stopped.expect("it goes on").to_string();
     assert!(
-        words.contains("has a vote in its group, and no data"),
+        words.contains("is a voter in its Region but has no data"),
         "{words}"
     );
     let third = cluster.start(3).await;

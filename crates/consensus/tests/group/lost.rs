@@ -163,7 +163,7 @@ async fn a_voter_without_data_stops() {
     let fourth = cluster.start(4).await;
     let words = words_of_stop(&fourth).await;
     assert!(
-        words.contains("node 4 has a vote in its group, and no data"),
+        words.contains("node 4 is a voter in its Region but has no data"),
         "{words}"
     );
     fourth.shutdown().await;

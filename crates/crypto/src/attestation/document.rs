@@ -80,7 +80,7 @@ impl<'a> Document<'a> {
             return Err(malformed("it is not a COSE_Sign1 message"));
         }
         if reader.bytes(PROTECTED.len())? != PROTECTED {
-            return Err(malformed("its signature's algorithm is not ES384"));
+            return Err(malformed("its signature algorithm is not ES384"));
         }
         if reader.pull()? != Header::Map(Some(0)) {
             return Err(malformed("its unprotected header is not empty"));
@@ -140,7 +140,7 @@ impl<'a> Payload<'a> {
             }
         }
         reader.end()?;
-        let missing = || malformed("its payload lacks a field");
+        let missing = || malformed("its payload lacks a required field");
         let module_id = module_id.ok_or_else(missing)?;
         if module_id.is_empty() {
             return Err(malformed("its module_id is empty"));
@@ -167,7 +167,7 @@ fn malformed(what: &'static str) -> AttestationError {
 fn once<T>(place: &mut Option<T>, value: T) -> Result<(), AttestationError> {
     match place.replace(value) {
         None => Ok(()),
-        Some(_) => Err(malformed("its payload has a field twice")),
+        Some(_) => Err(malformed("its payload has a duplicate field")),
     }
 }
 
@@ -179,7 +179,7 @@ impl<'a> Reader<'a> {
     fn pull(&mut self) -> Result<Header, AttestationError> {
         let mut decoder = Decoder::from(self.0);
         let header = decoder.pull();
-        let header = header.map_err(|_| malformed("it is not CBOR, or cut off"))?;
+        let header = header.map_err(|_| malformed("it is not valid CBOR, or is truncated"))?;
         self.0 = &self.0[decoder.offset()..];
         Ok(header)
     }
@@ -187,10 +187,10 @@ impl<'a> Reader<'a> {
     /// What a head said is next.
     fn take(&mut self, bytes: usize, bytes_max: usize) -> Result<&'a [u8], AttestationError> {
         if bytes > bytes_max {
-            return Err(malformed("a part of it is too long"));
+            return Err(malformed("a field is too long"));
         }
         let parts = self.0.split_at_checked(bytes);
-        let (taken, rest) = parts.ok_or_else(|| malformed("it is cut off"))?;
+        let (taken, rest) = parts.ok_or_else(|| malformed("it is truncated"))?;
         self.0 = rest;
         Ok(taken)
     }
@@ -198,7 +198,7 @@ impl<'a> Reader<'a> {
     fn bytes(&mut self, bytes_max: usize) -> Result<&'a [u8], AttestationError> {
         match self.pull()? {
             Header::Bytes(Some(bytes)) => self.take(bytes, bytes_max),
-            _ => Err(malformed("a part of it is not a byte string")),
+            _ => Err(malformed("expected a byte string")),
         }
     }
 
@@ -207,29 +207,33 @@ impl<'a> Reader<'a> {
         match self.pull()? {
             Header::Bytes(Some(bytes)) => self.take(bytes, FIELD_BYTES_MAX).map(Some),
             Header::Simple(NULL) => Ok(None),
-            _ => Err(malformed("a part of it is neither a byte string nor null")),
+            _ => Err(malformed("expected a byte string or null")),
         }
     }
 
     fn text(&mut self, bytes_max: usize) -> Result<&'a str, AttestationError> {
         match self.pull()? {
             Header::Text(Some(bytes)) => str::from_utf8(self.take(bytes, bytes_max)?)
-                .map_err(|_| malformed("a text in it is not UTF-8")),
-            _ => Err(malformed("a part of it is not a text")),
+                .map_err(|_| malformed("a text string is not UTF-8")),
+            _ => Err(malformed("expected a text string")),
         }
     }
 
     fn number(&mut self) -> Result<u64, AttestationError> {
         match self.pull()? {
             Header::Positive(number) => Ok(number),
-            _ => Err(malformed("a part of it is not a number")),
+            _ => Err(malformed("expected a number")),
         }
     }
 
     fn pcrs(&mut self) -> Result<BTreeMap<u8, [u8; PCR_BYTES]>, AttestationError> {
         let count = match self.pull()? {
             Header::Map(Some(count @ 1..=PCRS_MAX)) => count,
-            _ => return Err(malformed("its measurements are not a map of 1 to 32")),
+            _ => {
+                return Err(malformed(
+                    "its measurements (PCRs) are not a map of 1 to 32 entries",
+                ));
+            }
         };
         let mut pcrs = BTreeMap::new();
         for _ in 0..count {
@@ -240,7 +244,7 @@ impl<'a> Reader<'a> {
             let value = self.bytes(PCR_BYTES)?.try_into();
             let value = value.map_err(|_| malformed("a measurement has the wrong length"))?;
             if pcrs.insert(index, value).is_some() {
-                return Err(malformed("it has a measurement twice"));
+                return Err(malformed("it has a duplicate measurement"));
             }
         }
         Ok(pcrs)
@@ -251,14 +255,16 @@ impl<'a> Reader<'a> {
             Header::Array(Some(count @ 1..=BUNDLE_MAX)) => (0..count)
                 .map(|_| self.bytes(CERTIFICATE_BYTES_MAX))
                 .collect(),
-            _ => Err(malformed("its cabundle is not a list of 1 to 8")),
+            _ => Err(malformed(
+                "its cabundle is not a list of 1 to 8 certificates",
+            )),
         }
     }
 
     fn end(&self) -> Result<(), AttestationError> {
         match self.0 {
             [] => Ok(()),
-            _ => Err(malformed("something follows its end")),
+            _ => Err(malformed("it has trailing data")),
         }
     }
 }

@@ -49,10 +49,10 @@ const REGION_KEY: &str = "region-key";
 const CHECK_BYTES: usize = 8;
 
 pub(super) const OTHER_FORMAT: &str = "it was written by another version of Keyrum";
-pub(super) const NO_BEGINNING: &str = "it does not begin like one";
+pub(super) const NO_BEGINNING: &str = "it does not start with the expected header";
 pub(super) const NO_KEY: &str = "its key is missing";
-pub(super) const BAD_KEY: &str = "its key is damaged";
-pub(super) const MIXED: &str = "its two values do not belong together, so one of them is damaged";
+pub(super) const BAD_KEY: &str = "its key is corrupt";
+pub(super) const MIXED: &str = "its two values do not match, so one of them is corrupt";
 
 /// A secret of a file.
 pub(super) type Secret = Zeroizing<[u8; DOMAIN_KEY_BYTES]>;
@@ -101,7 +101,7 @@ impl<'t> Body<'t> {
         let region = field(lines.peek().copied(), "region");
         let region: Option<Region> = match region {
             None => None,
-            Some(region) => Some(region.parse().map_err(|_| "its Region is damaged")?),
+            Some(region) => Some(region.parse().map_err(|_| "its Region name is corrupt")?),
         };
         if region.is_some() {
             lines.next();
@@ -111,7 +111,7 @@ impl<'t> Body<'t> {
             Some(lock) => {
                 lines.next();
                 let lock = Lock::parse(lock)?;
-                let region = region.clone().ok_or("its Region is missing")?;
+                let region = region.clone().ok_or("its Region name is missing")?;
                 let tokens = field(lines.peek().copied(), TOKENS).and_then(bytes_of);
                 let with = |key| FileLock {
                     lock,
@@ -146,10 +146,10 @@ impl<'t> Body<'t> {
     }
 
     fn tokens(&mut self) -> Result<Secret, Unfit> {
-        let encoded = field(self.lines.next(), TOKENS).ok_or("its key for tokens is missing")?;
+        let encoded = field(self.lines.next(), TOKENS).ok_or("its token key is missing")?;
         let stays = self.lock.as_ref().map(|lock| lock.lock.way);
         self.secret(TOKENS, encoded).ok_or(match stays {
-            None => Unfit::Damaged("its key for tokens is damaged"),
+            None => Unfit::Damaged("its token key is corrupt"),
             // The file fits its check, so it is the key that does not fit.
             Some(Way::Passphrase(_)) => Unfit::Locked(StaysLocked::WrongPassphrase),
             Some(Way::Shares { .. }) => Unfit::Locked(StaysLocked::Forged),
@@ -157,7 +157,7 @@ impl<'t> Body<'t> {
     }
 
     fn region_key(&mut self) -> Result<RegionKey, Unfit> {
-        const DAMAGED: &str = "its Region key is damaged";
+        const DAMAGED: &str = "its Region key is corrupt";
         let line = field(self.lines.next(), REGION_KEY).ok_or("its Region key is missing")?;
         let (public, encoded) = line.split_once(' ').ok_or(DAMAGED)?;
         let secret = self.secret(&format!("{REGION_KEY} {public}"), encoded);
@@ -167,7 +167,7 @@ impl<'t> Body<'t> {
     }
 
     fn version(&self, line: &str) -> Result<(u32, DomainSecret), &'static str> {
-        let damaged = "a line of its versions is damaged";
+        let damaged = "one of its version lines is corrupt";
         let line = field(Some(line), VERSION).ok_or(damaged)?;
         let (head, encoded) = line.rsplit_once(' ').ok_or(damaged)?;
         let (number, name) = head.split_once(' ').ok_or(damaged)?;
@@ -187,16 +187,18 @@ impl<'t> Body<'t> {
         while let Some(line) = self.lines.next() {
             let (version, secret) = self.version(line)?;
             if versions.insert(version, secret).is_some() {
-                return Err(Unfit::Damaged("it has two versions of one number"));
+                return Err(Unfit::Damaged(
+                    "it has two key versions with the same number",
+                ));
             }
         }
         let name = self.name;
         match versions.first_key_value() {
-            None => Err(Unfit::Damaged("it has no version")),
+            None => Err(Unfit::Damaged("it has no key version")),
             Some((&FIRST_DOMAIN_KEY_VERSION, first))
                 if first.fingerprint() != name || first.tokens() != tokens =>
             {
-                let problem = "its first version is not the one it is named after";
+                let problem = "its first key version does not match its fingerprint";
                 Err(Unfit::Damaged(problem))
             }
             Some(_) => Ok(Contents {
@@ -336,7 +338,7 @@ impl BackedUp {
             None => return Err(Unfit::Damaged(NO_BEGINNING)),
         }
         let mut body = Body::parse(text, unlock)?;
-        let region = body.region.clone().ok_or("its Region is missing")?;
+        let region = body.region.clone().ok_or("its Region name is missing")?;
         let tokens = body.tokens()?;
         Ok(Self {
             region,
@@ -396,7 +398,7 @@ impl Text {
 
 /// A file's text. Copies are kept and sent in many ways, some of which change how lines end.
 pub(super) fn text_of(bytes: &[u8]) -> Result<Zeroizing<String>, &'static str> {
-    let text = text::decode(bytes).map_err(|_| "it is not text")?;
+    let text = text::decode(bytes).map_err(|_| "it is not a text file")?;
     Ok(Zeroizing::new(text))
 }
 
@@ -413,7 +415,7 @@ pub(super) fn field<'t>(line: Option<&'t str>, name: &str) -> Option<&'t str> {
 fn parse_name(line: Option<&str>) -> Result<Fingerprint, &'static str> {
     field(line, "fingerprint")
         .and_then(|name| name.parse().ok())
-        .ok_or("its fingerprint is damaged")
+        .ok_or("its fingerprint is corrupt")
 }
 
 /// A secret, plain or sealed, from its base64.
@@ -433,14 +435,14 @@ pub(super) fn bytes_of<const N: usize>(encoded: &str) -> Option<Zeroizing<[u8; N
 
 /// The lines that the last one checks.
 pub(super) fn checked(text: &str) -> Result<&str, &'static str> {
-    let cut = "it is cut off or damaged: its check is missing";
+    let cut = "it is truncated or corrupt: its checksum is missing";
     let body = text.strip_suffix('\n').ok_or(cut)?;
     let at = body.rfind('\n').ok_or(cut)? + 1;
     let (lines, last) = body.split_at(at);
     let check = field(Some(last), "check").ok_or(cut)?;
     match check == check_of(lines.as_bytes()) {
         true => Ok(lines),
-        false => Err("it is damaged: it does not fit its check"),
+        false => Err("it is corrupt: its checksum does not match"),
     }
 }
 

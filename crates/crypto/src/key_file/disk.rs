@@ -82,7 +82,7 @@ impl Place {
         let file = File::open(&self.path).map_err(self.failed("open"))?;
         let metadata = file.metadata().map_err(self.failed("inspect"))?;
         if !metadata.is_file() {
-            return Err(self.unusable("it is not a file"));
+            return Err(self.unusable("it is not a regular file"));
         }
         let mode = metadata.permissions().mode() & 0o777;
         if mode & 0o007 != 0 || mode & 0o070 != 0 && !self.is_given_to_a_group(metadata.gid()) {
@@ -98,7 +98,7 @@ impl Place {
             .read_to_end(&mut bytes)
             .map_err(self.failed("read"))?;
         if bytes.len() > FILE_BYTES_MAX {
-            return Err(self.unusable("it is too long"));
+            return Err(self.unusable("it is too large"));
         }
         Ok(bytes)
     }
@@ -129,7 +129,7 @@ impl Place {
             .and_then(|()| publish(&draft, &self.path).map_err(self.failed("create")));
         let _ = fs::remove_file(&draft);
         result?;
-        sync_folder(&self.path).map_err(self.failed("sync the folder of"))
+        sync_folder(&self.path).map_err(self.failed("sync the directory of"))
     }
 
     /// The note about the file, if there is one.
@@ -142,7 +142,7 @@ impl Place {
     pub(super) fn forget_note(&self) -> Result<(), KeyFileError> {
         match fs::remove_file(beside(&self.path, NOTE)) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
-                Err(self.failed("forget the note about")(error))
+                Err(self.failed("remove the note file next to")(error))
             }
             _ => Ok(()),
         }
@@ -161,7 +161,9 @@ impl Place {
     /// Takes away what a crash may have left beside a file that can be used.
     pub(super) fn tidy(&self) -> Result<(), KeyFileError> {
         let file = fs::canonicalize(&self.path).map_err(self.failed("find"))?;
-        if leftovers(&file).map_err(self.failed("look beside"))? == [] as [PathBuf; 0] {
+        if leftovers(&file).map_err(self.failed("list leftover temporary files next to"))?
+            == [] as [PathBuf; 0]
+        {
             return Ok(());
         }
         self.hold()?.tidy()
@@ -176,7 +178,7 @@ impl Held<'_> {
                 .iter()
                 .try_for_each(|left| wipe(left, &self.file))
         };
-        tidy().map_err(self.place.failed("tidy up beside"))
+        tidy().map_err(self.place.failed("remove leftover temporary files next to"))
     }
 
     /// Replaces the note about the file.
@@ -185,7 +187,7 @@ impl Held<'_> {
         let noted = write_new(&draft, text.as_bytes())
             .and_then(|()| fs::rename(&draft, beside(&self.file, NOTE)))
             .and_then(|()| sync_folder(&self.file));
-        noted.map_err(self.place.failed("make a note about"))
+        noted.map_err(self.place.failed("write the note file next to"))
     }
 
     /// Puts `text` in the place of what the file has. Durable on return.
@@ -201,7 +203,7 @@ impl Held<'_> {
         done: &mut dyn FnMut() -> io::Result<()>,
     ) -> Result<(), KeyFileError> {
         if text.len() > FILE_BYTES_MAX {
-            return Err(self.place.unusable("it has no room for more"));
+            return Err(self.place.unusable("it would exceed the maximum file size"));
         }
         let file = &self.file;
         let (draft, was) = (beside(file, ".draft"), beside(file, ".old"));

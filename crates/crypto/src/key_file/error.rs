@@ -31,16 +31,14 @@ impl SecretKind {
     fn without_it(self) -> &'static str {
         match self {
             Self::DomainKey => {
-                ", and this node has data sealed under it; without it no key of this Region can be \
-                 used. Nothing was changed. Put it back from a backup with `keyrum domain-key restore`, or \
-                 copy the file from where another node of the Region has it, with mode 0600; then start \
-                 again"
+                ", and this node has data sealed under that key. No KMS key in this Region can be used without it. \
+                 Nothing was changed. Restore the file from a backup with `keyrum domain-key restore`, or copy it \
+                 from another node of the Region with mode 0600. Then start again"
             }
             Self::RegionKey => {
-                ", and the other Regions wrap material to it; without it this Region could take no \
-                 multi-Region key of theirs. Nothing was changed. Put it back from a backup with `keyrum \
-                 domain-key restore`, or copy the file from where another node of the Region has it, with \
-                 mode 0600; then start again"
+                ". Other Regions wrap key material for that key, so this Region cannot receive multi-Region keys \
+                 without it. Nothing was changed. Restore the file from a backup with `keyrum domain-key restore`, or \
+                 copy it from another node of the Region with mode 0600. Then start again"
             }
             Self::Backup => ". Nothing was changed",
         }
@@ -50,8 +48,8 @@ impl SecretKind {
     fn instead(self) -> &'static str {
         match self {
             Self::DomainKey | Self::RegionKey => {
-                "move it away, and put it back from a backup with `keyrum domain-key restore`, or copy the file \
-                 from where another node of the Region has it; then start again"
+                "move the file away, then restore it from a backup with `keyrum domain-key restore` or copy it from \
+                 another node of the Region, and start again"
             }
             Self::Backup => "use another copy",
         }
@@ -83,9 +81,9 @@ pub enum KeyFileError {
     },
     /// Others than the owner may read or write it.
     #[error(
-        "the {kind} file {file} is open to others (mode {mode:03o}); it must be 600. Nothing \
-         was changed; check who read it, then run: chmod 600 {file} (or, where a volume gives all files one mode, \
-         mount it with 600 and folders with 700)", file = path.display()
+        "the {kind} file {file} is accessible to other users (mode {mode:03o}); its mode must be 600. Nothing was \
+         changed. Check who may have read it, then run: chmod 600 {file} (if the volume forces one mode on all files, \
+         mount it with 600 for files and 700 for directories)", file = path.display()
     )]
     OpenToOthers {
         /// Which secret.
@@ -110,8 +108,8 @@ pub enum KeyFileError {
     },
     /// It is locked, and what was given does not open it.
     #[error(
-        "the {kind} file {} stays locked: {why}. What opens it is given with --unlock, to a cluster when \
-         it starts. Nothing was changed", path.display()
+        "the {kind} file {} cannot be unlocked: {why}. Pass the passphrase or shares with --unlock (for a cluster, \
+         when you start it). Nothing was changed", path.display()
     )]
     Locked {
         /// Which secret.
@@ -123,8 +121,8 @@ pub enum KeyFileError {
     },
     /// There is a file already, and it is never overwritten.
     #[error(
-        "the {kind} file {} exists already; it is never overwritten{}", path.display(),
-        if *kind == SecretKind::Backup { ", so name another" } else { "" }
+        "the {kind} file {} already exists and is never overwritten{}", path.display(),
+        if *kind == SecretKind::Backup { "; choose another file name" } else { "" }
     )]
     Exists {
         /// Which secret.
@@ -134,9 +132,9 @@ pub enum KeyFileError {
     },
     /// Another domain key took the file's place.
     #[error(
-        "the domain key file {} holds another domain key than the one that the Region's keys are sealed under. \
-         Nothing was changed. Move it away, to where it belongs if it is another Region's: nodes that run write \
-         their own again, and `keyrum domain-key restore` puts it back from a backup", path.display()
+        "the domain key file {} does not contain the domain key that this Region's keys are sealed under. Nothing was \
+         changed. Move it away (to its own Region's directory, if it has one). Running nodes then rewrite the correct \
+         file, or you can restore it from a backup with `keyrum domain-key restore`", path.display()
     )]
     Exchanged {
         /// Which file.
@@ -144,7 +142,7 @@ pub enum KeyFileError {
     },
     /// The version is there with another secret.
     #[error(
-        "the domain key file {} has another version {version} already. Nothing was changed",
+        "the domain key file {} already contains a different key as version {version}. Nothing was changed",
         path.display()
     )]
     OtherVersion {
@@ -155,8 +153,8 @@ pub enum KeyFileError {
     },
     /// It is gone, and this node could write it only as it was before somebody locked it.
     #[error(
-        "the domain key file {} is gone, and was locked since this node started: it is not written again, \
-         since it would be open to those from whom it was locked", path.display()
+        "the domain key file {} is missing. It was locked after this node started, so the node does not rewrite it, \
+         which would bypass the new lock. Restore it from a backup with `keyrum domain-key restore`", path.display()
     )]
     LockedAndGone {
         /// Which file.
@@ -164,7 +162,8 @@ pub enum KeyFileError {
     },
     /// It is locked, and lacks what this node holds.
     #[error(
-        "the domain key file {} lacks version {version}, and is locked with what this node was not given",
+        "the domain key file {} lacks version {version}, and this node does not have the passphrase or shares that \
+         unlock the file",
         path.display()
     )]
     LockedWithout {
@@ -175,8 +174,7 @@ pub enum KeyFileError {
     },
     /// A domain key without versions would open nothing.
     #[error(
-        "version {version} is the last one in the domain key file {}, and stays. Nothing was \
-         changed", path.display()
+        "version {version} is the only version in the domain key file {} and cannot be removed. Nothing was changed", path.display()
     )]
     LastVersion {
         /// Which file.

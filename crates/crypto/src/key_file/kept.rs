@@ -43,7 +43,7 @@ impl From<KeyFileError> for NotKept {
             ),
             KeyFileError::Exchanged { path } => {
                 format!(
-                    "the domain key file {} holds another domain key",
+                    "the domain key file {} contains a different domain key",
                     path.display()
                 )
             }
@@ -229,7 +229,7 @@ impl DomainKeyFile {
         let seal = region::seal_of(keyring.tokens());
         match region::read(&place, || Ok(seal.copy())) {
             Ok(there) if there.public() == key.public() => Ok(false),
-            Ok(_) => Err(place.unusable("it holds another Region's key")),
+            Ok(_) => Err(place.unusable("it contains another Region's key")),
             Err(KeyFileError::Missing { .. }) => {
                 let is_locked = seen.lock.is_some() || seen.locked_otherwise;
                 let seal = is_locked.then_some(&seal);

@@ -93,7 +93,7 @@ impl DomainKeys for MemoryDomainKeys {
         let mut versions = self.versions();
         match versions.get(&version) {
             Some(there) if !replace && !same(there, secret) => {
-                Err(format!("there is another version {version} already").into())
+                Err(format!("a different key already exists as version {version}").into())
             }
             _ => {
                 versions.insert(version, copy(secret));
@@ -117,7 +117,9 @@ impl DomainKeys for MemoryDomainKeys {
     fn remove(&self, version: u32) -> Result<(), DomainKeysError> {
         let mut versions = self.versions();
         if versions.len() == 1 && versions.contains_key(&version) {
-            return Err(format!("version {version} is the last one, and stays").into());
+            return Err(
+                format!("version {version} is the only version and cannot be removed").into(),
+            );
         }
         versions.remove(&version);
         Ok(())

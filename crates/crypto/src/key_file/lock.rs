@@ -131,7 +131,7 @@ impl fmt::Display for Lock {
 
 impl Lock {
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
-        const DAMAGED: &str = "its lock is damaged";
+        const DAMAGED: &str = "its lock parameters are corrupt";
         let parts: Vec<&str> = text.split(' ').collect();
         let id = |text| u64::from_str_radix(text, 16).map(LockId);
         let lock = match parts[..] {
@@ -169,7 +169,9 @@ impl Lock {
         if let Way::Passphrase(stretch) = &lock.way {
             let (memory_kib, passes, lanes) = Stretch::MOST;
             if stretch.memory_kib > memory_kib || stretch.passes > passes || stretch.lanes > lanes {
-                return Err("it asks for more work to unlock it than any file of Keyrum");
+                return Err(
+                    "its lock parameters require more memory or CPU time than Keyrum allows",
+                );
             }
         }
         Ok(lock)
@@ -238,23 +240,25 @@ impl UnlockKey {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidLock {
     /// The passphrase could be guessed.
-    #[error("a passphrase has at least {PASSPHRASE_CHARS_MIN} characters")]
+    #[error("the passphrase must have at least {PASSPHRASE_CHARS_MIN} characters")]
     ShortPassphrase,
     /// It could not be given as one line.
     #[error(
-        "a passphrase has no line breaks or other control characters, and does not begin like a share"
+        "the passphrase must not contain line breaks or other control characters, and must not start like a share"
     )]
     OddPassphrase,
     /// It would look like another one.
-    #[error("the passphrase begins or ends with a blank, which nobody sees: leave it out")]
+    #[error("the passphrase starts or ends with whitespace: remove it")]
     BlankAtEnds,
     /// It has a character that nobody sees.
     #[error(
-        "the passphrase has a character that nobody sees, such as a zero-width space: leave it out"
+        "the passphrase contains an invisible character, such as a zero-width space: remove it"
     )]
     Unseen,
     /// Shares that make no sense.
-    #[error("shares are K/N such as 2/3: K of N open the lock, and K is at least 2 and at most N")]
+    #[error(
+        "expected K/N such as 2/3, meaning that any K of N shares unlock the file; K must be at least 2 and at most N"
+    )]
     Shares,
 }
 

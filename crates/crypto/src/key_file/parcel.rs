@@ -106,7 +106,7 @@ impl Parcel {
     pub fn parse(bytes: &[u8]) -> Result<Self, &'static str> {
         let text = text_of(bytes)?;
         if !text.starts_with("keyrum-parcel ") {
-            return Err("it does not begin like one");
+            return Err("it does not start with the expected header");
         }
         let mut lines = checked(&text)?.lines();
         if lines.next() != Some(BEGINS) {
@@ -116,9 +116,9 @@ impl Parcel {
         let about = next("about")?.to_owned();
         let lock = Lock::parse(next("lock")?)?;
         let sealed = STANDARD.decode(next("sealed")?);
-        let sealed = sealed.map_err(|_| "what is sealed is damaged")?;
+        let sealed = sealed.map_err(|_| "its encrypted content is corrupt")?;
         if sealed.len() < SECRET_AT {
-            return Err("what is sealed is cut off");
+            return Err("its encrypted content is truncated");
         }
         Ok(Self {
             about,
@@ -179,7 +179,7 @@ mod tests {
 
         let changed = text.replace("for b", "for c");
         let damaged = Parcel::parse(changed.as_bytes()).err();
-        assert_eq!(damaged, Some("it is damaged: it does not fit its check"));
+        assert_eq!(damaged, Some("it is corrupt: its checksum does not match"));
         let lines = &changed[..changed.rfind("check").unwrap()];
         let forged = format!("{lines}check {}\n", check_of(lines.as_bytes()));
         let forged = Parcel::parse(forged.as_bytes()).ok().unwrap();

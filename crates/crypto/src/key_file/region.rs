@@ -21,7 +21,7 @@ use crate::kdf::{derive, prf_key};
 use crate::keyring::DOMAIN_KEY_BYTES;
 use crate::wrap::{REGION_KEY_BYTES, RegionKey, RegionPublicKey};
 
-const BAD_PUBLIC: &str = "its public key is damaged";
+const BAD_PUBLIC: &str = "its public key is corrupt";
 
 // Both secrets have this length, so one pair of functions reads and writes them.
 const _: () = assert!(DOMAIN_KEY_BYTES == REGION_KEY_BYTES);

@@ -39,13 +39,15 @@ pub struct Share {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidShare {
     /// A share of some other form.
-    #[error("is a share of another version of Keyrum")]
+    #[error("is a share from another version of Keyrum")]
     OtherFormat,
     /// A part of it is missing.
-    #[error("is a share that is cut off")]
+    #[error("is a share that is truncated")]
     Cut,
     /// It was changed.
-    #[error("is a share that was mistyped or damaged: it does not fit its last 8 digits")]
+    #[error(
+        "is a share that was mistyped or is corrupt: its checksum (the last 8 digits) does not match"
+    )]
     Mistyped,
 }
 

@@ -172,19 +172,19 @@ fn damaged_files_are_refused_without_showing_the_key() {
     let key = good.lines().last().unwrap().strip_prefix("key ").unwrap();
     let swapped = [&key[4..8], &key[..4], &key[8..]].concat();
     for (bad, part) in [
-        (String::new(), "does not begin like one"),
+        (String::new(), "does not start with the expected header"),
         (good.replacen("key 1", "key 3", 1), "another version"),
         (
             good.replacen("fingerprint ", "fingerprint x", 1),
-            "fingerprint is damaged",
+            "fingerprint is corrupt",
         ),
-        (good.replace(key, &swapped), "do not belong together"),
-        (good.replace(key, &key[4..]), "its key is damaged"),
+        (good.replace(key, &swapped), "two values do not match"),
+        (good.replace(key, &key[4..]), "its key is corrupt"),
         (
             good.replace(&format!("key {key}\n"), ""),
             "its key is missing",
         ),
-        ("x".repeat(70_000), "too long"),
+        ("x".repeat(70_000), "too large"),
     ] {
         fs::write(folder.file(), &bad).unwrap();
         let error = refused(&folder);
@@ -447,7 +447,10 @@ fn the_region_key_has_a_file_of_its_own() {
     let path = folder.0.join("region.key");
     let missing = load_region_key(&path).err().unwrap().to_string();
     assert!(missing.contains("the Region key file"), "{missing}");
-    assert!(missing.contains("wrap material to it"), "{missing}");
+    assert!(
+        missing.contains("wrap key material for that key"),
+        "{missing}"
+    );
     let made = create_region_key(&path, &entropy).ok().unwrap();
     let mode = fs::metadata(&path).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
@@ -465,5 +468,5 @@ fn the_region_key_has_a_file_of_its_own() {
     let mixed = text.replace(&made.public().to_string(), &other);
     fs::write(&path, mixed).unwrap();
     let error = load_region_key(&path).err().unwrap().to_string();
-    assert!(error.contains("do not belong together"), "{error}");
+    assert!(error.contains("two values do not match"), "{error}");
 }

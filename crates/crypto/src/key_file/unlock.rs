@@ -34,13 +34,13 @@ pub enum InvalidUnlock {
         problem: InvalidShare,
     },
     /// More than one line that is no share.
-    #[error("line {line} is no share, and there is a passphrase before it")]
+    #[error("line {line} is not a share, and an earlier line already contains a passphrase")]
     TwoPassphrases {
         /// Which line, from 1.
         line: usize,
     },
     /// Nothing at all.
-    #[error("there is neither a passphrase nor a share in it")]
+    #[error("the input contains neither a passphrase nor a share")]
     Empty,
     /// Not text.
     #[error(transparent)]
@@ -51,10 +51,10 @@ pub enum InvalidUnlock {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StaysLocked {
     /// Nothing was given that could open it.
-    #[error("it is locked with a passphrase, which was not given")]
+    #[error("it is locked with a passphrase, and none was given")]
     NoPassphrase,
     /// It is locked with shares, and none was given.
-    #[error("it is locked with shares, any {needed} of its {of} open it, and none was given")]
+    #[error("it is locked with shares and requires any {needed} of {of}, but none was given")]
     NoShares {
         /// How many it takes.
         needed: u8,
@@ -68,9 +68,9 @@ pub enum StaysLocked {
     #[error("the passphrase is wrong")]
     WrongPassphrase,
     /// Too few shares.
-    #[error("{needed} different shares open it, and there {}", match numbers[..] {
-        [only] => format!("is only number {only}"),
-        _ => format!("are only the numbers {numbers:?}"),
+    #[error("{needed} different shares are required, but only {} given", match numbers[..] {
+        [only] => format!("share {only} was"),
+        _ => format!("shares {} were", numbers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
     })]
     TooFew {
         /// How many it takes.
@@ -79,22 +79,22 @@ pub enum StaysLocked {
         numbers: Vec<u8>,
     },
     /// Shares, but of something else.
-    #[error("none of the shares is of this domain key; there are shares of {}", of.join(", "))]
+    #[error("none of the shares belongs to this domain key; they belong to {}", of.join(", "))]
     OtherShares {
         /// Of what.
         of: Vec<String>,
     },
     /// Shares of a lock that this domain key had or has elsewhere, such as a backup's.
     #[error(
-        "the shares are of another lock of this domain key, such as an earlier one or a backup's; \
-         those of this one have {lock} in them"
+        "the shares belong to a different lock of this domain key, such as an earlier lock or that of a backup; the \
+         correct shares contain {lock}"
     )]
     OtherLock {
         /// What the right shares have in them.
         lock: String,
     },
     /// The shares made a key that does not fit.
-    #[error("the shares do not open it together: one of them is forged")]
+    #[error("the shares do not unlock it, so at least one of them is forged")]
     Forged,
 }
 

@@ -10,6 +10,6 @@ pub enum PeerKeyError {
     #[error("the public key is not on the key pair's curve")]
     OtherCurve,
     /// On the right curve by name, but the point is none of its points.
-    #[error("the public key is no point of its curve")]
+    #[error("the public key is not a valid point on its curve")]
     InvalidPoint,
 }

@@ -9,7 +9,7 @@ use crate::material::MaterialSecret;
 /// The bytes are no material of the spec: of another length, on another curve, with parts that do
 /// not fit each other, or no PKCS#8. Deliberately says no more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the bytes are no key material of the spec {spec}")]
+#[error("the bytes are not valid key material for key spec {spec}")]
 pub struct InvalidMaterial {
     /// The spec it was to have.
     pub spec: KeySpec,

@@ -509,7 +509,7 @@ fn a_file_is_read_however_it_was_saved() {
     std::fs::write(&file, b"title = \"t\"\nabout = \"caf\xe9\"\n").unwrap();
     let error = Scenario::load(&file, Stage::Simulation).err().unwrap();
     assert!(
-        error.to_string().contains("line 2: this is not UTF-8"),
+        error.to_string().contains("line 2: the text is not UTF-8"),
         "{error}"
     );
 }

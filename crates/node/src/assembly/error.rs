@@ -17,7 +17,8 @@ use crate::data::DataError;
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// Its data is gone, and it may have voted.
-    #[error("the data of node {node} in {} is gone. It may have voted, so it must not come back empty: `keyrum cluster remove {node}`, then `keyrum cluster add` a node with another id", store.display())]
+    #[error("the data of node {node} in {} is missing. The node may have voted, so it must not rejoin with an empty \
+         log. Run `keyrum cluster remove {node}`, then add a node with another id using `keyrum cluster add`", store.display())]
     DataGone {
         /// Which node.
         node: NodeName,
@@ -25,7 +26,11 @@ pub enum NodeError {
         store: PathBuf,
     },
     /// Its data was put back from a copy, and it has voted since.
-    #[error("the data of node {node} in {} is older than the node: it was put back from a copy that was made before the node's last start. What the node has told the others since is not in it, so it must not go on with this: put its newest data back, or `keyrum cluster remove {node}`, then `keyrum cluster add` a node with another id. If all nodes of {} are to go back to what they were then, remove {} and the same file of the others", store.display(), node.region, file.display())]
+    #[error("the data of node {node} in {} is older than the node's last start, so it was restored from a backup. It \
+         lacks the votes and log entries that the node has acknowledged since the backup, and the node must not run \
+         without them. Restore the node's newest data, or run `keyrum cluster remove {node}` and add a node with \
+         another id using `keyrum cluster add`. To roll back all nodes of {} to the backup instead, remove {} and the \
+         corresponding file of every other node", store.display(), node.region, file.display())]
     DataOlder {
         /// Which node.
         node: NodeName,
@@ -35,7 +40,11 @@ pub enum NodeError {
         file: PathBuf,
     },
     /// Its data is gone, where no command can replace a node.
-    #[error("the data of node {node} in {} is gone. It may have voted, so it must not come back empty, and `keyrum dev` cannot replace it: `keyrum cluster up --data {} --config FILE` with a file that has the same Regions and nodes (as cluster-config/two-regions.toml has those of plain `keyrum dev`), then `keyrum cluster remove {node}` and `keyrum cluster add` a node with another id; after that `keyrum dev` runs on the folder again", store.display(), folder.display())]
+    #[error("the data of node {node} in {} is missing. The node may have voted, so it must not rejoin with an empty \
+         log, and `keyrum dev` cannot replace nodes. Run `keyrum cluster up --data {} --config FILE` with a topology \
+         file that has the same Regions and nodes (cluster-config/two-regions.toml matches the defaults of `keyrum \
+         dev`). Then run `keyrum cluster remove {node}` and add a node with another id using `keyrum cluster add`. \
+         After that, `keyrum dev` can use the directory again", store.display(), folder.display())]
     DataGoneInDev {
         /// Which node.
         node: NodeName,
@@ -45,7 +54,10 @@ pub enum NodeError {
         folder: PathBuf,
     },
     /// So many nodes' data is gone that the rest cannot go on.
-    #[error("the data of {} nodes of {region} in {} is gone, and no majority is left to go on: put it back from where it went, or start all Regions from a copy (`keyrum cluster copy --data COPY --to` a new folder, and start that). Without either the keys of {region} are lost; another folder, named with --data, starts afresh", if gone == nodes { format!("all {nodes}") } else { format!("{gone} of the {nodes}") }, folder.display())]
+    #[error("the data of {} nodes of {region} in {} is missing, so the Region cannot reach a quorum. Restore the \
+         missing data, or start all Regions from a copy (run `keyrum cluster copy --data COPY --to NEW` and start the \
+         cluster in the new directory). Otherwise the keys of {region} are lost; to start with an empty cluster, pass \
+         another directory with --data", if gone == nodes { format!("all {nodes}") } else { format!("{gone} of the {nodes}") }, folder.display())]
     MajorityGone {
         /// Which Region.
         region: Region,
@@ -58,7 +70,8 @@ pub enum NodeError {
     },
     /// Its listener cannot be opened.
     #[error(
-        "node {node} cannot listen on {at} ({cause}): free the port, or name another one, or another address, for the node in the topology file"
+        "node {node} cannot listen on {at} ({cause}): free the port, or set another port or address for the node in \
+         the topology file"
     )]
     Listen {
         /// Which node.
@@ -70,9 +83,9 @@ pub enum NodeError {
     },
     /// It is to listen on an address that this machine does not have.
     #[error(
-        "node {node} is to listen on {ip}, which is no address of this machine: start the node on the machine that \
-         has it, or correct its `address` in the topology file; where others reach this machine by an address that it \
-         does not have itself, `bind` says on which one the node listens"
+        "node {node} is configured to listen on {ip}, which is not an address of this host: start the node on the host \
+         that has this address, or correct its `address` in the topology file. If other hosts reach this one through \
+         an address that is not local (NAT), set `bind` to the local address"
     )]
     OtherMachine {
         /// Which node.
@@ -81,7 +94,7 @@ pub enum NodeError {
         ip: IpAddr,
     },
     /// Its admin token cannot be read.
-    #[error("{}: {cause}; `keyrum cluster up` makes this file", file.display())]
+    #[error("{}: {cause}; `keyrum cluster up` creates this file", file.display())]
     Token {
         /// Which file.
         file: PathBuf,
@@ -89,7 +102,7 @@ pub enum NodeError {
         cause: std::io::Error,
     },
     /// It cannot note that it has data.
-    #[error("{}: {cause}; a node notes there that it has data", file.display())]
+    #[error("{}: {cause}; the node must be able to write this file to record that it has data", file.display())]
     Started {
         /// Which file.
         file: PathBuf,
@@ -97,7 +110,8 @@ pub enum NodeError {
         cause: std::io::Error,
     },
     /// The roots of attested callers cannot be used.
-    #[error("{}: {cause}; name a PEM file with the root certificate of attested callers, or name none to believe those of AWS only", file.display())]
+    #[error("{}: {cause}; specify a PEM file with the root certificate for attestation documents, or omit the setting \
+         to trust only the AWS root", file.display())]
     AttestationRoot {
         /// Which file.
         file: PathBuf,
@@ -106,7 +120,7 @@ pub enum NodeError {
     },
     /// The API's certificate cannot be used.
     #[error(
-        "{0}; name PEM files, one with the certificate and those it leads through, one with its private key"
+        "{0}; specify two PEM files, one with the certificate chain and one with the private key"
     )]
     Tls(#[from] TlsError),
     /// A secret of the Region cannot be read.
@@ -132,7 +146,8 @@ pub enum NodeError {
         cause: WrongDomainKey,
     },
     /// Which one that was is not known.
-    #[error("{}: the record of the domain key that the data was sealed under is {problem}; stop using this folder; move it away and add the node again under a new id, so that it catches up from the others", store.display())]
+    #[error("{}: the stored fingerprint of the domain key is {problem}; stop using this directory: move it away and \
+         add the node again under a new id, so that it catches up from the other nodes", store.display())]
     DomainKeyRecord {
         /// Where the node's data is.
         store: PathBuf,
@@ -141,7 +156,8 @@ pub enum NodeError {
     },
     /// The certificates cannot be used.
     #[error(
-        "{0}; `keyrum cluster up` and `keyrum dev` make what is missing, `keyrum cluster certs rotate` makes a node's certificate anew"
+        "{0}; `keyrum cluster up` and `keyrum dev` create missing certificates, and `keyrum cluster certs rotate` \
+         reissues a node's certificate"
     )]
     Links(#[from] LinksError),
     /// The store cannot be used.

@@ -113,7 +113,7 @@ pub(super) fn check_domain_key(
         None => None,
         Some(bytes) => Some(<[u8; 8]>::try_from(&bytes[..]).map_err(|_| {
             unusable(format!(
-                "damaged: it has {} bytes instead of 8",
+                "corrupt: it has {} bytes instead of 8",
                 bytes.len()
             ))
         })?),

@@ -61,14 +61,14 @@ fn data_keeps_its_domain_key() {
     check(&data, &right).unwrap();
     let words = check(&data, &wrong).unwrap_err();
     assert!(
-        words.starts_with("file: ") && words.contains("wrong one"),
+        words.starts_with("file: ") && words.contains("wrong domain key"),
         "{words}"
     );
 
     for damaged in [&[][..], &[1; 7], &[1; 9]] {
         data.put_meta(FINGERPRINT, damaged).unwrap();
         let words = check(&data, &right).unwrap_err();
-        assert!(words.contains("damaged"), "{words}");
+        assert!(words.contains("corrupt"), "{words}");
         assert_eq!(data.meta(FINGERPRINT).unwrap().unwrap(), damaged);
     }
     let lost = store("lost");

@@ -39,21 +39,21 @@ pub enum BundleError {
     Data(#[from] DataError),
     /// The cluster needs none.
     #[error(
-        "nothing was bundled: the topology file has all nodes on this machine, where `keyrum cluster up` runs them. \
-         Give each the `address` that the others reach it by first (docs/guides/cluster.md)"
+        "nothing was bundled: the topology file places all nodes on this host, where `keyrum cluster up` runs them. \
+         First give each node the `address` at which the other nodes reach it (docs/guides/multi-host.md)"
     )]
     OneMachine,
     /// The node has begun here.
     #[error(
-        "nothing was bundled: node {node} has data on this machine, and a node is on one machine only. To have another \
-         machine in its place, add a node with another id there and remove this one"
+        "nothing was bundled: node {node} has data on this host, and a node must run on only one host. To move it, add \
+         a node with another id on the new host and remove this node"
     )]
     BegunHere {
         /// Which node.
         node: NodeName,
     },
     /// The bundle cannot be read.
-    #[error("{}: {what}. Nothing was changed; copy the file again, or have another made with `keyrum cluster bundle`", file.display())]
+    #[error("{}: {what}. Nothing was changed; copy the file again, or create a new bundle with `keyrum cluster bundle`", file.display())]
     Damaged {
         /// Which file.
         file: PathBuf,
@@ -61,7 +61,7 @@ pub enum BundleError {
         what: String,
     },
     /// Its time is over.
-    #[error("{}: the bundle's time is over since {since}. Nothing was changed; have another made with `keyrum cluster bundle {}`", file.display(), nodes.join(" "))]
+    #[error("{}: the bundle expired {since} ago. Nothing was changed; create a new one with `keyrum cluster bundle {}`", file.display(), nodes.join(" "))]
     Expired {
         /// Which file.
         file: PathBuf,
@@ -71,7 +71,8 @@ pub enum BundleError {
         nodes: Vec<String>,
     },
     /// The folder has another cluster.
-    #[error("{} is of another cluster than the data folder {}. Nothing was changed; name another folder with --data", file.display(), folder.display())]
+    #[error("{} belongs to a different cluster than the data directory {}. Nothing was changed; pass another directory \
+         with --data", file.display(), folder.display())]
     OtherCluster {
         /// Which file.
         file: PathBuf,
@@ -79,7 +80,8 @@ pub enum BundleError {
         folder: PathBuf,
     },
     /// The node is there already.
-    #[error("{} was unpacked before: node {node} has data in {}. Nothing was changed, and nothing is missing: start it with `keyrum node`", file.display(), folder.display())]
+    #[error("{} has already been unpacked: node {node} has data in {}. Nothing was changed, and nothing is missing; \
+         start the node with `keyrum node`", file.display(), folder.display())]
     UsedBefore {
         /// Which file.
         file: PathBuf,
@@ -89,7 +91,8 @@ pub enum BundleError {
         node: String,
     },
     /// The code does not open it.
-    #[error("{}: this is not the code that was printed when the bundle was made, or somebody has changed the file. Nothing was changed", file.display())]
+    #[error("{}: the code is not the one that was printed when the bundle was created, or the file was modified. \
+         Nothing was changed", file.display())]
     WrongCode {
         /// Which file.
         file: PathBuf,
@@ -189,10 +192,10 @@ impl Bundle {
             what: what.to_owned(),
         };
         let bytes = std::fs::read(&file).map_err(|error| damaged(&error.to_string()))?;
-        let parcel =
-            Parcel::parse(&bytes).map_err(|what| damaged(&format!("this is no bundle: {what}")))?;
+        let parcel = Parcel::parse(&bytes)
+            .map_err(|what| damaged(&format!("the file is not a valid bundle: {what}")))?;
         let about: About = serde_json::from_str(parcel.about())
-            .map_err(|_| damaged("this is no bundle of this version of Keyrum"))?;
+            .map_err(|_| damaged("the file is not a bundle for this version of Keyrum"))?;
         let root = absolute(root)?;
         if let Some(record) = super::record_or_empty(&root)? {
             if record.cluster_id != about.cluster_id {
@@ -245,7 +248,7 @@ impl Bundle {
         })?;
         let damaged = || BundleError::Damaged {
             file: self.file.clone(),
-            what: "what is in it cannot be understood".to_owned(),
+            what: "the bundle's contents cannot be parsed".to_owned(),
         };
         files::private_folder(&self.root).map_err(io_at(&self.root))?;
         let _lock = lock(&self.root)?;

@@ -133,7 +133,7 @@ fn each_machine_has_its_part() {
         assert_eq!(found.is_ok(), is_own, "{root}, {node}");
         if let Err(error) = found {
             let words = error.to_string();
-            assert!(words.contains("is not this machine's"), "{words}");
+            assert!(words.contains("does not belong to this host"), "{words}");
         }
     }
 
@@ -164,19 +164,19 @@ fn a_bundle_is_refused_where_it_does_not_belong() {
     let code = home.bundle(&one, &["us-east-1/2"], "b");
     let words = |result: Result<DataFolder, BundleError>| result.unwrap_err().to_string();
     let other_code = home.bundle(&one, &["eu-west-1/2"], "c");
-    assert!(words(home.unpack("b", "two", &other_code)).contains("not the code"));
+    assert!(words(home.unpack("b", "two", &other_code)).contains("the code is not the one"));
     assert!(!home.path("two").join("cluster.json").exists());
 
     let late = Bundle::read(&home.path("b"), &home.path("two"), &At(3 * HOUR));
     let late = late.err().unwrap().to_string();
     assert!(
-        late.contains("is over since 2h") && late.contains("bundle us-east-1/2"),
+        late.contains("expired 2h") && late.contains("bundle us-east-1/2"),
         "{late}"
     );
 
     let damaged = std::fs::read_to_string(home.path("b")).unwrap();
     std::fs::write(home.path("d"), damaged.replace("about", "About")).unwrap();
-    assert!(words(home.unpack("d", "two", &code)).contains("damaged"));
+    assert!(words(home.unpack("d", "two", &code)).contains("corrupt"));
 
     // A machine may get more nodes later; what it has stays.
     home.unpack("b", "two", &code).unwrap();
@@ -186,7 +186,7 @@ fn a_bundle_is_refused_where_it_does_not_belong() {
     assert_eq!(names(&two.own_nodes()), ["us-east-1/2", "eu-west-1/2"]);
     assert_eq!(std::fs::read(&token).unwrap(), before);
     files::touch(&two.started_file(&"us-east-1/2".parse().unwrap())).unwrap();
-    assert!(words(home.unpack("b", "two", &code)).contains("was unpacked before"));
+    assert!(words(home.unpack("b", "two", &code)).contains("has already been unpacked"));
 
     let node: NodeName = "us-east-1/1".parse().unwrap();
     files::touch(&one.started_file(&node)).unwrap();
@@ -196,7 +196,7 @@ fn a_bundle_is_refused_where_it_does_not_belong() {
             .err()
             .unwrap()
             .to_string()
-            .contains("has data on this machine")
+            .contains("has data on this host")
     );
 
     let other = Home::new(1_000);
@@ -204,5 +204,8 @@ fn a_bundle_is_refused_where_it_does_not_belong() {
     other.bundle(&theirs, &["us-east-1/2"], "b");
     std::fs::copy(other.path("b"), home.path("e")).unwrap();
     let foreign = words(home.unpack("e", "two", &code));
-    assert!(foreign.contains("is of another cluster"), "{foreign}");
+    assert!(
+        foreign.contains("belongs to a different cluster"),
+        "{foreign}"
+    );
 }

@@ -208,16 +208,17 @@ impl Copying {
             let region = &region.name;
             if let Some(version) = keyrum_crypto::missing_version(&self.copy.domain_key(region))? {
                 warnings.push(format!(
-                    "{region}: its domain key file lacks version {version}, under which its keys are sealed. Here and \
-                     in the copy they cannot be used until `keyrum domain-key restore` gets a backup that has it"
+                    "{region}: the domain key file lacks version {version}, under which the Region's keys are sealed. \
+                     The keys cannot be used, in the original or in the copy, until you run `keyrum domain-key \
+                     restore` with a backup that has this version"
                 ));
             }
         }
         for region in &self.copy.record.regions {
             for node in self.copy.gone(&region.name) {
                 warnings.push(format!(
-                    "{node}: its data is gone, here and in the copy: `keyrum cluster remove {node}` where it runs, and \
-                     add a node with another id"
+                    "{node}: the node's data is missing, in the original and in the copy: run `keyrum cluster remove \
+                     {node}` on the running cluster, and add a node with another id"
                 ));
             }
         }
@@ -227,7 +228,7 @@ impl Copying {
                 && let Err(why) = self.adopt(&node)
             {
                 warnings.push(format!(
-                    "{node}: its data cannot be used, here and in the copy: {why}"
+                    "{node}: the node's data cannot be used, in the original or in the copy: {why}"
                 ));
             }
         }

@@ -13,7 +13,8 @@ use crate::ports::NoFreePort;
 #[derive(Debug, thiserror::Error)]
 pub enum DataError {
     /// Another process uses it.
-    #[error("the data folder {} is in use by another keyrum process{}: stop that one, or name another folder with --data", folder.display(), said(*pid))]
+    #[error("the data directory {} is in use by another keyrum process{}: stop that process, or pass another directory \
+         with --data", folder.display(), said(*pid))]
     InUse {
         /// Which folder.
         folder: PathBuf,
@@ -21,7 +22,8 @@ pub enum DataError {
         pid: Option<u32>,
     },
     /// It holds another cluster than the one asked for.
-    #[error("the data folder {} holds {held}, but {asked} was asked for: ask for what it holds, name another folder with --data, or remove this one to start afresh", folder.display())]
+    #[error("the data directory {} contains {held}, but you requested {asked}. Request the existing Regions and nodes, \
+         pass another directory with --data, or remove this directory to start with an empty cluster", folder.display())]
     OtherCluster {
         /// Which folder.
         folder: PathBuf,
@@ -31,7 +33,9 @@ pub enum DataError {
         asked: String,
     },
     /// `cluster.json` is not what this version writes.
-    #[error("{} cannot be understood ({what}): it was changed, or written by another version of keyrum. Nothing was changed, and the nodes' data does not depend on it: put its newest copy back (`keyrum cluster copy` keeps one as cluster.original.json); while the cluster runs, it writes the file again by itself", file.display())]
+    #[error("{} cannot be parsed ({what}): it was modified, or written by another version of keyrum. Nothing was \
+         changed, and the nodes' data does not depend on this file. Restore its newest copy (`keyrum cluster copy` \
+         saves one as cluster.original.json). A running cluster rewrites the file automatically", file.display())]
     Unreadable {
         /// Which file.
         file: PathBuf,
@@ -39,7 +43,9 @@ pub enum DataError {
         what: String,
     },
     /// There are nodes' data, and no record of which cluster they make up.
-    #[error("{} is missing, but there is data of the Regions' nodes, such as {}: restore cluster.json from where it went or from a copy of the folder (`keyrum cluster copy` keeps it as cluster.original.json), or name another folder with --data; nothing was changed", folder.join("cluster.json").display(), data.display())]
+    #[error("{} is missing, but node data exists, such as {}: restore cluster.json, for example from a copy of the \
+         directory (`keyrum cluster copy` saves it as cluster.original.json), or pass another directory with --data; \
+         nothing was changed", folder.join("cluster.json").display(), data.display())]
     RecordGone {
         /// Which folder.
         folder: PathBuf,
@@ -47,7 +53,9 @@ pub enum DataError {
         data: PathBuf,
     },
     /// The file of a Region's key is another Region's.
-    #[error("{} is not the Region key of {region}{}. Nothing was changed. Move it away, to where it belongs if it is another Region's, and look whether domain.key beside it was exchanged too: nodes that run write their own again, and `keyrum domain-key restore` puts both back from a backup", file.display(), of.as_ref().map_or_else(String::new, |of| format!(", but that of {of}")))]
+    #[error("{} is not the Region key of {region}{}. Nothing was changed. Move it away (to its own Region's directory, \
+         if it has one), and check whether domain.key in the same directory was also swapped. Running nodes then \
+         rewrite the correct files, or you can restore both from a backup with `keyrum domain-key restore`", file.display(), of.as_ref().map_or_else(String::new, |of| format!(", but that of {of}")))]
     OtherRegionKey {
         /// Which file.
         file: PathBuf,
@@ -58,7 +66,8 @@ pub enum DataError {
     },
     /// A copy could not start.
     #[error(
-        "nothing was copied: the data of {gone} of the {nodes} nodes of {region} is gone, and a copy without them could not start either. Start all Regions from an earlier copy"
+        "nothing was copied: the data of {gone} of the {nodes} nodes of {region} is missing, so the copy could not \
+         start either. Start all Regions from an earlier copy"
     )]
     TooLittleToCopy {
         /// Which Region.
@@ -69,18 +78,17 @@ pub enum DataError {
         nodes: usize,
     },
     /// Whoever asked for a copy does not want it any more.
-    #[error(
-        "nothing was copied: the command was stopped, and what there was of the copy is removed"
-    )]
+    #[error("nothing was copied: the command was interrupted, and the partial copy was removed")]
     CopyStopped,
     /// Other machines have the rest of the cluster.
-    #[error("nothing was copied: {} has the nodes of this machine alone, and such a copy could not start. What cannot be had from the other machines are the keys: `keyrum domain-key backup` copies them; and the folder `certs`", folder.display())]
+    #[error("nothing was copied: {} contains only this host's nodes, so the copy could not start. Back up what the \
+         other hosts cannot supply instead: the key files, with `keyrum domain-key backup`, and the `certs` directory", folder.display())]
     PartOnly {
         /// Which folder.
         folder: PathBuf,
     },
     /// A copy needs a folder that is not there yet.
-    #[error("nothing was copied: {} is there already, or in the data folder itself; name a folder that is not there yet", folder.display())]
+    #[error("nothing was copied: {} already exists or is inside the data directory; specify a new directory outside it", folder.display())]
     NoPlaceForCopy {
         /// Which folder.
         folder: PathBuf,
@@ -94,25 +102,26 @@ pub enum DataError {
         cause: io::Error,
     },
     /// A node that runs by itself writes to what is to be copied.
-    #[error("nothing was copied: {node} runs, started by `keyrum node`; stop such nodes first")]
+    #[error("nothing was copied: {node} is running under `keyrum node`; stop all such nodes first")]
     NodeRuns {
         /// Which node.
         node: NodeName,
     },
     /// There is no cluster in it.
-    #[error("the data folder {} holds no cluster: `keyrum cluster up` makes one", folder.display())]
+    #[error("the data directory {} contains no cluster: create one with `keyrum cluster up`", folder.display())]
     Empty {
         /// Which folder.
         folder: PathBuf,
     },
     /// A reset of it was cut short, and only who uses the whole folder can finish it.
-    #[error("the data folder {} is being reset, or a reset of it was cut short: `keyrum cluster up` or `keyrum dev` on it finishes that", folder.display())]
+    #[error("the data directory {} is being reset, or a reset was interrupted: run `keyrum cluster up` or `keyrum dev` \
+         on it to finish the reset", folder.display())]
     Resetting {
         /// Which folder.
         folder: PathBuf,
     },
     /// The node is not one of the cluster's.
-    #[error("the data folder {} holds {held}: there is no node {node}", folder.display())]
+    #[error("the data directory {} contains {held}: there is no node {node}", folder.display())]
     NoSuchNode {
         /// Which folder.
         folder: PathBuf,
@@ -122,7 +131,9 @@ pub enum DataError {
         node: NodeName,
     },
     /// Another machine runs the node.
-    #[error("node {node} is not this machine's: the data folder {} is for {}. Start it on its own machine; one that has nothing yet gets what it needs with `keyrum cluster bundle {node} --to FILE`, on the machine where the cluster was made, and `keyrum cluster unpack FILE`", folder.display(), if own.is_empty() { "none" } else { own })]
+    #[error("node {node} does not belong to this host (the data directory {} is set up for these nodes: {}). Start the \
+         node on its own host. To set up a new host, run `keyrum cluster bundle {node} --to FILE` on the host where \
+         the cluster was created, then `keyrum cluster unpack FILE` on the new host", folder.display(), if own.is_empty() { "none" } else { own })]
     ElsewhereNode {
         /// Which folder.
         folder: PathBuf,
@@ -132,13 +143,15 @@ pub enum DataError {
         node: NodeName,
     },
     /// The authority's key is on another machine.
-    #[error("nothing was changed: new certificates are signed on the machine where the cluster was made; {} has no authority.key", folder.display())]
+    #[error("nothing was changed: new certificates must be signed on the host where the cluster was created; {} has no \
+         authority.key", folder.display())]
     CannotSign {
         /// The folder of certificates.
         folder: PathBuf,
     },
     /// The cluster is of one machine and the topology of several, or the reverse.
-    #[error("the data folder {} holds a cluster {}, and one {} was asked for: name the topology file that the cluster was made with, or another folder with --data", folder.display(), kind(*is_spread), kind(!is_spread))]
+    #[error("the data directory {} contains a cluster {}, but the topology describes one {}: use the topology file \
+         that the cluster was created with, or pass another directory with --data", folder.display(), kind(*is_spread), kind(!is_spread))]
     OtherMachines {
         /// Which folder.
         folder: PathBuf,
@@ -146,7 +159,7 @@ pub enum DataError {
         is_spread: bool,
     },
     /// The id was used before, or is in use.
-    #[error("the node {node} exists or existed, and an id is never used twice: add {next} instead")]
+    #[error("the node {node} exists or existed, and node ids are never reused: add {next} instead")]
     IdUsed {
         /// The node asked for.
         node: NodeName,
@@ -160,7 +173,7 @@ pub enum DataError {
         region: Region,
     },
     /// A Region can join only once.
-    #[error("nothing was changed: the cluster has a Region {region} already; it has {held}")]
+    #[error("nothing was changed: Region {region} already exists; the cluster has {held}")]
     RegionExists {
         /// The Region asked for.
         region: Region,
@@ -168,7 +181,8 @@ pub enum DataError {
         held: String,
     },
     /// There are data of a Region, and the cluster's record does not tell of it.
-    #[error("nothing was changed: {} has data of a Region {region} that cluster.json does not tell of: restore the cluster.json that does, or move that folder away", folder.display())]
+    #[error("nothing was changed: {} contains data of Region {region}, which cluster.json does not list: restore the \
+         cluster.json that lists the Region, or move that directory away", folder.display())]
     UnknownData {
         /// The Region asked for.
         region: Region,
@@ -177,7 +191,8 @@ pub enum DataError {
     },
     /// A port the topology names is taken.
     #[error(
-        "port {port} of node {node} is in use by another process: stop that one, or name another port for the node in the topology file (0 takes a free one)"
+        "port {port} of node {node} is in use by another process: stop that process, or set another port for the node \
+         in the topology file (0 picks a free port)"
     )]
     PortTaken {
         /// Which port.
@@ -187,7 +202,8 @@ pub enum DataError {
     },
     /// Another node at the address has the port.
     #[error(
-        "nothing was changed: port {port} is another node's at the address of {node}: name three others with --ports API,PEER,ADMIN"
+        "nothing was changed: another node already uses port {port} at the address of {node}: choose three other ports \
+         with --ports API,PEER,ADMIN"
     )]
     PortNamedTwice {
         /// Which port.
@@ -216,8 +232,8 @@ pub enum DataError {
 
 fn kind(is_spread: bool) -> &'static str {
     match is_spread {
-        true => "of several machines",
-        false => "of one machine",
+        true => "on several hosts",
+        false => "on one host",
     }
 }
 
@@ -229,7 +245,8 @@ fn said(pid: Option<u32>) -> String {
 fn whose(path: &Path) -> Option<String> {
     let there = path.ancestors().find_map(|path| path.metadata().ok())?;
     let (owner, user) = (there.uid(), rustix::process::geteuid().as_raw());
-    (owner != user).then(|| format!("; it is user {owner}'s, and this is user {user}"))
+    (owner != user)
+        .then(|| format!("; it is owned by user {owner}, and this process runs as user {user}"))
 }
 
 /// What is wrong where the data folder is or should be, and what helps.
@@ -238,22 +255,26 @@ fn refused(path: &Path, cause: &io::Error) -> String {
         AlreadyExists, NotADirectory, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem,
         StorageFull,
     };
-    let other = "name another data folder with --data";
+    let other = "pass another data directory with --data";
     let at = path.display();
     match cause.kind() {
         NotADirectory | AlreadyExists => {
             let there = path.ancestors().find(|path| path.exists());
             match there.filter(|there| !there.is_dir()) {
-                Some(file) => format!("{} is a file, not a folder: {other}", file.display()),
+                Some(file) => format!("{} is a file, not a directory: {other}", file.display()),
                 None => format!("{at}: {cause}; {other}"),
             }
         }
         PermissionDenied | ReadOnlyFilesystem => {
             let whose = whose(path).unwrap_or_default();
-            format!("{at} cannot be used ({cause}{whose}): let this user write there, or {other}")
+            format!(
+                "{at} cannot be used ({cause}{whose}): give this user write permission, or {other}"
+            )
         }
         StorageFull | QuotaExceeded => {
-            format!("{at} cannot be written, the disk is full ({cause}): make room, or {other}")
+            format!(
+                "{at} cannot be written because the disk is full ({cause}): free up space, or {other}"
+            )
         }
         _ => format!("{at} cannot be used ({cause}): {other}"),
     }

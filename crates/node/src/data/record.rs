@@ -293,7 +293,9 @@ pub(super) fn newcomers(
     if missing || differs || !same_order {
         let mut words = describe(asked.iter().map(|(name, ids)| (*name, ids.clone())));
         if !missing && !differs {
-            words.push_str(" in this order (it counts: the first Region takes unsigned requests)");
+            words.push_str(
+                " in this order (the order matters: the first Region receives unsigned requests)",
+            );
         }
         return Err(DataError::OtherCluster {
             folder: root.to_owned(),
@@ -337,7 +339,7 @@ pub(super) fn mend_record(root: &Path) -> Result<(), DataError> {
     if let Ok(Some(spare)) = read_file(root.join(SPARE)) {
         write_record(root, &spare)?;
         output::remark(&format!(
-            "keyrum: cluster.json in {} was gone or damaged, and is written again from {SPARE}",
+            "keyrum: cluster.json in {} was missing or corrupt, and has been restored from {SPARE}",
             root.display()
         ));
     }
@@ -381,8 +383,8 @@ impl DataFolder {
     pub fn record_at_risk(&self) -> Option<String> {
         let error = self.keep_record().err()?;
         Some(format!(
-            "what the cluster consists of is in this process's memory alone, and cluster.json cannot be written \
-             again: {error}"
+            "the cluster's configuration exists only in this process's memory, because cluster.json cannot be \
+             rewritten: {error}"
         ))
     }
 }

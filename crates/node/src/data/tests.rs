@@ -125,7 +125,7 @@ fn other_regions_or_nodes_are_refused() {
     ] {
         let text = claim(root.path(), &asked).unwrap_err().to_string();
         assert!(
-            text.contains("holds us-east-1 (nodes 1, 2, 3), but "),
+            text.contains("contains us-east-1 (nodes 1, 2, 3), but "),
             "{text}"
         );
         assert!(text.contains(named) && text.contains("--data"), "{text}");
@@ -188,14 +188,17 @@ fn a_folder_that_cannot_be_used_is_told_with_what_helps() {
     for path in [file.clone(), file.join("below"), file.join("far/below")] {
         let words = claim(&path, &topology(&["us-east-1"], 1)).unwrap_err();
         let expected =
-            format!("{name} is a file, not a folder: name another data folder with --data");
+            format!("{name} is a file, not a directory: pass another data directory with --data");
         assert_eq!(words.to_string(), expected);
     }
     for (kind, part) in [
-        (io::ErrorKind::PermissionDenied, "let this user write there"),
+        (
+            io::ErrorKind::PermissionDenied,
+            "give this user write permission",
+        ),
         (
             io::ErrorKind::ReadOnlyFilesystem,
-            "let this user write there",
+            "give this user write permission",
         ),
         (io::ErrorKind::StorageFull, "disk is full"),
         (io::ErrorKind::Other, "cannot be used"),
@@ -542,7 +545,7 @@ fn an_unwanted_copy_leaves_nothing() {
     copying.take().unwrap();
     stop.store(true, Ordering::Relaxed);
     let words = copying.finish().unwrap_err().to_string();
-    assert!(words.contains("the command was stopped"), "{words}");
+    assert!(words.contains("the command was interrupted"), "{words}");
     copying.give_up();
     let left = std::fs::read_dir(root.path()).unwrap().count();
     assert_eq!(left, 1);

@@ -30,7 +30,8 @@ pub(super) fn adopt(root: &Path, record: &mut Record) -> Result<(), DataError> {
             region.nodes.retain(|node| node.id != id);
             region.removed.push(id);
             output::remark(&format!(
-                "keyrum: cluster.json is older than the data in {}: node {}/{id} has left since, and is not started",
+                "keyrum: cluster.json is older than the data in {}: node {}/{id} has since been removed and will not \
+                 be started",
                 root.display(),
                 region.name
             ));
@@ -52,8 +53,8 @@ pub(super) fn adopt(root: &Path, record: &mut Record) -> Result<(), DataError> {
                 ..NodeRecord::without_ports(id)
             });
             output::remark(&format!(
-                "keyrum: cluster.json is older than the data in {}: node {}/{id} has joined since, and is \
-                 started with the others",
+                "keyrum: cluster.json is older than the data in {}: node {}/{id} has since been added and will be \
+                 started with the other nodes",
                 root.display(),
                 region.name
             ));

@@ -23,8 +23,8 @@ pub enum Address {
 /// The text is no address of a node.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error(
-    "a node's address is where the others reach it, such as \"127.0.0.2\", not \"{text}\": an IP address, or a \
-     name that each machine of the cluster finds; ports have fields of their own"
+    "\"{text}\" is not a valid node address: use an IP address such as \"127.0.0.2\", or a host name that every host \
+     of the cluster can resolve; ports are set in separate fields"
 )]
 pub struct InvalidAddress {
     text: String,

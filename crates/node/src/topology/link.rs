@@ -56,7 +56,7 @@ pub(crate) fn check(
         }
         if one == other {
             return wrong(format!(
-                "a link is between two Regions, not {one} and {one}"
+                "a link must connect two different Regions, not {one} and {one}"
             ));
         }
         if !pairs.insert([one.min(other), one.max(other)]) {
@@ -64,11 +64,11 @@ pub(crate) fn check(
         }
         if round_trip_ms.saturating_add(*jitter_ms) > ROUND_TRIP_MS_MAX {
             return wrong(format!(
-                "a round trip takes at most {ROUND_TRIP_MS_MAX} ms, jitter included"
+                "the round-trip time must be at most {ROUND_TRIP_MS_MAX} ms, including jitter"
             ));
         }
         if !(0.0..=LOSS_MAX).contains(loss) {
-            return wrong(format!("a link's loss is 0 to {LOSS_MAX}, not {loss}"));
+            return wrong(format!("a link's loss must be 0 to {LOSS_MAX}, not {loss}"));
         }
     }
     Ok(())
@@ -143,7 +143,10 @@ mod tests {
             format!(r#"{{ between = ["{one}", "{other}"], round_trip_ms = {rest} }}"#)
         };
         for (more, words) in [
-            (link("us-east-1", "us-east-1", "1"), "a link is between two"),
+            (
+                link("us-east-1", "us-east-1", "1"),
+                "a link must connect two",
+            ),
             (
                 link("us-east-1", "eu-west-2", "1"),
                 "the cluster has no Region eu-west-2",
@@ -158,23 +161,23 @@ mod tests {
             ),
             (
                 link("us-east-1", "us-west-2", "401"),
-                "a round trip takes at most 400",
+                "the round-trip time must be at most 400",
             ),
             (
                 link("us-east-1", "us-west-2", "400, jitter_ms = 1"),
-                "a round trip takes at most 400",
+                "the round-trip time must be at most 400",
             ),
             (
                 link("us-east-1", "us-west-2", "1, loss = 0.6"),
-                "a link's loss is 0 to 0.5, not 0.6",
+                "a link's loss must be 0 to 0.5, not 0.6",
             ),
             (
                 link("us-east-1", "us-west-2", "1, loss = -0.1"),
-                "a link's loss is 0 to 0.5",
+                "a link's loss must be 0 to 0.5",
             ),
             (
                 link("us-east-1", "us-west-2", "1, loss = nan"),
-                "a link's loss is 0 to 0.5",
+                "a link's loss must be 0 to 0.5",
             ),
             (link("us-east-1", "us-west-2", "-1"), "invalid value"),
         ] {
@@ -187,6 +190,9 @@ mod tests {
         // The other way to write a list.
         let table = "[[link]]\nbetween = [\"us-east-1\", \"us-west-2\"]\nround_trip_ms = 401\n";
         let text = complaint(&format!("credentials = \"any\"\n{regions}{table}"));
-        assert!(text.starts_with("x.toml, line 11: a round trip"), "{text}");
+        assert!(
+            text.starts_with("x.toml, line 11: the round-trip time"),
+            "{text}"
+        );
     }
 }

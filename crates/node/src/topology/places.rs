@@ -20,8 +20,8 @@ impl Topology {
     /// What the start of a node that others reach has to say loudly.
     pub fn warning(&self) -> Option<&'static str> {
         (self.is_spread() && self.credentials == Credentials::Any).then_some(
-            "credentials = \"any\" and anybody_on_the_network = true: whoever reaches this node over the network \
-             may use, change and delete every key",
+            "credentials = \"any\" and anybody_on_the_network = true: anyone who can reach this node over the network \
+             can use, change and delete every key",
         )
     }
 
@@ -32,7 +32,8 @@ impl Topology {
             if is_open && plan.address.is_loopback() {
                 return Err((
                     Place::Offset(node.span().start),
-                    "a node that listens beyond this machine needs the `address` that others reach it by".to_owned(),
+                    "a node that listens on a non-loopback address requires `address`, the address at which other \
+                     hosts reach it".to_owned(),
                 ));
             }
         }
@@ -48,8 +49,8 @@ impl Topology {
                     return Err((
                         place,
                         format!(
-                            "{name} is at {address}, where other machines do not reach it, and the cluster has nodes on \
-                             others: give it the address that they reach it by"
+                            "{name} has the address {address}, which the cluster's other hosts cannot reach: set an \
+                             address that they can reach"
                         ),
                     ));
                 }
@@ -64,8 +65,8 @@ impl Topology {
                     return Err((
                         place,
                         format!(
-                            "{name} is at {address}, so other machines have to know its ports: name its {}, such as \
-                             api = 4601, peer = 4701, admin = 4801",
+                            "{name} has the address {address}, so other hosts need to know its ports: set its {}, such \
+                             as api = 4601, peer = 4701, admin = 4801",
                             lacking.join(" and ")
                         ),
                     ));
@@ -75,8 +76,8 @@ impl Topology {
         if self.credentials == Credentials::Any && !self.anybody_on_the_network {
             return Err((
                 Place::Field("credentials"),
-                "credentials = \"any\" would let whoever reaches a node over the network use and delete every key: \
-                 declare identities, or say anybody_on_the_network = true as well if that is meant"
+                "credentials = \"any\" would let anyone who can reach a node over the network use and delete every \
+                 key: declare identities, or also set anybody_on_the_network = true if this is intended"
                     .to_owned(),
             ));
         }

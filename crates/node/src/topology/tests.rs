@@ -66,7 +66,7 @@ fn reads_are_chosen_for_all_and_for_each() {
     assert_eq!(parse(delay).propagation_delay, Duration::from_secs(30));
     for field in ["propagation_delay", "hold_transient"] {
         for (value, words) in [
-            ("\"301s\"", "301s is too long: at most 5m"),
+            ("\"301s\"", "301s is too long: the maximum is 5m"),
             ("\"soon\"", "expected number"),
             ("30", "invalid type: integer `30`"),
         ] {
@@ -91,18 +91,17 @@ fn what_callers_may_choose_is_what_they_get() {
         (
             format!("propagation_delay = \"1s\"\n{weakest}"),
             "",
-            "line 2: requests that do not say how they read would read eventual with a \
-             propagation delay",
+            "line 2: the default read mode with a propagation delay is eventual",
         ),
         (
             weakest.to_owned(),
             ", reads = \"local\"",
-            "line 6: requests that do not say how they read would read local, which is weaker",
+            "line 6: the default read mode is local, which is weaker",
         ),
         (
             "allow_origins = [\"*\"]".to_owned(),
             "",
-            "line 1: \"*\" is no origin of web pages",
+            "line 1: \"*\" is not a valid web origin",
         ),
     ] {
         let text = complaint(&file(&lines, node));
@@ -128,7 +127,7 @@ fn errors_name_file_and_line() {
         "{head}nodes = [\n {{ id = 1 }},\n {{ id = 1 }}]\n"
     ));
     assert!(
-        text.starts_with("x.toml, line 6: the node us-east-1/1 is named twice"),
+        text.starts_with("x.toml, line 6: the node us-east-1/1 is listed twice"),
         "{text}"
     );
     let text = complaint("credentials = \"any\"\n[[region]]\nname = \"x\"\nnodes = []\n");
@@ -160,7 +159,7 @@ fn errors_name_file_and_line() {
     let declared = rest.replace("any", "declared");
     let text = complaint(&format!("port = 1\n\n{declared}"));
     assert!(
-        text.starts_with("x.toml, line 3: without declared"),
+        text.starts_with("x.toml, line 3: no identities are declared"),
         "{text}"
     );
     let text = complaint(&format!("{head}nodes = [{{ id = 1, api = 9, peer = 9 }}]"));
@@ -199,9 +198,11 @@ fn nodes_have_addresses() {
     }
     for wrong in ["0.0.0.0", "localhost", "127.0.0.2:80", ""] {
         let text = complaint(&file(&format!("{{ id = 1, address = \"{wrong}\" }}")));
-        let words = format!("such as \"127.0.0.2\", not \"{wrong}\"");
+        let words = format!(
+            "\"{wrong}\" is not a valid node address: use an IP address such as \"127.0.0.2\""
+        );
         assert!(
-            text.starts_with("x.toml, line 5: a node's address is"),
+            text.starts_with(&format!("x.toml, line 5: \"{wrong}\" is not a valid")),
             "{text}"
         );
         assert!(text.contains(&words), "{text}");
@@ -220,17 +221,17 @@ fn what_others_reach_is_said_in_full() {
         (
             any,
             "{ id = 1, address = \"10.0.0.1\", peer = 2 }",
-            "line 5: us-east-1/1 is at 10.0.0.1, so other machines have to know its ports: name its api and admin",
+            "line 5: us-east-1/1 has the address 10.0.0.1, so other hosts need to know its ports: set its api and admin",
         ),
         (
             any,
             &format!("{whole}{{ id = 2, api = 4, peer = 5, admin = 6 }}"),
-            "line 6: us-east-1/2 is at 127.0.0.1, where other machines do not reach it",
+            "line 6: us-east-1/2 has the address 127.0.0.1, which the cluster's other hosts cannot reach",
         ),
         (
             any,
             "{ id = 1, bind = \"0.0.0.0\" }",
-            "line 5: a node that listens beyond this machine needs the `address`",
+            "line 5: a node that listens on a non-loopback address requires `address`",
         ),
         (any, whole, "line 1: credentials = \"any\" would let"),
     ] {
@@ -248,8 +249,11 @@ fn what_others_reach_is_said_in_full() {
 #[test]
 fn credentials_must_be_said() {
     let text = complaint("[[region]]\nname = \"us-east-1\"\nnodes = [{ id = 1 }]\n");
-    assert!(text.starts_with("x.toml: without declared"), "{text}");
-    assert!(text.contains("say credentials = \"any\""), "{text}");
+    assert!(
+        text.starts_with("x.toml: no identities are declared"),
+        "{text}"
+    );
+    assert!(text.contains("set credentials = \"any\""), "{text}");
     let named = "identities = \"i.toml\"\n[[region]]\nname = \"us-east-1\"\nnodes = [{ id = 1 }]\n";
     let topology = Topology::parse(Path::new("x.toml"), named).unwrap();
     assert_eq!(topology.credentials, Credentials::Declared);

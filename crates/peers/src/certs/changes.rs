@@ -144,7 +144,7 @@ impl Changes {
             }
         }
         let path = next_path(&authority_path(&self.folder));
-        let reason = "its key is missing; remove this file to begin again".to_owned();
+        let reason = "its private key is missing; remove this file to start again".to_owned();
         Err(CertsError::Damaged { path, reason })
     }
 }

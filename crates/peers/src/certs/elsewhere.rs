@@ -218,7 +218,7 @@ impl Machine<'_> {
     ) -> Result<(), CertsError> {
         let path = authority_path(self.folder);
         let strange = || CertsError::Strange {
-            what: "an authority",
+            what: "a CA certificate",
             folder: self.folder.to_owned(),
         };
         let trusted = Certificate::read_all(&path)?;

@@ -16,8 +16,8 @@ pub enum CertsError {
     },
     /// The authority's files are not what this program wrote.
     #[error(
-        "{}: not usable as the cluster's authority ({reason}); remove the folder {} to have all \
-         certificates made anew, no key is lost by that", path.display(), folder.display()
+        "{}: not usable as the cluster's certificate authority ({reason}); remove the directory {} to regenerate all \
+         certificates, which does not affect any KMS key", path.display(), folder.display()
     )]
     Authority {
         /// Which file.
@@ -37,8 +37,8 @@ pub enum CertsError {
     },
     /// Another process is changing certificates.
     #[error(
-        "{}: another command is changing certificates; nothing was changed here, try again when \
-         it is done", folder.display()
+        "{}: another command is changing the certificates; nothing was changed, try again when that command has \
+         finished", folder.display()
     )]
     Busy {
         /// The folder of certificates.
@@ -46,9 +46,9 @@ pub enum CertsError {
     },
     /// What another machine brought is not what its cluster has.
     #[error(
-        "{}: {what} was brought that no authority vouches for which this machine trusts; nothing was changed there. Give \
-         the same command again; if that does not help, this machine trusts another authority than the one that signs: \
-         copy authority.pem from there", folder.display()
+        "{}: received {what} that is not signed by a CA that this host trusts; nothing was changed on this host. Run \
+         the command again. If it still fails, this host trusts a different CA than the signing host: copy \
+         authority.pem from the signing host", folder.display()
     )]
     Strange {
         /// What was brought.
@@ -57,6 +57,6 @@ pub enum CertsError {
         folder: PathBuf,
     },
     /// A certificate could not be made.
-    #[error("cannot make a certificate: {0}")]
+    #[error("cannot generate a certificate: {0}")]
     Make(String),
 }

@@ -32,7 +32,7 @@ pub struct Rate(u64);
 
 /// A rate is malformed or out of range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("a rate is in bits per second, from 1kbit to 100Gbit, such as 500kbit or 1.5Mbit")]
+#[error("expected a rate in bits per second from 1kbit to 100Gbit, such as 500kbit or 1.5Mbit")]
 pub struct InvalidRate;
 
 impl Rate {

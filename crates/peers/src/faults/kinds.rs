@@ -234,7 +234,7 @@ pub struct InForce {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unfit {
     /// Its name is taken.
-    #[error("a fault {0} is in force already")]
+    #[error("fault {0} is already active")]
     Taken(u64),
     /// It cannot mean anything.
     #[error("{0}")]
@@ -253,18 +253,18 @@ impl Fault {
             | Fault::Bandwidth { with, .. }
                 if *with == With::These(BTreeSet::new()) =>
             {
-                no("a fault on links names nodes or Regions, and this one names none")
+                no("a network fault must specify at least one node or Region")
             }
             Fault::Lose { share, .. } if !(*share > 0.0 && *share <= 1.0) => {
-                no("the share of segments that get lost is above 0 and at most 1")
+                no("the fraction of lost segments must be above 0 and at most 1")
             }
             Fault::Delay {
                 by_ms, jitter_ms, ..
             } if *by_ms > most || *jitter_ms > most || by_ms + jitter_ms == 0 => {
-                no("a delay is above 0 and at most 5 minutes")
+                no("the delay must be above 0 and at most 5 minutes")
             }
             Fault::SlowDisk { by_ms } if *by_ms > most || *by_ms == 0 => {
-                no("a slow sync takes above 0 and at most 5 minutes longer")
+                no("the sync delay must be above 0 and at most 5 minutes")
             }
             _ => Ok(()),
         }

@@ -13,8 +13,8 @@ fn of(faults: Option<&Arc<Faults>>) -> Result<&Arc<Faults>, Refused> {
     faults.ok_or_else(|| {
         Refused(
             403,
-            "faults can be put into test clusters only: those whose topology file says `test_clock = true`, \
-             and `keyrum dev`"
+            "fault injection requires a test cluster: set `test_clock = true` in the topology file, or use `keyrum \
+             dev`"
                 .to_owned(),
         )
     })
@@ -52,7 +52,7 @@ pub(super) fn lift(faults: Option<&Arc<Faults>>, query: Option<&str>) -> Result<
             Some(number.ok_or_else(|| {
                 Refused(
                     400,
-                    format!("{query:?} is not number=N with a fault's number"),
+                    format!("invalid query {query:?}: expected number=N, where N is the number of a fault"),
                 )
             })?)
         }

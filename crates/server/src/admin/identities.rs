@@ -161,19 +161,19 @@ fn root_path() -> String {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WrongIdentities {
     /// An account's id.
-    #[error("{id:?} is no account: 12 digits, in quotes")]
+    #[error("{id:?} is not a valid account id: expected 12 digits in quotes")]
     Account {
         /// As it is written.
         id: String,
     },
     /// One name, two descriptions.
-    #[error("{name} is described twice")]
+    #[error("{name} is declared twice")]
     Twice {
         /// Which.
         name: IdentityName,
     },
     /// An access key twice.
-    #[error("the access key {id} is there twice")]
+    #[error("the access key {id} is declared twice")]
     KeyTwice {
         /// Its id.
         id: String,
@@ -312,8 +312,8 @@ fn named(text: &str) -> Result<IdentityName, Refused> {
         Refused(
             400,
             format!(
-                "{text:?} names no identity: say 111122223333, 111122223333:user/NAME, \
-                 111122223333:role/NAME, or an ARN"
+                "{text:?} is not a valid identity: use 111122223333, 111122223333:user/NAME, 111122223333:role/NAME, \
+                 or an ARN"
             ),
         )
     })

@@ -30,10 +30,10 @@ pub(super) async fn page(group: &Group, query: &str) -> Result<Value, Refused> {
             "from" => {
                 from = value
                     .parse()
-                    .map_err(|_| Refused(400, format!("from={value} is no index")))?;
+                    .map_err(|_| Refused(400, format!("from={value} is not a log index")))?;
             }
             "key_id" => key_id = Some(value),
-            _ => return Err(Refused(400, format!("{name} is not known here"))),
+            _ => return Err(Refused(400, format!("unknown parameter {name}"))),
         }
     }
     let begins = group.history_begins();

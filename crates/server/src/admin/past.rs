@@ -19,12 +19,12 @@ const ROWS: usize = 1000;
 pub(super) async fn show(group: &Group, query: &str) -> Result<Value, Refused> {
     let (mut key, mut at, mut from) = (None, LogIndex::MAX, 0);
     for (name, value) in form_pairs(query) {
-        let wrong = || Refused(400, format!("{name}={value} is none"));
+        let wrong = || Refused(400, format!("{name}={value} is not valid"));
         match name.as_str() {
             "key_id" => key = Some(value.parse::<KeyId>().map_err(|_| wrong())?),
             "at" => at = value.parse().map_err(|_| wrong())?,
             "from" => from = value.parse().map_err(|_| wrong())?,
-            _ => return Err(Refused(400, format!("{name} is not known here"))),
+            _ => return Err(Refused(400, format!("unknown parameter {name}"))),
         }
     }
     let key = key.ok_or_else(|| Refused(400, "key_id is missing".to_owned()))?;
@@ -61,7 +61,7 @@ pub(super) async fn show(group: &Group, query: &str) -> Result<Value, Refused> {
         return Err(Refused(
             404,
             match begins {
-                0 | 1 => format!("no entry up to {at} tells of a key {key}"),
+                0 | 1 => format!("no log entry up to index {at} refers to key {key}"),
                 _ => cut(key, begins),
             },
         ));
@@ -79,8 +79,8 @@ pub(super) async fn show(group: &Group, query: &str) -> Result<Value, Refused> {
 
 fn cut(key: KeyId, begins: LogIndex) -> String {
     format!(
-        "The history begins with entry {begins}, after key {key} was made: what was before is cut, and without it the key's \
-         past states cannot be told."
+        "The retained history starts at log entry {begins}, after key {key} was created, so the key's past states \
+         cannot be reconstructed."
     )
 }
 

@@ -25,7 +25,10 @@ pub(super) fn let_go(number: u64) -> ApiError {
         status: 503,
         ..ApiError::fault(
             "ServiceUnavailable",
-            format!("Fault {number} was silence, and is lifted. Nothing was changed."),
+            format!(
+                "Injected fault {number} held this request without a response and has now been cleared. Nothing was \
+                 changed."
+            ),
         )
     }
 }
@@ -136,7 +139,7 @@ impl AnswerOrder {
     /// Returns the operations that the fault applies to, or why it is invalid.
     pub fn check(&self) -> Result<Vec<&'static str>, UnfitAnswer> {
         match self.times {
-            Some(0) => no("a fault is for one call at least"),
+            Some(0) => no("a fault must apply to at least one request"),
             _ => self.fault.check(),
         }
     }
@@ -146,18 +149,18 @@ impl AnswerFault {
     /// Gives the operations that it is for, if it means anything.
     pub fn check(&self) -> Result<Vec<&'static str>, UnfitAnswer> {
         if !(self.share > 0.0 && self.share <= 1.0) {
-            return no("the share of calls is above 0 and at most 1");
+            return no("the fraction of requests must be above 0 and at most 1");
         }
         if let Answer::SlowMs(by_ms) = self.answer
             && !(1..=SLOW_MS_MAX).contains(&by_ms)
         {
-            return no("a slow answer comes above 0 and at most 5 minutes later");
+            return no("the response delay must be above 0 and at most 5 minutes");
         }
         if let Some(key) = &self.key
             && !names_key(key)
         {
             return no(format!(
-                "{key:?} names no key: take its id, its ARN, or an alias such as alias/app"
+                "{key:?} is not a key identifier: use a key id, a key ARN, or an alias such as alias/app"
             ));
         }
         let model = Model::get();
@@ -199,7 +202,8 @@ impl AnswerFault {
         };
         if self.after_change && status(any, error) < Some(500) {
             return no(format!(
-                "{error} says that nothing was done, so it cannot come after the change was made; KMSInternalException can"
+                "{error} means that the request had no effect, so it cannot be returned after the write is applied; \
+                 use KMSInternalException instead"
             ));
         }
         let unable = named.iter().find(|operation| !can(operation));
@@ -210,7 +214,7 @@ impl AnswerFault {
             errors.sort_unstable();
             errors.dedup();
             return no(format!(
-                "{} never answers {error}; it can answer {}",
+                "{} never returns {error}; it can return {}",
                 unable.name,
                 errors.join(", ")
             ));
@@ -238,7 +242,7 @@ impl AnswerFault {
             outcome_unknown: self.after_change,
             ..ApiError::client(
                 code,
-                format!("Fault {number} answers so, which somebody put in force by keyrum fault."),
+                format!("This error was injected by fault {number} (see keyrum fault status)."),
             )
         })
     }
@@ -279,6 +283,6 @@ fn alike<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
     known.dedup();
     match known.is_empty() {
         true => "; the AWS KMS API Reference lists them".to_owned(),
-        false => format!("; is it {}?", known.join(" or ")),
+        false => format!("; did you mean {}?", known.join(" or ")),
     }
 }

@@ -46,30 +46,39 @@ fn only_what_kms_answers_is_taken() {
     };
     assert!(check(after("KMSInternalException")).is_ok());
     for (wrong, says) in [
-        (error("Throttling", &[]), "is it ThrottlingException?"),
+        (
+            error("Throttling", &[]),
+            "did you mean ThrottlingException?",
+        ),
         (
             error("NoSuchException", &[]),
             "no error \"NoSuchException\"",
         ),
-        (error("ThrottlingException", &["decrypt"]), "is it Decrypt?"),
+        (
+            error("ThrottlingException", &["decrypt"]),
+            "did you mean Decrypt?",
+        ),
         (
             error("InvalidCiphertextException", &["Encrypt", "Decrypt"]),
-            "Encrypt never answers InvalidCiphertextException; it can answer AccessDeniedException, ",
+            "Encrypt never returns InvalidCiphertextException; it can return AccessDeniedException, ",
         ),
-        (after("ThrottlingException"), "says that nothing was done"),
+        (
+            after("ThrottlingException"),
+            "means that the request had no effect",
+        ),
         (
             AnswerFault {
                 key: Some("app".to_owned()),
                 ..error("ThrottlingException", &[])
             },
-            "\"app\" names no key",
+            "\"app\" is not a key identifier",
         ),
         (
             AnswerFault {
                 share: 0.0,
                 ..error("ThrottlingException", &[])
             },
-            "the share of calls",
+            "the fraction of requests",
         ),
         (fault(Answer::SlowMs(0), &[]), "above 0"),
     ] {

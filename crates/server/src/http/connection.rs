@@ -78,11 +78,11 @@ pub(super) async fn serve(
     let (stream, door) = match opened {
         Ok(Ok(opened)) => opened,
         Ok(Err(error)) => {
-            tracing::debug!(%from, %error, "no TLS came about");
+            tracing::debug!(%from, %error, "the TLS handshake failed");
             return;
         }
         Err(_) => {
-            tracing::debug!(%from, "a TLS handshake took too long");
+            tracing::debug!(%from, "the TLS handshake timed out");
             return;
         }
     };
@@ -147,7 +147,7 @@ pub(super) async fn serve(
                 quiet = if busy { Duration::ZERO } else { quiet + look };
                 let partial = activity.partial.load(Relaxed) && !activity.multiplexed.load(Relaxed);
                 if partial && quiet > limits.head_wait {
-                    tracing::debug!(%from, "a request's head took too long");
+                    tracing::debug!(%from, "timed out reading the request headers");
                     return;
                 }
                 if quiet > limits.idle_wait && !ending {
@@ -190,7 +190,7 @@ async fn open(shared: &Shared, mut stream: BoxStream, from: &str) -> io::Result<
         stream,
     };
     if first != TLS_HANDSHAKE && tls.is_some_and(|tls| !tls.tells_strangers()) {
-        return Err(io::Error::other("it does not begin with TLS"));
+        return Err(io::Error::other("the client did not start a TLS handshake"));
     }
     if first != TLS_HANDSHAKE {
         return Ok((Box::new(stream), plain(tls.is_some())));
@@ -204,7 +204,11 @@ async fn open(shared: &Shared, mut stream: BoxStream, from: &str) -> io::Result<
     let config = match (endpoints.filter(|_| is_endpoint), tls) {
         (Some(credentials), _) => credentials.for_operators()?,
         (None, Some(tls)) => tls.current()?,
-        (None, None) => return Err(io::Error::other("this port speaks no TLS to clients")),
+        (None, None) => {
+            return Err(io::Error::other(
+                "TLS is not enabled for clients on this port",
+            ));
+        }
     };
     let is_endpoint = is_endpoint && endpoints.is_some();
     let stream = begun.into_stream(config).await?;
@@ -227,7 +231,7 @@ fn asks_health(from: &Origin, parts: &Parts) -> bool {
 fn https_only() -> ApiError {
     ApiError::client(
         "HttpsRequired",
-        "This port speaks HTTPS: use an endpoint URL that begins with https://.",
+        "This port requires HTTPS: use an endpoint URL that starts with https://.",
     )
 }
 

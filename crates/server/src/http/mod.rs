@@ -267,7 +267,7 @@ impl Server {
             .await
             .is_err()
         {
-            tracing::warn!(addr = %self.local, "requests were cut off by the stop");
+            tracing::warn!(addr = %self.local, "shutdown interrupted requests in flight");
         }
     }
 }
@@ -305,14 +305,14 @@ async fn accept(
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
             Err(error) => {
                 // Out of file descriptors.
-                tracing::warn!(%error, "cannot take a connection");
+                tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             }
         };
         if shared.connections.fetch_add(1, Ordering::Relaxed) >= shared.limits.connections_max {
             shared.connections.fetch_sub(1, Ordering::Relaxed);
-            tracing::warn!(%from, "too many connections, one is closed");
+            tracing::warn!(%from, "too many connections; closing one");
             continue;
         }
         let counted = Counted(shared.clone());

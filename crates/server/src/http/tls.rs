@@ -164,8 +164,8 @@ impl Shared {
             Err(error) => {
                 if look.failed.as_ref() != Some(&error) {
                     tracing::warn!(
-                        "the new certificate cannot be used, the former one stays in use: {error}; \
-                         put a certificate and its key in place, no restart is needed"
+                        "the new certificate cannot be used, so the previous one stays in use: {error}; install a \
+                         valid certificate and its key (no restart is needed)"
                     );
                 }
                 look.failed = Some(error);
@@ -204,20 +204,17 @@ fn read(certificate: &Path, key: &Path) -> Result<(ServerConfig, u64), TlsError>
         .collect::<Result<_, _>>()
         .map_err(|error| file(certificate, error.to_string()))?;
     if chain.is_empty() {
-        return Err(file(
-            certificate,
-            "there is no certificate in it".to_owned(),
-        ));
+        return Err(file(certificate, "it contains no certificate".to_owned()));
     }
     let ends = Certificate::of(&chain[0]).map_or(0, |facts| facts.not_after);
     let private = text(key)?;
     if private.contains("-----BEGIN ENCRYPTED ") || private.contains("Proc-Type: 4,ENCRYPTED") {
-        let reason = "the private key in it has a password, for which nobody is asked: `openssl pkey -in \
-                      FILE` writes it without";
+        let reason = "the private key has a password, and Keyrum does not prompt for one: remove it with \
+             `openssl pkey -in FILE`";
         return Err(file(key, reason.to_owned()));
     }
     let private = PrivateKeyDer::from_pem_slice(private.as_bytes())
-        .map_err(|error| file(key, format!("there is no private key in it ({error})")))?;
+        .map_err(|error| file(key, format!("it contains no private key ({error})")))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])

@@ -168,7 +168,7 @@ async fn plain_requests_are_told_so() {
         let answer = exchange(head).await;
         assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
         assert!(answer.contains("connection: close"), "{answer}");
-        assert!(answer.contains("This port speaks HTTPS"), "{answer}");
+        assert!(answer.contains("This port requires HTTPS"), "{answer}");
     }
     let mut headers = hyper::HeaderMap::new();
     ProxyToken::of_node("admin").tell(&Origin::default(), &mut headers);
@@ -241,8 +241,8 @@ fn unusable_files_are_named() {
     };
     // The year 4096, which rcgen's certificates last for.
     assert_eq!(files.tls().unwrap().ends(), Some(67_090_118_400));
-    assert!(said(&key, &key).contains("key.pem: there is no certificate in it"));
-    assert!(said(&cert, &cert).contains("cert.pem: there is no private key in it"));
+    assert!(said(&key, &key).contains("key.pem: it contains no certificate"));
+    assert!(said(&cert, &cert).contains("cert.pem: it contains no private key"));
     let locked = fs::read_to_string(&key).unwrap();
     let locked = locked.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
     fs::write(key.with_extension("locked"), locked).unwrap();

@@ -58,7 +58,8 @@ pub struct WebOrigin(pub(super) String);
 /// The text is no origin that could be named.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error(
-    "{0:?} is no origin of web pages: write scheme, host and port as the browser's address bar shows them, such as http://localhost:3000"
+    "{0:?} is not a valid web origin: give the scheme, host and port as shown in the browser's address bar, such as \
+     http://localhost:3000"
 )]
 pub struct InvalidWebOrigin(String);
 
@@ -128,7 +129,7 @@ impl Pages {
             // `none` is a person who typed the address.
             if origin.is_some() || site.is_some_and(|site| site != b"none") {
                 return Err(refused(format!(
-                    "{} is for programs such as curl, not for web pages. Nothing was done.",
+                    "{} accepts requests from tools such as curl, not from web pages. Nothing was done.",
                     parts.uri.path()
                 )));
             }
@@ -139,17 +140,16 @@ impl Pages {
                 _ if any_name => Ok(None),
                 None => Ok(None),
                 Some(host) => Err(refused(format!(
-                    "{} is not answered under the name {host}, which could be made to lead here by \
-                     a web page. Nothing was done: ask by IP address or as localhost, or add the \
-                     header Host: localhost.",
+                    "{} is not served under the host name {host}, to prevent DNS rebinding attacks. Nothing was done. \
+                     Use an IP address or localhost, or add the header Host: localhost.",
                     parts.uri.path()
                 ))),
             };
         }
         match (origin, site) {
             (None, Some(b"cross-site" | b"same-site")) => Err(refused(
-                "This request comes from a web page that does not say which. Nothing was done: \
-                 pages call with fetch in the mode cors, as the AWS SDK for JavaScript does.",
+                "This request comes from a web page but has no Origin header. Nothing was done. Use fetch with mode \
+                 cors, as the AWS SDK for JavaScript does.",
             )),
             (None, _) => Ok(None),
             (Some(origin), _) if another.is_none() && self.allows(origin) => {
@@ -157,13 +157,15 @@ impl Pages {
             }
             (Some(origin), _) => {
                 if self.reported.fetch_add(1, Ordering::Relaxed) < REPORTS_MAX {
-                    tracing::warn!(?origin, "a web page was refused: its origin is not allowed");
+                    tracing::warn!(
+                        ?origin,
+                        "rejected a request from a web page whose origin is not allowed"
+                    );
                 }
                 let origin = String::from_utf8_lossy(origin.as_bytes());
                 Err(refused(format!(
-                    "Web pages of {origin} may not call this endpoint. Nothing was done: if they \
-                     are yours, name their origin with `keyrum dev --allow-origin` or in \
-                     `allow_origins` of the topology file."
+                    "The origin {origin} is not allowed to call this endpoint. Nothing was done. To allow it, use \
+                     `keyrum dev --allow-origin` or `allow_origins` in the topology file."
                 )))
             }
         }
@@ -180,8 +182,8 @@ fn admit_to_console(parts: &Parts) -> Result<(), ApiError> {
     let headers = &parts.headers;
     if let Some(host) = foreign_host(parts) {
         return Err(refused(format!(
-            "The console is not answered under the name {host}, which could be made to lead here by a web page. \
-             Nothing was done: ask by IP address or as localhost."
+            "The console is not served under the host name {host}, to prevent DNS rebinding attacks. Nothing was done. \
+             Use an IP address or localhost."
         )));
     }
     let host = headers.get(header::HOST).map(HeaderValue::as_bytes);
@@ -200,7 +202,8 @@ fn admit_to_console(parts: &Parts) -> Result<(), ApiError> {
         return Ok(());
     }
     Err(refused(
-        "The console answers its own page, and this request comes from another. Nothing was done.",
+        "The console accepts requests only from its own page, and this request comes from another origin. Nothing was \
+         done.",
     ))
 }
 

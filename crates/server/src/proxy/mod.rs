@@ -555,13 +555,13 @@ impl Handler for Proxy {
 
 pub(crate) fn unanswered(region: &Region) -> ApiError {
     ApiError::outcome_unknown(format!(
-        "The request was sent to a node of the Region {region} and no answer came. It may still take effect."
+        "The request was sent to a node of the Region {region}, but no response arrived. It may still take effect."
     ))
 }
 
 pub(crate) fn nobody(region: &Region) -> ApiError {
     ApiError::dependency_timeout(format!(
-        "No node of the Region {region} answered in time. Nothing was changed."
+        "No node of the Region {region} responded in time. Nothing was changed."
     ))
 }
 

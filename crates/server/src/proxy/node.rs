@@ -287,13 +287,13 @@ impl Node {
             Some(Protected { by, node }) => by.connect(network, addr, node).await,
         };
         let stream = stream
-            .inspect_err(|error| tracing::debug!(%addr, %error, "no connection to a node"))
+            .inspect_err(|error| tracing::debug!(%addr, %error, "cannot connect to a node"))
             .ok()?;
         let (sender, connection) = handshake(TokioIo::new(stream)).await.ok()?;
         // Ends when the sender is dropped or the node closes.
         spawn(async move {
             if let Err(error) = connection.await {
-                tracing::debug!(%error, "a connection to a node ended");
+                tracing::debug!(%error, "a connection to a node was closed");
             }
         });
         Some(sender)

@@ -238,7 +238,9 @@ impl<'a> Claim<'a> {
                     .iter()
                     .find(|name| headers.get_all(*name).iter().nth(1).is_some())
                 {
-                    return Err(incomplete(format!("The header {name} must be there once.")));
+                    return Err(incomplete(format!(
+                        "The header {name} must appear exactly once."
+                    )));
                 }
                 let date = headers.get(AMZ_DATE).or_else(|| headers.get(header::DATE));
                 let text = date.map_or(Cow::Borrowed(""), |date| {
@@ -278,7 +280,7 @@ impl Query {
             message.push_str(&format!("'X-Amz-Algorithm' must be '{ALGORITHM}'. "));
         }
         if self.repeated {
-            message.push_str("AWS query-string parameters must be there once. ");
+            message.push_str("AWS query-string parameters must not be repeated. ");
         }
         if !message.is_empty() {
             message.push_str("Re-examine the query-string parameters.");

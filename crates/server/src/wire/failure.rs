@@ -100,9 +100,9 @@ pub(super) fn api_error(error: ServiceError, scene: Scene<'_>) -> ApiError {
             unsupported(format!("KeySpec {spec} is not supported in this Region"))
         }
         // Own text.
-        ServiceError::OriginNotForStore => {
-            ApiError::validation("Origin, CustomKeyStoreId and XksKeyId do not fit together.")
-        }
+        ServiceError::OriginNotForStore => ApiError::validation(
+            "The combination of Origin, CustomKeyStoreId and XksKeyId is not valid.",
+        ),
         ServiceError::WaitingDaysOutOfRange => {
             ApiError::validation("PendingWindowInDays must be between 7 and 30")
         }
@@ -266,14 +266,14 @@ pub(super) fn api_error(error: ServiceError, scene: Scene<'_>) -> ApiError {
              Region {region}."
         )),
         ServiceError::RegionUnreachable { region } => ApiError::dependency_timeout(format!(
-            "Region {region} does not answer. Nothing was changed."
+            "Region {region} is not responding. Nothing was changed."
         )),
         // Own text.
         ServiceError::RegionsDisagree { region } => ApiError::fault(
             "KMSInternalException",
             format!(
-                "Region {region} and this one do not fit together any more, since one of them was put back from an older \
-             copy. Nothing was changed; keyrum cluster status says what helps."
+                "This Region and {region} have diverged, because one of them was restored from an older backup. \
+                 Nothing was changed. Run keyrum cluster status for recovery steps."
             ),
         ),
         ServiceError::RefusedElsewhere { region, refusal } => {
@@ -307,33 +307,33 @@ pub(super) fn api_error(error: ServiceError, scene: Scene<'_>) -> ApiError {
         }
 
         ServiceError::ClockNotForTests => {
-            unsupported("The Region's clock can be moved in test clusters only.".to_owned())
+            unsupported("The Region's clock can be moved only in test clusters.".to_owned())
         }
         ServiceError::ClockTooFar { .. } => {
             unsupported("The Region's clock cannot be moved past the year 9999.".to_owned())
         }
         ServiceError::DependencyTimeout => ApiError::dependency_timeout(
-            "No quorum of the Region's nodes answered in time. Nothing was changed.",
+            "A quorum of the Region's nodes did not respond in time. Nothing was changed.",
         ),
         ServiceError::GenerationTimeout { seconds } => ApiError::dependency_timeout(format!(
-            "This machine is too busy: no key pair was found within {seconds} s. Nothing was changed; \
+            "Key pair generation did not finish within {seconds} s because the host is too busy. Nothing was changed; \
              try again."
         )),
         ServiceError::OutcomeUnknown => outcome_unknown(),
         ServiceError::Stopped { reason } => ApiError::fault(
             "KMSInternalException",
-            format!("This node takes no such request: {reason}"),
+            format!("This node cannot serve the request: {reason}"),
         ),
         ServiceError::DomainKeyMissing { version } => ApiError::fault(
             "DependencyTimeoutException",
             format!(
-                "This node does not have version {version} of the domain key, which the key's material is sealed \
-                 under. Nothing was changed; keyrum domain-key status says what helps."
+                "This node does not have version {version} of the domain key, under which the key's material is \
+                 sealed. Nothing was changed. Run keyrum domain-key status for recovery steps."
             ),
         ),
         ServiceError::Internal => ApiError::fault(
             "KMSInternalException",
-            "An internal error; the node's log tells more.",
+            "An internal error occurred. See the node's log for details.",
         ),
     }
 }
@@ -383,7 +383,7 @@ fn not_authorized(denied: &Denied) -> ApiError {
         DeniedReason::NoCaller | DeniedReason::RegionOnly => {
             return ApiError::fault(
                 "KMSInternalException",
-                "The command has the wrong kind of caller.",
+                "Internal error: the command was issued by the wrong type of caller.",
             );
         }
     };
@@ -443,7 +443,7 @@ fn malformed_policy(malformed: &MalformedPolicy) -> ApiError {
 
 fn outcome_unknown() -> ApiError {
     ApiError::outcome_unknown(
-        "The request was passed on and no answer came. It may still take effect.",
+        "The request was forwarded, but no response arrived. It may still take effect.",
     )
 }
 

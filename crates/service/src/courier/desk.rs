@@ -19,7 +19,7 @@ impl Receiver for Desk {
         delivery: Delivery,
     ) -> BoxFuture<'static, Result<Receipt, String>> {
         Box::pin(async move {
-            let inner = self.0.upgrade().ok_or("the node is gone")?;
+            let inner = self.0.upgrade().ok_or("the node has shut down")?;
             let service = Service { inner };
             // The answers go there.
             service.knows(&from).await;
@@ -70,7 +70,7 @@ impl Service {
         let level = group.state().feature_level();
         if messages.iter().any(|(_, message)| message.level() > level) {
             return Err(format!(
-                "messages wait until every node of {} runs a program that can read them",
+                "messages are held until every node of {} is upgraded to a version that can read them",
                 self.region()
             ));
         }

@@ -139,7 +139,7 @@ impl Inner {
         let to = self.group.region();
         let crossing = Crossing { from, to };
         let own = self.couriers.own.as_ref();
-        let own = own.ok_or_else(|| "this node has no key for other Regions".to_owned())?;
+        let own = own.ok_or_else(|| "this node has no Region key".to_owned())?;
         let mut unwrapper = Unwrapper {
             inner: self,
             unwrapping: own.unwrapping(crossing),

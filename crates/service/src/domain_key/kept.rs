@@ -64,7 +64,7 @@ impl Service {
             Ok(false) => None,
             Ok(true) => {
                 tracing::warn!(
-                    "the Region's key files lacked what this node holds in memory; they have it again"
+                    "the Region's key files were missing or incomplete and have been rewritten from this node's memory"
                 );
                 None
             }
@@ -103,7 +103,10 @@ impl Service {
         let mut known = self.known_trouble();
         let new = trouble.as_ref().filter(|new| known.as_ref() != Some(*new));
         if let Some(new) = new.filter(|new| new.in_memory_only) {
-            tracing::warn!(reason = new.reason, "the Region's keys are in memory alone");
+            tracing::warn!(
+                reason = new.reason,
+                "the Region's domain key or Region key exists only in memory; check `keyrum domain-key status`"
+            );
         }
         *known = trouble;
     }
@@ -123,11 +126,11 @@ impl Service {
     pub fn hand_out_keys(&self, to: &str) -> Result<HandedOut, String> {
         let to: RegionPublicKey = to.parse().map_err(|_| "not a public key")?;
         let own = self.inner.couriers.own();
-        let own = own.ok_or("this node has no key of the Region")?;
+        let own = own.ok_or("this node has no Region key")?;
         let (keyring, entropy) = (&self.inner.keyring, &*self.inner.world.entropy);
         let parts = Backup::hand_out(self.region(), keyring, own, &to, entropy);
         let parts = parts.map_err(|error| error.to_string())?;
-        tracing::warn!("the Region's keys were handed to an operator");
+        tracing::warn!("the domain key and Region key were exported to an operator");
         Ok(HandedOut {
             seals: self.inner.group.state().sealing_version(),
             parts,

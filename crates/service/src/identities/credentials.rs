@@ -40,7 +40,7 @@ pub struct Credentials {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CredentialError {
     /// Nobody has such an access key, or the token does not belong to it, or is nobody's any more.
-    #[error("the access key is not known")]
+    #[error("the access key does not exist")]
     Unknown,
     /// It is somebody's, who does not want it used.
     #[error("the access key is inactive")]
@@ -216,7 +216,7 @@ impl Service {
                 let secret = self.inner.keyring.unseal_identity(&name, &key.secret);
                 let secret = secret.map_err(|error| closed(&name, error))?;
                 let key = SessionTokenKey::new(version, &secret);
-                key.ok_or_else(|| unusable(&name, &"it is not as long as a session key"))
+                key.ok_or_else(|| unusable(&name, &"it has the wrong length for a session key"))
             },
         )?;
         Ok(Some(opened))

@@ -51,7 +51,7 @@ pub enum IdentityError {
     #[error("{0}; nothing was changed")]
     Impossible(Refusal),
     /// Identities are changed in another Region.
-    #[error("identities are changed in {home}: ask a node of that Region")]
+    #[error("identities can be changed only in {home}: send the request to a node of that Region")]
     Elsewhere {
         /// Which.
         home: Region,
@@ -79,7 +79,7 @@ pub enum IdentityError {
         what: &'static str,
     },
     /// Somebody else keeps changing it.
-    #[error("{name} is being changed by others; nothing was changed, try again")]
+    #[error("{name} is being changed concurrently; nothing was changed, try again")]
     Contended {
         /// Which.
         name: IdentityName,
@@ -377,7 +377,7 @@ impl Service {
                 .propose_as_region(Command::ShareIdentities { with })
                 .await
             {
-                tracing::debug!(%error, "a Region could not be told of identities");
+                tracing::debug!(%error, "cannot send identities to another Region");
                 return false;
             }
         }
@@ -409,7 +409,7 @@ impl Service {
 
 /// A sealed secret that does not open: a fault of this node, or of its data.
 fn unusable(name: &str, error: &dyn std::fmt::Display) -> ServiceError {
-    tracing::error!(name, %error, "an unusable secret of an identity");
+    tracing::error!(name, %error, "cannot use the secret of an identity");
     ServiceError::Internal
 }
 

@@ -132,7 +132,7 @@ impl Service {
             Work::Settle(..) => self.settle(&store).await,
             Work::Look(_) | Work::Clean => {
                 if let Err(failure) = self.look(&store, "KmsHealthCheck").await {
-                    tracing::warn!(store = %store.id, %failure, "a connected custom key store is not well");
+                    tracing::warn!(store = %store.id, %failure, "the health check of a connected custom key store failed");
                 }
             }
         }
@@ -163,7 +163,7 @@ impl Service {
             failure,
         };
         if let Err(error) = self.propose_as_region(command).await {
-            tracing::debug!(store = %store.id, %error, "how a custom key store is could not be proposed");
+            tracing::debug!(store = %store.id, %error, "cannot propose the connection state of a custom key store");
             sleep(RETRY).await;
         }
     }
@@ -189,7 +189,7 @@ impl Service {
                 Backend::Proxy(_) => ConnectionError::XksProxyNotReachable,
             }),
             Err(Trouble::Here(error)) => {
-                tracing::warn!(store = %store.id, %error, "a custom key store could not be asked");
+                tracing::warn!(store = %store.id, %error, "cannot send a request to a custom key store");
                 Err(ConnectionError::InternalError)
             }
             Err(Trouble::Outside(error)) => Err(error.connection_error(store.kind())),
@@ -219,7 +219,7 @@ impl Service {
             .propose_as_region(Command::EndBackingKeys { ended })
             .await
         {
-            tracing::debug!(%error, "what became of clusters' keys could not be proposed");
+            tracing::debug!(%error, "cannot propose the result of deleting keys from CloudHSM clusters");
             sleep(RETRY).await;
         }
     }

@@ -275,7 +275,7 @@ impl Service {
             client.destroy_key(arn, &call).await
         });
         if gone.await.is_err() {
-            tracing::warn!(%arn, "a key stays in a cluster that no KMS key uses");
+            tracing::warn!(%arn, "CreateKey failed, and the unused key that it created in the CloudHSM cluster could not be deleted");
         }
     }
 }
@@ -299,5 +299,5 @@ fn is_connected(store: &KeyStore) -> Result<(), ServiceError> {
 }
 
 /// Own text.
-const UNFIT: &str = "The external key cannot be used for a KMS key: it must be an enabled 256-bit AES key that \
-    encrypts and decrypts.";
+const UNFIT: &str = "The external key cannot be used for a KMS key: it must be an enabled 256-bit AES key that supports encryption and \
+     decryption.";

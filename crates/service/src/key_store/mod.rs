@@ -181,7 +181,7 @@ impl Service {
         };
         if changes == KeyStoreChanges::default() {
             return Err(parameters(
-                "UpdateCustomKeyStore needs something to change.",
+                "UpdateCustomKeyStore requires at least one property to change.",
             ));
         }
         let command = Command::UpdateCustomKeyStore {
@@ -266,7 +266,7 @@ impl Service {
         let found = match (&input.id, &input.name) {
             (Some(_), Some(_)) => {
                 return Err(parameters(
-                    "CustomKeyStoreId and CustomKeyStoreName cannot both be given.",
+                    "Specify either CustomKeyStoreId or CustomKeyStoreName, not both.",
                 ));
             }
             (None, None) => {
@@ -363,8 +363,8 @@ impl Service {
                     of_proxy.contains(&true) || by_vpc,
                 ) else {
                     return Err(parameters(
-                        "A custom key store of type AWS_CLOUDHSM needs CloudHsmClusterId, \
-                         TrustAnchorCertificate and KeyStorePassword, and nothing of a proxy.",
+                        "A custom key store of type AWS_CLOUDHSM requires CloudHsmClusterId, TrustAnchorCertificate \
+                         and KeyStorePassword, and does not accept XksProxy parameters.",
                     ));
                 };
                 Ok(Backend::Cluster(Cluster {
@@ -383,9 +383,9 @@ impl Service {
                     of_cluster.contains(&true),
                 ) else {
                     return Err(parameters(
-                        "A custom key store of type EXTERNAL_KEY_STORE needs XksProxyConnectivity, \
-                         XksProxyUriEndpoint, XksProxyUriPath and XksProxyAuthenticationCredential, \
-                         and nothing of a cluster.",
+                        "A custom key store of type EXTERNAL_KEY_STORE requires XksProxyConnectivity, \
+                         XksProxyUriEndpoint, XksProxyUriPath and XksProxyAuthenticationCredential, and does not \
+                         accept CloudHSM parameters.",
                     ));
                 };
                 let owner = input.vpc_service_owner.clone();

@@ -93,7 +93,7 @@ fn client_of_proxy(
     }
     let Some(place) = places.proxies.get(&host) else {
         let cause = format!(
-            "{host} is not configured: name its address with --xks-host {host}=ADDRESS:PORT, or in the topology file"
+            "{host} is not configured: set its address with --xks-host {host}=ADDRESS:PORT, or in the topology file"
         );
         return Err(CallError::Unreachable { cause });
     };
@@ -213,7 +213,7 @@ impl Service {
         opened.map_err(|error| match error {
             UnsealError::OtherDomainKey { version } => ServiceError::DomainKeyMissing { version },
             error => {
-                tracing::error!(store = %store.id, %error, "a custom key store's secret cannot be opened");
+                tracing::error!(store = %store.id, %error, "cannot unseal the credentials of a custom key store");
                 ServiceError::Internal
             }
         })
@@ -254,8 +254,8 @@ impl Service {
         let Some(place) = places.clusters.get(&cluster.id) else {
             let id = &cluster.id;
             let message = Some(format!(
-                "the cluster {id} is not known here: name its PKCS#11 token with --hsm-cluster {id}=LABEL and the \
-                 module with --hsm-library, or both in the topology file"
+                "the CloudHSM cluster {id} is not configured: set its PKCS#11 token with --hsm-cluster {id}=LABEL and \
+                 the module with --hsm-library, or set both in the topology file"
             ));
             let error = ProxyError::ClusterNotFound;
             return Err(CallError::Refused { error, message });

@@ -146,7 +146,7 @@ impl Line {
             .map_err(broken)?;
         self.world.tasks.spawn_serving(async move {
             if let Err(error) = connection.await {
-                tracing::debug!(%error, "the connection to an HSM ended");
+                tracing::debug!(%error, "the connection to an HSM was closed");
             }
             if let Some(process) = process {
                 see_off(process).await;
@@ -203,15 +203,17 @@ impl Hsm {
 /// Waits for a process whose connection has ended.
 async fn see_off(mut process: Child) {
     match timeout(END_LIMIT, process.wait()).await {
-        Ok(Ok(status)) if status.success() => tracing::debug!("an HSM's module ended"),
+        Ok(Ok(status)) if status.success() => tracing::debug!("the PKCS#11 module process exited"),
         Ok(Ok(status)) => {
-            tracing::warn!(%status, "an HSM's module broke down; the next call starts it again");
+            tracing::warn!(%status, "the PKCS#11 module process crashed; the next request restarts it");
         }
-        Ok(Err(error)) => tracing::warn!(%error, "nobody knows what became of an HSM's module"),
+        Ok(Err(error)) => {
+            tracing::warn!(%error, "cannot get the exit status of the PKCS#11 module process")
+        }
         Err(_) => {
-            tracing::warn!("an HSM's module does not end, so it is killed");
+            tracing::warn!("the PKCS#11 module process did not exit in time; killing it");
             if let Err(error) = process.kill().await {
-                tracing::warn!(%error, "an HSM's module could not be killed");
+                tracing::warn!(%error, "cannot kill the PKCS#11 module process");
             }
         }
     }

@@ -172,7 +172,7 @@ impl Vault for Token {
         vec![match self.context.get_token_info(self.slot) {
             Ok(_) => ManagerHealth::Active,
             Err(error) => {
-                tracing::warn!(%error, "the token is away");
+                tracing::warn!(%error, "the PKCS#11 token is unavailable");
                 ManagerHealth::Unavailable
             }
         }]
@@ -258,7 +258,7 @@ impl Vault for Token {
         }
         self.with(|session| {
             if find(session, key)?.is_some() {
-                let message = "there is a key of this name";
+                let message = "a key with this name already exists";
                 return Err(Problem::new(ProxyError::InvalidState, message));
             }
             let template = [

@@ -46,7 +46,7 @@ pub(crate) async fn serve(stream: BoxStream, door: Arc<impl Door>) {
                 Some(response) => Ok(response),
                 None => {
                     hang_up.notify_one();
-                    Err(io::Error::other("no answer on purpose"))
+                    Err(io::Error::other("an injected fault dropped the response"))
                 }
             }
         }
@@ -58,7 +58,7 @@ pub(crate) async fn serve(stream: BoxStream, door: Arc<impl Door>) {
         () = hang_up.notified() => {}
         ended = connection => {
             if let Err(error) = ended {
-                tracing::debug!(%error, "a connection ended");
+                tracing::debug!(%error, "a connection was closed");
             }
         }
     }

@@ -102,7 +102,7 @@ pub(crate) fn respond(
         let request: Request<'_> = serde_json::from_slice(body).map_err(|error| {
             let (line, column) = (error.line(), error.column());
             invalid(format!(
-                "the body is not the JSON of a request, at line {line}, column {column}"
+                "the body is not a valid JSON request (line {line}, column {column})"
             ))
         })?;
         Ok::<_, Problem>(request)
@@ -219,7 +219,7 @@ fn encrypt(vault: &dyn Vault, key: &str, request: &Request<'_>) -> Result<Json, 
     };
     // The value promises that the ciphertext can be decrypted.
     if with_integrity && !vault.metadata(key)?.decrypts {
-        let message = "the key does not decrypt, so there is no integrity value";
+        let message = "the key does not support decryption, so no integrity value can be computed";
         return Err(Problem::new(ProxyError::InvalidKeyUsage, message));
     }
     let sealed = vault.encrypt(key, &plaintext, &data)?;

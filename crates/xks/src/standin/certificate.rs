@@ -52,7 +52,8 @@ pub(super) fn trust_anchor(place: &Place) -> io::Result<TrustAnchor> {
         place.write(ANCHOR, certificate.pem().as_bytes())?;
     }
     let pem = place.read(ANCHOR)?.unwrap_or_default();
-    TrustAnchor::read(&pem).ok_or_else(|| io::Error::other(format!("{ANCHOR} is no certificate")))
+    TrustAnchor::read(&pem)
+        .ok_or_else(|| io::Error::other(format!("{ANCHOR} is not a valid certificate")))
 }
 
 /// What connections are served with.

@@ -55,7 +55,7 @@ impl From<WrongAnswer> for String {
 /// No such answer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{text:?} is neither {GARBAGE} nor {WRONG_INTEGRITY_VALUE} nor an error's name such as ThrottlingException"
+    "{text:?} is not {GARBAGE}, {WRONG_INTEGRITY_VALUE} or an error name such as ThrottlingException"
 )]
 pub struct InvalidAnswer {
     text: String,
@@ -95,7 +95,7 @@ impl Faults {
             None => right(),
             Some(WrongAnswer::Garbage) => Ok(Zeroizing::new(b"<html>It works!</html>".to_vec())),
             Some(WrongAnswer::WrongIntegrityValue) => right().map(|json| damaged(&json)),
-            Some(WrongAnswer::Error(error)) => Err(Problem::new(error, "a fault on purpose")),
+            Some(WrongAnswer::Error(error)) => Err(Problem::new(error, "injected fault")),
         }
     }
 }

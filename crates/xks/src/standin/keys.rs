@@ -43,7 +43,10 @@ fn file(key: &str) -> String {
 }
 
 fn trouble(error: impl std::fmt::Display) -> Problem {
-    Problem::new(ProxyError::Internal, format!("the key's file: {error}"))
+    Problem::new(
+        ProxyError::Internal,
+        format!("cannot use the key file: {error}"),
+    )
 }
 
 /// Reads a key's file and does something with it.
@@ -56,7 +59,7 @@ fn with<T>(
     let bytes = bytes.ok_or(ProxyError::KeyNotFound)?;
     // What serde says could show a part of the key.
     let key = serde_json::from_slice(&bytes);
-    work(key.map_err(|error| trouble(format!("it is wrong at line {}", error.line())))?)
+    work(key.map_err(|error| trouble(format!("invalid JSON at line {}", error.line())))?)
 }
 
 /// Makes a key, unless there is one of this name: whether it did.
@@ -164,7 +167,7 @@ pub(crate) fn encrypt(
         file.check(KeyUse::Encrypt)?;
         let number = file.versions.len();
         let version = file.version(number);
-        let version = version.ok_or_else(|| trouble("its last version is no 256-bit key"))?;
+        let version = version.ok_or_else(|| trouble("its latest version is not a 256-bit key"))?;
         let metadata = format!("{VERSION}{number}").into_bytes();
         let mut nonce = [0; 12];
         entropy.fill(&mut nonce);

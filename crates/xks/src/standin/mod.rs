@@ -245,7 +245,7 @@ impl Vault for Session {
             true => Ok(()),
             false => Err(Problem::new(
                 ProxyError::InvalidState,
-                "there is a key of this name",
+                "a key with this name already exists",
             )),
         }
     }

@@ -124,7 +124,9 @@ impl StandIn {
                 spawn(async move {
                     match acceptor.accept(stream).await {
                         Ok(stream) => serve(Box::new(stream), door).await,
-                        Err(error) => tracing::info!(%from, %error, "no TLS with a client"),
+                        Err(error) => {
+                            tracing::info!(%from, %error, "the TLS handshake with a client failed")
+                        }
                     }
                 });
             }
@@ -168,7 +170,7 @@ impl Door for ProxyDoor {
             None => path.strip_prefix(self.path.as_str()),
         };
         let Some(rest) = rest.filter(begins) else {
-            let message = format!("paths begin with {}", self.path);
+            let message = format!("the path must start with {}", self.path);
             return Some(Err(Problem::new(ProxyError::InvalidUriPath, message)));
         };
         if let Err(problem) = self.authenticate(&request) {
@@ -192,7 +194,7 @@ impl ProxyDoor {
         let text = headers.get(header::AUTHORIZATION);
         let text = text.and_then(|value| value.to_str().ok()).unwrap_or("");
         let claims = text.strip_prefix(ALGORITHM);
-        let claims = claims.ok_or_else(|| no("there is no signature of version 4"))?;
+        let claims = claims.ok_or_else(|| no("the request has no SigV4 signature"))?;
         let claim = |name: &str| {
             let mut all = claims.split(',').map(str::trim);
             let found = all.find_map(|claim| claim.strip_prefix(name)?.strip_prefix('='));
@@ -202,9 +204,12 @@ impl ProxyDoor {
         let (id, scope) = credential.split_once('/').unwrap_or((credential, ""));
         let at = headers.get("x-amz-date").and_then(|at| at.to_str().ok());
         let at = at.and_then(date::parse_basic);
-        let at = at.ok_or_else(|| no("there is no x-amz-date such as 20261231T235959Z"))?;
+        let at =
+            at.ok_or_else(|| no("x-amz-date is missing or not in the format 20261231T235959Z"))?;
         if (self.session.stand_in.0.world.clock.now().0 / 1000).abs_diff(at) > SKEW {
-            return Err(no("x-amz-date is more than 5 minutes off"));
+            return Err(no(
+                "x-amz-date differs from the proxy's clock by more than 5 minutes",
+            ));
         }
         let stamp = date::basic(at);
         let parts: Vec<_> = scope.split('/').collect();
@@ -213,7 +218,9 @@ impl ProxyDoor {
             return Err(no(&scope));
         };
         if !date::text(&stamp).starts_with(day) || day.len() != 8 {
-            return Err(no("the scope is of another day than x-amz-date"));
+            return Err(no(
+                "the date in the credential scope does not match x-amz-date",
+            ));
         }
         if let Some(name) = Names::of(names).lack(headers) {
             return Err(no(&format!("the header {name} is not signed")));
@@ -224,7 +231,9 @@ impl ProxyDoor {
         let is_right = is_signed(&key, scope, &stamp, names, request, &signature);
         match is_right && known.access_key_id == id {
             true => Ok(()),
-            false => Err(no("access key and signature do not belong together")),
+            false => Err(no(
+                "the access key is unknown or the signature does not match",
+            )),
         }
     }
 }

@@ -364,7 +364,7 @@ fn altered_locks_are_refused() {
     assert_eq!(parse(&good), None);
     let costs = |costs: &str| good.replace("argon2id 65536 3 1", &format!("argon2id {costs}"));
     for absurd in ["4194304 3 1", "65536 99999 1", "65536 3 4096"] {
-        let asks = "it asks for more work to unlock it than any file of Keyrum";
+        let asks = "its lock parameters require more memory or CPU time than Keyrum allows";
         assert_eq!(
             parse(&costs(absurd)),
             Some(Unfit::Damaged(asks)),
@@ -374,7 +374,7 @@ fn altered_locks_are_refused() {
     for odd in ["065536 3 1", "65536 3", "-1 3 1"] {
         assert_eq!(
             parse(&costs(odd)),
-            Some(Unfit::Damaged("its lock is damaged"))
+            Some(Unfit::Damaged("its lock parameters are corrupt"))
         );
     }
     // Costs under which Argon2 does nothing at all.

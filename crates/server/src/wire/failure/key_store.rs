@@ -31,14 +31,15 @@ pub(super) fn too_small() -> ApiError {
 pub(super) fn not_related() -> ApiError {
     ApiError::client(
         "CloudHsmClusterNotRelatedException",
-        "The cluster does not share a backup history with the custom key store's: its certificate is another one.",
+        "The cluster does not share a backup history with the custom key store's original cluster: their certificates \
+         differ.",
     )
 }
 
 pub(super) fn incorrect_trust_anchor() -> ApiError {
     ApiError::client(
         "IncorrectTrustAnchorException",
-        "The trust anchor certificate is not the cluster's.",
+        "The trust anchor certificate does not match the cluster's certificate.",
     )
 }
 

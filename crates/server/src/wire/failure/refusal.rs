@@ -23,7 +23,7 @@ pub(super) fn refused(refusal: Refusal, scene: Scene<'_>) -> ApiError {
         Refusal::KeyExists { key } => ApiError::fault(
             "KMSInternalException",
             format!(
-                "The id drawn for a new key, {}, is taken. Nothing was changed.",
+                "The ID generated for the new key, {}, is already in use. Nothing was changed; try again.",
                 key.id
             ),
         ),
@@ -54,7 +54,7 @@ pub(super) fn refused(refusal: Refusal, scene: Scene<'_>) -> ApiError {
         ),
         // Own text.
         Refusal::AliasKindMismatch { alias } => ApiError::validation(format!(
-            "Alias {} can be moved only to a key of the same kind and usage.",
+            "Alias {} can be moved only to a key of the same type and usage.",
             scene.alias(&alias)
         )),
         Refusal::ReservedTag => tag("Tags beginning with aws: are reserved"),
@@ -67,10 +67,11 @@ pub(super) fn refused(refusal: Refusal, scene: Scene<'_>) -> ApiError {
         Refusal::MalformedPolicy(malformed) => malformed_policy(&malformed),
         Refusal::ClockUnconfirmed { .. } => ApiError::fault(
             "KMSInternalException",
-            "This node's clock is far ahead of the other nodes'. Nothing was changed.",
+            "This node's clock is far ahead of the other nodes' clocks. Nothing was changed. Synchronize the node's \
+             clock.",
         ),
         Refusal::FeatureLevelNotHigher { .. } => {
-            ApiError::fault("KMSInternalException", "The feature level can only rise.")
+            ApiError::fault("KMSInternalException", "The feature level can only be increased.")
         }
         Refusal::OutcomeUnknown => outcome_unknown(),
         Refusal::CredentialsEnded => crate::sigv4::unrecognized(),
@@ -194,12 +195,12 @@ pub(super) fn refused(refusal: Refusal, scene: Scene<'_>) -> ApiError {
         ),
         // Own text.
         Refusal::TooManyGrants { key, limit } => limit_exceeded(format!(
-            "{} has {limit} grants, the most it may have.",
+            "{} has reached its quota of {limit} grants.",
             scene.key(&key)
         )),
         Refusal::GrantExists { grant, .. } => ApiError::fault(
             "KMSInternalException",
-            format!("The id drawn for a new grant, {grant}, is taken. Nothing was changed."),
+            format!("The ID generated for the new grant, {grant}, is already in use. Nothing was changed; try again."),
         ),
         Refusal::NoSuchGrant { grant, .. } => not_found(format!("Grant ID {grant} not found")),
         Refusal::NoSuchMaterial { key, material } => ApiError::validation(format!(
@@ -210,12 +211,13 @@ pub(super) fn refused(refusal: Refusal, scene: Scene<'_>) -> ApiError {
         Refusal::NoSuchKeyStore { .. } => key_store::not_found(),
         Refusal::KeyStoreExists { store } => ApiError::fault(
             "KMSInternalException",
-            format!("The id drawn for a new custom key store, {store}, is taken. Nothing was changed."),
+            format!("The ID generated for the new custom key store, {store}, is already in use. Nothing was changed; try \
+                 again."),
         ),
         // These are own texts, but for the exceptions' names.
         Refusal::KeyStoreNameInUse { name } => ApiError::client(
             "CustomKeyStoreNameInUseException",
-            format!("There is a custom key store with the name {name} already."),
+            format!("A custom key store with the name {name} already exists."),
         ),
         Refusal::TooManyKeyStores { limit } => limit_exceeded(format!(
             "Custom key store quota for this account in this region is {limit} but the current \
@@ -226,33 +228,34 @@ pub(super) fn refused(refusal: Refusal, scene: Scene<'_>) -> ApiError {
         )),
         Refusal::KeyStoreHasKeys { store } => ApiError::client(
             "CustomKeyStoreHasCMKsException",
-            format!("Custom key store {store} has KMS keys. Those that are pending deletion count."),
+            format!("Custom key store {store} still contains KMS keys. Keys that are pending deletion also count."),
         ),
         Refusal::KeyStoreParameters { problem } => ApiError::validation(problem),
         Refusal::ClusterInUse { cluster } => ApiError::client(
             "CloudHsmClusterInUseException",
-            format!("Another custom key store has the cluster {cluster}."),
+            format!("Another custom key store already uses the cluster {cluster}."),
         ),
         Refusal::ProxyUriInUse { uri } => ApiError::client(
             "XksProxyUriInUseException",
-            format!("Another custom key store has the proxy at {uri}."),
+            format!("Another custom key store already uses the proxy at {uri}."),
         ),
         Refusal::ProxyEndpointInUse { endpoint } => ApiError::client(
             "XksProxyUriEndpointInUseException",
-            format!("Another custom key store has the endpoint {endpoint}."),
+            format!("Another custom key store already uses the endpoint {endpoint}."),
         ),
         Refusal::VpcServiceInUse { service } => ApiError::client(
             "XksProxyVpcEndpointServiceInUseException",
-            format!("Another custom key store has the VPC endpoint service {service}."),
+            format!("Another custom key store already uses the VPC endpoint service {service}."),
         ),
         Refusal::ExternalKeyInUse { name } => ApiError::client(
             "XksKeyAlreadyInUseException",
-            format!("Another KMS key of the custom key store has the external key {name}."),
+            format!("Another KMS key in the custom key store already uses the external key {name}."),
         ),
         Refusal::FeatureLevelTooLow {
             needed: KEY_STORES_LEVEL,
         } => unsupported(
-            "Custom key stores are there once every node of the Region runs a program that knows them."
+            "Custom key stores are not available until every node of the Region is upgraded to a version that supports \
+             them."
                 .to_owned(),
         ),
         // Only operators' commands are refused so, and they have no API.
@@ -272,12 +275,12 @@ pub(super) fn refused(refusal: Refusal, scene: Scene<'_>) -> ApiError {
         // The node seals anew and proposes again; only one that lacks the newest version cannot.
         Refusal::SealingRetired { .. } => ApiError::fault(
             "DependencyTimeoutException",
-            "This node does not have the version of the domain key that seals. Nothing was changed; try \
-             again, and if that does not help, keyrum domain-key status says what does.",
+            "This node does not have the active version of the domain key. Nothing was changed. Try again, and if the \
+             error persists, run keyrum domain-key status for recovery steps.",
         ),
         Refusal::MessagesMissing { .. } | Refusal::NeverSent { .. } => ApiError::fault(
             "KMSInternalException",
-            "A message between Regions does not follow what was taken. Nothing was changed.",
+            "A message between Regions arrived out of sequence. Nothing was changed.",
         ),
     }
 }
