@@ -13,8 +13,8 @@ fn of(faults: Option<&Arc<Faults>>) -> Result<&Arc<Faults>, Refused> {
     faults.ok_or_else(|| {
         Refused(
             403,
-            "fault injection requires a test cluster: set `test_clock = true` in the topology file, or use `keyrum \
-             dev`"
+            "faults can be injected into test clusters only: set `test_clock = true` in the topology file, or use \
+             `keyrum dev`"
                 .to_owned(),
         )
     })
