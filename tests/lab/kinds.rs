@@ -38,7 +38,7 @@ fn value(kind: FaultKind, setting: Setting, other: &str, lasts_ms: usize) -> Str
         Setting::For => format!("\"{lasts_ms}ms\""),
         Setting::Node => match kind {
             // The first two need a leader that goes on leading; followers alone on both sides have nothing to say.
-            FaultKind::BitFlip | FaultKind::MemberRemoved | FaultKind::Bridge => {
+            FaultKind::BitFlip | FaultKind::Tear | FaultKind::MemberRemoved | FaultKind::Bridge => {
                 "\"follower\"".to_owned()
             }
             _ => "\"leader\"".to_owned(),

@@ -15,6 +15,7 @@ mod console;
 mod dev;
 pub(crate) mod environment;
 mod fault;
+mod fault_error;
 mod fault_store;
 mod key_files;
 mod key_stores;
@@ -22,7 +23,6 @@ mod lab;
 mod policy;
 mod xks;
 
-pub(crate) use answer::{Answer as FaultAnswer, How as AnswerHow};
 pub(crate) use bundle::{MakeBundle, UnpackBundle};
 pub(crate) use cluster::{
     AddRegion, Certs, CertsStatus, Cluster, CopyCluster, NewNode, NodeTarget, OneNode, Place,
@@ -30,8 +30,7 @@ pub(crate) use cluster::{
 };
 pub(crate) use console::Console;
 pub(crate) use dev::Dev;
-pub(crate) use fault::{DiskError, DiskTrouble, Fault, Lasting};
-pub(crate) use fault_store::{StoreFault, WhichStore};
+pub(crate) use fault::Fault;
 pub(crate) use key_files::{
     KeyFiles, KeyFilesBackup, KeyFilesLock, KeyFilesRestore, KeyFilesUnlock, LockWith, Opener,
     STANDARD_INPUT, ShareCounts,

@@ -5,117 +5,25 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use keyrum_control::controller::Controller;
-use keyrum_control::faults::{ActiveFault, FaultReport, FaultRequest, FaultSpec, MockStore};
+use keyrum_control::faults::{ActiveFault, FaultReport, FaultRequest};
 use keyrum_node::output;
-use keyrum_server::answers::Answer;
 use serde_json::{Value, json};
 
-use crate::cli::{self, AnswerHow, DiskTrouble, WhichStore};
-use crate::{Failure, place, watch};
+use crate::{Failure, cli, place, watch};
 use keyrum_control::signals::{INTERRUPTED, Signals};
 
 /// Runs one subcommand.
 pub(crate) async fn run(verb: cli::Fault) -> Result<ExitCode, Failure> {
-    let (spec, lasting) = match verb {
+    let (request, target) = match verb {
         cli::Fault::Heal(args) => {
             return heal(&place::controller(&args.target).await?, args.number).await;
         }
         cli::Fault::Status(args) => {
             return status(&place::controller(&args.target).await?, &args.show).await;
         }
-        cli::Fault::Cut(args) => {
-            let spec = FaultSpec::Cut {
-                targets: args.between.parties,
-                direction: args.between.direction,
-                clients: args.between.clients,
-                shape: args.shape,
-            };
-            (spec, args.lasting)
-        }
-        cli::Fault::Delay(args) => {
-            let spec = FaultSpec::Delay {
-                targets: args.between.parties,
-                direction: args.between.direction,
-                clients: args.between.clients,
-                by_ms: millis(args.by),
-                jitter_ms: args.jitter.map_or(0, millis),
-            };
-            (spec, args.lasting)
-        }
-        cli::Fault::Lose(args) => {
-            let spec = FaultSpec::Lose {
-                targets: args.between.parties,
-                direction: args.between.direction,
-                clients: args.between.clients,
-                share: args.share,
-            };
-            (spec, args.lasting)
-        }
-        cli::Fault::Bandwidth(args) => {
-            let spec = FaultSpec::Bandwidth {
-                targets: args.between.parties,
-                direction: args.between.direction,
-                clients: args.between.clients,
-                bits_per_second: args.rate,
-            };
-            (spec, args.lasting)
-        }
-        cli::Fault::Answer(args) => {
-            let spec = FaultSpec::Answer {
-                answer: match args.how {
-                    AnswerHow::Error(name) => Answer::Error(name),
-                    AnswerHow::Silence => Answer::Silence,
-                    AnswerHow::Slow(by) => Answer::SlowMs(millis(by)),
-                },
-                operations: args.operations,
-                region: args.region,
-                key: args.key,
-                caller: args.caller,
-                share: Some(args.share),
-                seed: args.seed,
-                times: args.times,
-                after_change: args.after_change,
-            };
-            (spec, args.lasting)
-        }
-        cli::Fault::Kill(args) => (FaultSpec::Kill { node: args.node }, args.lasting),
-        cli::Fault::Pause(args) => (FaultSpec::Pause { node: args.node }, args.lasting),
-        cli::Fault::Error(args) => (disk_fault(&args)?, args.lasting),
-        cli::Fault::Store(args) => {
-            let only = args.only.map(|only| match only {
-                WhichStore::Proxy => MockStore::Proxy,
-                WhichStore::Hsm => MockStore::Hsm,
-            });
-            let fault = args.trouble;
-            (FaultSpec::Store { fault, only }, args.lasting)
-        }
+        cli::Fault::Inject(fault) => fault.into_request()?,
     };
-    let for_ms = lasting.lasts.map(millis);
-    let controller = place::controller(&lasting.target).await?;
-    inject(&controller, FaultRequest { spec, for_ms }).await
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-fn disk_fault(args: &cli::DiskError) -> Result<FaultSpec, Failure> {
-    let (node, after) = (args.node.clone(), args.after);
-    Ok(match (args.trouble, args.flip.clone(), args.tear.clone()) {
-        (_, file @ Some(_), _) => FaultSpec::Flip { node, file },
-        (_, _, file @ Some(_)) => FaultSpec::Tear { node, file },
-        (Some(DiskTrouble::Full), ..) => FaultSpec::DiskFull { node, after },
-        (Some(DiskTrouble::Read), ..) => FaultSpec::ReadFails { node, after },
-        (Some(DiskTrouble::Slow(_)), ..) if after > 0 => {
-            return Err("nothing was changed: --after does not apply to a slow disk, which is slow from its first \
-                        sync; omit --after".into());
-        }
-        (Some(DiskTrouble::Slow(by)), ..) => FaultSpec::SlowDisk {
-            node,
-            by_ms: millis(by),
-        },
-        (Some(DiskTrouble::Sync) | None, ..) => FaultSpec::SyncFails { node, after },
-    })
+    inject(&place::controller(&target).await?, request).await
 }
 
 async fn inject(controller: &Controller, request: FaultRequest) -> Result<ExitCode, Failure> {

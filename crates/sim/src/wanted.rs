@@ -295,8 +295,8 @@ fn fault(wanted: &FaultPlan, to: Option<usize>) -> Fault {
             days: wanted.days.unwrap_or(1),
         },
         FaultKind::DomainKeyTurns => Fault::DomainKeyTurns,
-        FaultKind::Named(kind) => unreachable!("{kind:?} has its own words"),
         FaultKind::Store(fault) => Fault::Store { fault, latency_ms },
+        other => unreachable!("`FaultKind::check` rejects {other}, or `Named` plans it"),
     }
 }
 
@@ -438,11 +438,11 @@ fn draw(
             one(1, 1, dice, Fault::TimePasses { days })
         }
         FaultKind::DomainKeyTurns => one(1, 1, dice, Fault::DomainKeyTurns),
-        // Scenarios that draw it are refused.
-        FaultKind::Named(_) => Vec::new(),
         FaultKind::Store(fault) => {
             let (lasts_ms, fault) = stores::by_chance(dice, fault);
             vec![(0, lasts_ms, fault)]
         }
+        // A scenario that would draw any other kind is rejected.
+        _ => Vec::new(),
     }
 }

@@ -3,123 +3,24 @@
 use std::time::Duration;
 
 use keyrum_peers::NodeName;
-use keyrum_peers::faults::{Direction, Effects, Fault, InForce, With};
+use keyrum_peers::faults::{Effects, Fault, InForce};
 use keyrum_server::answers::{Answer, AnswerFault, AnswerInForce};
 use keyrum_xks::Trouble;
 
 use super::stores::{MockStore, StoreFault};
 
-fn with(with: &With) -> String {
-    match with {
-        With::Nodes => "every other node".to_owned(),
-        With::OtherRegions => "all other Regions".to_owned(),
-        With::Clients => "its clients".to_owned(),
-        With::These(parties) => {
-            let parties: Vec<_> = parties.iter().map(ToString::to_string).collect();
-            parties.join(", ")
-        }
-    }
-}
-
-fn way(direction: Direction) -> &'static str {
-    match direction {
-        Direction::Both => "",
-        Direction::In => ", inbound only",
-        Direction::Out => ", outbound only",
-    }
-}
-
 pub(super) fn duration(ms: u64) -> String {
     humantime::format_duration(Duration::from_millis(ms)).to_string()
 }
 
-fn after(after: u64, what: &str) -> String {
-    match after {
-        0 => String::new(),
-        _ => format!(" after {after} more {what}"),
-    }
-}
-
-/// What a fault is, as of its node.
-pub(super) fn node_fault(fault: &Fault) -> String {
-    match fault {
-        Fault::Cut {
-            with: other,
-            direction,
-        } => format!("cut from {}{}", with(other), way(*direction)),
-        Fault::Delay {
-            with: other,
-            direction,
-            by_ms,
-            jitter_ms,
-        } => {
-            let jitter = match jitter_ms {
-                0 => String::new(),
-                jitter => format!(" plus up to {} of jitter", duration(*jitter)),
-            };
-            let (by, way) = (duration(*by_ms), way(*direction));
-            format!(
-                "delay of {by}{jitter} on connections with {}{way}",
-                with(other)
-            )
-        }
-        Fault::Lose {
-            with: other,
-            direction,
-            share,
-        } => format!(
-            "{}% packet loss on connections with {}{}",
-            share * 100.0,
-            with(other),
-            way(*direction)
-        ),
-        Fault::Bandwidth {
-            with: other,
-            direction,
-            bits_per_second,
-        } => format!(
-            "bandwidth limited to {bits_per_second} on connections with {}{}",
-            with(other),
-            way(*direction)
-        ),
-        Fault::SyncFails { after: n } => format!("disk syncs fail{}", after(*n, "syncs")),
-        Fault::DiskFull { after: n } => format!("the disk is full{}", after(*n, "writes")),
-        Fault::SlowDisk { by_ms } => format!("each disk sync takes {} longer", duration(*by_ms)),
-        Fault::ReadFails { after: n } => format!("disk reads fail{}", after(*n, "reads")),
-    }
-}
-
-/// What it means, and what it does not.
-fn consequence(fault: &Fault) -> &'static str {
-    match fault {
-        Fault::Cut { .. } => {
-            "no data is lost: traffic is held until the fault is cleared. Requests that need the other side time \
-             out, and a side with a quorum stays available"
-        }
-        Fault::Delay { .. } | Fault::Lose { .. } | Fault::Bandwidth { .. } => {
-            "no data is lost: traffic arrives late, and a node that responds too late is treated as unreachable"
-        }
-        Fault::DiskFull { .. } => {
-            "the node stops at its first failed write, and restarts automatically when the fault is cleared; no \
-             acknowledged write is lost"
-        }
-        Fault::SyncFails { .. } | Fault::ReadFails { .. } => {
-            "the node stops at its first disk error, and `keyrum fault heal` restarts it; no acknowledged write is \
-             lost"
-        }
-        Fault::SlowDisk { .. } => "no data is lost: writes take longer to be acknowledged",
-    }
-}
-
 pub(super) fn injected_on_nodes(number: u64, parts: &[(NodeName, Fault)]) -> String {
-    let part = |(node, fault): &(NodeName, Fault)| {
-        format!("fault {number}: {node}: {}", node_fault(fault))
-    };
+    let part =
+        |(node, fault): &(NodeName, Fault)| format!("fault {number}: {node}: {}", fault.describe());
     let mut lines: Vec<_> = parts.iter().map(part).collect();
     lines.extend(
         parts
             .first()
-            .map(|(_, fault)| consequence(fault).to_owned()),
+            .map(|(_, fault)| fault.consequence().to_owned()),
     );
     lines.join("\n")
 }

@@ -1,8 +1,7 @@
 //! Executes a fault request.
 
 use keyrum_peers::NodeName;
-use keyrum_peers::faults::{Direction, Fault, Party, With};
-use keyrum_runtime::World;
+use keyrum_peers::faults::{Direction, Fault, Party};
 use keyrum_server::answers::{AnswerFault, AnswerOrder};
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +9,7 @@ use super::describe;
 use super::error::FaultError;
 use super::injector::FaultInjector;
 use super::plan::{self, Links};
-use super::request::{FaultRequest, FaultSpec};
+use super::request::{Effect, FaultRequest};
 use crate::Failure;
 use crate::leader::OrLeader;
 use crate::protocol::{ApiFaultRequest, Corruption, Request};
@@ -34,124 +33,41 @@ pub async fn inject(injector: &FaultInjector, request: FaultRequest) -> Result<I
         injector,
         for_ms: request.for_ms,
     };
-    let for_ms = request.for_ms;
-    match request.spec {
-        FaultSpec::Cut {
+    match request.into_effect() {
+        Effect::Links {
             targets,
             direction,
             clients,
-            shape,
+            fault,
         } => {
             let links = injection.links(&targets, direction, clients).await?;
-            let Some(shape) = shape else {
-                let cut = |with, direction| Fault::Cut { with, direction };
-                return injection.on_links(&links, &cut).await;
-            };
+            let parts = plan::between(injector, &links, &*fault)?;
+            injection.on_nodes(parts).await
+        }
+        Effect::Shape(targets, shape) => {
+            let links = injection.links(&targets, Direction::Both, false).await?;
             let parts = plan::shaped(injector, &links, shape).await?;
             injection.on_nodes(parts).await
         }
-        FaultSpec::Delay {
-            targets,
-            direction,
-            clients,
-            by_ms,
-            jitter_ms,
-        } => {
-            let links = injection.links(&targets, direction, clients).await?;
-            let delay = |with, direction| Fault::Delay {
-                with,
-                direction,
-                by_ms,
-                jitter_ms,
-            };
-            injection.on_links(&links, &delay).await
+        Effect::Node(node, fault) => {
+            let node = injection.node(&node).await?;
+            injection.on_nodes(vec![(node, fault)]).await
         }
-        FaultSpec::Lose {
-            targets,
-            direction,
-            clients,
-            share,
-        } => {
-            let links = injection.links(&targets, direction, clients).await?;
-            let lose = |with, direction| Fault::Lose {
-                with,
-                direction,
-                share,
-            };
-            injection.on_links(&links, &lose).await
-        }
-        FaultSpec::Bandwidth {
-            targets,
-            direction,
-            clients,
-            bits_per_second,
-        } => {
-            let links = injection.links(&targets, direction, clients).await?;
-            let limit = |with, direction| Fault::Bandwidth {
-                with,
-                direction,
-                bits_per_second,
-            };
-            injection.on_links(&links, &limit).await
-        }
-        FaultSpec::Answer {
-            answer,
-            operations,
-            region,
-            key,
-            caller,
-            share,
-            seed,
-            times,
-            after_change,
-        } => {
-            let fault = AnswerFault {
-                answer,
-                after_change,
-                operations,
-                region,
-                key,
-                caller,
-                share: share.unwrap_or(1.0),
-                seed: seed.unwrap_or_else(random_seed),
-            };
-            injection.on_api(fault, times).await
-        }
-        FaultSpec::Kill { node } => {
+        Effect::Api(fault, times) => injection.on_api(fault, times).await,
+        Effect::Process(node, request) => {
             let node = injection.node(&node).await?.to_string();
-            injection.on_process(Request::Kill { node, for_ms }).await
+            injection.on_process(request(node)).await
         }
-        FaultSpec::Pause { node } => {
-            let node = injection.node(&node).await?.to_string();
-            injection.on_process(Request::Pause { node, for_ms }).await
-        }
-        FaultSpec::SyncFails { node, after } => {
-            injection.on_disk(&node, Fault::SyncFails { after }).await
-        }
-        FaultSpec::DiskFull { node, after } => {
-            injection.on_disk(&node, Fault::DiskFull { after }).await
-        }
-        FaultSpec::ReadFails { node, after } => {
-            injection.on_disk(&node, Fault::ReadFails { after }).await
-        }
-        FaultSpec::SlowDisk { node, by_ms } => {
-            injection.on_disk(&node, Fault::SlowDisk { by_ms }).await
-        }
-        FaultSpec::Flip { node, file } => injection.on_file(&node, Corruption::Flip, file).await,
-        FaultSpec::Tear { node, file } => injection.on_file(&node, Corruption::Tear, file).await,
-        FaultSpec::Store { fault, only } => {
+        Effect::Stores(fault, only) => {
             let number = injector.number_for(&[]).await?;
-            let stores = injector.stores.put(number, &fault, only, for_ms)?;
+            let stores = injector
+                .stores
+                .put(number, &fault, only, injection.for_ms)?;
             let message = describe::injected_in_stores(number, &stores, &fault);
             Ok(injection.numbered(number, &message))
         }
+        Effect::File(node, harm, file) => injection.on_file(&node, harm, file).await,
     }
-}
-
-fn random_seed() -> u64 {
-    let mut bytes = [0; 4];
-    World::real().entropy.fill(&mut bytes);
-    u32::from_le_bytes(bytes).into()
 }
 
 struct Injection<'i> {
@@ -181,20 +97,6 @@ impl Injection<'_> {
             direction,
             clients,
         })
-    }
-
-    async fn on_links(
-        &self,
-        links: &Links,
-        fault: &(dyn Fn(With, Direction) -> Fault + Sync),
-    ) -> Result<Injected, Failure> {
-        let parts = plan::between(self.injector, links, fault)?;
-        self.on_nodes(parts).await
-    }
-
-    async fn on_disk(&self, node: &OrLeader<NodeName>, fault: Fault) -> Result<Injected, Failure> {
-        let node = self.node(node).await?;
-        self.on_nodes(vec![(node, fault)]).await
     }
 
     async fn on_nodes(&self, parts: Vec<(NodeName, Fault)>) -> Result<Injected, Failure> {

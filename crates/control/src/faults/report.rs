@@ -74,7 +74,7 @@ impl ActiveFault {
             number: active.number,
             fault: kind(&details),
             holder: node.to_string(),
-            description: describe::node_fault(&active.fault),
+            description: active.fault.describe(),
             since_ms: active.since_ms,
             left_ms: active.left_ms,
             effect_count: effect_count(&active.effects),

@@ -1,8 +1,9 @@
 //! The fault model that the command line, the console and the control API share.
 
 use keyrum_peers::NodeName;
-use keyrum_peers::faults::{DELAY_MAX, Direction, Party, Rate, Shape};
-use keyrum_server::answers::Answer;
+use keyrum_peers::faults::{DELAY_MAX, Direction, Fault, Party, Rate, Shape, With};
+use keyrum_runtime::World;
+use keyrum_server::answers::{Answer, AnswerFault};
 use keyrum_types::{Region, UnixMillis};
 use keyrum_xks::Trouble;
 use serde::de::{DeserializeOwned, Error as _};
@@ -12,6 +13,7 @@ use serde_json::{Map, Value, json};
 use super::error::FaultError;
 use super::stores::MockStore;
 use crate::leader::OrLeader;
+use crate::protocol::{Corruption, Request};
 
 /// The longest duration of a fault, in milliseconds: 100 years.
 const FOR_MS_MAX: u64 = 36_500 * UnixMillis::DAY_MS;
@@ -192,6 +194,145 @@ impl FaultRequest {
         };
         Err(FaultError::Invalid(problem.to_owned()))
     }
+}
+
+/// Where a fault is applied, and what is applied there.
+pub(super) enum Effect {
+    /// On connections. The function returns each node's part.
+    Links {
+        targets: Vec<OrLeader<Party>>,
+        direction: Direction,
+        clients: bool,
+        fault: Box<dyn Fn(With, Direction) -> Fault + Send + Sync>,
+    },
+    /// On the connections between a Region's nodes.
+    Shape(Vec<OrLeader<Party>>, Shape),
+    /// Inside one node.
+    Node(OrLeader<NodeName>, Fault),
+    /// At the endpoint, for a limited number of requests or for all.
+    Api(AnswerFault, Option<u64>),
+    /// On a node's process. The function returns the request to the supervisor.
+    Process(
+        OrLeader<NodeName>,
+        Box<dyn FnOnce(String) -> Request + Send>,
+    ),
+    /// On a file of a killed node.
+    File(OrLeader<NodeName>, Corruption, Option<String>),
+    /// In the mock key stores.
+    Stores(Trouble, Option<MockStore>),
+}
+
+impl FaultRequest {
+    pub(super) fn into_effect(self) -> Effect {
+        let for_ms = self.for_ms;
+        match self.spec {
+            FaultSpec::Cut {
+                targets,
+                shape: Some(shape),
+                ..
+            } => Effect::Shape(targets, shape),
+            FaultSpec::Cut {
+                targets,
+                direction,
+                clients,
+                shape: None,
+            } => Effect::Links {
+                targets,
+                direction,
+                clients,
+                fault: Box::new(move |with, direction| Fault::Cut { with, direction }),
+            },
+            FaultSpec::Delay {
+                targets,
+                direction,
+                clients,
+                by_ms,
+                jitter_ms,
+            } => Effect::Links {
+                targets,
+                direction,
+                clients,
+                fault: Box::new(move |with, direction| Fault::Delay {
+                    with,
+                    direction,
+                    by_ms,
+                    jitter_ms,
+                }),
+            },
+            FaultSpec::Lose {
+                targets,
+                direction,
+                clients,
+                share,
+            } => Effect::Links {
+                targets,
+                direction,
+                clients,
+                fault: Box::new(move |with, direction| Fault::Lose {
+                    with,
+                    direction,
+                    share,
+                }),
+            },
+            FaultSpec::Bandwidth {
+                targets,
+                direction,
+                clients,
+                bits_per_second,
+            } => Effect::Links {
+                targets,
+                direction,
+                clients,
+                fault: Box::new(move |with, direction| Fault::Bandwidth {
+                    with,
+                    direction,
+                    bits_per_second,
+                }),
+            },
+            FaultSpec::Answer {
+                answer,
+                operations,
+                region,
+                key,
+                caller,
+                share,
+                seed,
+                times,
+                after_change,
+            } => {
+                let fault = AnswerFault {
+                    answer,
+                    after_change,
+                    operations,
+                    region,
+                    key,
+                    caller,
+                    share: share.unwrap_or(1.0),
+                    seed: seed.unwrap_or_else(random_seed),
+                };
+                Effect::Api(fault, times)
+            }
+            FaultSpec::Kill { node } => {
+                Effect::Process(node, Box::new(move |node| Request::Kill { node, for_ms }))
+            }
+            FaultSpec::Pause { node } => {
+                Effect::Process(node, Box::new(move |node| Request::Pause { node, for_ms }))
+            }
+            FaultSpec::SyncFails { node, after } => Effect::Node(node, Fault::SyncFails { after }),
+            FaultSpec::DiskFull { node, after } => Effect::Node(node, Fault::DiskFull { after }),
+            FaultSpec::ReadFails { node, after } => Effect::Node(node, Fault::ReadFails { after }),
+            FaultSpec::SlowDisk { node, by_ms } => Effect::Node(node, Fault::SlowDisk { by_ms }),
+            FaultSpec::Flip { node, file } => Effect::File(node, Corruption::Flip, file),
+            FaultSpec::Tear { node, file } => Effect::File(node, Corruption::Tear, file),
+            FaultSpec::Store { fault, only } => Effect::Stores(fault, only),
+        }
+    }
+}
+
+fn random_seed() -> u64 {
+    let mut bytes = [0; 4];
+    World::real().entropy.fill(&mut bytes);
+    u32::from_le_bytes(bytes).into()
 }
 
 /// Removes an optional field and parses it.

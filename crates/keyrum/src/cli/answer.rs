@@ -5,8 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use keyrum_types::Region;
 
-use super::Lasting;
-use super::fault::{share, short};
+use super::fault::{Lasting, share, short};
 
 /// How a call is answered.
 #[derive(Debug, Clone, PartialEq, Eq)]

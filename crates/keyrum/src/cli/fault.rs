@@ -7,13 +7,31 @@ use clap::{Args, Subcommand};
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::{DELAY_MAX, Direction, Party, Rate, Shape};
 
-use super::{FaultAnswer, Status, StoreFault, Target};
+use keyrum_control::faults::{FaultRequest, FaultSpec};
+use keyrum_server::answers::Answer;
+
+use super::answer::{Answer as FaultAnswer, How as AnswerHow};
+use super::fault_error::{DiskError, disk_fault};
+use super::fault_store::{MockStoreFault, StoreFault};
+use super::{Status, Target};
+use crate::Failure;
 use keyrum_control::leader::OrLeader;
 
 /// What is done to a running cluster. A PARTY is a node, such as us-east-1/2, or a Region; us-east-1/leader is the
 /// node that leads now.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Fault {
+    #[command(flatten)]
+    Inject(Inject),
+    /// Clear one fault, or clear all faults and also restart killed nodes and resume paused nodes
+    Heal(Heal),
+    /// Show the active faults and their effects so far
+    Status(Status),
+}
+
+/// The faults. They have the same names in the control API and in scenario files.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Inject {
     /// Partition the network between nodes or Regions
     ///
     /// With one node, the partition isolates that node from every other node. With one Region, it isolates that Region
@@ -55,24 +73,171 @@ pub(crate) enum Fault {
     Kill(Process),
     /// Pause a node, so that it hangs with its connections open
     Pause(Process),
-    /// Inject a disk fault into a node, or corrupt a file of a killed node
+    /// Make a node's disk syncs fail
+    SyncFails(FailingDisk),
+    /// Make a node's disk full
     #[command(after_help = "Examples:
   # Fill a node's disk for 30 seconds
-  keyrum fault error us-east-1/2 full --for 30s
-
+  keyrum fault disk-full us-east-1/2 --for 30s")]
+    DiskFull(FailingDisk),
+    /// Make a node's disk reads fail
+    ReadFails(FailingDisk),
+    /// Add latency to each of a node's disk syncs
+    SlowDisk(SlowDisk),
+    /// Flip a bit in a file of a killed node
+    #[command(after_help = "Examples:
   # Corrupt the journal of a killed node
   keyrum fault kill us-east-1/3
-  keyrum fault error us-east-1/3 --flip")]
+  keyrum fault flip us-east-1/3")]
+    Flip(CorruptFile),
+    /// Remove the last bytes written to a file of a killed node, as a torn write does
+    Tear(CorruptFile),
+    #[command(flatten)]
+    MockStore(MockStoreFault),
+    /// Alias for the disk faults and for flip and tear
+    #[command(hide = true)]
     Error(DiskError),
-    /// Inject a fault into the mock XKS proxy and the mock HSM that back custom key stores
-    #[command(after_help = "Examples:
-  # Delay the mock XKS proxy beyond Keyrum's timeout for 30 seconds
-  keyrum fault store slow=300ms --only proxy --for 30s")]
+    /// Alias for the store-* faults
+    #[command(hide = true)]
     Store(StoreFault),
-    /// Clear one fault, or clear all faults and also restart killed nodes and resume paused nodes
-    Heal(Heal),
-    /// Show the active faults and their effects so far
-    Status(Status),
+}
+
+impl Inject {
+    /// Returns the request, and the cluster to send it to.
+    pub(crate) fn into_request(self) -> Result<(FaultRequest, Target), Failure> {
+        let (spec, lasting) = match self {
+            Self::Cut(args) => {
+                let spec = FaultSpec::Cut {
+                    targets: args.between.parties,
+                    direction: args.between.direction,
+                    clients: args.between.clients,
+                    shape: args.shape,
+                };
+                (spec, args.lasting)
+            }
+            Self::Delay(args) => {
+                let spec = FaultSpec::Delay {
+                    targets: args.between.parties,
+                    direction: args.between.direction,
+                    clients: args.between.clients,
+                    by_ms: to_millis(args.by),
+                    jitter_ms: args.jitter.map_or(0, to_millis),
+                };
+                (spec, args.lasting)
+            }
+            Self::Lose(args) => {
+                let spec = FaultSpec::Lose {
+                    targets: args.between.parties,
+                    direction: args.between.direction,
+                    clients: args.between.clients,
+                    share: args.share,
+                };
+                (spec, args.lasting)
+            }
+            Self::Bandwidth(args) => {
+                let spec = FaultSpec::Bandwidth {
+                    targets: args.between.parties,
+                    direction: args.between.direction,
+                    clients: args.between.clients,
+                    bits_per_second: args.rate,
+                };
+                (spec, args.lasting)
+            }
+            Self::Answer(args) => {
+                let spec = FaultSpec::Answer {
+                    answer: match args.how {
+                        AnswerHow::Error(name) => Answer::Error(name),
+                        AnswerHow::Silence => Answer::Silence,
+                        AnswerHow::Slow(by) => Answer::SlowMs(to_millis(by)),
+                    },
+                    operations: args.operations,
+                    region: args.region,
+                    key: args.key,
+                    caller: args.caller,
+                    share: Some(args.share),
+                    seed: args.seed,
+                    times: args.times,
+                    after_change: args.after_change,
+                };
+                (spec, args.lasting)
+            }
+            Self::Kill(args) => (FaultSpec::Kill { node: args.node }, args.lasting),
+            Self::Pause(args) => (FaultSpec::Pause { node: args.node }, args.lasting),
+            Self::SyncFails(FailingDisk {
+                node,
+                after,
+                lasting,
+            }) => (FaultSpec::SyncFails { node, after }, lasting),
+            Self::DiskFull(FailingDisk {
+                node,
+                after,
+                lasting,
+            }) => (FaultSpec::DiskFull { node, after }, lasting),
+            Self::ReadFails(FailingDisk {
+                node,
+                after,
+                lasting,
+            }) => (FaultSpec::ReadFails { node, after }, lasting),
+            Self::SlowDisk(SlowDisk { by, node, lasting }) => {
+                let by_ms = to_millis(by);
+                (FaultSpec::SlowDisk { node, by_ms }, lasting)
+            }
+            Self::Flip(CorruptFile { node, file, target }) => {
+                let (lasts, file) = (None, Some(file));
+                (FaultSpec::Flip { node, file }, Lasting { lasts, target })
+            }
+            Self::Tear(CorruptFile { node, file, target }) => {
+                let (lasts, file) = (None, Some(file));
+                (FaultSpec::Tear { node, file }, Lasting { lasts, target })
+            }
+            Self::MockStore(fault) => fault.into_spec(),
+            Self::Error(args) => (disk_fault(&args)?, args.lasting),
+            Self::Store(args) => args.stores.with(args.trouble),
+        };
+        let for_ms = lasting.lasts.map(to_millis);
+        Ok((FaultRequest { spec, for_ms }, lasting.target))
+    }
+}
+
+pub(super) fn to_millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct FailingDisk {
+    /// Node, such as us-east-1/2, or us-east-1/leader for the current leader
+    #[arg(value_name = "REGION/ID")]
+    node: OrLeader<NodeName>,
+    /// Number of disk operations of this kind that succeed first
+    #[arg(long, default_value_t = 0, value_name = "N")]
+    after: u64,
+    #[command(flatten)]
+    lasting: Lasting,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SlowDisk {
+    /// Latency to add, such as 200ms; at most 5m
+    #[arg(value_parser = short, value_name = "DURATION")]
+    by: Duration,
+    /// Node, such as us-east-1/2, or us-east-1/leader for the current leader
+    #[arg(value_name = "REGION/ID")]
+    node: OrLeader<NodeName>,
+    #[command(flatten)]
+    lasting: Lasting,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CorruptFile {
+    /// Killed node, such as us-east-1/2
+    #[arg(value_name = "REGION/ID")]
+    node: OrLeader<NodeName>,
+    /// File to corrupt: journal, mark, rows, snapshot, history, or a path in the node's store directory. `keyrum fault
+    /// heal` does not repair it
+    #[arg(value_name = "FILE", default_value = "journal")]
+    file: String,
+    #[command(flatten)]
+    target: Target,
 }
 
 /// Which connections.
@@ -155,42 +320,6 @@ pub(crate) struct Process {
     pub(crate) lasting: Lasting,
 }
 
-/// How a disk fails.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DiskTrouble {
-    Sync,
-    Full,
-    Slow(Duration),
-    Read,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct DiskError {
-    /// Node, such as us-east-1/2, or us-east-1/leader for the Region's current leader
-    #[arg(value_name = "REGION/ID")]
-    pub(crate) node: OrLeader<NodeName>,
-    /// Disk fault to inject: `sync` makes every fsync fail, `full` simulates a full disk, `slow=DURATION` delays every
-    /// fsync, and `read` makes every read fail
-    #[arg(value_parser = trouble, value_name = "sync|full|slow=DURATION|read",
-          required_unless_present_any = ["flip", "tear"], conflicts_with_all = ["flip", "tear"])]
-    pub(crate) trouble: Option<DiskTrouble>,
-    /// Let N operations of the affected kind succeed before the fault takes effect
-    #[arg(long, default_value_t = 0, value_name = "N", requires = "trouble")]
-    pub(crate) after: u64,
-    /// Flip one bit in a file of a killed node. FILE is journal (the default), mark, rows, snapshot, history, or a path
-    /// within the node's store directory. `keyrum fault heal` does not repair the file
-    #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true,
-          default_missing_value = "journal", conflicts_with_all = ["tear", "lasts"])]
-    pub(crate) flip: Option<String>,
-    /// Remove the last bytes written to a file of a killed node, to simulate a torn write. FILE is the same as for
-    /// --flip
-    #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true,
-          default_missing_value = "journal", conflicts_with = "lasts")]
-    pub(crate) tear: Option<String>,
-    #[command(flatten)]
-    pub(crate) lasting: Lasting,
-}
-
 #[derive(Debug, Args)]
 pub(crate) struct Heal {
     /// Clear only the fault with this number, as shown by `keyrum fault status`. Killed and paused nodes are left as
@@ -256,16 +385,6 @@ pub(super) fn share(text: &str) -> Result<f64, String> {
     }
 }
 
-fn trouble(text: &str) -> Result<DiskTrouble, String> {
-    match text.split_once('=') {
-        Some(("slow", by)) => short(by).map(DiskTrouble::Slow),
-        None if text == "sync" => Ok(DiskTrouble::Sync),
-        None if text == "full" => Ok(DiskTrouble::Full),
-        None if text == "read" => Ok(DiskTrouble::Read),
-        _ => Err("expected sync, full, slow=DURATION (such as slow=200ms) or read".to_owned()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
@@ -279,6 +398,46 @@ mod tests {
             Ok(Verb::Fault(fault)) => Ok(fault),
             Ok(_) => Err("another verb".to_owned()),
             Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Catches an alias whose meaning differs from its fault's, and a command whose name differs from the API's.
+    #[test]
+    fn aliases_and_names_agree_with_the_control_api() {
+        let request = |line: &str| match parse(&format!("keyrum fault {line}")).unwrap() {
+            Fault::Inject(fault) => fault.into_request().unwrap().0,
+            other => panic!("{other:?}"),
+        };
+        for (line, alias) in [
+            (
+                "sync-fails us-east-1/1 --after 3",
+                "error us-east-1/1 sync --after 3",
+            ),
+            (
+                "disk-full us-east-1/1 --for 1s",
+                "error us-east-1/1 full --for 1s",
+            ),
+            ("read-fails us-east-1/1", "error us-east-1/1 read"),
+            ("slow-disk 20ms us-east-1/1", "error us-east-1/1 slow=20ms"),
+            ("flip us-east-1/1", "error us-east-1/1 --flip"),
+            ("tear us-east-1/1 mark", "error us-east-1/1 --tear=mark"),
+            ("store-slow 1s --only hsm", "store slow=1s --only hsm"),
+            (
+                "store-refuses ThrottlingException",
+                "store refuses=ThrottlingException",
+            ),
+            ("store-garbage --for 1s", "store garbage --for 1s"),
+            ("store-wrong-integrity", "store wrong-integrity"),
+            ("store-forgets foo", "store forgets=foo"),
+            ("store-rotates", "store rotates"),
+            ("store-locks-out", "store locks-out"),
+            ("store-dies", "store dies"),
+        ] {
+            assert_eq!(request(line), request(alias));
+            assert_eq!(
+                request(line).to_json()["fault"],
+                line.split(' ').next().unwrap()
+            );
         }
     }
 
@@ -344,7 +503,8 @@ mod tests {
         ] {
             assert!(parse(&format!("keyrum fault {bad}")).is_err(), "{bad}");
         }
-        let Ok(Fault::Lose(lose)) = parse("keyrum fault lose 5% us-east-1/1") else {
+        let Ok(Fault::Inject(Inject::Lose(lose))) = parse("keyrum fault lose 5% us-east-1/1")
+        else {
             panic!()
         };
         assert!((lose.share - 0.05).abs() < 1e-9);

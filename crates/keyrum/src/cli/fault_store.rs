@@ -1,11 +1,101 @@
-//! `keyrum fault store ...`.
+//! `keyrum fault store-*`.
 
-use clap::{Args, ValueEnum};
+use std::time::Duration;
+
+use clap::{Args, Subcommand, ValueEnum};
+use keyrum_control::faults::{FaultSpec, MockStore};
 use keyrum_xks::{RefusedWith, Trouble};
 
-use super::Lasting;
-use super::fault::short;
+use super::fault::{Lasting, short, to_millis};
 
+/// The faults of the mock XKS proxy and the mock HSM that back custom key stores.
+#[derive(Debug, Subcommand)]
+#[expect(
+    clippy::enum_variant_names,
+    reason = "the variants name the subcommands"
+)]
+pub(crate) enum MockStoreFault {
+    /// Delay the responses of the mock key stores. Keyrum waits 250 ms for an XKS proxy and 2 s for an HSM
+    #[command(after_help = "Examples:
+  # Delay the mock XKS proxy beyond Keyrum's timeout for 30 seconds
+  keyrum fault store-slow 300ms --only proxy --for 30s")]
+    StoreSlow {
+        /// Latency to add, such as 300ms; at most 5m
+        #[arg(value_parser = short, value_name = "DURATION")]
+        by: Duration,
+        #[command(flatten)]
+        stores: Stores,
+    },
+    /// Make the mock key stores reject every request
+    StoreRefuses {
+        /// XKS error to return, such as ThrottlingException
+        #[arg(value_parser = |name: &str| RefusedWith::try_from(name.to_owned()))]
+        error: Option<RefusedWith>,
+        #[command(flatten)]
+        stores: Stores,
+    },
+    /// Make the mock key stores return responses that are not JSON
+    StoreGarbage(Stores),
+    /// Make the mock key stores corrupt ciphertexts in transit
+    StoreWrongIntegrity(Stores),
+    /// Make the mock key stores report keys as not found
+    StoreForgets {
+        /// ID of the only external key to affect
+        key: Option<String>,
+        #[command(flatten)]
+        stores: Stores,
+    },
+    /// Replace the material of external keys, so that they cannot decrypt older ciphertexts
+    StoreRotates {
+        /// ID of the only external key to affect
+        key: Option<String>,
+        #[command(flatten)]
+        stores: Stores,
+    },
+    /// Prevent the mock HSM's crypto user from logging in
+    StoreLocksOut(Stores),
+    /// Make the mock key stores crash in the middle of every request
+    StoreDies(Stores),
+}
+
+impl MockStoreFault {
+    pub(super) fn into_spec(self) -> (FaultSpec, Lasting) {
+        match self {
+            Self::StoreSlow { by, stores } => stores.with(Trouble::StoreSlow {
+                by_ms: to_millis(by),
+            }),
+            Self::StoreRefuses { error, stores } => stores.with(Trouble::StoreRefuses { error }),
+            Self::StoreForgets { key, stores } => stores.with(Trouble::StoreForgets { key }),
+            Self::StoreRotates { key, stores } => stores.with(Trouble::StoreRotates { key }),
+            Self::StoreGarbage(stores) => stores.with(Trouble::StoreGarbage),
+            Self::StoreWrongIntegrity(stores) => stores.with(Trouble::StoreWrongIntegrity),
+            Self::StoreLocksOut(stores) => stores.with(Trouble::StoreLocksOut),
+            Self::StoreDies(stores) => stores.with(Trouble::StoreDies),
+        }
+    }
+}
+
+/// Which mock key stores get a fault, and for how long.
+#[derive(Debug, Args)]
+pub(crate) struct Stores {
+    /// Inject the fault into only one of the two mock key stores
+    #[arg(long, value_enum)]
+    pub(crate) only: Option<WhichStore>,
+    #[command(flatten)]
+    pub(crate) lasting: Lasting,
+}
+
+impl Stores {
+    pub(super) fn with(self, fault: Trouble) -> (FaultSpec, Lasting) {
+        let only = self.only.map(|only| match only {
+            WhichStore::Proxy => MockStore::Proxy,
+            WhichStore::Hsm => MockStore::Hsm,
+        });
+        (FaultSpec::Store { fault, only }, self.lasting)
+    }
+}
+
+/// `keyrum fault store`, the released alias for those faults.
 #[derive(Debug, Args)]
 pub(crate) struct StoreFault {
     /// Fault to inject into the mock key stores
@@ -29,11 +119,8 @@ pub(crate) struct StoreFault {
     #[arg(value_parser = trouble,
           value_name = "slow=DURATION|refuses|garbage|wrong-integrity|forgets|rotates|locks-out|dies")]
     pub(crate) trouble: Trouble,
-    /// Inject the fault into only one of the two mock key stores
-    #[arg(long, value_enum)]
-    pub(crate) only: Option<WhichStore>,
     #[command(flatten)]
-    pub(crate) lasting: Lasting,
+    pub(crate) stores: Stores,
 }
 
 /// What is behind a custom key store.

@@ -279,10 +279,6 @@ impl Inflict {
                 .clone()
                 .ok_or("the Region currently has no leader")
         };
-        let ms = |duration: Option<Duration>| {
-            let ms = duration.unwrap_or_default().as_millis();
-            u64::try_from(ms).unwrap_or(u64::MAX)
-        };
         let direction = fault.direction.unwrap_or_default();
         let other_regions = || match &fault.to {
             None => Ok(With::OtherRegions),
@@ -290,7 +286,6 @@ impl Inflict {
                 .parse()
                 .map(|region| With::These(BTreeSet::from([Party { region, node: None }]))),
         };
-        let share = fault.percent.unwrap_or(0) as f64 / 100.0;
         let cut = |with| Fault::Cut { with, direction };
         let everywhere = |fault: Fault| -> Vec<_> {
             let nodes = injector.of(&target.region).into_iter();
@@ -323,13 +318,16 @@ impl Inflict {
                     .await?;
                 return Ok(Some(Undo::Resume(node)));
             }
-            FaultKind::BitFlip => {
+            FaultKind::BitFlip | FaultKind::Tear => {
                 let node = node()?;
                 self.ask(|node| Request::Kill { node, for_ms: None }, &node)
                     .await?;
                 let flip = |node| Request::Damage {
                     node,
-                    harm: Corruption::Flip,
+                    harm: match fault.kind {
+                        FaultKind::Tear => Corruption::Tear,
+                        _ => Corruption::Flip,
+                    },
                     file: "journal".to_owned(),
                 };
                 if let Err(failure) = self.ask(flip, &node).await {
@@ -354,15 +352,6 @@ impl Inflict {
                     .advance_clock(by_ms)
                     .await?;
                 return Ok(None);
-            }
-            FaultKind::SyncFails => {
-                let after = fault.after_syncs.unwrap_or(0);
-                vec![(node()?, Fault::SyncFails { after })]
-            }
-            FaultKind::DiskFull => vec![(node()?, Fault::DiskFull { after: 0 })],
-            FaultKind::SlowDisk => {
-                let by_ms = ms(fault.latency);
-                vec![(node()?, Fault::SlowDisk { by_ms })]
             }
             FaultKind::Isolate | FaultKind::OneWay | FaultKind::Stall => {
                 let node = node()?;
@@ -393,43 +382,9 @@ impl Inflict {
                 vec![(node, cut(With::These(BTreeSet::from([party]))))]
             }
             FaultKind::CutClient => vec![(node()?, cut(With::Clients))],
-            FaultKind::Slow => {
-                let by_ms = ms(fault.latency);
-                let slow = Fault::Delay {
-                    with: With::Nodes,
-                    direction,
-                    by_ms,
-                    jitter_ms: 0,
-                };
-                vec![(node()?, slow)]
-            }
-            FaultKind::Lose | FaultKind::Bandwidth => {
-                let degrade = |with| match fault.rate {
-                    Some(bits_per_second) => Fault::Bandwidth {
-                        with,
-                        direction,
-                        bits_per_second,
-                    },
-                    None => Fault::Lose {
-                        with,
-                        direction,
-                        share,
-                    },
-                };
-                match fault.between_regions {
-                    Some(true) => everywhere(degrade(With::OtherRegions)),
-                    _ => vec![(node()?, degrade(With::Nodes))],
-                }
-            }
             FaultKind::Sever => everywhere(cut(other_regions()?)),
             FaultKind::Delay => everywhere(cut(With::OtherRegions)),
             FaultKind::CutCourier => vec![(node()?, cut(other_regions()?))],
-            FaultKind::Distant => everywhere(Fault::Delay {
-                with: With::OtherRegions,
-                direction,
-                by_ms: ms(fault.latency),
-                jitter_ms: 0,
-            }),
             FaultKind::Named(NamedFault::Answer) => {
                 let order = AnswerOrder {
                     number: injector.number_for(&[]).await?,
@@ -442,13 +397,26 @@ impl Inflict {
                 return Ok(Some(Undo::Answers(number)));
             }
             other => {
-                return Err(format!(
-                    "the fault {other} is not supported on real processes; use `keyrum lab sim`"
-                )
-                .into());
+                let between_regions =
+                    other == FaultKind::Distant || fault.between_regions == Some(true);
+                let with = if between_regions {
+                    With::OtherRegions
+                } else {
+                    With::Nodes
+                };
+                let Some(part) = fault.node_fault(with) else {
+                    return Err(format!(
+                        "the fault {other} is not supported on real processes; use `keyrum lab sim`"
+                    )
+                    .into());
+                };
+                match between_regions {
+                    true => everywhere(part),
+                    false => vec![(node()?, part)],
+                }
             }
         };
-        let stops = matches!(fault.kind, FaultKind::SyncFails | FaultKind::DiskFull);
+        let stops = faults.iter().any(|(_, fault)| fault.stops_node());
         let (drops, held) = self.put(number, faults, injector).await?;
         let restart = match stops {
             true => vec![node()?],

@@ -2,8 +2,7 @@
 
 use std::fmt;
 
-use serde::Deserialize;
-use serde::de::{self, Deserializer};
+use keyrum_peers::faults::{Fault, With};
 
 use super::{FaultPlan, NamedFault, Stage, StoreFault, Topology};
 
@@ -71,9 +70,10 @@ impl fmt::Display for Setting {
 }
 
 /// The kind of a fault. The doc comments of the variants appear in the reference page for scenario files.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
     /// The node is killed without warning, and restarts when the fault ends.
+    #[default]
     Crash,
     /// All nodes of the Region are killed at the same time, and restart when the fault ends.
     Blackout,
@@ -94,6 +94,9 @@ pub enum FaultKind {
     /// One bit is flipped in the node's files while the node is down. The lab replaces the node if it cannot start.
     /// Needs 3 nodes.
     BitFlip,
+    /// Kills a node, removes the last bytes of its journal, and restarts it. A node that then fails to start is
+    /// replaced. Only `keyrum lab run` supports it.
+    Tear,
     /// The node's disk is copied when the fault begins, and restored from that copy when the fault ends. Needs 3 nodes.
     /// Simulation only.
     OldDisk,
@@ -162,7 +165,7 @@ pub enum FaultKind {
 /// A kind, its name, and the settings that it takes beside `kind`, `at`, `when` and `region`.
 type Row = (FaultKind, &'static str, &'static [Setting]);
 
-const TABLE: [Row; 51] = {
+const TABLE: [Row; 52] = {
     use FaultKind as K;
     use NamedFault as N;
     use Setting as S;
@@ -189,6 +192,7 @@ const TABLE: [Row; 51] = {
         (K::DiskFull, "disk-full", &[S::For, S::Node]),
         (K::SlowDisk, "slow-disk", &[S::For, S::Node, S::Latency]),
         (K::BitFlip, "bit-flip", &[S::For, S::Node]),
+        (K::Tear, "tear", &[S::For, S::Node]),
         (K::OldDisk, "old-disk", &[S::For, S::Node]),
         (K::LostDisk, "lost-disk", &[S::For, S::Node]),
         (K::Isolate, "isolate", &[S::For, S::Node, S::Clients]),
@@ -311,6 +315,7 @@ impl FaultKind {
             | Self::DiskFull
             | Self::SlowDisk
             | Self::BitFlip
+            | Self::Tear
             | Self::OldDisk
             | Self::LostDisk => "store",
             Self::Isolate
@@ -339,7 +344,7 @@ impl FaultKind {
     /// Whether a group that has a majority left outlives it whatever else goes wrong. A node that forgets what it
     /// acknowledged may do harm together with another fault: so those come only where they are named.
     pub fn is_outlived(self) -> bool {
-        !matches!(self, Self::OldDisk | Self::LostDisk)
+        !matches!(self, Self::OldDisk | Self::LostDisk | Self::Tear)
     }
 
     /// Whether it lasts, and is not done at once.
@@ -353,6 +358,9 @@ impl FaultKind {
             (Stage::Simulation, Self::Pause) => {
                 "a simulated node cannot be paused; use `stall`, which holds back all of the \
                  node's traffic, or use `keyrum lab run`, which pauses real processes"
+            }
+            (Stage::Simulation, Self::Tear) => {
+                "the simulator does not model this fault; use `keyrum lab run`, or `torn-writes` in a simulation"
             }
             (Stage::Processes { .. }, Self::ClockOff | Self::ClockJump) => {
                 "real processes use the system clock, which the lab cannot change; use `keyrum \
@@ -394,7 +402,12 @@ impl FaultKind {
         }
         let needs_nodes = match self {
             Self::Isolate | Self::OneWay | Self::Halves | Self::CutPair | Self::Slow => 2,
-            Self::Bridge | Self::Minority | Self::BitFlip | Self::OldDisk | Self::LostDisk => 3,
+            Self::Bridge
+            | Self::Minority
+            | Self::BitFlip
+            | Self::Tear
+            | Self::OldDisk
+            | Self::LostDisk => 3,
             Self::Ring => 4,
             Self::Named(named) => named.needs_nodes(),
             _ => 1,
@@ -422,6 +435,37 @@ impl FaultKind {
 }
 
 impl FaultPlan {
+    /// Returns the fault that a real node applies to itself, for the kinds that need nothing else. `with` selects the
+    /// connections of a network fault.
+    pub fn node_fault(&self, with: With) -> Option<Fault> {
+        let direction = self.direction.unwrap_or_default();
+        let by_ms = u64::try_from(self.latency.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+        Some(match self.kind {
+            FaultKind::SyncFails => Fault::SyncFails {
+                after: self.after_syncs.unwrap_or(0),
+            },
+            FaultKind::DiskFull => Fault::DiskFull { after: 0 },
+            FaultKind::SlowDisk => Fault::SlowDisk { by_ms },
+            FaultKind::Slow | FaultKind::Distant => Fault::Delay {
+                with,
+                direction,
+                by_ms,
+                jitter_ms: 0,
+            },
+            FaultKind::Lose => Fault::Lose {
+                with,
+                direction,
+                share: self.percent? as f64 / 100.0,
+            },
+            FaultKind::Bandwidth => Fault::Bandwidth {
+                with,
+                direction,
+                bits_per_second: self.rate?,
+            },
+            _ => return None,
+        })
+    }
+
     fn given(&self) -> Vec<Setting> {
         let given = [
             (Setting::For, self.lasts.is_some()),
@@ -499,19 +543,5 @@ impl FaultPlan {
 impl fmt::Display for FaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
-    }
-}
-
-impl<'de> Deserialize<'de> for FaultKind {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let text = String::deserialize(from)?;
-        let found = TABLE.iter().find(|(_, name, _)| *name == text);
-        found.map(|(kind, ..)| *kind).ok_or_else(|| {
-            let names = TABLE.map(|(_, name, _)| name);
-            de::Error::custom(format!(
-                "unknown fault kind {text:?}; the kinds are {}",
-                names.join(", ")
-            ))
-        })
     }
 }

@@ -8,6 +8,7 @@ mod events;
 mod kinds;
 mod named;
 mod names;
+mod spelling;
 mod stores;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use keyrum_consensus::{Timing, TimingError};
+use keyrum_peers::faults::Shape;
 use keyrum_types::{NodeId, Region, text};
 use serde::Deserialize;
 use serde::de::{self, Deserializer};
@@ -173,8 +175,15 @@ enum AllKinds {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FaultPlan {
-    /// The kind of fault, such as `"crash"` or `"isolate"`.
+    /// The kind of fault: a name that `keyrum fault` has, such as `"kill"` or `"cut"`, or one from the table of kinds.
+    #[serde(rename = "kind", deserialize_with = "spelling::known_name")]
+    name: String,
+    /// The kind, resolved from `name` and the settings.
+    #[serde(skip)]
     pub kind: FaultKind,
+    /// For `cut`: partitions the Region's nodes from each other, as `keyrum fault cut --shape` does.
+    #[serde(default)]
+    shape: Option<Shape>,
     /// When the fault begins, measured from the start of the clients.
     #[serde(deserialize_with = "time")]
     pub at: Duration,
@@ -386,7 +395,9 @@ impl Scenario {
             let at = fault.span().start;
             let fault = fault.get_mut();
             fault.node = names::settle(fault.named.take(), &mut fault.region)
-                .map_err(|what| invalid(Some(at), format!("fault {}: {what}", fault.kind)))?;
+                .map_err(|what| invalid(Some(at), format!("fault {}: {what}", fault.name)))?;
+            let resolved = fault.resolve_kind();
+            resolved.map_err(|what| invalid(Some(at), format!("fault {}: {what}", fault.name)))?;
         }
         for workload in &mut scenario.workloads {
             let at = workload.span().start;
@@ -440,7 +451,7 @@ impl Scenario {
         for fault in &self.faults {
             let at = fault.span().start;
             let checked = self.check_fault(fault.get_ref(), stage);
-            checked.map_err(|what| (at, format!("fault {}: {what}", fault.get_ref().kind)))?;
+            checked.map_err(|what| (at, format!("fault {}: {what}", fault.get_ref().name)))?;
         }
         for workload in &self.workloads {
             let at = workload.span().start;
@@ -531,7 +542,9 @@ impl FaultPlan {
     /// A fault with nothing but its time.
     pub fn new(kind: FaultKind, at: Duration) -> Self {
         Self {
+            name: kind.name().to_owned(),
             kind,
+            shape: None,
             at,
             lasts: None,
             when: None,

@@ -270,3 +270,117 @@ impl Fault {
         }
     }
 }
+
+impl Fault {
+    /// Returns whether the node stops once the fault takes effect.
+    pub fn stops_node(&self) -> bool {
+        matches!(
+            self,
+            Self::SyncFails { .. } | Self::DiskFull { .. } | Self::ReadFails { .. }
+        )
+    }
+
+    /// Describes the fault from the point of view of its node.
+    pub fn describe(&self) -> String {
+        match self {
+            Fault::Cut {
+                with: other,
+                direction,
+            } => format!("cut from {}{}", with(other), way(*direction)),
+            Fault::Delay {
+                with: other,
+                direction,
+                by_ms,
+                jitter_ms,
+            } => {
+                let jitter = match jitter_ms {
+                    0 => String::new(),
+                    jitter => format!(" plus up to {} of jitter", duration(*jitter)),
+                };
+                let (by, way) = (duration(*by_ms), way(*direction));
+                format!(
+                    "delay of {by}{jitter} on connections with {}{way}",
+                    with(other)
+                )
+            }
+            Fault::Lose {
+                with: other,
+                direction,
+                share,
+            } => format!(
+                "{}% packet loss on connections with {}{}",
+                share * 100.0,
+                with(other),
+                way(*direction)
+            ),
+            Fault::Bandwidth {
+                with: other,
+                direction,
+                bits_per_second,
+            } => format!(
+                "bandwidth limited to {bits_per_second} on connections with {}{}",
+                with(other),
+                way(*direction)
+            ),
+            Fault::SyncFails { after: n } => format!("disk syncs fail{}", after(*n, "syncs")),
+            Fault::DiskFull { after: n } => format!("the disk is full{}", after(*n, "writes")),
+            Fault::SlowDisk { by_ms } => {
+                format!("each disk sync takes {} longer", duration(*by_ms))
+            }
+            Fault::ReadFails { after: n } => format!("disk reads fail{}", after(*n, "reads")),
+        }
+    }
+
+    /// Explains what the fault means for clients and data.
+    pub fn consequence(&self) -> &'static str {
+        match self {
+            Fault::Cut { .. } => {
+                "no data is lost: traffic is held until the fault is cleared. Requests that need the other side time \
+             out, and a side with a quorum stays available"
+            }
+            Fault::Delay { .. } | Fault::Lose { .. } | Fault::Bandwidth { .. } => {
+                "no data is lost: traffic arrives late, and a node that responds too late is treated as unreachable"
+            }
+            Fault::DiskFull { .. } => {
+                "the node stops at its first failed write, and restarts automatically when the fault is cleared; no \
+             acknowledged write is lost"
+            }
+            Fault::SyncFails { .. } | Fault::ReadFails { .. } => {
+                "the node stops at its first disk error, and `keyrum fault heal` restarts it; no acknowledged write is \
+             lost"
+            }
+            Fault::SlowDisk { .. } => "no data is lost: writes take longer to be acknowledged",
+        }
+    }
+}
+
+fn with(with: &With) -> String {
+    match with {
+        With::Nodes => "every other node".to_owned(),
+        With::OtherRegions => "all other Regions".to_owned(),
+        With::Clients => "its clients".to_owned(),
+        With::These(parties) => {
+            let parties: Vec<_> = parties.iter().map(ToString::to_string).collect();
+            parties.join(", ")
+        }
+    }
+}
+
+fn way(direction: Direction) -> &'static str {
+    match direction {
+        Direction::Both => "",
+        Direction::In => ", inbound only",
+        Direction::Out => ", outbound only",
+    }
+}
+
+fn after(after: u64, what: &str) -> String {
+    match after {
+        0 => String::new(),
+        _ => format!(" after {after} more {what}"),
+    }
+}
+
+fn duration(ms: u64) -> String {
+    humantime::format_duration(Duration::from_millis(ms)).to_string()
+}
