@@ -15,6 +15,7 @@ pub mod faults;
 pub mod host;
 pub mod http;
 pub mod leader;
+pub mod membership;
 pub mod protocol;
 pub mod remote;
 pub mod run_file;

@@ -5,7 +5,7 @@
 
 mod copies;
 mod damage;
-mod error;
+pub(crate) mod error;
 mod keys;
 mod members;
 mod regions;
@@ -35,7 +35,6 @@ use crate::run_file::Addresses;
 
 pub use copies::describe_copy;
 pub use keys::in_memory_only;
-pub use members::{check_majority, has_left};
 
 use error::SupervisorError;
 use slot::Slot;

@@ -14,17 +14,18 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyrum_control::controller::{NodeAction, NodeRequest};
+use keyrum_control::membership::{multi_host, multi_host_regions};
 use keyrum_control::protocol::{self, Request};
 use keyrum_control::run_file::{NotRunning, RunFile};
 use keyrum_control::running::{RunningCluster, supervisor_gone};
 use keyrum_control::supervisor;
-use keyrum_node::data::{DataFolder, Stop};
+use keyrum_node::data::{DataFolder, NodePlace, Stop};
 use keyrum_node::output;
 use keyrum_runtime::World;
 use tokio::time::Instant;
 
 use crate::cli::{self, Cluster, OneNode};
-use crate::{Failure, bundle, certs, joining, members, place, recover, rescue, reunion, up};
+use crate::{Failure, bundle, certs, place, recover, rescue, reunion, up};
 use keyrum_control::signals::Signals;
 
 /// How long `stop` waits for the cluster to be gone.
@@ -85,7 +86,12 @@ async fn act(args: cli::NodeTarget, action: NodeAction) -> Result<(), Failure> {
 async fn add(args: &cli::NewNode) -> Result<(), Failure> {
     let cluster = place::running(&args.place).await?;
     if cluster.is_spread() {
-        return say(&members::add(cluster.directory(), args).await?);
+        let place = args.address.clone().map(|address| NodePlace {
+            address,
+            bind: args.bind,
+            ports: args.ports,
+        });
+        return say(&multi_host::add(cluster.directory(), &args.node, place).await?);
     }
     if args.address.is_some() {
         return Err(ClusterError::OneMachine { flag: "--address" }.into());
@@ -98,7 +104,7 @@ async fn remove(args: &OneNode) -> Result<(), Failure> {
     let cluster = place::running(&args.place).await?;
     let node = args.node.resolve(&cluster).await?;
     if cluster.is_spread() {
-        return say(&members::remove(cluster.directory(), &node).await?);
+        return say(&multi_host::remove(cluster.directory(), &node).await?);
     }
     let node = node.to_string();
     say(&cluster.execute(Request::Remove { node }).await?)
@@ -107,7 +113,15 @@ async fn remove(args: &OneNode) -> Result<(), Failure> {
 async fn add_region(args: cli::AddRegion) -> Result<(), Failure> {
     let cluster = place::running(&args.place).await?;
     if cluster.is_spread() {
-        return say(&joining::add_region(cluster.directory(), &args).await?);
+        let place = |address| NodePlace {
+            address,
+            bind: None,
+            ports: args.ports,
+        };
+        let places: Vec<_> = args.at.iter().cloned().map(place).collect();
+        return say(
+            &multi_host_regions::add_region(cluster.directory(), &args.name, &places).await?,
+        );
     }
     if !args.at.is_empty() {
         return Err(ClusterError::OneMachine { flag: "--at" }.into());

@@ -13,12 +13,12 @@ use keyrum_runtime::World;
 use sd_notify::NotifyState;
 
 use crate::exposed::network::Exposure;
-use crate::follow::keep_up;
 use crate::listen::CannotListen;
 use crate::{Failure, cli, place};
 use keyrum_control::api::ControlServer;
 use keyrum_control::controller::LocalCluster;
 use keyrum_control::host::front::{Front, FrontError};
+use keyrum_control::membership::gossip::keep_up;
 use keyrum_control::running;
 use keyrum_control::signals::{INTERRUPTED, Signals};
 

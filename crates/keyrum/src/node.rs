@@ -18,12 +18,12 @@ use keyrum_runtime::{Tasks, World};
 use keyrum_server::paths::CONSOLE_PATH;
 use tokio::io::AsyncReadExt;
 
-use crate::follow::{follow, keep_up};
 use crate::identities::declare_first;
 use crate::listen::callable;
 use crate::xks::no_stand_ins;
 use crate::{Failure, cli, console, exposed, place, unlock};
 use keyrum_control::controller::LocalCluster;
+use keyrum_control::membership::gossip::{follow, keep_up};
 use keyrum_control::running::RunningCluster;
 use keyrum_control::signals::{INTERRUPTED, Signals};
 

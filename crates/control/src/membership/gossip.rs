@@ -9,14 +9,14 @@ use keyrum_node::output;
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
 
-use keyrum_control::admin::Admin;
-use keyrum_control::running::RunningCluster;
+use crate::admin::Admin;
+use crate::running::RunningCluster;
 
 /// How often another machine is asked.
 const ASK_EVERY: Duration = Duration::from_secs(5);
 
 /// Asks one other node after the other for as long as this process runs. A cluster of one machine has nobody to ask.
-pub(crate) async fn keep_up(world: World, root: PathBuf) {
+pub async fn keep_up(world: World, root: PathBuf) {
     let mut turn = 0;
     loop {
         if let Some(asked) = others(&world, &root).await {
@@ -75,7 +75,7 @@ async fn compare(world: &World, root: &Path, other: &Admin) -> bool {
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Does what a change of the cluster's record asks of a node, until the node was removed from it.
-pub(crate) async fn follow(world: &World, root: &Path, node: &NodeName) {
+pub async fn follow(world: &World, root: &Path, node: &NodeName) {
     let mut known = None;
     loop {
         tokio::time::sleep(LOOK_EVERY).await;

@@ -6,18 +6,18 @@
 
 use std::path::Path;
 
+use crate::clock;
 use futures_util::future::join_all;
 use keyrum_consensus::NodeStatus;
-use keyrum_control::clock;
 use keyrum_node::data::{DataError, DataFolder, NodePlace, TOPOLOGY};
 use keyrum_peers::{NodeName, certs};
 use keyrum_runtime::World;
 use keyrum_types::Region;
 
-use crate::follow::has_begun;
-use crate::members::tell_all;
-use crate::{Failure, cli};
-use keyrum_control::running::RunningCluster;
+use super::gossip::has_begun;
+use super::multi_host::tell_all;
+use crate::Failure;
+use crate::running::RunningCluster;
 
 /// Why a Region is not added.
 #[derive(Debug, thiserror::Error)]
@@ -30,19 +30,23 @@ enum Trouble {
 }
 
 /// Notes a Region, or tells what is still to be done.
-pub(crate) async fn add_region(root: &Path, args: &cli::AddRegion) -> Result<String, Failure> {
-    let (region, world) = (&args.name, World::real());
+pub async fn add_region(
+    root: &Path,
+    region: &Region,
+    places: &[NodePlace],
+) -> Result<String, Failure> {
+    let world = World::real();
     let mut folder = DataFolder::look(root)?;
     if folder.region(region).is_some_and(|known| !known.joined) {
         let held = folder.record().describe_now();
         let region = region.clone();
         return Err(DataError::RegionExists { region, held }.into());
     }
-    if folder.region(region).is_none() && args.at.is_empty() {
+    if folder.region(region).is_none() && places.is_empty() {
         let region = region.clone();
         return Err(Trouble::Where { region }.into());
     }
-    if !args.at.is_empty()
+    if !places.is_empty()
         && folder
             .region(region)
             .is_none_or(|_| folder.is_joining(region))
@@ -51,13 +55,7 @@ pub(crate) async fn add_region(root: &Path, args: &cli::AddRegion) -> Result<Str
             let folder = folder.certs();
             return Err(DataError::CannotSign { folder }.into());
         }
-        let place = |address: &_| NodePlace {
-            address: Clone::clone(address),
-            bind: None,
-            ports: args.ports,
-        };
-        let places: Vec<_> = args.at.iter().map(place).collect();
-        folder = DataFolder::note_region(root, region, &places, &*world.entropy)?;
+        folder = DataFolder::note_region(root, region, places, &*world.entropy)?;
     }
     let reached = RunningCluster::standalone(&folder)?;
     let asked = reached.nodes_of(region).into_iter().map(async |node| {

@@ -13,7 +13,7 @@ use crate::admin::AdminError;
 use crate::host::Condition;
 
 /// How long a node may take from its start to its first response.
-pub(super) const START_LIMIT: Duration = Duration::from_secs(20);
+pub(crate) const START_LIMIT: Duration = Duration::from_secs(20);
 
 fn names(region: &Region, ids: &[NodeId]) -> String {
     let names: Vec<_> = ids.iter().map(|id| format!("{region}/{id}")).collect();
@@ -22,7 +22,7 @@ fn names(region: &Region, ids: &[NodeId]) -> String {
 
 /// Why the cluster did not come up, or a request was not carried out.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum SupervisorError {
+pub(crate) enum SupervisorError {
     #[error("{node} could not be started: {error}")]
     NotStarted { node: NodeName, error: Failure },
     #[error(

@@ -3,17 +3,14 @@
 //! Nothing is begun that could not be finished: a change of a group's nodes waits for a majority,
 //! so what stands in its way is said first.
 
-use futures_util::future::join_all;
-use keyrum_consensus::{NodeStatus, Role};
 use keyrum_node::data::NodeRecord;
 use keyrum_peers::NodeName;
-use keyrum_types::{NodeId, Region};
+use keyrum_types::Region;
 use tokio::time::Instant;
 
 use super::error::SupervisorError;
 use super::{POLL_INTERVAL, QUORUM_LIMIT, Supervisor};
-use crate::Failure;
-use crate::admin::Admin;
+use crate::membership::{GroupStatus, check_not_last};
 
 impl Supervisor {
     pub(super) async fn add(&self, node: &NodeName) -> Result<(), SupervisorError> {
@@ -37,10 +34,10 @@ impl Supervisor {
         let ready = async {
             self.start_nodes(std::slice::from_ref(node)).await?;
             self.wait_until_up(node).await?;
-            self.any_member(node).await
+            Ok(self.group(&node.region).await)
         };
-        let member = match ready.await {
-            Ok(member) => member,
+        let group = match ready.await {
+            Ok(group) => group,
             Err(error) => {
                 // The group never heard of it: as if nothing had been asked. The message of one
                 // that is silent names its output, which is kept then.
@@ -52,7 +49,7 @@ impl Supervisor {
                 return Err(error);
             }
         };
-        match self.join(node, record, &member).await {
+        match self.join(node, record, &group).await {
             Ok(()) => Ok(()),
             Err(cause) => Err(self.take_back(node, cause).await),
         }
@@ -64,22 +61,17 @@ impl Supervisor {
         node: &NodeName,
         record: NodeRecord,
     ) -> Result<(), SupervisorError> {
-        self.check_majority(&node.region, None).await?;
-        let member = self.any_member(node).await?;
-        let group = member.status().await?;
-        if group.voters.contains(&node.id) {
-            return Err(SupervisorError::Votes { node: node.clone() });
-        }
+        let group = self.check_majority(&node.region, None).await?;
+        group.check_can_join(node)?;
         let finished = async {
             if self.check_process(node).await.is_err() {
                 self.slot(node)?.lock().await.restart().await?;
                 self.write_run_file()?;
             }
             self.wait_until_up(node).await?;
-            if has_left(&self.admin(node).status().await?, &group) {
-                return Err(SupervisorError::HasLeft { node: node.clone() });
-            }
-            self.join(node, record, &member).await
+            let group = self.group(&node.region).await;
+            group.check_can_join(node)?;
+            self.join(node, record, &group).await
         };
         finished.await.map_err(|cause| match cause {
             SupervisorError::HasLeft { .. } => cause,
@@ -95,15 +87,9 @@ impl Supervisor {
         &self,
         node: &NodeName,
         record: NodeRecord,
-        member: &Admin,
+        group: &GroupStatus,
     ) -> Result<(), SupervisorError> {
-        // This is not given up half-way: it could come about after it was taken back.
-        member.add_learner(node.id, record.peer_at()).await?;
-        tokio::select! {
-            // Comes back once the new node has caught up.
-            promoted = member.promote(node.id) => promoted?,
-            error = self.gone(node) => return Err(error),
-        }
+        group.join(node, record.peer_at(), self.gone(node)).await?;
         self.host.route(&self.folder());
         Ok(())
     }
@@ -113,8 +99,8 @@ impl Supervisor {
         // The change may have been made all the same: a learner that never catches up is a
         // member, and an answer can get lost.
         let removed = async {
-            self.check_majority(&node.region, Some(node)).await?;
-            Ok(self.any_member(node).await?.remove(node.id).await?)
+            let group = self.check_majority(&node.region, Some(node)).await?;
+            group.remove(node).await
         };
         let forgotten = async {
             self.forget(node).await?;
@@ -137,11 +123,9 @@ impl Supervisor {
     }
 
     pub(super) async fn remove(&self, node: &NodeName) -> Result<(), SupervisorError> {
-        if self.nodes_of(&node.region).len() == 1 {
-            return Err(SupervisorError::LastNode { node: node.clone() });
-        }
-        self.check_majority(&node.region, Some(node)).await?;
-        self.any_member(node).await?.remove(node.id).await?;
+        check_not_last(node, self.nodes_of(&node.region).len())?;
+        let group = self.check_majority(&node.region, Some(node)).await?;
+        group.remove(node).await?;
         self.forget(node).await
     }
 
@@ -178,16 +162,12 @@ impl Supervisor {
         &self,
         region: &Region,
         leaving: Option<&NodeName>,
-    ) -> Result<(), SupervisorError> {
+    ) -> Result<GroupStatus, SupervisorError> {
         let deadline = Instant::now() + QUORUM_LIMIT;
         loop {
-            let nodes = self.nodes_of(region);
-            let statuses = nodes
-                .iter()
-                .map(|node| async { self.admin(node).status().await.ok() });
-            let statuses: Vec<_> = join_all(statuses).await.into_iter().flatten().collect();
-            let error = match majority(region, &statuses, leaving) {
-                Ok(()) => return Ok(()),
+            let group = self.group(region).await;
+            let error = match group.check_quorum(leaving) {
+                Ok(()) => return Ok(group),
                 Err(error) => error,
             };
             if let SupervisorError::NoMajority { voters, .. } = error {
@@ -209,148 +189,8 @@ impl Supervisor {
         }
     }
 
-    /// A node other than `node` that answers, the leader if there is one.
-    async fn any_member(&self, node: &NodeName) -> Result<Admin, SupervisorError> {
-        let mut found = None;
-        for other in self
-            .nodes_of(&node.region)
-            .into_iter()
-            .filter(|other| other != node)
-        {
-            let admin = self.admin(&other);
-            match admin.status().await {
-                Ok(status) if status.role == Role::Leader => return Ok(admin),
-                Ok(_) => found = Some(admin),
-                Err(_) => {}
-            }
-        }
-        found.ok_or_else(|| SupervisorError::NobodyAnswers {
-            region: node.region.clone(),
-        })
-    }
-}
-
-/// Whether a node is one that its group knows no more: its own log tells of the group, and a node that only joins
-/// hears of it as a member.
-pub fn has_left(node: &NodeStatus, group: &NodeStatus) -> bool {
-    let mut members = group.voters.iter().chain(&group.learners);
-    !members.any(|member| *member == node.node) && !node.voters.is_empty()
-}
-
-/// Whether a Region's nodes can be changed by those that answer, `statuses`, also without `leaving`; else why not.
-pub fn check_majority(
-    region: &Region,
-    statuses: &[NodeStatus],
-    leaving: Option<&NodeName>,
-) -> Result<(), Failure> {
-    Ok(majority(region, statuses, leaving)?)
-}
-
-/// Whether a Region's nodes that answer, `statuses`, are a majority that follows a leader, with
-/// `leaving` and without.
-fn majority(
-    region: &Region,
-    statuses: &[NodeStatus],
-    leaving: Option<&NodeName>,
-) -> Result<(), SupervisorError> {
-    // A node that the group has not reached yet knows no voters.
-    let leads = |status: &&NodeStatus| (status.role == Role::Leader, status.term, status.node);
-    let Some(first) = statuses
-        .iter()
-        .filter(|s| !s.voters.is_empty())
-        .max_by_key(leads)
-    else {
-        return Err(SupervisorError::NobodyAnswers {
-            region: region.clone(),
-        });
-    };
-    let answers = |id: &NodeId| {
-        let status = statuses.iter().find(|status| status.node == *id);
-        status.is_some_and(|status| status.stopped.is_none())
-    };
-    let voters = &first.voters;
-    let down: Vec<NodeId> = voters.iter().copied().filter(|id| !answers(id)).collect();
-    if down.len() * 2 >= voters.len() {
-        return Err(SupervisorError::NoMajority {
-            region: region.clone(),
-            silent: down.len(),
-            voters: voters.len(),
-            down,
-        });
-    }
-    if first.role != Role::Leader {
-        return Err(SupervisorError::NoLeader {
-            region: region.clone(),
-        });
-    }
-    if let Some(node) = leaving.filter(|node| voters.contains(&node.id)) {
-        let down: Vec<NodeId> = down.into_iter().filter(|id| *id != node.id).collect();
-        if down.len() * 2 >= voters.len() - 1 && voters.len() > 1 {
-            return Err(SupervisorError::Needed {
-                region: region.clone(),
-                node: node.clone(),
-                down,
-            });
-        }
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    fn status(node: NodeId, role: &str, voters: &[NodeId]) -> NodeStatus {
-        let status = json!({
-            "region": "us-east-1", "node": node, "role": role, "term": 1, "leader": null,
-            "last_log": null, "committed": null, "applied": null, "digest": "", "digest_index": 0,
-            "snapshot": null, "purged": null, "voters": voters, "learners": [], "keys": 0,
-            "region_clock": 0, "stopped": null, "mutations_stopped": null,
-        });
-        serde_json::from_value(status).unwrap()
-    }
-
-    /// Catches a change of nodes that is begun though no majority can finish it, one that is
-    /// refused though it can, and advice that names the wrong node.
-    #[test]
-    fn a_change_needs_a_majority_before_and_after() {
-        let region: Region = "us-east-1".parse().unwrap();
-        let check = |up: &[NodeId], leader: NodeId, leaving: Option<NodeId>| {
-            let status = |&id: &NodeId| {
-                let role = if id == leader { "leader" } else { "follower" };
-                status(id, role, &[1, 2, 3])
-            };
-            let statuses: Vec<_> = up.iter().map(status).collect();
-            let leaving = leaving.map(|id| NodeName {
-                region: region.clone(),
-                id,
-            });
-            let checked = majority(&region, &statuses, leaving.as_ref());
-            checked.map_err(|error| error.to_string())
-        };
-        assert_eq!(check(&[1, 2, 3], 1, None), Ok(()));
-        assert_eq!(check(&[1, 3], 3, None), Ok(()));
-        assert_eq!(
-            check(&[1, 3], 3, Some(2)),
-            Ok(()),
-            "the one that is down goes"
-        );
-        assert_eq!(check(&[1, 2, 3], 1, Some(1)), Ok(()));
-        assert_eq!(check(&[1, 2], 2, Some(9)), Ok(()), "a learner goes");
-        for (up, leader, leaving, part) in [
-            (&[2][..], 2, None, "us-east-1/1, us-east-1/3 first"),
-            (&[2], 2, Some(1), "2 of its 3 voters do not respond"),
-            (&[1, 2], 0, None, "no leader"),
-            (&[1, 2], 1, Some(2), "us-east-1/3 would be needed"),
-            (&[], 0, None, "no node of us-east-1 responds"),
-        ] {
-            let words = check(up, leader, leaving).unwrap_err();
-            assert!(words.contains(part), "{up:?}, {leaving:?}: {words}");
-        }
-        let new = status(4, "learner", &[]);
-        let words = majority(&region, &[new], None).unwrap_err().to_string();
-        assert!(words.contains("no node of us-east-1 responds"), "{words}");
+    async fn group(&self, region: &Region) -> GroupStatus {
+        let nodes = self.nodes_of(region);
+        GroupStatus::query(region, nodes.iter().map(|node| self.admin(node)).collect()).await
     }
 }

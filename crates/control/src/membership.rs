@@ -1,0 +1,217 @@
+//! Membership changes of a Region's Raft group, for every run mode.
+//!
+//! A change that starts without a quorum cannot finish, so every step checks first. The supervisor wraps these steps in
+//! starting and stopping the node. On a multi-host cluster the operator does that, guided by [`multi_host`].
+
+pub mod gossip;
+pub mod multi_host;
+pub mod multi_host_regions;
+
+use futures_util::future::join_all;
+use keyrum_consensus::{NodeStatus, Role};
+use keyrum_peers::NodeName;
+use keyrum_types::{NodeId, Region};
+
+use crate::admin::Admin;
+use crate::supervisor::error::SupervisorError;
+
+/// The nodes of a Region that respond, and their statuses.
+pub(crate) struct GroupStatus {
+    region: Region,
+    admins: Vec<Admin>,
+    statuses: Vec<NodeStatus>,
+}
+
+impl GroupStatus {
+    /// Queries the nodes of a Region.
+    pub(crate) async fn query(region: &Region, nodes: Vec<Admin>) -> Self {
+        let query = async |admin: Admin| admin.status().await.ok().map(|status| (admin, status));
+        let responses = join_all(nodes.into_iter().map(query)).await;
+        let (admins, statuses) = responses.into_iter().flatten().unzip();
+        Self {
+            region: region.clone(),
+            admins,
+            statuses,
+        }
+    }
+
+    /// Returns a node's own status, if it responded.
+    pub(crate) fn of(&self, node: &NodeName) -> Option<&NodeStatus> {
+        self.statuses.iter().find(|status| status.node == node.id)
+    }
+
+    /// Fails unless a quorum follows a leader, and would remain without `leaving`.
+    pub(crate) fn check_quorum(&self, leaving: Option<&NodeName>) -> Result<(), SupervisorError> {
+        majority(&self.region, &self.statuses, leaving)
+    }
+
+    /// Fails if a node is already a voter, or was a member and has been removed.
+    pub(crate) fn check_can_join(&self, node: &NodeName) -> Result<(), SupervisorError> {
+        let (_, group) = self.best(None)?;
+        if group.voters.contains(&node.id) {
+            return Err(SupervisorError::Votes { node: node.clone() });
+        }
+        match self.of(node).is_some_and(|own| has_left(own, group)) {
+            true => Err(SupervisorError::HasLeft { node: node.clone() }),
+            false => Ok(()),
+        }
+    }
+
+    /// Adds a running node as a learner, and promotes it to a voter once it has caught up. The wait for that ends early
+    /// with the error of `failed`.
+    pub(crate) async fn join(
+        &self,
+        node: &NodeName,
+        address: String,
+        failed: impl Future<Output = SupervisorError>,
+    ) -> Result<(), SupervisorError> {
+        let (member, _) = self.best(Some(node))?;
+        // This step is never abandoned, because it could take effect after the rollback.
+        member.add_learner(node.id, address).await?;
+        tokio::select! {
+            promoted = member.promote(node.id) => Ok(promoted?),
+            error = failed => Err(error),
+        }
+    }
+
+    /// Removes a node from the group.
+    pub(crate) async fn remove(&self, node: &NodeName) -> Result<(), SupervisorError> {
+        let (member, _) = self.best(Some(node))?;
+        Ok(member.remove(node.id).await?)
+    }
+
+    /// Returns the newest leader, or else any node, but never `except`.
+    fn best(&self, except: Option<&NodeName>) -> Result<(&Admin, &NodeStatus), SupervisorError> {
+        let nodes = self.admins.iter().zip(&self.statuses);
+        let others = nodes.filter(|(_, status)| except.is_none_or(|node| node.id != status.node));
+        let best = others
+            .max_by_key(|(_, status)| (status.role == Role::Leader, status.term, status.node));
+        best.ok_or_else(|| SupervisorError::NobodyAnswers {
+            region: self.region.clone(),
+        })
+    }
+}
+
+/// Fails if a node is the only one of its Region.
+pub(crate) fn check_not_last(node: &NodeName, region_nodes: usize) -> Result<(), SupervisorError> {
+    match region_nodes {
+        1 => Err(SupervisorError::LastNode { node: node.clone() }),
+        _ => Ok(()),
+    }
+}
+
+/// Whether a node is one that its group knows no more: its own log tells of the group, and a node that only joins
+/// hears of it as a member.
+fn has_left(node: &NodeStatus, group: &NodeStatus) -> bool {
+    let mut members = group.voters.iter().chain(&group.learners);
+    !members.any(|member| *member == node.node) && !node.voters.is_empty()
+}
+
+/// Whether a Region's nodes that answer, `statuses`, are a majority that follows a leader, with
+/// `leaving` and without.
+fn majority(
+    region: &Region,
+    statuses: &[NodeStatus],
+    leaving: Option<&NodeName>,
+) -> Result<(), SupervisorError> {
+    // A node that the group has not reached yet knows no voters.
+    let leads = |status: &&NodeStatus| (status.role == Role::Leader, status.term, status.node);
+    let Some(first) = statuses
+        .iter()
+        .filter(|s| !s.voters.is_empty())
+        .max_by_key(leads)
+    else {
+        return Err(SupervisorError::NobodyAnswers {
+            region: region.clone(),
+        });
+    };
+    let answers = |id: &NodeId| {
+        let status = statuses.iter().find(|status| status.node == *id);
+        status.is_some_and(|status| status.stopped.is_none())
+    };
+    let voters = &first.voters;
+    let down: Vec<NodeId> = voters.iter().copied().filter(|id| !answers(id)).collect();
+    if down.len() * 2 >= voters.len() {
+        return Err(SupervisorError::NoMajority {
+            region: region.clone(),
+            silent: down.len(),
+            voters: voters.len(),
+            down,
+        });
+    }
+    if first.role != Role::Leader {
+        return Err(SupervisorError::NoLeader {
+            region: region.clone(),
+        });
+    }
+    if let Some(node) = leaving.filter(|node| voters.contains(&node.id)) {
+        let down: Vec<NodeId> = down.into_iter().filter(|id| *id != node.id).collect();
+        if down.len() * 2 >= voters.len() - 1 && voters.len() > 1 {
+            return Err(SupervisorError::Needed {
+                region: region.clone(),
+                node: node.clone(),
+                down,
+            });
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn status(node: NodeId, role: &str, voters: &[NodeId]) -> NodeStatus {
+        let status = json!({
+            "region": "us-east-1", "node": node, "role": role, "term": 1, "leader": null,
+            "last_log": null, "committed": null, "applied": null, "digest": "", "digest_index": 0,
+            "snapshot": null, "purged": null, "voters": voters, "learners": [], "keys": 0,
+            "region_clock": 0, "stopped": null, "mutations_stopped": null,
+        });
+        serde_json::from_value(status).unwrap()
+    }
+
+    /// Catches a change of nodes that is begun though no majority can finish it, one that is
+    /// refused though it can, and advice that names the wrong node.
+    #[test]
+    fn a_change_needs_a_majority_before_and_after() {
+        let region: Region = "us-east-1".parse().unwrap();
+        let check = |up: &[NodeId], leader: NodeId, leaving: Option<NodeId>| {
+            let status = |&id: &NodeId| {
+                let role = if id == leader { "leader" } else { "follower" };
+                status(id, role, &[1, 2, 3])
+            };
+            let statuses: Vec<_> = up.iter().map(status).collect();
+            let leaving = leaving.map(|id| NodeName {
+                region: region.clone(),
+                id,
+            });
+            let checked = majority(&region, &statuses, leaving.as_ref());
+            checked.map_err(|error| error.to_string())
+        };
+        assert_eq!(check(&[1, 2, 3], 1, None), Ok(()));
+        assert_eq!(check(&[1, 3], 3, None), Ok(()));
+        assert_eq!(
+            check(&[1, 3], 3, Some(2)),
+            Ok(()),
+            "the one that is down goes"
+        );
+        assert_eq!(check(&[1, 2, 3], 1, Some(1)), Ok(()));
+        assert_eq!(check(&[1, 2], 2, Some(9)), Ok(()), "a learner goes");
+        for (up, leader, leaving, part) in [
+            (&[2][..], 2, None, "us-east-1/1, us-east-1/3 first"),
+            (&[2], 2, Some(1), "2 of its 3 voters do not respond"),
+            (&[1, 2], 0, None, "no leader"),
+            (&[1, 2], 1, Some(2), "us-east-1/3 would be needed"),
+            (&[], 0, None, "no node of us-east-1 responds"),
+        ] {
+            let words = check(up, leader, leaving).unwrap_err();
+            assert!(words.contains(part), "{up:?}, {leaving:?}: {words}");
+        }
+        let new = status(4, "learner", &[]);
+        let words = majority(&region, &[new], None).unwrap_err().to_string();
+        assert!(words.contains("no node of us-east-1 responds"), "{words}");
+    }
+}
