@@ -11,7 +11,6 @@ use aws_sdk_kms::types::{
     AlgorithmSpec, DataKeySpec, ExpirationModelType, KeySpec, KeyUsageType, OriginType,
     WrappingKeySpec,
 };
-
 use keyrum_tests::import::wrap;
 use keyrum_tests::sdk::{self, HERE, THERE};
 use keyrum_tests::writers::{self, Writers};

@@ -24,7 +24,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("console", &["control"]),
     ("lab", &["console"]),
     ("sim", &["lab"]),
-    ("keyrum", &["sim"]),
+    ("operator", &["control"]),
+    ("emulator", &["control"]),
+    ("keyrum", &["sim", "operator", "emulator"]),
     ("tests", &["keyrum", "prerequisites", "reference"]),
     ("benches", &["keyrum"]),
     // The handle of other people's tests: it knows the program's commands, and nothing of its code.
@@ -70,8 +72,8 @@ const KNOWN_BY: &[(&str, &[&str])] = &[
     (
         "serde_json",
         &[
-            "server", "xks", "authz", "audit", "lab", "sim", "node", "control", "console",
-            "keyrum", "cluster", "tests", "benches",
+            "server", "xks", "authz", "audit", "lab", "sim", "operator", "emulator", "node",
+            "control", "console", "keyrum", "cluster", "tests", "benches",
         ],
     ),
     // Figures have one text, and spans one seam; the program sends them.

@@ -3,7 +3,12 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use keyrum_runtime::BoxFuture;
+use keyrum_server::ApiError;
 use keyrum_server::audit::{AuditedCall, CallResult};
+use keyrum_server::fields::Fields;
+use keyrum_server::http::{Incoming, RequestFacts};
+use keyrum_server::json::{self, ObjectWriter, Value};
+use keyrum_server::model::Operation;
 use keyrum_service::{RequestContext, Traced};
 use keyrum_state::AuditDetails;
 use keyrum_types::{AccountId, key_arn};
@@ -11,11 +16,6 @@ use keyrum_types::{AccountId, key_arn};
 use crate::record::{From, Identity, Record, Resource, Who};
 use crate::trail::Unwritable;
 use crate::{Audit, parameters, told};
-use keyrum_server::ApiError;
-use keyrum_server::fields::Fields;
-use keyrum_server::http::{Incoming, RequestFacts};
-use keyrum_server::json::{self, ObjectWriter, Value};
-use keyrum_server::model::Operation;
 
 /// No record can be written, so nothing is done.
 pub(crate) fn refused(unwritable: Unwritable) -> ApiError {

@@ -6,12 +6,12 @@
 
 use std::sync::LazyLock;
 
-use keyrum_types::UnixMillis;
-
-use crate::record::date;
 use keyrum_server::fields::Fields;
 use keyrum_server::json::{Value, write_text};
 use keyrum_server::model::{Kind, Model, Operation, ShapeId};
+use keyrum_types::UnixMillis;
+
+use crate::record::date;
 
 /// What records tell of each operation's request, by the API's names; operations that are not here
 /// have null. `KeyId` and what is always filled in is handled beside it.

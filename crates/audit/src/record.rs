@@ -3,11 +3,10 @@
 //! Source: AWS CloudTrail User Guide, "CloudTrail record contents"; AWS KMS Developer Guide, "Logging
 //! AWS KMS API calls with AWS CloudTrail".
 
-use keyrum_types::{AccountId, Region, UnixMillis, resource_of};
-
 use keyrum_server::http::RequestUid;
 use keyrum_server::json::write_text;
 use keyrum_sigv4::date;
+use keyrum_types::{AccountId, Region, UnixMillis, resource_of};
 
 /// Where AWS's own services are said to call from.
 pub(crate) const INTERNAL: &str = "AWS Internal";

@@ -1,6 +1,8 @@
 //! Records told from the history: of calls that changed something, and of what a Region did by itself.
 
 use keyrum_consensus::{HistoryEntry, HistoryOrigin};
+use keyrum_server::json::ObjectWriter;
+use keyrum_server::model::Model;
 use keyrum_service::KeyMetadata;
 use keyrum_state::{
     AuditDetails, Event, Family, FamilyChange, Key, KeyRef, KeyStore, Message, NewMaterial,
@@ -14,8 +16,6 @@ use ring::digest::{Context, SHA256};
 
 use crate::record::{From, INTERNAL, Identity, Record, Resource, Who, date};
 use crate::words::metadata;
-use keyrum_server::json::ObjectWriter;
-use keyrum_server::model::Model;
 
 /// Where and whose the history is.
 #[derive(Debug, Clone, Copy)]

@@ -1,10 +1,10 @@
 //! What the API's answers say, in the words of records.
 
+use keyrum_server::json::{self, ObjectWriter, Value, write_text};
+use keyrum_server::write_key_metadata;
 use keyrum_service::KeyMetadata;
 
 use crate::record::date;
-use keyrum_server::json::{self, ObjectWriter, Value, write_text};
-use keyrum_server::write_key_metadata;
 
 /// A key's metadata in a record's words.
 pub(crate) fn metadata(key: &KeyMetadata) -> Vec<u8> {

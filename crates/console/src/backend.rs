@@ -8,13 +8,6 @@ mod decisions;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use keyrum_peers::faults::{Direction, Party};
-use keyrum_runtime::{BoxFuture, World};
-use keyrum_server::HookAnswer;
-use keyrum_types::{KeyId, LogIndex, Region};
-use serde::Deserialize;
-use serde_json::{Value, json};
-
 use keyrum_control::admin::Admin;
 use keyrum_control::api::ClockAdvance;
 use keyrum_control::controller::{Controller, LocalCluster};
@@ -22,6 +15,12 @@ use keyrum_control::faults::{FaultRequest, FaultSpec};
 use keyrum_control::http::{HttpError, JsonResult, parse_body, respond, respond_detached};
 use keyrum_control::leader::OrLeader;
 use keyrum_control::status::{self, NodeReport};
+use keyrum_peers::faults::{Direction, Party};
+use keyrum_runtime::{BoxFuture, World};
+use keyrum_server::HookAnswer;
+use keyrum_types::{KeyId, LogIndex, Region};
+use serde::Deserialize;
+use serde_json::{Value, json};
 
 /// A request's query parameters.
 type Query = BTreeMap<String, String>;

@@ -20,18 +20,17 @@ use hyper::body::Bytes;
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Response};
-use keyrum_runtime::{BoxFuture, World, spawn};
-use keyrum_types::hex;
-use regex::Regex;
-use serde_json::{Value, json};
-
 use keyrum_control::controller::LocalCluster;
+use keyrum_runtime::{BoxFuture, World, spawn};
 use keyrum_server::console::{ConsoleHandler, ConsoleOutcome, TOKEN};
 use keyrum_server::http::{Incoming, Live, plain_answer};
 use keyrum_server::model::Model;
 use keyrum_server::paths::CONSOLE_PATH;
 use keyrum_server::route::{form_pairs, is_write};
 use keyrum_server::{Calls, Feed, HookAnswer, Secret, hook_answer};
+use keyrum_types::hex;
+use regex::Regex;
+use serde_json::{Value, json};
 
 use backend::Backend;
 use live::Followed;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use keyrum_server::http::Live;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::Console;
-use keyrum_server::http::Live;
 
 /// After this time it is sent also if nothing changed: what is drawn moves on, and who has gone is noticed.
 const LATEST: Duration = Duration::from_secs(5);

@@ -6,10 +6,9 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use keyrum_runtime::{World, lock};
+use keyrum_server::{Calls, Totals};
 use keyrum_types::{Clock, UnixMillis};
 use serde_json::{Value, json};
-
-use keyrum_server::{Calls, Totals};
 
 use crate::backend::Backend;
 

@@ -102,7 +102,7 @@ pub(crate) fn check_not_last(node: &NodeName, region_nodes: usize) -> Result<(),
 
 /// Whether a node is one that its group knows no more: its own log tells of the group, and a node that only joins
 /// hears of it as a member.
-fn has_left(node: &NodeStatus, group: &NodeStatus) -> bool {
+pub fn has_left(node: &NodeStatus, group: &NodeStatus) -> bool {
     let mut members = group.voters.iter().chain(&group.learners);
     !members.any(|member| *member == node.node) && !node.voters.is_empty()
 }

@@ -6,10 +6,9 @@ use std::net::SocketAddr;
 use keyrum_control::run_file::Addresses;
 use keyrum_node::data::DataFolder;
 use keyrum_node::output;
+use keyrum_operator::exposed::network;
 use keyrum_server::paths::CONSOLE_PATH;
 use sd_notify::NotifyState;
-
-use crate::exposed::network;
 
 /// Greets whoever started the cluster: where it is, how to point a client at it, and three
 /// commands to try. systemd hears that what needs the service may start.

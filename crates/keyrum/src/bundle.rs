@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
+use keyrum_control::signals::Signals;
 use keyrum_node::data::{Bundle, DataFolder, TOPOLOGY, io_at};
 use keyrum_node::topology::Topology;
 use keyrum_node::{files, output};
+use keyrum_operator::exposed;
+use keyrum_operator::unlock;
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
 use keyrum_types::UnixMillis;
 
 use crate::cli::{MakeBundle, UnpackBundle};
-use crate::{Failure, cli, exposed, place, unlock};
-use keyrum_control::signals::Signals;
+use crate::{Failure, cli, place};
 
 /// Writes a bundle, and prints its code and nothing else on standard output.
 pub(crate) fn make(args: &MakeBundle) -> Result<(), Failure> {

@@ -25,16 +25,13 @@ mod xks;
 
 pub(crate) use bundle::{MakeBundle, UnpackBundle};
 pub(crate) use cluster::{
-    AddRegion, Certs, CertsStatus, Cluster, CopyCluster, NewNode, NodeTarget, OneNode, Place,
-    Rescue, Reunite, RotateCerts, Show, Status, Target, Up,
+    AddRegion, Certs, Cluster, CopyCluster, NewNode, NodeTarget, OneNode, Place, Show, Status,
+    Target, Up,
 };
 pub(crate) use console::Console;
 pub(crate) use dev::Dev;
 pub(crate) use fault::Fault;
-pub(crate) use key_files::{
-    KeyFiles, KeyFilesBackup, KeyFilesLock, KeyFilesRestore, KeyFilesUnlock, LockWith, Opener,
-    STANDARD_INPUT, ShareCounts,
-};
+pub(crate) use key_files::{KeyFiles, Opener};
 pub(crate) use lab::{Lab, LabReport, LabSim};
 pub(crate) use policy::{Explain, Policy};
 pub(crate) use xks::{Hsm, HsmModule, XksFault, XksProxy, XksRotate, XksRun, XksVerb};

@@ -1,5 +1,5 @@
 //! `keyrum cluster status|stop|kill|restart|pause|resume|add|remove|add-region|copy`: what speaks to a
-//! running cluster from another terminal. `keyrum cluster certs` is in [`certs`].
+//! running cluster from another terminal.
 
 mod findings;
 mod glance;
@@ -18,15 +18,18 @@ use keyrum_control::membership::{multi_host, multi_host_regions};
 use keyrum_control::protocol::{self, Request};
 use keyrum_control::run_file::{NotRunning, RunFile};
 use keyrum_control::running::{RunningCluster, supervisor_gone};
+use keyrum_control::signals::Signals;
 use keyrum_control::supervisor;
 use keyrum_node::data::{DataFolder, NodePlace, Stop};
 use keyrum_node::output;
+use keyrum_operator::recover;
+use keyrum_operator::rescue;
+use keyrum_operator::reunion;
 use keyrum_runtime::World;
 use tokio::time::Instant;
 
 use crate::cli::{self, Cluster, OneNode};
-use crate::{Failure, bundle, certs, place, recover, rescue, reunion, up};
-use keyrum_control::signals::Signals;
+use crate::{Failure, bundle, maintenance, place, up};
 
 /// How long `stop` waits for the cluster to be gone.
 const STOP_LIMIT: Duration = Duration::from_secs(10);
@@ -66,12 +69,16 @@ pub(crate) async fn run(verb: Cluster) -> Result<ExitCode, Failure> {
         Cluster::Resume(args) => act(args, NodeAction::Resume).await?,
         Cluster::Add(args) => add(&args).await?,
         Cluster::Remove(args) => remove(&args).await?,
-        Cluster::Recover(place) => recover::run(&place)?,
-        Cluster::Rescue(args) => rescue::run(&args).await?,
-        Cluster::Reunite(args) => reunion::run(&args).await?,
+        Cluster::Recover(place) => recover::run(&place::directory(&place)?)?,
+        Cluster::Rescue(args) => {
+            rescue::run(place::directory(&args.place)?, &args.node, &args.lost).await?
+        }
+        Cluster::Reunite(args) => {
+            reunion::run(place::running(&args.place).await?, &args.region).await?
+        }
         Cluster::AddRegion(args) => add_region(args).await?,
         Cluster::Copy(args) => copy(&args).await?,
-        Cluster::Certs(verb) => return certs::run(verb).await,
+        Cluster::Certs(verb) => return maintenance::certs(verb).await,
         Cluster::Bundle(args) => bundle::make(&args)?,
         Cluster::Unpack(args) => bundle::unpack(&args).await?,
     }

@@ -3,7 +3,6 @@
 //! Each node has its own store and listeners and uses mutual TLS over loopback, as under `cluster up`.
 
 mod command;
-mod hooks;
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -20,7 +19,11 @@ use keyrum_control::ephemeral;
 use keyrum_control::host::in_process::InProcessHost;
 use keyrum_control::protocol::Socket;
 use keyrum_control::run_file::{Addresses, remove_ready_file};
+use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_control::supervisor::{Listeners, Provision, Settings, Supervisor};
+use keyrum_emulator::hooks::DevHooks;
+use keyrum_emulator::init_scripts::InitScripts;
+use keyrum_emulator::seed::{Place, Seeds};
 use keyrum_node::assembly::{
     NodeError, api_options, api_tls, attestation_roots, check_data, endpoint_settings,
 };
@@ -28,23 +31,21 @@ use keyrum_node::data::{DataError, DataFolder, Unnamed};
 use keyrum_node::key_stores::StandIns;
 use keyrum_node::output;
 use keyrum_node::topology::{AuditPlan, Topology};
+use keyrum_operator::exposed;
+use keyrum_operator::exposed::network::Exposure;
+use keyrum_operator::identities::IdentitiesFile;
+use keyrum_operator::key_files;
+use keyrum_operator::unlock;
 use keyrum_runtime::{Tasks, World};
 use keyrum_server::Endpoint;
 use keyrum_server::answers::Answers;
 use keyrum_types::{NodeId, Region};
 use tokio::time::Instant;
 
-use crate::exposed::network::Exposure;
-use crate::identities::IdentitiesFile;
-use crate::init_scripts::InitScripts;
 use crate::listen::Doors;
 use crate::node::orphaned;
-use crate::seed::{Place, Seeds};
 use crate::xks::no_stand_ins;
-use crate::{Failure, banner, cli, console, exposed, key_files, unlock};
-use keyrum_control::signals::{INTERRUPTED, Signals};
-
-use hooks::DevHooks;
+use crate::{Failure, banner, cli, console};
 
 /// Without a word about it: what there is, or these in an empty folder.
 const DEFAULT_REGIONS: [&str; 2] = ["us-east-1", "eu-west-1"];
@@ -158,7 +159,8 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
     let folder = folder?;
     exposed::name_all(&folder, &topology);
     key_files::name_missing(&folder);
-    let unlock = unlock::obtain(&world, &folder, &args.opener, &mut signals).await?;
+    let unlock =
+        unlock::obtain(&world, &folder, args.opener.unlock.as_deref(), &mut signals).await?;
     let (root, cluster_id) = (folder.root().to_owned(), folder.record().cluster_id.clone());
     StandIns::furnish(&world, &root).map_err(|error| no_stand_ins(&root, &error))?;
     let started = StandIns::start(&world, &root).await;

@@ -6,21 +6,21 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use keyrum_node::data::DataFolder;
-use keyrum_node::output;
-use keyrum_node::topology::Topology;
-use keyrum_runtime::World;
-use sd_notify::NotifyState;
-
-use crate::exposed::network::Exposure;
-use crate::listen::CannotListen;
-use crate::{Failure, cli, place};
 use keyrum_control::api::ControlServer;
 use keyrum_control::controller::LocalCluster;
 use keyrum_control::host::front::{Front, FrontError};
 use keyrum_control::membership::gossip::keep_up;
 use keyrum_control::running;
 use keyrum_control::signals::{INTERRUPTED, Signals};
+use keyrum_node::data::DataFolder;
+use keyrum_node::output;
+use keyrum_node::topology::Topology;
+use keyrum_operator::exposed::network::Exposure;
+use keyrum_runtime::World;
+use sd_notify::NotifyState;
+
+use crate::listen::CannotListen;
+use crate::{Failure, cli, place};
 
 /// How often the data folder is looked at for nodes that came or went.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -6,11 +6,11 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use keyrum_control::controller::Controller;
 use keyrum_control::faults::{ActiveFault, FaultReport, FaultRequest};
+use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_node::output;
 use serde_json::{Value, json};
 
 use crate::{Failure, cli, place, watch};
-use keyrum_control::signals::{INTERRUPTED, Signals};
 
 /// Runs one subcommand.
 pub(crate) async fn run(verb: cli::Fault) -> Result<ExitCode, Failure> {

@@ -4,6 +4,8 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
+use keyrum_control::admin::Admin;
+use keyrum_control::run_file::Nodes;
 use keyrum_node::output::{self, UntilClosed};
 use keyrum_runtime::World;
 use keyrum_types::{LogIndex, Region, visible};
@@ -11,8 +13,6 @@ use serde_json::Value;
 
 use crate::cli::LogShow;
 use crate::{Failure, place};
-use keyrum_control::admin::Admin;
-use keyrum_control::run_file::Nodes;
 
 /// Beyond every log: asks where a history begins and for nothing of it.
 const BEYOND: LogIndex = i64::MAX as u64;

@@ -7,35 +7,24 @@
 
 mod banner;
 mod bundle;
-mod certs;
 mod cli;
 mod clock;
 mod cluster;
 mod console;
 mod dev;
-mod domain_key;
 mod endpoint;
-mod exposed;
 mod fault;
 mod health;
 mod hsm;
 mod identities;
-mod init_scripts;
-mod key_files;
 mod lab;
 mod listen;
-mod localstack;
 mod log;
+mod maintenance;
 mod node;
 mod place;
 mod policy;
-mod progress;
-mod recover;
-mod rescue;
-mod reunion;
-mod seed;
 mod traces;
-mod unlock;
 mod up;
 #[cfg(test)]
 mod user_files_tests;
@@ -58,15 +47,6 @@ use crate::traces::Traces;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 pub(crate) use keyrum_control::Failure;
-
-/// Ends a command that continued after failures in some Regions, and reports each of them.
-pub(crate) fn conclude(failed: Vec<Failure>) -> Result<(), Failure> {
-    let texts: Vec<_> = failed.iter().map(ToString::to_string).collect();
-    match texts.is_empty() {
-        true => Ok(()),
-        false => Err(texts.join("\nkeyrum: ").into()),
-    }
-}
 
 fn main() -> ExitCode {
     let cli = match cli::environment::parse() {
@@ -182,8 +162,10 @@ fn start(verb: Verb) -> Result<ExitCode, Failure> {
             Verb::Clock(verb) => clock::run(verb).await,
             Verb::Identity(verb) => identities::run(verb).await,
             Verb::Policy(cli::Policy::Explain(args)) => policy::explain(args).await,
-            Verb::DomainKey(cli::DomainKey::Versions(verb)) => domain_key::run(verb).await,
-            Verb::DomainKey(cli::DomainKey::Files(verb)) => key_files::run(verb).await,
+            Verb::DomainKey(cli::DomainKey::Versions(verb)) => {
+                maintenance::key_versions(verb).await
+            }
+            Verb::DomainKey(cli::DomainKey::Files(verb)) => maintenance::key_files(verb).await,
             Verb::Fault(verb) => fault::run(verb).await,
             Verb::XksProxy(args) => xks::run(args).await,
             Verb::Hsm(cli::Hsm::Unlock(place)) => hsm::unlock(&place),

@@ -7,25 +7,27 @@ use std::sync::Arc;
 
 use keyrum_consensus::StopReason;
 use keyrum_console::Access;
+use keyrum_control::controller::LocalCluster;
+use keyrum_control::membership::gossip::{follow, keep_up};
+use keyrum_control::running::RunningCluster;
+use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_crypto::Unlock;
 use keyrum_node::assembly::{NodeError, Running, Storage};
 use keyrum_node::data::DataFolder;
 use keyrum_node::key_stores::StandIns;
 use keyrum_node::output;
 use keyrum_node::topology::{Address, Topology};
+use keyrum_operator::exposed;
+use keyrum_operator::identities::declare_first;
+use keyrum_operator::unlock;
 use keyrum_peers::NodeName;
 use keyrum_runtime::{Tasks, World};
 use keyrum_server::paths::CONSOLE_PATH;
 use tokio::io::AsyncReadExt;
 
-use crate::identities::declare_first;
 use crate::listen::callable;
 use crate::xks::no_stand_ins;
-use crate::{Failure, cli, console, exposed, place, unlock};
-use keyrum_control::controller::LocalCluster;
-use keyrum_control::membership::gossip::{follow, keep_up};
-use keyrum_control::running::RunningCluster;
-use keyrum_control::signals::{INTERRUPTED, Signals};
+use crate::{Failure, cli, console, place};
 
 /// Runs the node until it is told to stop, or stops by itself.
 pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failure> {
@@ -67,7 +69,9 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
     }
     let unlock = match handed_over {
         Some(unlock) => unlock,
-        None => unlock::obtain(&world, &folder, &args.opener, &mut signals).await?,
+        None => {
+            unlock::obtain(&world, &folder, args.opener.unlock.as_deref(), &mut signals).await?
+        }
     };
     if args.supervised && topology.test_clock {
         topology.key_stores.stand_ins = StandIns::start(&world, folder.root())

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
+use keyrum_control::admin::{Admin, AdminError};
+use keyrum_control::running::RunningCluster;
 use keyrum_node::output;
 use keyrum_runtime::World;
 use keyrum_types::{Arn, Region, visible};
@@ -10,8 +12,6 @@ use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::cli::Explain;
-use keyrum_control::admin::{Admin, AdminError};
-use keyrum_control::running::RunningCluster;
 
 /// Why nobody was asked.
 #[derive(Debug, thiserror::Error)]

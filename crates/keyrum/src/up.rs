@@ -10,19 +10,22 @@ use keyrum_control::host::front::Front;
 use keyrum_control::protocol::Socket;
 use keyrum_control::run_file::remove_ready_file;
 use keyrum_control::running;
+use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_control::supervisor::{Listeners, Provision, Settings, Supervisor};
 use keyrum_node::assembly::{attestation_roots, check_data};
 use keyrum_node::data::{DataError, DataFolder, Unnamed, io_at};
 use keyrum_node::key_stores::StandIns;
 use keyrum_node::topology::Topology;
 use keyrum_node::{files, output};
+use keyrum_operator::exposed;
+use keyrum_operator::exposed::network::Exposure;
+use keyrum_operator::identities::IdentitiesFile;
+use keyrum_operator::key_files;
+use keyrum_operator::unlock;
 use keyrum_runtime::World;
 
-use crate::exposed::network::Exposure;
-use crate::identities::IdentitiesFile;
 use crate::xks::no_stand_ins;
-use crate::{Failure, banner, cli, console, exposed, key_files, place, unlock};
-use keyrum_control::signals::{INTERRUPTED, Signals};
+use crate::{Failure, banner, cli, console, place};
 
 const SEVERAL_MACHINES: &str = "nothing was started: the topology file places nodes on several machines, and \
      `keyrum cluster up` runs nodes only on this one. Prepare each machine with `keyrum cluster bundle`, and start \
@@ -61,7 +64,8 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
     if topology.test_clock {
         StandIns::furnish(&world, &root).map_err(|error| no_stand_ins(&root, &error))?;
     }
-    let unlock = unlock::obtain(&world, &folder, &args.opener, &mut signals).await?;
+    let unlock =
+        unlock::obtain(&world, &folder, args.opener.unlock.as_deref(), &mut signals).await?;
     // All nodes run by what was read here, also those that are restarted after the file changed.
     let config = root.join("topology.toml");
     files::replace(&config, text.as_bytes()).map_err(io_at(&config))?;

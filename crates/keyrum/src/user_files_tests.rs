@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use crate::identities::IdentitiesFile;
-use crate::seed::{Place, Seeds};
+use keyrum_emulator::seed::{Place, Seeds};
 use keyrum_node::topology::Topology;
+use keyrum_operator::identities::IdentitiesFile;
 
 const TOPOLOGY: &str =
     "# caf\u{e9}\ncredentials = \"any\"\n[[region]]\nname = \"us-east-1\"\nnodes = [{ id = 1 }]\n";

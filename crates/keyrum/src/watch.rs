@@ -3,12 +3,12 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
+use keyrum_control::signals::Signals;
 use keyrum_node::output;
 use rustix::termios::tcgetwinsize;
 use tokio::time::{Instant, sleep_until};
 
 use crate::Failure;
-use keyrum_control::signals::Signals;
 
 /// How often it is drawn.
 const EVERY: Duration = Duration::from_secs(1);

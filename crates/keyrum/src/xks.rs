@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::ExitCode;
 
+use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_node::output;
 use keyrum_runtime::World;
 use keyrum_xks::{Faults, KeyUse, StandIn};
 
 use crate::cli::{HsmModule, XksFault, XksProxy, XksRotate, XksRun, XksVerb};
 use crate::{Failure, listen};
-use keyrum_control::signals::{INTERRUPTED, Signals};
 
 /// Why there are no stand-ins in a data folder.
 pub(crate) fn no_stand_ins(data: &Path, error: &io::Error) -> Failure {

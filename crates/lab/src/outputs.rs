@@ -5,9 +5,8 @@ mod judged;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use keyrum_node::files;
-
 use keyrum_control::Failure;
+use keyrum_node::files;
 
 pub use judged::{tell, write};
 

@@ -9,4 +9,5 @@ pub mod files;
 pub mod key_stores;
 pub mod output;
 pub mod ports;
+pub mod progress;
 pub mod topology;

@@ -1,11 +1,11 @@
 //! What a family session asks for, and what it knows from the answer.
 
 use keyrum_consensus::ReadMode;
+use keyrum_lab::experiment::Outcome;
 use serde_json::{Value, json};
 
 use crate::family::{FamilySession, ORDER};
 use crate::place;
-use keyrum_lab::experiment::Outcome;
 
 /// Why a family's call may be refused, whatever the session knows: another Region may have a say.
 pub(crate) const LEGITIMATE: [&str; 8] = [

@@ -12,13 +12,6 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use keyrum_consensus::ReadMode;
-use keyrum_types::NodeId;
-use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, sleep_until};
-
-use crate::ask::{Effect, LEGITIMATE};
-use crate::place::{self, Place};
-use crate::session::{Book, Scene};
 use keyrum_lab::checks::decrypts::Decrypted;
 use keyrum_lab::checks::member::Member;
 use keyrum_lab::checks::{Finding, decrypts};
@@ -26,6 +19,13 @@ use keyrum_lab::dice::Dice;
 use keyrum_lab::experiment::Outcome;
 use keyrum_lab::workload::Phase;
 use keyrum_lab::workload::api::Api;
+use keyrum_types::NodeId;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::ask::{Effect, LEGITIMATE};
+use crate::place::{self, Place};
+use crate::session::{Book, Scene};
 
 /// Families a session works on at a time: the latest. Few, so that much happens to each.
 const FAMILIES_IN_USE: usize = 3;

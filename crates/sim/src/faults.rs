@@ -2,13 +2,13 @@
 
 use std::fmt;
 
+use keyrum_lab::dice::Dice;
+use keyrum_lab::scenario::{Direction, Event, FaultKind, NodeChoice, Rate, StoreFault};
 use keyrum_types::NodeId;
 
 use crate::CLIENT_HOSTS;
 use crate::named::Named;
 use crate::place;
-use keyrum_lab::dice::Dice;
-use keyrum_lab::scenario::{Direction, Event, FaultKind, NodeChoice, Rate, StoreFault};
 
 /// What a power loss does to unsynced writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard};
 
 use keyrum_consensus as consensus;
+use keyrum_lab::motion::{Carries, Messages, Motion, Role};
 use keyrum_peers::Kind;
 use keyrum_runtime::lock;
 
 use crate::node::Life;
 use crate::place::{self, Place};
-use keyrum_lab::motion::{Carries, Messages, Motion, Role};
 
 /// Most messages that are kept. Half of them are forgotten when there are more: each takes about 10 bytes of the page.
 const MESSAGES_MAX: usize = 150_000;

@@ -9,9 +9,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use keyrum_lab::dice::Dice;
+use tokio::time::Instant;
 
 /// Parts of a frame: its length, then a number and a kind (see `consensus::peers`).
 const LENGTH_BYTES: usize = 4;

@@ -46,10 +46,10 @@ mod wanted;
 use std::collections::BTreeSet;
 use std::io::Write;
 
+use keyrum_lab::workload::Workload;
 use keyrum_types::NodeId;
 
 use crate::plant::Plant;
-use keyrum_lab::workload::Workload;
 
 pub use run::{record, run};
 pub use shorten::shorten;

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use keyrum_lab::scenario::Rate;
 use turmoil::Sim;
 
 use crate::network::{Befallen, Wires};
-use keyrum_lab::scenario::Rate;
 
 /// Latency of a healthy link, in milliseconds; most messages are near the lower bound.
 pub(crate) const LATENCY_MS_MIN: u64 = 1;

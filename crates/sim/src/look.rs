@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
+use keyrum_lab::experiment::Outcome;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::family::{Family, FamilySession};
 use crate::place;
 use crate::session::PATIENCE;
-use keyrum_lab::experiment::Outcome;
 
 const CHECK: &str = "families-agree";
 

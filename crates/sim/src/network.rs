@@ -10,6 +10,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use keyrum_lab::dice::Dice;
+use keyrum_lab::rolling::Rolling;
 use keyrum_peers::faults::{LinkLimit, Rate, Throttle};
 use keyrum_runtime::{BoxFuture, BoxStream, Listener, Network, lock};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -22,8 +24,6 @@ use crate::flights::Flights;
 use crate::inbound::{Inbound, Mishaps};
 use crate::place;
 use crate::seed::Time;
-use keyrum_lab::dice::Dice;
-use keyrum_lab::rolling::Rolling;
 
 /// Most bytes taken from a connection at once.
 const SEGMENT_BYTES: usize = 16 << 10;

@@ -7,6 +7,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use keyrum_consensus::ReadMode;
+use keyrum_lab::checks::acknowledged::Creation;
+use keyrum_lab::checks::{Ending, Finding};
+use keyrum_lab::dice::Dice;
+use keyrum_lab::experiment::Outcome;
+use keyrum_lab::workload::Phase;
+use keyrum_lab::workload::api::Api;
 use keyrum_state::ON_DEMAND_ROTATIONS_MAX;
 use keyrum_types::NodeId;
 use serde_json::{Value, json};
@@ -14,12 +20,6 @@ use tokio::time::sleep;
 
 use crate::place::Place;
 use crate::session::{Book, Scene};
-use keyrum_lab::checks::acknowledged::Creation;
-use keyrum_lab::checks::{Ending, Finding};
-use keyrum_lab::dice::Dice;
-use keyrum_lab::experiment::Outcome;
-use keyrum_lab::workload::Phase;
-use keyrum_lab::workload::api::Api;
 
 const AUTHORIZATION: &str = "authorization";
 const ONCE: &str = "exactly-once";

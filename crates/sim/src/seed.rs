@@ -3,12 +3,11 @@
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use keyrum_lab::rolling::Rolling;
 use keyrum_runtime::lock;
 use keyrum_types::{Clock, Entropy, UnixMillis};
 use rand_chacha::ChaCha20Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
-
-use keyrum_lab::rolling::Rolling;
 
 /// The machines' wall clocks when a run starts: in January 2027.
 pub(crate) const EPOCH_MS: u64 = 1_800_000_000_000;

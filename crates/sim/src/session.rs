@@ -9,12 +9,6 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use keyrum_consensus::ReadMode;
-use keyrum_types::{KeyId, KeyState, NodeId};
-use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
-
-use crate::place::{Place, Roster};
-use crate::trace::Trace;
 use keyrum_lab::checks::acknowledged::{Creation, Expected};
 use keyrum_lab::checks::decrypts::Decrypted;
 use keyrum_lab::checks::register::Register;
@@ -23,6 +17,12 @@ use keyrum_lab::dice::Dice;
 use keyrum_lab::experiment::Outcome;
 use keyrum_lab::workload::Phase;
 use keyrum_lab::workload::api::Api;
+use keyrum_types::{KeyId, KeyState, NodeId};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use crate::place::{Place, Roster};
+use crate::trace::Trace;
 
 /// Names the tag that sessions write.
 pub(crate) const TAG: &str = "lab";

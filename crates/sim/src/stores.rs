@@ -7,6 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyrum_lab::dice::Dice;
+use keyrum_lab::scenario::{Scenario, StoreFault};
+use keyrum_lab::workload::{Kind, Workload};
 use keyrum_runtime::{Blocking, Tasks, World};
 use keyrum_service::{ClusterPlace, StorePlaces};
 use keyrum_xks::{Hsm, STAND_IN_CLUSTER, STAND_IN_HOST, StandIn};
@@ -14,9 +17,6 @@ use keyrum_xks::{Hsm, STAND_IN_CLUSTER, STAND_IN_HOST, StandIn};
 use crate::faults::{Fault, Planned};
 use crate::network::{SimNetwork, Wires};
 use crate::seed::{SeededEntropy, SimClock, Time};
-use keyrum_lab::dice::Dice;
-use keyrum_lab::scenario::{Scenario, StoreFault};
-use keyrum_lab::workload::{Kind, Workload};
 
 /// Of so many seeds one has custom key stores, and which one.
 const SEEDS: (u64, u64) = (4, 2);

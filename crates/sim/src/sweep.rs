@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use keyrum_lab::checks::exercised::Figures;
+use keyrum_lab::scenario::FaultKind;
 use serde_json::{Value, json};
 
 use crate::verdict::{Verdict, tell};
-use keyrum_lab::checks::exercised::Figures;
-use keyrum_lab::scenario::FaultKind;
 
 /// What many runs came to that differ in nothing but their seeds. Its `Display` is the report.
 #[derive(Debug, Clone, Default)]

@@ -10,6 +10,7 @@ use std::io::Write;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
+use keyrum_lab::rolling::Rolling;
 use keyrum_runtime::lock;
 use tracing::field::{Field, Visit};
 use tracing::span;
@@ -17,7 +18,6 @@ use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::seed::Time;
-use keyrum_lab::rolling::Rolling;
 
 /// Writes the trace. Clones are the same trace.
 #[derive(Clone)]

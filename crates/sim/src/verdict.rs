@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use keyrum_lab::checks::Finding;
+use keyrum_lab::checks::exercised::Figures;
 use keyrum_types::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::NODES;
-use keyrum_lab::checks::Finding;
-use keyrum_lab::checks::exercised::Figures;
 
 /// What a run came to. Its `Display` is the report.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

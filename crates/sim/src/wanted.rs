@@ -3,6 +3,12 @@
 use std::time::Duration;
 
 use keyrum_consensus::ReadMode;
+use keyrum_lab::dice::Dice;
+use keyrum_lab::scenario::{
+    Direction, Event, FAMILIES, FaultKind, FaultPlan, NamedFault, NodeChoice, Rate, SESSIONS,
+    Scenario, Stage, Unsynced,
+};
+use keyrum_lab::workload::Workload;
 use keyrum_types::NodeId;
 
 use crate::faults::Trigger;
@@ -13,12 +19,6 @@ use crate::{
     CLIENT_HOSTS, FAMILY_SESSIONS_PER_HOST, SESSIONS_BESIDE_FAMILIES, SESSIONS_PER_HOST, place,
     stores,
 };
-use keyrum_lab::dice::Dice;
-use keyrum_lab::scenario::{
-    Direction, Event, FAMILIES, FaultKind, FaultPlan, NamedFault, NodeChoice, Rate, SESSIONS,
-    Scenario, Stage, Unsynced,
-};
-use keyrum_lab::workload::Workload;
 
 /// How soon a random fault may come after the one before, compared with the mean, in percent.
 const SPREAD: (u64, u64) = (10, 190);

@@ -4,9 +4,8 @@
 use keyrum_consensus::ReadMode;
 use keyrum_lab::experiment::Holds;
 use keyrum_lab::judge::{self, CHECKERS, export};
-use keyrum_sim::{SimOptions, record};
-
 use keyrum_lab::workload::{Kind, NodeChoice, Readers, Workload};
+use keyrum_sim::{SimOptions, record};
 
 /// Catches a model that takes for wrong what the product does, a checker that has nothing to judge in a
 /// run of all workloads, or that gives up on it, and a history that cannot be exported.

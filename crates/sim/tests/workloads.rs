@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 
 use keyrum_consensus::ReadMode;
 use keyrum_lab::experiment::{Call, Experiment, Outcome};
-use keyrum_sim::{SimOptions, record};
-
 use keyrum_lab::workload::{Kind, NodeChoice, Readers, Workload};
+use keyrum_sim::{SimOptions, record};
 
 /// How often each operation of each workload was done and refused.
 fn counts(experiment: &Experiment) -> BTreeMap<(&str, &str), (u64, u64)> {

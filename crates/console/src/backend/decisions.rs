@@ -1,13 +1,13 @@
 //! What a console asks nodes about calls: the latest ones, who may do what, and keys as they were.
 
 use futures_util::future::join_all;
+use keyrum_control::admin::Admin;
+use keyrum_control::http::JsonResult;
 use keyrum_types::{KeyId, Region};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Query, parameter, required};
-use keyrum_control::admin::Admin;
-use keyrum_control::http::JsonResult;
 
 /// Most calls of one answer.
 const CALLS_MAX: usize = 100;

@@ -6,7 +6,6 @@
 
 use std::path::Path;
 
-use crate::clock;
 use futures_util::future::join_all;
 use keyrum_consensus::NodeStatus;
 use keyrum_node::data::{DataError, DataFolder, NodePlace, TOPOLOGY};
@@ -17,6 +16,7 @@ use keyrum_types::Region;
 use super::gossip::has_begun;
 use super::multi_host::tell_all;
 use crate::Failure;
+use crate::clock;
 use crate::running::RunningCluster;
 
 /// Why a Region is not added.

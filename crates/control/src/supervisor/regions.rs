@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use keyrum_node::output;
 use keyrum_peers::NodeName;
-
 use keyrum_types::Region;
 use tokio::time::{Instant, sleep};
 

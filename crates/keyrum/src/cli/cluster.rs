@@ -4,13 +4,13 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use keyrum_control::leader::OrLeader;
+use keyrum_control::remote::EndpointUrl;
 use keyrum_node::topology::Address;
 use keyrum_peers::NodeName;
 use keyrum_types::Region;
 
 use super::{Console, MakeBundle, Opener, UnpackBundle};
-use keyrum_control::leader::OrLeader;
-use keyrum_control::remote::EndpointUrl;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cluster {

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
+use keyrum_control::faults::{FaultRequest, FaultSpec};
+use keyrum_control::leader::OrLeader;
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::{DELAY_MAX, Direction, Party, Rate, Shape};
-
-use keyrum_control::faults::{FaultRequest, FaultSpec};
 use keyrum_server::answers::Answer;
 
 use super::answer::{Answer as FaultAnswer, How as AnswerHow};
@@ -15,7 +15,6 @@ use super::fault_error::{DiskError, disk_fault};
 use super::fault_store::{MockStoreFault, StoreFault};
 use super::{Status, Target};
 use crate::Failure;
-use keyrum_control::leader::OrLeader;
 
 /// What is done to a running cluster. A PARTY is a node, such as us-east-1/2, or a Region; us-east-1/leader is the
 /// node that leads now.

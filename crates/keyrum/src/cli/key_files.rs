@@ -1,15 +1,13 @@
 //! `keyrum domain-key lock|unlock|backup|restore`, and how a locked domain key is opened.
 
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 
 use clap::{Args, Subcommand};
+use keyrum_operator::key_files::{self, ShareCounts};
+use keyrum_operator::unlock::STANDARD_INPUT;
 use keyrum_types::Region;
 
 use super::Place;
-
-/// Standard input, in place of a file.
-pub(crate) const STANDARD_INPUT: &str = "-";
 
 /// What opens locked domain keys.
 #[derive(Debug, Default, Args)]
@@ -137,41 +135,12 @@ pub(crate) struct LockWith {
     pub(crate) out: Option<PathBuf>,
 }
 
-/// So many of so many shares.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ShareCounts {
-    pub(crate) needed: u8,
-    pub(crate) of: u8,
-}
-
-/// The text is not K/N.
-#[derive(Debug, Clone, thiserror::Error)]
-#[error("expected K/N, such as 2/3, where K is between 2 and N, and N is at most 255")]
-pub(crate) struct InvalidCounts;
-
-impl FromStr for ShareCounts {
-    type Err = InvalidCounts;
-
-    fn from_str(text: &str) -> Result<Self, InvalidCounts> {
-        let (needed, of) = text.split_once('/').ok_or(InvalidCounts)?;
-        match (needed.parse(), of.parse()) {
-            (Ok(needed), Ok(of)) if (2..=of).contains(&needed) => Ok(Self { needed, of }),
-            _ => Err(InvalidCounts),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Catches shares that open nothing, or of which one is enough.
-    #[test]
-    fn shares_are_k_of_n() {
-        let good: ShareCounts = "2/3".parse().unwrap();
-        assert_eq!((good.needed, good.of), (2, 3));
-        for bad in ["", "2", "3/2", "1/3", "0/0", "2/256", "2/", "2/3/4", "-2/3"] {
-            assert!(bad.parse::<ShareCounts>().is_err(), "{bad}");
+impl From<LockWith> for key_files::LockWith {
+    fn from(flags: LockWith) -> Self {
+        Self {
+            passphrase_file: flags.passphrase_file,
+            shares: flags.shares,
+            out: flags.out,
         }
     }
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use keyrum_consensus::{ChannelStatus, NodeStatus};
+use keyrum_control::membership;
 use keyrum_control::status::NodeReport;
-use keyrum_control::supervisor;
+use keyrum_operator::certs;
 use keyrum_peers::NodeName;
 use keyrum_types::{Region, UnixMillis};
 
 use super::readiness;
-use crate::certs;
 
 /// What waits for another Region, in words.
 fn waiting(region: &Region, channel: &ChannelStatus) -> String {
@@ -86,7 +86,7 @@ pub(super) fn findings(lines: &[NodeReport], now: UnixMillis) -> String {
             let mut own = lines.iter().filter(|line| line.node == node.to_string());
             let has_left = own.any(|line| {
                 let status = line.status.as_ref();
-                status.is_some_and(|status| supervisor::has_left(status, leader))
+                status.is_some_and(|status| membership::has_left(status, leader))
             });
             text.push_str(&match has_left {
                 true => format!(

@@ -5,13 +5,12 @@ use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, ExitStatus};
 
+use keyrum_control::client_environment::Surroundings;
+use keyrum_control::signals::Signals;
 use keyrum_node::output;
 use rustix::process::{Pid, Signal, getpgrp, kill_process};
 use rustix::termios::tcgetpgrp;
 use tokio::process::Command;
-
-use keyrum_control::client_environment::Surroundings;
-use keyrum_control::signals::Signals;
 
 /// What shells answer for a command that is not there, and for one that cannot be run.
 const NOT_FOUND: u8 = 127;

@@ -4,13 +4,13 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
+use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_node::output;
 use keyrum_sim::{self as sim, Verdict};
 
 use super::sim::{first_seed, in_words, one};
 use crate::Failure;
 use crate::cli::LabSim;
-use keyrum_control::signals::{INTERRUPTED, Signals};
 
 /// Runs a simulation and, if it fails, finds the few faults that it takes. Exits as that run would.
 pub(super) async fn shorten(args: &LabSim) -> Result<ExitCode, Failure> {

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_lab::scenario::{Scenario, Stage};
 use keyrum_node::output;
 use keyrum_sim::{Sweep, Verdict};
@@ -11,7 +12,6 @@ use tokio::time::Instant;
 use super::sim::{first_seed, one, options};
 use crate::Failure;
 use crate::cli::LabSim;
-use keyrum_control::signals::{INTERRUPTED, Signals};
 
 /// Runs many simulations, a process each, as many at a time as there are cores; tells of those that
 /// fail as they end, and of all at the end. Exits 1 if one failed.

@@ -1,14 +1,14 @@
 //! What checkers say of an experiment: on the screen and in files.
 
+use keyrum_control::Failure;
+use keyrum_node::output;
+
+use super::{Outputs, put};
 use crate::checks::Finding;
 use crate::experiment::{Experiment, Judgement};
 use crate::judge::{self, export};
 use crate::report;
 use crate::scenario::Expectation;
-use keyrum_node::output;
-
-use super::{Outputs, put};
-use keyrum_control::Failure;
 
 /// Most findings of a checker that are shown.
 const SHOWN_MAX: usize = 3;

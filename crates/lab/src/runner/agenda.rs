@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use keyrum_peers::faults::{Direction, Rate};
+
 use crate::dice::Dice;
 use crate::scenario::{FaultKind, FaultPlan, NodeChoice, Scenario, Setting, Stage, Unsynced};
-use keyrum_peers::faults::{Direction, Rate};
 
 /// Shortest and longest of the faults that come by chance.
 const LASTS: (u64, u64) = (1_000, 6_000);

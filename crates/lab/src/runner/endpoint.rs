@@ -3,9 +3,6 @@
 
 use std::sync::Mutex;
 
-use crate::experiment::Outcome;
-use crate::workload::api::outcome_of;
-use crate::workload::recorder::{Asked, Recorder};
 use http_body_util::{BodyExt as _, Full};
 use hyper::Response;
 use hyper::body::Bytes;
@@ -15,6 +12,10 @@ use keyrum_server::Proxy;
 use keyrum_server::answers::FAULT;
 use keyrum_server::http::{Handler, Incoming};
 use serde_json::Value;
+
+use crate::experiment::Outcome;
+use crate::workload::api::outcome_of;
+use crate::workload::recorder::{Asked, Recorder};
 
 /// Passes on and notes.
 pub(super) struct Noting {

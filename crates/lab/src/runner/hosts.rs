@@ -6,11 +6,11 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use crate::scenario::{FaultKind, Scenario, Stage};
+use keyrum_control::Failure;
 use keyrum_types::NodeId;
 
 use super::namespace::{Programs, carry_out};
-use keyrum_control::Failure;
+use crate::scenario::{FaultKind, Scenario, Stage};
 
 /// Where this command and its clients are, and the cluster's endpoint.
 pub(super) const OUTSIDE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);

@@ -6,10 +6,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::dice::Dice;
-use crate::experiment::FaultWindow;
-use crate::scenario::{FaultKind, FaultPlan, NamedFault, Unsynced};
-use crate::workload::recorder::Recorder;
+use keyrum_control::Failure;
+use keyrum_control::faults::{self, FaultInjector, StoreFault, cuts, effect_count};
+use keyrum_control::protocol::{Corruption, PowerLoss, Reply, Request};
 use keyrum_node::output;
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::{Fault, Party, Shape, With};
@@ -23,9 +22,10 @@ use super::packets::{self, Addresses, Packets};
 use super::processes;
 use super::target::{Target, next_node};
 use super::watch::Seen;
-use keyrum_control::Failure;
-use keyrum_control::faults::{self, FaultInjector, StoreFault, cuts, effect_count};
-use keyrum_control::protocol::{Corruption, PowerLoss, Reply, Request};
+use crate::dice::Dice;
+use crate::experiment::FaultWindow;
+use crate::scenario::{FaultKind, FaultPlan, NamedFault, Unsynced};
+use crate::workload::recorder::Recorder;
 
 /// How long a fault that cannot begin is tried again: a Region that has no leader soon gets one, and a node that
 /// another fault has stopped comes back.

@@ -5,14 +5,15 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::experiment::Outcome;
-use crate::judge::LOOKER;
-use crate::workload::api::{Api, Directory, Place};
-use crate::workload::recorder::Recorder;
 use keyrum_consensus::ReadMode;
 use keyrum_runtime::World;
 use serde_json::{Value, json};
 use tokio::time::sleep;
+
+use crate::experiment::Outcome;
+use crate::judge::LOOKER;
+use crate::workload::api::{Api, Directory, Place};
+use crate::workload::recorder::Recorder;
 
 /// How often each node is asked, and how long after the one before.
 const ROUNDS: usize = 5;

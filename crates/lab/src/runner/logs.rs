@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use crate::experiment::{LogStep, Logged, RegionLog};
+use keyrum_control::admin::{Admin, AdminError};
 use keyrum_types::LogIndex;
 use serde_json::Value;
 
 use super::processes;
-use keyrum_control::admin::{Admin, AdminError};
+use crate::experiment::{LogStep, Logged, RegionLog};
 
 /// The log of each Region, from a node that has most of it. A Region of which no node answers, and a
 /// run of one Region, have none.

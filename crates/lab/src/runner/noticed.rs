@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::experiment::FaultWindow;
-use crate::scenario::FaultKind;
 use keyrum_control::faults::{self, ActiveFault, FaultInjector, FaultReport};
 use keyrum_control::protocol::Process;
 use keyrum_peers::NodeName;
+
+use crate::experiment::FaultWindow;
+use crate::scenario::FaultKind;
 
 /// What has been noticed. Clones notice the same.
 #[derive(Clone, Default)]

@@ -7,7 +7,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use crate::scenario::Topology;
+use keyrum_control::Failure;
+use keyrum_control::run_file::RunFile;
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::{Direction, Fault, Party, With};
 use keyrum_types::{NodeId, Region};
@@ -16,8 +17,7 @@ use tokio::process::Command;
 
 use super::hosts::{self, Hosts};
 use super::namespace;
-use keyrum_control::Failure;
-use keyrum_control::run_file::RunFile;
+use crate::scenario::Topology;
 
 /// The name of the table that has all rules.
 pub(super) const TABLE: &str = "keyrum";

@@ -5,12 +5,13 @@ use std::io::Write;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::experiment::Printed;
-use crate::workload::recorder::Recorder;
 use keyrum_runtime::{lock, spawn};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+
+use crate::experiment::Printed;
+use crate::workload::recorder::Recorder;
 
 /// How many bytes of it are kept: the last.
 const KEPT_MAX: usize = 64 << 10;

@@ -6,16 +6,16 @@ use std::process::Stdio;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::workload::api::{Directory, Place};
+use keyrum_control::Failure;
 use keyrum_control::faults::FaultInjector;
 use keyrum_control::protocol::{Reply, Request};
+use keyrum_control::run_file::RunFile;
 use keyrum_control::running::RunningCluster;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
-use keyrum_control::Failure;
-use keyrum_control::run_file::RunFile;
+use crate::workload::api::{Directory, Place};
 
 /// How long a cluster may take until each Region has a leader.
 const START_LIMIT: Duration = Duration::from_secs(60);

@@ -9,10 +9,12 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::checks::Finding;
-use crate::experiment::{Experiment, Holds, Judgement, Printed};
-use crate::workload::recorder::Recorder;
+use keyrum_control::Failure;
+use keyrum_control::api::ControlServer;
+use keyrum_control::client_environment::Surroundings;
+use keyrum_control::controller::LocalCluster;
 use keyrum_control::host::front::routes;
+use keyrum_control::protocol::{Request, Socket};
 use keyrum_node::data::DataFolder;
 use keyrum_node::output;
 use keyrum_runtime::World;
@@ -22,18 +24,16 @@ use keyrum_server::{Nodes, Proxy, ProxyWaits};
 use keyrum_types::Region;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::endpoint::Noting;
 use super::namespace;
 use super::printed::Ears;
 use super::processes::{self, Cluster};
-use keyrum_control::Failure;
-use keyrum_control::api::ControlServer;
-use keyrum_control::client_environment::Surroundings;
-use keyrum_control::controller::LocalCluster;
-use keyrum_control::protocol::{Request, Socket};
-use tokio::task::JoinSet;
+use crate::checks::Finding;
+use crate::experiment::{Experiment, Holds, Judgement, Printed};
+use crate::workload::recorder::Recorder;
 
 /// How long a program that is told to end may take.
 const GRACE: Duration = Duration::from_secs(5);

@@ -1,12 +1,12 @@
 //! Which Region and node a fault hits.
 
-use crate::scenario::{FaultPlan, NodeChoice, Setting};
+use keyrum_control::Failure;
+use keyrum_control::faults::FaultInjector;
 use keyrum_peers::NodeName;
 use keyrum_types::{NodeId, Region};
 
 use super::watch::Seen;
-use keyrum_control::Failure;
-use keyrum_control::faults::FaultInjector;
+use crate::scenario::{FaultPlan, NodeChoice, Setting};
 
 /// A Region's node with the id after the greatest.
 pub(super) fn next_node(injector: &FaultInjector, region: &Region) -> NodeName {

@@ -7,11 +7,9 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::experiment::{LeaderSeen, MemberSeen, Outcome};
-use crate::workload::api::{Api, Place};
-use crate::workload::recorder::Recorder;
 use futures_util::future::join_all;
 use keyrum_consensus::{NodeStatus, ReadMode, Role};
+use keyrum_control::admin::Admin;
 use keyrum_peers::NodeName;
 use keyrum_types::{LogIndex, NodeId};
 use serde_json::json;
@@ -19,7 +17,9 @@ use tokio::time::{sleep, timeout};
 
 use super::noticed::Noticed;
 use super::processes;
-use keyrum_control::admin::Admin;
+use crate::experiment::{LeaderSeen, MemberSeen, Outcome};
+use crate::workload::api::{Api, Place};
+use crate::workload::recorder::Recorder;
 
 /// How often it looks.
 const EVERY: Duration = Duration::from_millis(200);

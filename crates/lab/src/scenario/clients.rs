@@ -5,7 +5,6 @@ use serde::Deserialize;
 
 use super::names::{self, Named};
 use super::{NodeChoice, Stage, Topology};
-
 use crate::workload::{self, Kind};
 
 /// The simulation's own clients: they know what each answer must be.

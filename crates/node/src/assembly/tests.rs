@@ -1,10 +1,9 @@
 use std::path::Path;
 
 use keyrum_crypto::DomainKeyring;
+use keyrum_store::RealDisk;
 use keyrum_store::{LogRow, Store};
 use keyrum_types::Entropy;
-
-use keyrum_store::RealDisk;
 
 use super::guards::check_domain_key;
 use super::*;

@@ -47,7 +47,6 @@ use crate::paths::ASKS_NAMES;
 use crate::route::Route;
 use crate::sigv4::Claim;
 use crate::sts;
-
 use node::{Failure, Node, Outgoing};
 
 /// How long nodes may take to answer. A Region without a quorum has 5 s to say so, with the way to

@@ -12,7 +12,6 @@ use keyrum_state::KeyRef;
 use keyrum_types::{AccountId, AliasName, KeyState, Region, alias_arn, key_arn};
 
 use crate::error::ApiError;
-
 use refusal::refused;
 
 /// Where an error happened: what its text needs beside the error itself.

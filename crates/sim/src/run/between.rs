@@ -3,6 +3,12 @@
 
 use std::sync::Arc;
 
+use keyrum_lab::checks::ballots::Ballots;
+use keyrum_lab::checks::families::Members;
+use keyrum_lab::checks::replicas::Replicas;
+use keyrum_lab::checks::served::Served;
+use keyrum_lab::checks::{Finding, channels, families};
+use keyrum_lab::scenario::Event;
 use keyrum_state::{Command, KeyRef, State, Transit};
 use keyrum_types::{LogIndex, MaterialId, NodeId, Region};
 
@@ -12,12 +18,6 @@ use crate::faults::Fault;
 use crate::node::Order;
 use crate::place::{self, account};
 use crate::plant::Plant;
-use keyrum_lab::checks::ballots::Ballots;
-use keyrum_lab::checks::families::Members;
-use keyrum_lab::checks::replicas::Replicas;
-use keyrum_lab::checks::served::Served;
-use keyrum_lab::checks::{Finding, channels, families};
-use keyrum_lab::scenario::Event;
 
 /// Shortest time between two tries to make a planted bug show.
 const PLANT_EVERY_MS: u64 = 200;

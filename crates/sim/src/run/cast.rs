@@ -7,6 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
+use keyrum_lab::checks::exercised::Figures;
+use keyrum_lab::dice::Dice;
+use keyrum_lab::scenario::Scenario;
+use keyrum_lab::workload::api::{Api, Directory};
+use keyrum_lab::workload::recorder::Recorder;
+use keyrum_lab::workload::{self, Phase, Stage, Workload};
 use keyrum_runtime::Network;
 use keyrum_store::SimDisk;
 use keyrum_types::NodeId;
@@ -33,12 +39,6 @@ use crate::stores::{self, Outside};
 use crate::trace::Trace;
 use crate::wanted;
 use crate::{CLIENT_HOSTS, client_host};
-use keyrum_lab::checks::exercised::Figures;
-use keyrum_lab::dice::Dice;
-use keyrum_lab::scenario::Scenario;
-use keyrum_lab::workload::api::{Api, Directory};
-use keyrum_lab::workload::recorder::Recorder;
-use keyrum_lab::workload::{self, Phase, Stage, Workload};
 
 /// Family sessions pause no longer than this many times as usual: a move takes several calls.
 const FAMILY_PACE_MAX: u64 = 3;

@@ -4,6 +4,7 @@
 
 use std::path::Path;
 
+use keyrum_lab::checks::Finding;
 use keyrum_store::SimDisk;
 
 use super::members::Wanted;
@@ -11,7 +12,6 @@ use super::{RUN, Run};
 use crate::faults::Loss;
 use crate::node::End;
 use crate::place::Place;
-use keyrum_lab::checks::Finding;
 
 /// A disk that is damaged.
 pub(crate) struct Damaged {

@@ -2,11 +2,11 @@
 //! possible, and in the end where they belong.
 
 use keyrum_crypto::DomainKeys as _;
+use keyrum_lab::checks::Finding;
 use keyrum_state::{DomainKeyStage, State};
 
 use super::{Run, in_region};
 use crate::node::Machine;
-use keyrum_lab::checks::Finding;
 
 const CHECK: &str = "domain-key";
 

@@ -7,6 +7,10 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 
 use keyrum_consensus::HistoryEntry;
+use keyrum_lab::checks::acknowledged::{Final, Held};
+use keyrum_lab::checks::exercised::Figures;
+use keyrum_lab::checks::history::Told;
+use keyrum_lab::checks::{Finding, acknowledged, channels, exercised, history, never_twice, waits};
 use keyrum_state::{Event, FamilyChange, State};
 use keyrum_types::{LogIndex, NodeId, RotationKind};
 
@@ -15,10 +19,6 @@ use crate::Verdict;
 use crate::node::Live;
 use crate::place::{self, Place, account};
 use crate::session::TAG;
-use keyrum_lab::checks::acknowledged::{Final, Held};
-use keyrum_lab::checks::exercised::Figures;
-use keyrum_lab::checks::history::Told;
-use keyrum_lab::checks::{Finding, acknowledged, channels, exercised, history, never_twice, waits};
 
 type History = BTreeMap<LogIndex, HistoryEntry>;
 

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
 use keyrum_consensus::Role;
+use keyrum_lab::scenario::{Direction, NodeChoice};
 use keyrum_peers::faults::Shape;
 use keyrum_store::{Fate, SimDisk};
 use keyrum_types::UnixMillis;
@@ -16,7 +17,6 @@ use crate::node::{Machine, Order};
 use crate::place::Place;
 use crate::plant::Plant;
 use crate::{CLIENT_HOSTS, client_host};
-use keyrum_lab::scenario::{Direction, NodeChoice};
 
 /// A clock that jumps.
 pub(crate) struct Jumping {

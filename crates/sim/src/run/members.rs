@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use keyrum_crypto::{DomainKeys as _, FIRST_DOMAIN_KEY_VERSION, MemoryDomainKeys};
+use keyrum_lab::checks::Finding;
 use keyrum_types::NodeId;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
@@ -12,7 +13,6 @@ use super::Run;
 use super::damage::Damaged;
 use crate::node::{DOMAIN_KEY_VERSIONS_MAX, Machine, MemberChange, Order};
 use crate::place::Place;
-use keyrum_lab::checks::Finding;
 
 /// How often the run looks what became of a change.
 const LOOK_EVERY_MS: u64 = 20;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use keyrum_lab::checks::Finding;
 use keyrum_server::answers::{AnswerOrder, Answers};
 use keyrum_store::{Store, StoreConfig, StoreError};
 use keyrum_types::UnixMillis;
@@ -14,7 +15,6 @@ use crate::links::Trouble;
 use crate::named::{Named, Told};
 use crate::node::Order;
 use crate::place::Place;
-use keyrum_lab::checks::Finding;
 
 /// How long before a Region is back the time has passed.
 const BACK_AFTER_MS: u64 = 500;

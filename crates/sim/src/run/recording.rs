@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use keyrum_lab::experiment::{Experiment, FaultWindow, LeaderSeen, MemberSeen, RegionOfNodes};
+use keyrum_lab::workload::recorder::Recorder;
 use keyrum_types::{KeyState, MultiRegionRole, NodeId};
 
 use super::Run;
 use crate::faults::Planned;
 use crate::place::{self, Place};
-use keyrum_lab::experiment::{Experiment, FaultWindow, LeaderSeen, MemberSeen, RegionOfNodes};
-use keyrum_lab::workload::recorder::Recorder;
 
 /// What has been noted; nothing unless the recorder is on.
 #[derive(Default)]

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use keyrum_consensus::Role;
+use keyrum_lab::checks::Finding;
+use keyrum_lab::checks::served::Standing;
 use keyrum_types::NodeId;
 
 use super::{Run, in_region};
 use crate::links::Trouble;
 use crate::place::Place;
-use keyrum_lab::checks::Finding;
-use keyrum_lab::checks::served::Standing;
 
 impl Run {
     /// A Region whose nodes are being changed is passed over: its majority is another one meanwhile.

@@ -3,13 +3,13 @@
 
 use std::fmt;
 
+use keyrum_lab::checks::{Finding, exercised};
+use keyrum_lab::scenario::{Event, NodeChoice};
 use keyrum_types::NodeId;
 
 use super::{Run, Turn};
 use crate::faults::{Fault, Planned};
 use crate::place::{self, Place};
-use keyrum_lab::checks::{Finding, exercised};
-use keyrum_lab::scenario::{Event, NodeChoice};
 
 /// An event and where it happened.
 #[derive(Debug, Clone, Copy)]

@@ -1,13 +1,13 @@
 //! Certificates of a cluster's other machines. Their private keys are made there and stay there.
 
+use keyrum_control::admin::AdminError;
+use keyrum_control::running::RunningCluster;
 use keyrum_node::data::DataError;
 use keyrum_peers::NodeName;
 use keyrum_peers::certs::{self, Certificate, Changes, Errand, Outcome, Whose};
 
 use super::{Site, Trouble};
 use crate::Failure;
-use keyrum_control::admin::AdminError;
-use keyrum_control::running::RunningCluster;
 
 impl Site {
     /// Refuses a machine that cannot sign what the others would believe.

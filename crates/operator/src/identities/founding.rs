@@ -4,11 +4,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use keyrum_control::admin::Admin;
 use keyrum_node::output;
 use tokio::time::{Instant, sleep};
 
 use super::IdentitiesFile;
-use keyrum_control::admin::Admin;
 
 /// How often the Region is asked whether anybody is declared.
 const ASK_EVERY: Duration = Duration::from_secs(1);
@@ -20,7 +20,7 @@ const OTHERS_WAIT: Duration = Duration::from_secs(15);
 const TRIES: u32 = 5;
 
 /// Has a new cluster's first Region, of which this is a node, declare what the file has.
-pub(crate) async fn declare_first(node: Admin, file: PathBuf) {
+pub async fn declare_first(node: Admin, file: PathBuf) {
     let read = IdentitiesFile::read(&file);
     let (mut tries, mut alone_since) = (0, None);
     loop {

@@ -1,10 +1,12 @@
 //! `keyrum cluster recover`: lets nodes start again that an earlier version stopped by mistake.
 
+use std::path::Path;
+
 use keyrum_consensus::clear_unreliable_marker;
 use keyrum_node::data::DataFolder;
 use keyrum_node::output;
 
-use crate::{Failure, cli, place, rescue};
+use crate::{Failure, rescue};
 
 #[derive(Debug, thiserror::Error)]
 enum RecoverError {
@@ -15,8 +17,8 @@ enum RecoverError {
 }
 
 /// Clears the unreliable divergence marker of every node whose data is on this host.
-pub(crate) fn run(place: &cli::Place) -> Result<(), Failure> {
-    let directory = DataFolder::look(&place::directory(place)?)?;
+pub fn run(root: &Path) -> Result<(), Failure> {
+    let directory = DataFolder::look(root)?;
     let mut nodes = directory.nodes();
     nodes.retain(|node| rescue::has_data(&directory, node));
     if nodes.is_empty() {

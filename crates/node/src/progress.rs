@@ -5,8 +5,9 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use keyrum_node::output;
 use tokio::time::{Instant, sleep_until};
+
+use crate::output;
 
 /// What is shorter says nothing.
 const QUIET: Duration = Duration::from_secs(1);
@@ -16,7 +17,7 @@ const ON_TERMINAL: Duration = Duration::from_millis(200);
 const ELSEWHERE: Duration = Duration::from_secs(5);
 
 /// So many of so many.
-pub(crate) struct Progress {
+pub struct Progress {
     what: String,
     of: usize,
     done: AtomicUsize,
@@ -24,7 +25,7 @@ pub(crate) struct Progress {
 
 impl Progress {
     /// `what` goes after the numbers: `keys of seed.yaml`.
-    pub(crate) fn new(of: usize, what: String) -> Self {
+    pub fn new(of: usize, what: String) -> Self {
         Self {
             what,
             of,
@@ -33,12 +34,12 @@ impl Progress {
     }
 
     /// One more is done.
-    pub(crate) fn step(&self) {
+    pub fn step(&self) {
         self.done.fetch_add(1, Ordering::Relaxed);
     }
 
     /// So many are done.
-    pub(crate) fn reached(&self, done: usize) {
+    pub fn reached(&self, done: usize) {
         self.done.store(done, Ordering::Relaxed);
     }
 
@@ -48,7 +49,7 @@ impl Progress {
     }
 
     /// Does the work, and tells of it while it lasts.
-    pub(crate) async fn during<T>(&self, work: impl Future<Output = T>) -> T {
+    pub async fn during<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         let terminal = io::stderr().is_terminal();
         let mut next = Instant::now() + QUIET;

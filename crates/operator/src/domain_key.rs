@@ -1,9 +1,11 @@
 //! `keyrum domain-key status|rotate|abandon|destroy`: the versions of a running Region's domain key.
 
 use std::collections::BTreeSet;
-use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
+use keyrum_control::admin::Admin;
+use keyrum_control::run_file::{Node, Nodes};
+use keyrum_control::running::RunningCluster;
 use keyrum_node::output;
 use keyrum_runtime::World;
 use keyrum_types::{NodeId, Region};
@@ -12,10 +14,6 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::Failure;
-use crate::cli::{DomainKeyPlace, KeyVersions};
-use keyrum_control::admin::Admin;
-use keyrum_control::run_file::{Node, Nodes};
-use keyrum_control::running::RunningCluster;
 
 mod begun;
 
@@ -279,17 +277,40 @@ fn time(ms: u64) -> String {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
 }
 
-/// Carries out `keyrum domain-key ...` on a running cluster.
-pub(crate) async fn run(verb: KeyVersions) -> Result<ExitCode, Failure> {
+/// An operation on the versions of a domain key.
+pub enum Operation {
+    /// Prints the versions.
+    Status {
+        /// Whether to print JSON.
+        json: bool,
+    },
+    /// Creates and activates a new version.
+    Rotate {
+        /// How long to wait for the nodes.
+        wait: Duration,
+    },
+    /// Drops a version that never became active.
+    Abandon {
+        /// The version.
+        version: u32,
+    },
+    /// Removes a retired version from every node.
+    Destroy {
+        /// The version.
+        version: u32,
+        /// How long to wait for the nodes.
+        wait: Duration,
+    },
+}
+
+/// Executes an operation in one Region of a running cluster, or in all.
+pub async fn run(
+    running: RunningCluster,
+    region: Option<&Region>,
+    verb: Operation,
+) -> Result<(), Failure> {
     let world = World::real();
-    let place = match &verb {
-        KeyVersions::Status { place, .. }
-        | KeyVersions::Rotate { place, .. }
-        | KeyVersions::Abandon { place, .. }
-        | KeyVersions::Destroy { place, .. } => place,
-    };
-    let running = crate::place::running(&place.cluster).await?;
-    let regions = chosen(&running, place)?;
+    let regions = chosen(&running, region)?;
     let asked = |(region, nodes)| Asked {
         world: world.clone(),
         region,
@@ -302,7 +323,7 @@ pub(crate) async fn run(verb: KeyVersions) -> Result<ExitCode, Failure> {
         }),
     };
     match &verb {
-        KeyVersions::Status { json, .. } => {
+        Operation::Status { json } => {
             let (mut all, mut failed) = (serde_json::Map::new(), Vec::new());
             for (region, nodes) in regions {
                 let asked = asked((region, nodes));
@@ -323,7 +344,7 @@ pub(crate) async fn run(verb: KeyVersions) -> Result<ExitCode, Failure> {
             }
             crate::conclude(failed)?;
         }
-        KeyVersions::Rotate { wait, .. } => {
+        Operation::Rotate { wait } => {
             // One that cannot be rotated now does not hold up the others.
             let mut failed = Vec::new();
             let several = regions.len() > 1;
@@ -337,7 +358,7 @@ pub(crate) async fn run(verb: KeyVersions) -> Result<ExitCode, Failure> {
             }
             crate::conclude(failed)?;
         }
-        KeyVersions::Abandon { version, .. } => {
+        Operation::Abandon { version } => {
             let asked = only()?;
             let change = json!({ "do": "abandon", "version": version });
             asked.ask(Some(change)).await?;
@@ -346,7 +367,7 @@ pub(crate) async fn run(verb: KeyVersions) -> Result<ExitCode, Failure> {
                 "{region}: abandoned version {version} of the domain key; nothing was encrypted under it\n"
             ))?;
         }
-        KeyVersions::Destroy { version, wait, .. } => {
+        Operation::Destroy { version, wait } => {
             let asked = only()?;
             let status = asked.status().await?;
             let known = status.version(*version);
@@ -388,7 +409,7 @@ pub(crate) async fn run(verb: KeyVersions) -> Result<ExitCode, Failure> {
             output::print(&text)?;
         }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// Rotates one Region; `several` has what was begun of those that the same command is about.
@@ -445,10 +466,10 @@ async fn rotate(
 /// The Regions that are meant: the one that was named, or all.
 fn chosen<'r>(
     running: &'r RunningCluster,
-    place: &DomainKeyPlace,
+    region: Option<&Region>,
 ) -> Result<Vec<(&'r Region, &'r Nodes)>, Trouble> {
     let all = running.regions.iter();
-    let Some(region) = &place.region else {
+    let Some(region) = region else {
         return Ok(all.collect());
     };
     let found: Vec<_> = all.filter(|(name, _)| *name == region).collect();

@@ -1,9 +1,10 @@
 //! `keyrum cluster certs status`.
 
-use std::process::ExitCode;
+use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use keyrum_consensus::NodeStatus;
+use keyrum_control::host::Condition;
 use keyrum_node::output;
 use keyrum_peers::certs::{self, Certificate};
 use keyrum_peers::{NodeName, TlsStatus};
@@ -12,8 +13,6 @@ use serde::Serialize;
 
 use super::{DAY, Site};
 use crate::Failure;
-use crate::{cli, watch};
-use keyrum_control::host::Condition;
 
 /// From so many days before its end on, a certificate is warned about.
 const WARN_DAYS: i64 = 30;
@@ -52,14 +51,9 @@ struct Report {
     warnings: Vec<String>,
 }
 
-/// Shows what lies there, and what is in use.
-pub(super) async fn show(args: &cli::CertsStatus) -> Result<ExitCode, Failure> {
-    watch::show(args.show.watch, async || render(args).await).await?;
-    Ok(ExitCode::SUCCESS)
-}
-
-async fn render(args: &cli::CertsStatus) -> Result<String, Failure> {
-    let site = Site::open(&args.place)?;
+/// Returns the certificates on disk and in use, as a table or as JSON.
+pub async fn status(directory: &Path, json: bool) -> Result<String, Failure> {
+    let site = Site::open(directory)?;
     let now = site.world.clock.now();
     let mut report = Report {
         authorities: Vec::new(),
@@ -103,7 +97,7 @@ async fn render(args: &cli::CertsStatus) -> Result<String, Failure> {
                 .to_owned(),
         );
     }
-    Ok(match args.show.json {
+    Ok(match json {
         true => format!("{}\n", serde_json::to_string_pretty(&report)?),
         false => table(&report),
     })
@@ -169,7 +163,7 @@ impl Site {
 }
 
 /// What an operator must know of a running node's certificate.
-pub(crate) fn warnings(credentials: &TlsStatus, now: UnixMillis) -> impl Iterator<Item = String> {
+pub fn warnings(credentials: &TlsStatus, now: UnixMillis) -> impl Iterator<Item = String> {
     let problem = credentials.problem.as_ref();
     let problem = problem.map(|problem| {
         let used = short(&credentials.shown.fingerprint);

@@ -4,7 +4,7 @@
 //! A file's group is left alone: volumes give files to one on purpose. The files with a Region's keys have a
 //! stricter check of their own, in `keyrum_crypto`.
 
-pub(crate) mod network;
+pub mod network;
 
 use std::fs::{self, Metadata};
 use std::os::unix::fs::PermissionsExt;
@@ -23,7 +23,7 @@ const ENTER: u32 = 0o001;
 const STICKY: u32 = 0o1000;
 
 /// Names a file with secrets that somebody gave on the command line, if all may read or change it.
-pub(crate) fn name_file(path: &Path) {
+pub fn name_file(path: &Path) {
     // A pipe is nobody else's.
     if let Ok(found) = fs::metadata(path)
         && found.is_file()
@@ -34,7 +34,7 @@ pub(crate) fn name_file(path: &Path) {
 }
 
 /// Names what all may read or change of what a cluster is started with.
-pub(crate) fn name_all(folder: &DataFolder, topology: &Topology) {
+pub fn name_all(folder: &DataFolder, topology: &Topology) {
     let mut found = Vec::new();
     look(folder.root(), &mut found);
     found.iter().for_each(|words| output::remark(words));

@@ -1,13 +1,12 @@
 //! `keyrum cluster reunite`: has the other Regions take up with one that has lost a part of its log.
 
+use keyrum_control::admin::Admin;
+use keyrum_control::running::RunningCluster;
 use keyrum_node::output;
 use keyrum_runtime::World;
 use keyrum_types::Region;
 
-use crate::place;
-use crate::{Failure, cli};
-use keyrum_control::admin::Admin;
-use keyrum_control::running::RunningCluster;
+use crate::Failure;
 
 /// Why nothing was done, or not all.
 #[derive(Debug, thiserror::Error)]
@@ -26,9 +25,8 @@ enum Trouble {
 }
 
 /// Does so with each of the other Regions.
-pub(crate) async fn run(args: &cli::Reunite) -> Result<(), Failure> {
-    let reached = place::running(&args.place).await?;
-    let (region, world) = (&args.region, World::real());
+pub async fn run(reached: RunningCluster, region: &Region) -> Result<(), Failure> {
+    let world = World::real();
     if !reached.regions.contains_key(region) {
         let (region, have) = (region.clone(), reached.names());
         return Err(Trouble::NoSuchRegion { region, have }.into());

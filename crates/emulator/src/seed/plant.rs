@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyrum_node::progress::Progress;
 use keyrum_service::{KeySeed, SeedError, Service, ServiceError};
 use keyrum_state::State;
 use keyrum_types::Region;
 use tokio::time::{Instant, sleep};
 
 use super::{At, Problem, Seeded, Seeds, SeedsError};
-use crate::progress::Progress;
 
 /// How long replicas may take that are being made. What is not there then comes later.
 const REPLICAS_LIMIT: Duration = Duration::from_secs(5);
@@ -71,7 +71,7 @@ async fn states(nodes: &Nodes<'_>) -> Result<States, ServiceError> {
 impl Seeds {
     /// Makes what is absent, in each Region through one of its nodes; what to tell about it. With `wait`, replicas
     /// can be used then.
-    pub(crate) async fn plant(&self, nodes: &Nodes<'_>, wait: bool) -> Result<String, SeedsError> {
+    pub async fn plant(&self, nodes: &Nodes<'_>, wait: bool) -> Result<String, SeedsError> {
         let unknown = |error: ServiceError| SeedsError::NotMade {
             file: self.file.clone(),
             at: At(1),

@@ -4,9 +4,11 @@
 //! and it is refused for whatever speaks against that.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use futures_util::future::join_all;
 use keyrum_consensus::{Remains, begin_alone, check_owner, has_unreliable_marker, remains};
+use keyrum_control::running::RunningCluster;
 use keyrum_node::data::DataFolder;
 use keyrum_node::output;
 use keyrum_peers::NodeName;
@@ -14,9 +16,7 @@ use keyrum_runtime::World;
 use keyrum_store::{RealDisk, Store, StoreConfig, StoreError};
 use keyrum_types::{LogIndex, NodeId};
 
-use crate::place;
-use crate::{Failure, cli};
-use keyrum_control::running::RunningCluster;
+use crate::Failure;
 
 /// Why the Region is left as it is.
 #[derive(Debug, thiserror::Error)]
@@ -64,12 +64,11 @@ enum Trouble {
 }
 
 /// Has the Region begin again, and says what that means.
-pub(crate) async fn run(args: &cli::Rescue) -> Result<(), Failure> {
-    let root = place::directory(&args.place)?;
+pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<(), Failure> {
     if RunningCluster::supervised(&root).is_ok() {
         return Err(Trouble::ClusterRuns.into());
     }
-    let (node, world) = (&args.node, World::real());
+    let world = World::real();
     let folder = DataFolder::look(&root)?;
     if !has_data(&folder, node) {
         return Err(Trouble::NoData { node: node.clone() }.into());
@@ -80,7 +79,7 @@ pub(crate) async fn run(args: &cli::Rescue) -> Result<(), Failure> {
         region: node.region.clone(),
         id,
     };
-    let lost: BTreeSet<_> = args.lost.iter().cloned().collect();
+    let lost: BTreeSet<_> = lost.iter().cloned().collect();
     let is_voter = |node: &NodeName| name(node.id) == *node && own.voters.contains(&node.id);
     if let Some(other) = lost.iter().chain([node]).find(|node| !is_voter(node)) {
         let names: Vec<_> = own.voters.iter().map(|id| name(*id).to_string()).collect();

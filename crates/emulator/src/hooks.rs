@@ -13,11 +13,16 @@ use tokio::time::Instant;
 use crate::init_scripts::InitScripts;
 use crate::localstack;
 
-pub(super) struct DevHooks {
-    pub(super) supervisor: Arc<Supervisor>,
-    pub(super) host: Arc<InProcessHost>,
-    pub(super) scripts: Arc<InitScripts>,
-    pub(super) started: Instant,
+/// Serves those endpoints.
+pub struct DevHooks {
+    /// The cluster's supervisor.
+    pub supervisor: Arc<Supervisor>,
+    /// The host of its nodes.
+    pub host: Arc<InProcessHost>,
+    /// The init scripts, whose progress is reported.
+    pub scripts: Arc<InitScripts>,
+    /// When the process started.
+    pub started: Instant,
 }
 
 impl DevHooks {

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
+use keyrum_control::signals::Signals;
 use keyrum_crypto::{
     DomainKeyFile, InvalidUnlock, KeyFileError, OpenedBy, PASSPHRASE_CHARS_MIN, Unlock,
 };
@@ -15,9 +16,7 @@ use keyrum_types::text;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use zeroize::Zeroizing;
 
-use crate::cli::{Opener, STANDARD_INPUT};
 use crate::{Failure, exposed};
-use keyrum_control::signals::Signals;
 
 /// Longest text that is read, in bytes: hundreds of shares.
 const TEXT_BYTES_MAX: usize = 64 << 10;
@@ -47,15 +46,18 @@ enum Trouble {
     NotHandedOver,
 }
 
+/// Standard input, in place of a file.
+pub const STANDARD_INPUT: &str = "-";
+
 /// The keys of every Region's domain key that is locked; nothing but keys, so that who gets them
 /// learns no passphrase.
-pub(crate) async fn obtain(
+pub async fn obtain(
     world: &World,
     folder: &DataFolder,
-    opener: &Opener,
+    named: Option<&Path>,
     signals: &mut Signals,
 ) -> Result<Unlock, Failure> {
-    let mut source = Source::new(world, opener, signals);
+    let mut source = Source::new(world, named, signals);
     let mut keys = Unlock::default();
     for region in &folder.record().regions {
         let path = folder.domain_key(&region.name);
@@ -81,10 +83,10 @@ pub(crate) struct Source<'s> {
 }
 
 impl<'s> Source<'s> {
-    pub(crate) fn new(world: &'s World, opener: &'s Opener, signals: &'s mut Signals) -> Self {
+    pub(crate) fn new(world: &'s World, named: Option<&'s Path>, signals: &'s mut Signals) -> Self {
         Self {
             world,
-            named: opener.unlock.as_deref(),
+            named,
             signals,
             answer: None,
         }
@@ -179,7 +181,7 @@ pub(crate) async fn new_passphrase(
 }
 
 /// A line that nobody is to see: asked on a terminal, else the first of standard input.
-pub(crate) async fn code(
+pub async fn code(
     world: &World,
     question: &str,
     signals: &mut Signals,
@@ -198,7 +200,7 @@ pub(crate) async fn code(
 }
 
 /// What the supervisor says on standard input: keys, up to an empty line.
-pub(crate) fn handed_over() -> Result<Unlock, Failure> {
+pub fn handed_over() -> Result<Unlock, Failure> {
     let mut text = Zeroizing::new(String::with_capacity(TEXT_BYTES_MAX));
     loop {
         let line = read_line()?;

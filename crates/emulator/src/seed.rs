@@ -24,7 +24,7 @@ mod own;
 mod plant;
 
 /// A fixture, checked as far as that goes without a cluster.
-pub(crate) struct Seeds {
+pub struct Seeds {
     file: PathBuf,
     keys: Vec<Seeded>,
 }
@@ -36,16 +36,16 @@ struct Seeded {
 }
 
 /// Where a fixture's keys go unless it says otherwise.
-pub(crate) struct Place<'a> {
+pub struct Place<'a> {
     /// The cluster's Regions; the first is the usual one.
-    pub(crate) regions: &'a [Region],
+    pub regions: &'a [Region],
     /// The usual account.
-    pub(crate) account: AccountId,
+    pub account: AccountId,
 }
 
 /// Why a fixture cannot be had.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SeedsError {
+pub enum SeedsError {
     /// The file cannot be read.
     #[error("cannot read the seed file {} ({cause}); nothing was started", file.display())]
     Unreadable {
@@ -90,7 +90,7 @@ pub(crate) enum SeedsError {
 
 /// A place in a file.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct At(u64);
+pub struct At(u64);
 
 impl fmt::Display for At {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -133,7 +133,7 @@ struct Outline {
 
 impl Seeds {
     /// Reads and checks a file.
-    pub(crate) fn read(file: &Path, place: &Place<'_>) -> Result<Self, SeedsError> {
+    pub fn read(file: &Path, place: &Place<'_>) -> Result<Self, SeedsError> {
         let bytes = std::fs::read(file).map_err(|cause| SeedsError::Unreadable {
             file: file.to_owned(),
             cause,

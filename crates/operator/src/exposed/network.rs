@@ -6,16 +6,17 @@ use keyrum_node::output;
 use keyrum_node::topology::Credentials;
 
 /// What an endpoint offers to any client that can connect.
-pub(crate) struct Exposure {
-    pub(crate) credentials: Credentials,
+pub struct Exposure {
+    /// Which access keys it accepts.
+    pub credentials: Credentials,
     /// Whether it serves the control API.
-    pub(crate) control: bool,
+    pub control: bool,
     /// Whether it serves the console to other machines.
-    pub(crate) console: bool,
+    pub console: bool,
 }
 
 /// Describes the addresses that other machines can reach; returns `None` if all are loopback addresses.
-pub(crate) fn describe(listeners: &[SocketAddr]) -> Option<String> {
+pub fn describe(listeners: &[SocketAddr]) -> Option<String> {
     let open = listeners
         .iter()
         .filter(|addr| !addr.ip().to_canonical().is_loopback());
@@ -29,7 +30,7 @@ pub(crate) fn describe(listeners: &[SocketAddr]) -> Option<String> {
 
 impl Exposure {
     /// Prints a warning to standard error unless all listeners are on loopback.
-    pub(crate) fn warn(&self, listeners: &[SocketAddr]) {
+    pub fn warn(&self, listeners: &[SocketAddr]) {
         if let Some(warning) = self.warning(listeners) {
             output::remark(&warning);
         }

@@ -6,10 +6,13 @@ use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use keyrum_control::admin::Admin;
+use keyrum_control::run_file::RunFile;
+use keyrum_control::running::RunningCluster;
+use keyrum_control::signals::Signals;
 use keyrum_crypto::{
     Backup, DomainKeyFile, DomainKeyring, FileLock, Fingerprint, KeyFileError, OpenedBy, RegionKey,
     Restored, Share, Unlock, domain_key_name, region_key_name,
@@ -22,22 +25,17 @@ use keyrum_store::{RealDisk, Store, StoreConfig};
 use keyrum_types::{Region, SealedMaterial};
 use serde_json::{Value, json};
 
-use crate::cli::{
-    KeyFiles, KeyFilesBackup, KeyFilesLock, KeyFilesRestore, KeyFilesUnlock, LockWith, ShareCounts,
-};
+use crate::Failure;
 use crate::unlock::{self, Source};
-use crate::{Failure, place};
-use keyrum_control::admin::Admin;
-use keyrum_control::run_file::RunFile;
-use keyrum_control::running::RunningCluster;
-use keyrum_control::signals::Signals;
 
+mod lock_with;
 mod trouble;
 
+pub use lock_with::{InvalidCounts, LockWith, ShareCounts};
 use trouble::Trouble;
 
 /// Says which Regions' files lack the version that their keys are sealed under, before a cluster starts.
-pub(crate) fn name_missing(folder: &DataFolder) {
+pub fn name_missing(folder: &DataFolder) {
     for region in &folder.record().regions {
         let (region, file) = (&region.name, folder.domain_key(&region.name));
         // What is wrong with a file otherwise is said by the node that needs it.
@@ -55,17 +53,6 @@ pub(crate) fn name_missing(folder: &DataFolder) {
 fn list(regions: &[Region]) -> String {
     let names: Vec<_> = regions.iter().map(Region::as_str).collect();
     names.join(", ")
-}
-
-/// Carries one out.
-pub(crate) async fn run(verb: KeyFiles) -> Result<ExitCode, Failure> {
-    match verb {
-        KeyFiles::Lock(args) => lock(args).await?,
-        KeyFiles::Unlock(args) => unlock(args).await?,
-        KeyFiles::Backup(args) => back_up(args).await?,
-        KeyFiles::Restore(args) => restore(args).await?,
-    }
-    Ok(ExitCode::SUCCESS)
 }
 
 /// The Regions that a command is about: the one that is named, else all.
@@ -98,21 +85,41 @@ async fn open(
     source.open(&what, by, open).await
 }
 
-async fn lock(args: KeyFilesLock) -> Result<(), Failure> {
+/// The key files that an operation works on.
+pub struct KeyFiles {
+    /// The cluster's data directory.
+    pub directory: PathBuf,
+    /// One Region, or all.
+    pub region: Option<Region>,
+    /// The file with the passphrase or shares that unlock them. Without it, they are prompted for.
+    pub unlock: Option<PathBuf>,
+}
+
+/// Where the keys of a backup are read from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum BackupSource {
+    /// The key files.
+    Files,
+    /// The memory of a running node.
+    RunningNode,
+}
+
+/// Locks the files, or replaces their lock.
+pub async fn lock(args: KeyFiles, with: LockWith) -> Result<(), Failure> {
     let (world, mut signals) = (World::real(), Signals::catch()?);
-    let folder = DataFolder::look(&place::directory(&args.place)?)?;
+    let folder = DataFolder::look(&args.directory)?;
     let regions = regions(&folder, args.region.as_ref())?;
     let mut files = Vec::new();
-    let mut source = Source::new(&world, &args.opener, &mut signals);
+    let mut source = Source::new(&world, args.unlock.as_deref(), &mut signals);
     // Before the first one is changed.
     for region in regions {
         let (file, _) = open(&world, &folder, &region, &mut source).await?;
         files.push((region, file));
     }
-    let passphrase = match args.with.shares {
+    let passphrase = match with.shares {
         Some(_) => None,
         None => {
-            let file = args.with.passphrase_file.as_deref();
+            let file = with.passphrase_file.as_deref();
             let what = "the domain key";
             Some(unlock::new_passphrase(&world, file, what, &mut signals).await?)
         }
@@ -120,7 +127,7 @@ async fn lock(args: KeyFilesLock) -> Result<(), Failure> {
     let (mut done, mut failed) = (Vec::new(), Vec::new());
     for (region, file) in files {
         let passphrase = passphrase.as_ref().map(|text| text.as_str());
-        match lock_one(&world, &args.with, passphrase, &folder, &region, file) {
+        match lock_one(&world, &with, passphrase, &folder, &region, file) {
             Ok(by) => {
                 output::print(&format!("{region}: the domain key is locked; {by}\n"))?;
                 done.push(region);
@@ -269,10 +276,11 @@ fn write_new(path: &Path, line: &[u8]) -> std::io::Result<()> {
     file.sync_all()
 }
 
-async fn unlock(args: KeyFilesUnlock) -> Result<(), Failure> {
+/// Removes the lock from the files.
+pub async fn unlock(args: KeyFiles) -> Result<(), Failure> {
     let (world, mut signals) = (World::real(), Signals::catch()?);
-    let folder = DataFolder::look(&place::directory(&args.place)?)?;
-    let mut source = Source::new(&world, &args.opener, &mut signals);
+    let folder = DataFolder::look(&args.directory)?;
+    let mut source = Source::new(&world, args.unlock.as_deref(), &mut signals);
     let mut files = Vec::new();
     for region in regions(&folder, args.region.as_ref())? {
         let by = DomainKeyFile::opened_by(&folder.domain_key(&region))?;
@@ -295,17 +303,24 @@ async fn unlock(args: KeyFilesUnlock) -> Result<(), Failure> {
     crate::conclude(failed)
 }
 
-async fn back_up(args: KeyFilesBackup) -> Result<(), Failure> {
+/// Writes a Region's keys to a backup file, which is locked unless `plain` is set.
+pub async fn back_up(
+    args: KeyFiles,
+    source: BackupSource,
+    to: &Path,
+    with: LockWith,
+    plain: bool,
+) -> Result<(), Failure> {
     let (world, mut signals) = (World::real(), Signals::catch()?);
-    let folder = DataFolder::look(&place::directory(&args.place)?)?;
+    let folder = DataFolder::look(&args.directory)?;
     let regions = regions(&folder, args.region.as_ref())?;
     let [region] = &regions[..] else {
         return Err(Trouble::WhichRegion { have: regions }.into());
     };
-    let backup = match args.running {
+    let backup = match source == BackupSource::RunningNode {
         true => from_memory(&world, &folder, region).await?,
         false => {
-            let mut source = Source::new(&world, &args.opener, &mut signals);
+            let mut source = Source::new(&world, args.unlock.as_deref(), &mut signals);
             let opened = open(&world, &folder, region, &mut source).await;
             let (file, _) = opened.map_err(|error| match RunFile::find(folder.root()) {
                 Ok(_) => format!(
@@ -327,19 +342,19 @@ async fn back_up(args: KeyFilesBackup) -> Result<(), Failure> {
         }
     };
     let name = backup.fingerprint();
-    let new = match (args.plain, args.with.shares) {
+    let new = match (plain, with.shares) {
         (true, _) => None,
         (false, shares) => {
             let passphrase = match shares {
                 Some(_) => None,
                 None => {
-                    let named = args.with.passphrase_file.as_deref();
+                    let named = with.passphrase_file.as_deref();
                     let what = "the backup";
                     Some(unlock::new_passphrase(&world, named, what, &mut signals).await?)
                 }
             };
             let passphrase = passphrase.as_ref().map(|text| text.as_str());
-            Some(new_lock(&world, &args.with, passphrase, region, name)?)
+            Some(new_lock(&world, &with, passphrase, region, name)?)
         }
     };
     let kept = new.as_ref().map(|new| new.keep("backup-")).transpose()?;
@@ -350,14 +365,14 @@ async fn back_up(args: KeyFilesBackup) -> Result<(), Failure> {
         ),
         Some(new) => (Some(new.lock), new.by),
     };
-    let versions = backup.write(lock, &args.to, &*world.entropy);
+    let versions = backup.write(lock, to, &*world.entropy);
     let versions = versions.inspect_err(|_| {
         let kept = kept.iter().flatten();
         kept.for_each(|path| drop(std::fs::remove_file(path)));
     })?;
     output::print(&format!(
         "{region}: the backup {} contains the domain key {} ({}) and the Region key; {by}\n",
-        args.to.display(),
+        to.display(),
         name,
         versions_in_words(&versions.into_keys().collect()),
     ))?;
@@ -419,15 +434,15 @@ fn versions_in_words(versions: &BTreeSet<u32>) -> String {
     }
 }
 
-async fn restore(args: KeyFilesRestore) -> Result<(), Failure> {
+/// Restores the files from a backup.
+pub async fn restore(args: KeyFiles, from: PathBuf) -> Result<(), Failure> {
     let (world, mut signals) = (World::real(), Signals::catch()?);
-    let folder = DataFolder::look(&place::directory(&args.place)?)?;
-    let mut source = Source::new(&world, &args.opener, &mut signals);
-    let by = Backup::opened_by(&args.from)?;
-    let open = |unlock: &Unlock| Backup::open(&args.from, unlock);
+    let folder = DataFolder::look(&args.directory)?;
+    let mut source = Source::new(&world, args.unlock.as_deref(), &mut signals);
+    let by = Backup::opened_by(&from)?;
+    let open = |unlock: &Unlock| Backup::open(&from, unlock);
     let backup = source.open("the backup", by, open).await?;
     let region = backup.region().clone();
-    let from = args.from.clone();
     if let Some(asked) = args.region.filter(|asked| *asked != region) {
         let found = region;
         return Err(Trouble::OtherRegion { from, found, asked }.into());

@@ -17,7 +17,7 @@ const DEPTH_MAX: usize = 8;
 
 /// The scripts of a folder, and how they fare.
 #[derive(Debug, Default)]
-pub(crate) struct InitScripts {
+pub struct InitScripts {
     scripts: Mutex<Vec<(PathBuf, Fate)>>,
 }
 
@@ -45,7 +45,7 @@ impl Drop for Group {
 
 impl InitScripts {
     /// Those in this folder.
-    pub(crate) fn find(folder: Option<&Path>) -> Result<Self, String> {
+    pub fn find(folder: Option<&Path>) -> Result<Self, String> {
         let mut found = Vec::new();
         if let Some(folder) = folder {
             find(folder, 0, &mut found).map_err(|error| {
@@ -62,7 +62,7 @@ impl InitScripts {
     }
 
     /// Runs them, with what AWS clients need to find this endpoint.
-    pub(crate) async fn run(&self, endpoint: &str, region: &str) {
+    pub async fn run(&self, endpoint: &str, region: &str) {
         let scripts: Vec<_> = self.look(|scripts| scripts.iter().map(|s| s.0.clone()).collect());
         for (at, script) in scripts.iter().enumerate() {
             self.look(|scripts| scripts[at].1 = Fate::Running);
@@ -86,7 +86,7 @@ impl InitScripts {
     }
 
     /// Each with its name and state, and whether all are done.
-    pub(crate) fn told(&self) -> (bool, Value) {
+    pub fn told(&self) -> (bool, Value) {
         self.look(|scripts| {
             let over = |fate: Fate| matches!(fate, Fate::Successful | Fate::Error);
             let done = scripts.iter().all(|(_, fate)| over(*fate));

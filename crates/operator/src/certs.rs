@@ -5,11 +5,14 @@
 //! moment, every node can start with it, and one that runs accepts every other.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::process::ExitCode;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keyrum_control::admin::{Admin, AdminError};
+use keyrum_control::host::Condition;
+use keyrum_control::leader::OrLeader;
+use keyrum_control::running::RunningCluster;
 use keyrum_node::data::DataFolder;
 use keyrum_node::output;
 use keyrum_peers::certs::{self, Certificate, Changes, Validity};
@@ -17,18 +20,12 @@ use keyrum_peers::{NodeName, TlsStatus};
 use keyrum_runtime::World;
 use tokio::time::{Instant, sleep};
 
-use crate::cli::{self, Certs};
-use crate::{Failure, place};
-use keyrum_control::admin::{Admin, AdminError};
-use keyrum_control::host::Condition;
-use keyrum_control::leader::OrLeader;
-use keyrum_control::running::RunningCluster;
-use keyrum_control::signals::{INTERRUPTED, Signals};
+use crate::Failure;
 
 mod elsewhere;
 mod status;
 
-pub(crate) use status::warnings;
+pub use status::{status, warnings};
 
 /// How long a running node may take to have its new TLS credentials alone in use. A peer that is frozen
 /// holds up the end of a link for 10 s.
@@ -116,28 +113,21 @@ fn list(nodes: &[NodeName]) -> String {
     }
 }
 
-/// Carries a command out.
-pub(crate) async fn run(verb: Certs) -> Result<ExitCode, Failure> {
-    match verb {
-        Certs::Status(args) => status::show(&args).await,
-        Certs::Rotate(args) => {
-            let mut signals = Signals::catch()?;
-            tokio::select! {
-                done = rotate(&args) => done.map(|()| ExitCode::SUCCESS),
-                () = signals.next() => {
-                    output::remark(
-                        "keyrum: interrupted. The cluster keeps using its current certificates; run the same \
-                         command again to finish",
-                    );
-                    Ok(ExitCode::from(INTERRUPTED))
-                }
-            }
-        }
-    }
+/// Which certificates to replace.
+pub struct Rotation {
+    /// The cluster's data directory.
+    pub directory: PathBuf,
+    /// The nodes; all of them if it is empty.
+    pub nodes: Vec<OrLeader<NodeName>>,
+    /// Whether to replace the certificate authority too.
+    pub authority: bool,
+    /// How long the new certificates are valid.
+    pub days: Option<u64>,
 }
 
-async fn rotate(args: &cli::RotateCerts) -> Result<(), Failure> {
-    let mut site = Site::open(&args.place)?;
+/// Replaces certificates while the cluster runs.
+pub async fn rotate(args: &Rotation) -> Result<(), Failure> {
+    let mut site = Site::open(&args.directory)?;
     let all = site.folder.nodes();
     let mut asked = Vec::new();
     for node in &args.nodes {
@@ -194,8 +184,8 @@ enum Presence {
 }
 
 impl Site {
-    fn open(place: &cli::Place) -> Result<Self, Failure> {
-        let folder = DataFolder::look(&place::directory(place)?)?;
+    fn open(directory: &Path) -> Result<Self, Failure> {
+        let folder = DataFolder::look(directory)?;
         Ok(Self {
             world: World::real(),
             reached: RunningCluster::standalone(&folder)?,

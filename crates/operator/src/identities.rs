@@ -1,0 +1,358 @@
+//! Declared identities: `identities` of a topology, `dev --identities FILE`, and `keyrum identity`.
+//!
+//! Everything goes through the admin listener of a node of the Region where identities are changed;
+//! that Region's log tells the others.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use keyrum_control::admin::{Admin, AdminError};
+use keyrum_control::running::RunningCluster;
+use keyrum_node::complaint;
+use keyrum_node::progress::Progress;
+use keyrum_node::topology::line_of;
+use keyrum_runtime::World;
+use keyrum_server::IdentitiesForm;
+use keyrum_service::check_identities;
+use keyrum_types::{Region, text};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use crate::{Failure, exposed};
+
+mod founding;
+mod places;
+
+use places::Places;
+
+pub use founding::declare_first;
+
+/// How often a node is asked how far it is.
+const WATCH_EVERY: Duration = Duration::from_millis(500);
+
+/// A file of identities, checked as far as that goes without a cluster.
+pub struct IdentitiesFile {
+    file: PathBuf,
+    form: IdentitiesForm,
+    /// How many there are.
+    count: usize,
+}
+
+/// Why identities cannot be had.
+#[derive(Debug, thiserror::Error)]
+pub enum IdentitiesError {
+    /// The file cannot be read.
+    #[error("cannot read the identities file {} ({cause}); nothing was changed", file.display())]
+    Unreadable {
+        /// Which file.
+        file: PathBuf,
+        /// What the system said.
+        cause: std::io::Error,
+    },
+    /// It is not what it should be.
+    #[error("the identities file {}, line {line}: {what}; nothing was changed. Correct the file \
+             (cluster-config/identities.toml explains every field)", file.display())]
+    Malformed {
+        /// Which file.
+        file: PathBuf,
+        /// Counted from 1.
+        line: usize,
+        /// What is wrong there, without any secret.
+        what: String,
+    },
+    /// Not all of it could be declared.
+    #[error("cannot apply the identities file {}: {cause}. Identities that were already created are kept; correct \
+             the file if necessary, and start again", file.display())]
+    NotDeclared {
+        /// Which file.
+        file: PathBuf,
+        /// Why.
+        cause: String,
+    },
+    /// There is nobody to ask.
+    #[error(
+        "no node of {region} responds, and identities can be changed only in that Region; check the nodes with \
+         `keyrum cluster status`"
+    )]
+    NobodyAnswers {
+        /// Which Region.
+        region: Region,
+    },
+    /// Nobody at all.
+    #[error("no node of the cluster responds; check the nodes with `keyrum cluster status`")]
+    NoNodeAnswers,
+    /// There is none of that name.
+    #[error("there is no identity {0}; list the identities with `keyrum identity list`")]
+    NoSuch(String),
+}
+
+impl IdentitiesFile {
+    /// Reads and checks a file.
+    pub fn read(file: &Path) -> Result<Self, IdentitiesError> {
+        let bytes = std::fs::read(file).map_err(|cause| IdentitiesError::Unreadable {
+            file: file.to_owned(),
+            cause,
+        })?;
+        exposed::name_file(file);
+        let text = text::decode(&bytes).map_err(|error| IdentitiesError::Malformed {
+            file: file.to_owned(),
+            line: error.line,
+            what: error.problem.to_owned(),
+        })?;
+        let form = parse(file, &text)?;
+        let wrong = |about: String, what: String| IdentitiesError::Malformed {
+            file: file.to_owned(),
+            line: Places::of(&text).line(&format!("{about}: {what}")),
+            what,
+        };
+        let plan = form.plan();
+        let plan = plan.map_err(|error| wrong(String::new(), error.to_string()))?;
+        let checked = check_identities(&plan);
+        checked.map_err(|refused| wrong(refused.0.to_string(), refused.1.to_string()))?;
+        let members = plan.iter().map(|one| one.users.len() + one.roles.len());
+        Ok(Self {
+            file: file.to_owned(),
+            count: plan.len() + members.sum::<usize>(),
+            form,
+        })
+    }
+
+    /// Has a node apply it, and tells meanwhile how far that is.
+    pub async fn apply(&self, node: &Admin, replace: bool) -> Result<Value, AdminError> {
+        let what = format!("identities in {} processed", self.file.display());
+        let progress = Progress::new(self.count, what);
+        let ask = json!({ "do": "apply", "identities": self.form, "replace": replace });
+        let watch = async {
+            loop {
+                sleep(WATCH_EVERY).await;
+                if let Ok(applied) = node.applied_identities().await {
+                    progress.reached(applied);
+                }
+            }
+        };
+        let applying = async {
+            tokio::select! {
+                applied = node.change_identities(ask) => applied,
+                () = watch => unreachable!("it watches for ever"),
+            }
+        };
+        progress.during(applying).await
+    }
+
+    /// Declares what is absent, through the first of these nodes that answers; what to tell about it.
+    pub async fn declare(&self, home: &[Admin]) -> Result<String, IdentitiesError> {
+        let mut failure = "no node responds".to_owned();
+        for node in home {
+            if let Err(error) = node.status().await {
+                failure = error.to_string();
+                continue;
+            }
+            let applied = self.apply(node, false).await;
+            let applied = applied.map_err(|error| IdentitiesError::NotDeclared {
+                file: self.file.clone(),
+                cause: error.to_string(),
+            })?;
+            return Ok(declared(&self.file, &applied));
+        }
+        Err(IdentitiesError::NotDeclared {
+            file: self.file.clone(),
+            cause: failure,
+        })
+    }
+}
+
+fn parse(file: &Path, text: &str) -> Result<IdentitiesForm, IdentitiesError> {
+    toml::from_str(text).map_err(|error| {
+        let line = line_of(text, error.span().map_or(0, |span| span.start));
+        IdentitiesError::Malformed {
+            file: file.to_owned(),
+            line,
+            what: complaint::in_words(&complaint::without_texts(error.message()), text, line),
+        }
+    })
+}
+
+/// Returns the strings of a JSON array.
+pub fn texts(value: &Value) -> Vec<&str> {
+    let items = value.as_array().into_iter().flatten();
+    items.filter_map(Value::as_str).collect()
+}
+
+/// What a start says of its identities.
+fn declared(file: &Path, applied: &Value) -> String {
+    let count = |name: &str| applied[name].as_array().map_or(0, Vec::len);
+    let mut text = format!(
+        "keyrum: identities in {}: {} created, {} already existed\n",
+        file.display(),
+        count("made"),
+        applied["same"].as_u64().unwrap_or(0) + count("differs") as u64,
+    );
+    text += &remarks(applied);
+    text
+}
+
+/// What came of an application, beside what was made.
+pub fn remarks(applied: &Value) -> String {
+    let mut text = String::new();
+    for differs in applied["differs"].as_array().into_iter().flatten() {
+        let name = differs["name"].as_str().unwrap_or_default();
+        let what = texts(&differs["in"]).join(", ");
+        text += &format!(
+            "  {name} differs from the file ({what}) and was left unchanged; run `keyrum identity apply` to \
+             overwrite it\n"
+        );
+    }
+    for name in texts(&applied["deleted"]) {
+        text += &format!(
+            "  {name} was deleted earlier and was not recreated; run `keyrum identity apply` to create it again\n"
+        );
+    }
+    for key in applied["access_keys"].as_array().into_iter().flatten() {
+        let part = |name: &str| key[name].as_str().unwrap_or_default();
+        text += &format!(
+            "  access key {} has the secret {} (shown only once)\n",
+            part("id"),
+            part("secret")
+        );
+    }
+    text + &spread(applied)
+}
+
+/// Which Regions have a change.
+fn spread(changed: &Value) -> String {
+    let (has, waits) = (texts(&changed["has"]), texts(&changed["waits"]));
+    match (&has[..], &waits[..]) {
+        ([], _) => {
+            "  the replication status is unknown; every Region receives the change when it is reachable\n".to_owned()
+        }
+        (_, []) => format!("  replicated to every Region: {}\n", has.join(", ")),
+        _ => format!(
+            "  applied in {}; not yet replicated to {}, which will receive the change when reachable\n",
+            has.join(", "),
+            waits.join(", ")
+        ),
+    }
+}
+
+/// All identities, as the Region knows them that changes them; as another does while that one does not
+/// answer.
+pub async fn identities(running: &RunningCluster) -> Result<Value, Failure> {
+    let world = World::real();
+    let (_, all) = home(&world, running).await?;
+    Ok(all)
+}
+
+/// The Region where identities are changed, and what some node knows of them: one of that Region if
+/// one answers.
+async fn home(world: &World, running: &RunningCluster) -> Result<(Region, Value), Failure> {
+    let mut known = None;
+    let mut refused = None;
+    let nodes = running.regions.iter().flat_map(|(region, nodes)| {
+        let nodes = nodes.nodes.iter();
+        nodes.map(move |node| (region, Admin::of(world, node)))
+    });
+    // All at once: a Region whose nodes are frozen is not waited for, one after the other.
+    let answering = join_all(nodes.map(async |(region, admin)| {
+        admin.status().await.ok()?;
+        Some((region, admin))
+    }));
+    for (region, admin) in answering.await.into_iter().flatten() {
+        if matches!(&known, Some((_, _, from)) if *from == region) {
+            continue;
+        }
+        match admin.identities().await {
+            Ok(all) => {
+                let home = all["home"].as_str().unwrap_or_default().parse();
+                let home: Region = home.unwrap_or_else(|_| region.clone());
+                if home == *region {
+                    return Ok((home, all));
+                }
+                known = Some((home, all, region));
+            }
+            Err(error) => refused = Some(error),
+        }
+    }
+    let known = known.map(|(home, all, _)| (home, all));
+    match (known, refused) {
+        (Some(known), _) => Ok(known),
+        (None, Some(error)) => Err(error.into()),
+        (None, None) => Err(IdentitiesError::NoNodeAnswers.into()),
+    }
+}
+
+/// The first node of that Region that answers at all: it passes changes on to its leader.
+pub async fn node_of_home(running: &RunningCluster) -> Result<Admin, Failure> {
+    let world = World::real();
+    let (region, _) = home(&world, running).await?;
+    let nodes = running.regions.get(&region).map(|nodes| &nodes.nodes);
+    for node in nodes.into_iter().flatten() {
+        let admin = Admin::of(&world, node);
+        if admin.status().await.is_ok() {
+            return Ok(admin);
+        }
+    }
+    Err(IdentitiesError::NobodyAnswers { region }.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a documented example that does not hold, and one that leaves a field unexplained.
+    #[test]
+    fn the_shipped_example_is_a_file_of_identities() {
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../cluster-config");
+        let file = IdentitiesFile::read(&folder.join("identities.toml")).unwrap();
+        let plan = file.form.plan().unwrap();
+        assert_eq!(plan.len(), 2);
+        let users = plan.iter().map(|account| account.users.len());
+        assert_eq!(users.sum::<usize>(), 2);
+        let text = std::fs::read_to_string(folder.join("identities.toml")).unwrap();
+        for field in [
+            "alias",
+            "access_keys",
+            "active",
+            "path",
+            "tags",
+            "policies",
+            "boundary",
+            "trust",
+            "max_session_seconds",
+        ] {
+            assert!(text.contains(field), "{field}");
+        }
+    }
+
+    /// Catches an error that does not lead to the line that has to change, and one that shows a
+    /// secret.
+    #[test]
+    fn errors_name_the_line_and_no_secret() {
+        let says = |text: &str| {
+            let parsed = parse(Path::new("x.toml"), text);
+            parsed.err().expect("it is wrong").to_string()
+        };
+        let head = "[[account]]\nid = \"111122223333\"\n";
+        let text = says(&format!(
+            "{head}access_keys = [{{ id = \"A\", secrets = \"hidden\" }}]\n"
+        ));
+        assert!(text.contains("line 3: unknown field `secrets`"), "{text}");
+        assert!(!text.contains("hidden"), "{text}");
+        let text = says(&format!(
+            "{head}access_keys = [{{ id = \"A\", secret = hidden }}]\n"
+        ));
+        assert!(
+            text.contains("line 3") && !text.contains("hidden"),
+            "{text}"
+        );
+        for keys in ["\"hidden\"", "[\"AKIA:hidden\"]"] {
+            let text = says(&format!("{head}access_keys = {keys}\n"));
+            assert!(
+                text.contains("line 3: invalid type: text, expected"),
+                "{text}"
+            );
+        }
+        let text = says(&format!("{head}[[account.role]]\nname = \"r\"\n"));
+        assert!(text.contains("missing field `trust`"), "{text}");
+    }
+}

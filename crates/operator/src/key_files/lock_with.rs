@@ -1,0 +1,53 @@
+//! What a new lock is made of.
+
+use std::path::PathBuf;
+use std::str::FromStr;
+
+/// A passphrase or secret shares.
+pub struct LockWith {
+    /// The file with the new passphrase. Without it and without shares, the passphrase is prompted for.
+    pub passphrase_file: Option<PathBuf>,
+    /// How many shares to create.
+    pub shares: Option<ShareCounts>,
+    /// The directory for the shares, or `-` to print them.
+    pub out: Option<PathBuf>,
+}
+
+/// So many of so many shares.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ShareCounts {
+    pub(crate) needed: u8,
+    pub(crate) of: u8,
+}
+
+/// The text is not K/N.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("expected K/N, such as 2/3, where K is between 2 and N, and N is at most 255")]
+pub struct InvalidCounts;
+
+impl FromStr for ShareCounts {
+    type Err = InvalidCounts;
+
+    fn from_str(text: &str) -> Result<Self, InvalidCounts> {
+        let (needed, of) = text.split_once('/').ok_or(InvalidCounts)?;
+        match (needed.parse(), of.parse()) {
+            (Ok(needed), Ok(of)) if (2..=of).contains(&needed) => Ok(Self { needed, of }),
+            _ => Err(InvalidCounts),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches shares that open nothing, or of which one is enough.
+    #[test]
+    fn shares_are_k_of_n() {
+        let good: ShareCounts = "2/3".parse().unwrap();
+        assert_eq!((good.needed, good.of), (2, 3));
+        for bad in ["", "2", "3/2", "1/3", "0/0", "2/256", "2/", "2/3/4", "-2/3"] {
+            assert!(bad.parse::<ShareCounts>().is_err(), "{bad}");
+        }
+    }
+}

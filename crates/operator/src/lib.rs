@@ -1,0 +1,27 @@
+//! An operator's maintenance procedures: certificates, domain keys, identities, and recovery from quorum loss.
+//!
+//! Each procedure has several steps, and most are safe to rerun after an interruption. They report progress and prompt
+//! on the terminal, but know nothing of command-line flags.
+
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
+pub mod certs;
+pub mod domain_key;
+pub mod exposed;
+pub mod identities;
+pub mod key_files;
+pub mod recover;
+pub mod rescue;
+pub mod reunion;
+pub mod unlock;
+
+use keyrum_control::Failure;
+
+/// Ends a command that continued after failures in some Regions, and reports each of them.
+fn conclude(failed: Vec<Failure>) -> Result<(), Failure> {
+    let texts: Vec<_> = failed.iter().map(ToString::to_string).collect();
+    match texts.is_empty() {
+        true => Ok(()),
+        false => Err(texts.join("\nkeyrum: ").into()),
+    }
+}
