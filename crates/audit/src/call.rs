@@ -15,7 +15,7 @@ use keyrum_types::{AccountId, key_arn};
 
 use crate::record::{From, Identity, Record, Resource, Who};
 use crate::trail::Unwritable;
-use crate::{Audit, parameters, told};
+use crate::{Audit, history, parameters};
 
 /// No record can be written, so nothing is done.
 pub(crate) fn refused(unwritable: Unwritable) -> ApiError {
@@ -313,7 +313,7 @@ impl Call<'_> {
     /// `responseElements` of a call that succeeded and changed nothing.
     fn unchanged(&self, resources: &[Resource], body: &[u8]) -> Vec<u8> {
         let key = resources.iter().find(|resource| !resource.is_alias);
-        let Some(key) = key.filter(|_| !told::SILENT.contains(&self.operation.name)) else {
+        let Some(key) = key.filter(|_| !history::SILENT.contains(&self.operation.name)) else {
             return Vec::new();
         };
         let mut object = ObjectWriter::new();

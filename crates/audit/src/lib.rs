@@ -12,12 +12,12 @@
 
 mod call;
 mod file;
+mod history;
+mod key_metadata;
 mod parameters;
 mod record;
 mod storage;
-mod told;
 mod trail;
-mod words;
 
 use std::io;
 use std::path::PathBuf;
@@ -36,6 +36,7 @@ pub use storage::{EventId, MemoryTrail};
 
 use call::{Call, Facts, carried_out, code, identity, refused, withheld};
 use file::TrailFile;
+use history::Place;
 use keyrum_server::ApiError;
 use keyrum_server::audit::{AuditedCall, Auditor, StsCall};
 use keyrum_server::http::Incoming;
@@ -43,7 +44,6 @@ use keyrum_server::json::ObjectWriter;
 use keyrum_server::model::Operation;
 use record::{Record, Resource, Who};
 use storage::TrailStorage;
-use told::Place;
 use trail::Trail;
 
 /// How often a node notes how far its history is told, while it goes on.
@@ -328,7 +328,7 @@ async fn tell_forever(audit: Audit, mut known: std::collections::BTreeSet<[u8; 1
             };
             lines.clear();
             for entry in &taken.entries {
-                told::tell(place, &state, entry, |record, recipient, shared| {
+                history::tell(place, &state, entry, |record, recipient, shared| {
                     if !known.remove(&record.event) {
                         record.write(&mut lines, recipient, shared);
                     }

@@ -257,7 +257,7 @@ const MATERIAL_TAG: &str = "_custom_key_material_";
 const HIDDEN: &str = "***";
 
 /// A member that is told, as it is needed for each call.
-struct Told {
+struct RecordedMember {
     name: &'static str,
     /// Its name in records, with what stands around it.
     written: Box<[u8]>,
@@ -266,7 +266,7 @@ struct Told {
 }
 
 /// [`TOLD`] with what the model says, by the number of the operation's input.
-static MEMBERS: LazyLock<Vec<Option<Vec<Told>>>> = LazyLock::new(|| {
+static MEMBERS: LazyLock<Vec<Option<Vec<RecordedMember>>>> = LazyLock::new(|| {
     let model = Model::get();
     let mut table = Vec::new();
     for (name, told) in TOLD {
@@ -281,7 +281,7 @@ static MEMBERS: LazyLock<Vec<Option<Vec<Told>>>> = LazyLock::new(|| {
             let mut written = Writer { out: Vec::new() };
             written.name(name);
             let filled = filled.iter().find(|(of, _)| of == name);
-            Some(Told {
+            Some(RecordedMember {
                 name,
                 written: written.out.into(),
                 shape: member.shape,

@@ -7,7 +7,7 @@
 
 mod backend;
 mod live;
-mod minutes;
+mod recent_history;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -34,7 +34,7 @@ use serde_json::{Value, json};
 
 use backend::Backend;
 use live::Followed;
-use minutes::{Looked, Minutes};
+use recent_history::{PolledView, RecentHistory};
 
 /// Where its page calls the APIs.
 const CALLS: &str = "api";
@@ -113,7 +113,7 @@ pub struct Console {
     calls: OnceLock<Feed>,
     only_shows: bool,
     operator: Option<(String, Secret)>,
-    minutes: Arc<Minutes>,
+    minutes: Arc<RecentHistory>,
     /// Whether the cluster is looked at: a node that starts again has another listener, and the same console.
     looks: AtomicBool,
 }
@@ -127,15 +127,20 @@ impl fmt::Debug for Console {
 impl ConsoleHandler for Console {
     fn watch(&self, calls: &Arc<Calls>) {
         let kept = Arc::downgrade(&self.minutes);
-        let counting = minutes::watch_calls(self.world.clone(), Arc::downgrade(calls), kept);
+        let counting = recent_history::watch_calls(self.world.clone(), Arc::downgrade(calls), kept);
         spawn(counting);
         if self.looks.swap(true, Ordering::Relaxed) {
             return;
         }
-        for looked in [Looked::Cluster, Looked::Faults] {
+        for looked in [PolledView::Cluster, PolledView::Faults] {
             let cluster = Arc::downgrade(&self.cluster);
             let kept = Arc::downgrade(&self.minutes);
-            spawn(minutes::watch(self.world.clone(), looked, cluster, kept));
+            spawn(recent_history::watch(
+                self.world.clone(),
+                looked,
+                cluster,
+                kept,
+            ));
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use hyper::body::Bytes;
 use hyper::{Method, Request, StatusCode, header};
 use keyrum_consensus::{KeysTrouble, NodeStatus, Role};
-use keyrum_node::data::Told;
+use keyrum_node::data::MembershipGossip;
 use keyrum_peers::TlsStatus;
 use keyrum_peers::certs::{Errand, Outcome};
 use keyrum_peers::faults::{InForce, Order};
@@ -152,16 +152,19 @@ impl Admin {
     /// Has the node's Region go on with another one, or tell it again of the keys that both have: how many.
     pub async fn reunite(&self, with: &Region, tells: bool) -> Result<usize, AdminError> {
         #[derive(Deserialize)]
-        struct Told {
+        struct MembershipGossip {
             keys: usize,
         }
         let body = json!({ "with": with, "tells": tells });
         let asked = self.ask(Method::POST, "/regions/reunite", Some(body), SLOW);
-        asked.await.map(|told: Told| told.keys)
+        asked.await.map(|told: MembershipGossip| told.keys)
     }
 
     /// Tells the node's machine which nodes this one knows, and gives those that it knows then.
-    pub async fn compare_nodes(&self, told: &Told) -> Result<Told, AdminError> {
+    pub async fn compare_nodes(
+        &self,
+        told: &MembershipGossip,
+    ) -> Result<MembershipGossip, AdminError> {
         self.ask(Method::POST, "/nodes", Some(json!(told)), QUICK)
             .await
     }

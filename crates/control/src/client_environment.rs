@@ -9,7 +9,7 @@ use tokio::process::Command;
 pub const DATA_VARIABLE: &str = "KEYRUM_DATA";
 
 /// What a command finds in its environment.
-pub struct Surroundings {
+pub struct ClientEnvironment {
     /// The URL of the cluster's endpoint.
     pub endpoint: String,
     /// The Regions; the first is the default.
@@ -18,7 +18,7 @@ pub struct Surroundings {
     pub data: PathBuf,
 }
 
-impl Surroundings {
+impl ClientEnvironment {
     /// Sets the variables for a command.
     pub fn give_to(&self, command: &mut Command) {
         for name in [

@@ -2,7 +2,7 @@
 //! running cluster from another terminal.
 
 mod findings;
-mod glance;
+mod live_status;
 mod readiness;
 mod status;
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use keyrum_console::Access;
 use keyrum_control::api::ControlServer;
-use keyrum_control::client_environment::Surroundings;
+use keyrum_control::client_environment::ClientEnvironment;
 use keyrum_control::controller::LocalCluster;
 use keyrum_control::ephemeral;
 use keyrum_control::host::in_process::InProcessHost;
@@ -42,7 +42,7 @@ use keyrum_server::answers::Answers;
 use keyrum_types::{NodeId, Region};
 use tokio::time::Instant;
 
-use crate::listen::Doors;
+use crate::listen::EndpointListeners;
 use crate::node::orphaned;
 use crate::xks::no_stand_ins;
 use crate::{Failure, banner, cli, console};
@@ -215,7 +215,7 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
     };
     let options = api_options(&topology, tls);
     let addrs = ports.iter().map(|&port| SocketAddr::new(args.bind, port));
-    let front = match Doors::open(&world, addrs, endpoint, &options).await {
+    let front = match EndpointListeners::open(&world, addrs, endpoint, &options).await {
         Ok(front) => front,
         Err(error) => {
             supervisor.folder().discard();
@@ -349,7 +349,7 @@ impl Session<'_> {
             }),
             () = &mut closed => return Ok(ExitCode::SUCCESS),
         };
-        let surroundings = Surroundings {
+        let surroundings = ClientEnvironment {
             endpoint: addresses.endpoint,
             regions: addresses
                 .regions

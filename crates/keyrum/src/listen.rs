@@ -31,9 +31,9 @@ pub(crate) fn callable(addr: SocketAddr) -> SocketAddr {
 }
 
 /// One server for each port.
-pub(crate) struct Doors(Vec<Server>);
+pub(crate) struct EndpointListeners(Vec<Server>);
 
-impl Doors {
+impl EndpointListeners {
     /// Listens on all of them, at least one, or on none.
     pub(crate) async fn open(
         world: &World,

@@ -19,7 +19,7 @@ const BEYOND: LogIndex = i64::MAX as u64;
 
 /// Why a command cannot be carried out.
 #[derive(Debug, thiserror::Error)]
-enum Trouble {
+enum LogError {
     #[error("the running cluster has no Region {region}; it has {have}")]
     NoSuchRegion { region: Region, have: String },
     #[error("no node of {region} responds; check the nodes with `keyrum cluster status`")]
@@ -32,7 +32,7 @@ pub(crate) async fn show(args: LogShow) -> Result<ExitCode, Failure> {
     let nodes = running
         .regions
         .get(&args.region)
-        .ok_or_else(|| Trouble::NoSuchRegion {
+        .ok_or_else(|| LogError::NoSuchRegion {
             region: args.region.clone(),
             have: running.names(),
         })?;
@@ -98,7 +98,7 @@ async fn longest_history(
             best = Some((admin, page.begins));
         }
     }
-    Ok(best.ok_or_else(|| Trouble::NobodyAnswers {
+    Ok(best.ok_or_else(|| LogError::NobodyAnswers {
         region: region.clone(),
     })?)
 }

@@ -15,7 +15,7 @@ use crate::cli::Explain;
 
 /// Why nobody was asked.
 #[derive(Debug, thiserror::Error)]
-enum Trouble {
+enum ExplainError {
     #[error("the running cluster has no Region {region}; it has {have}")]
     NoSuchRegion { region: Region, have: String },
     #[error("choose a Region with --region; the running cluster has {have}")]
@@ -31,7 +31,7 @@ pub(crate) async fn explain(args: Explain) -> Result<ExitCode, Failure> {
     let nodes = running
         .regions
         .get(&region)
-        .ok_or_else(|| Trouble::NoSuchRegion {
+        .ok_or_else(|| ExplainError::NoSuchRegion {
             region: region.clone(),
             have: running.names(),
         })?;
@@ -61,10 +61,10 @@ pub(crate) async fn explain(args: Explain) -> Result<ExitCode, Failure> {
         output::print(&visible(&text))?;
         return Ok(ExitCode::SUCCESS);
     }
-    Err(Trouble::NobodyAnswers { region }.into())
+    Err(ExplainError::NobodyAnswers { region }.into())
 }
 
-fn region(args: &Explain, running: &RunningCluster) -> Result<Region, Trouble> {
+fn region(args: &Explain, running: &RunningCluster) -> Result<Region, ExplainError> {
     let of_key = args.key.as_deref().and_then(Arn::parse);
     let of_key = of_key.and_then(|arn| arn.region.parse().ok());
     let named = args.region.clone().or(of_key);
@@ -80,7 +80,7 @@ fn region(args: &Explain, running: &RunningCluster) -> Result<Region, Trouble> {
     named
         .or_else(usual)
         .or_else(only)
-        .ok_or_else(|| Trouble::WhichRegion {
+        .ok_or_else(|| ExplainError::WhichRegion {
             have: running.names(),
         })
 }

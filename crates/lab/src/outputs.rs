@@ -1,6 +1,6 @@
 //! Files that a user asks for: whether they can be written is known before anything is started.
 
-mod judged;
+mod verdicts;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use keyrum_control::Failure;
 use keyrum_node::files;
 
-pub use judged::{tell, write};
+pub use verdicts::{tell, write};
 
 /// The files to write about an experiment.
 #[derive(Debug, Clone)]

@@ -1,18 +1,18 @@
 //! `keyrum lab run`: an experiment on processes.
 
-mod again;
 mod agenda;
 mod endpoint;
 mod hosts;
-mod inflict;
-mod left;
+mod inject;
+mod left_behind;
 mod logs;
 mod namespace;
-mod noticed;
 mod packets;
-mod printed;
 mod processes;
 mod program;
+mod program_faults;
+mod program_output;
+mod replay;
 mod target;
 mod watch;
 
@@ -39,14 +39,14 @@ use crate::scenario::{Scenario, Stage as On};
 use crate::workload::api::{Api, Directory};
 use crate::workload::recorder::Recorder;
 use crate::workload::{Phase, Progress, Session, Stage, Workload};
-use again::replay;
 use agenda::Agenda;
-use inflict::Inflict;
-use noticed::Noticed;
+use inject::ScenarioInjector;
 use packets::Packets;
 use processes::Cluster;
 use program::{Ended, Program};
-use watch::Seen;
+use program_faults::ProgramFaults;
+use replay::replay;
+use watch::Observations;
 
 /// How long clients may take for their last calls, the nodes to be of one mind, and clients again for
 /// their last looks: a call takes up to 9 s and another 5 s later it is carried out or not.
@@ -285,7 +285,7 @@ async fn experiment(
     let regions = scenario.topology.regions();
     let directory = cluster.directory(&regions);
     let answers = directory.answers.clone();
-    let seen = Seen::default();
+    let seen = Observations::default();
     let stage = Stage {
         seed: args.seed,
         directory: directory.clone(),
@@ -296,7 +296,7 @@ async fn experiment(
             Rc::new(move |region| seen.leader(&regions[region]))
         },
     };
-    let noticed = Noticed::default();
+    let noticed = ProgramFaults::default();
     let has_program = !args.command.is_empty();
     let watching = {
         let unnoted = Api::new(world.network.clone(), directory.clone(), Recorder::off(), 0);
@@ -324,14 +324,14 @@ async fn experiment(
     };
     let lasts = Duration::from_secs_f64(scenario.minutes() * 60.0);
     let agenda = Agenda::of(scenario, on(power_loss), args.seed, lasts);
-    let mut show = Show {
+    let mut show = ActiveRun {
         began,
         lasts,
         heal_limit: HEAL_LIMIT + scenario.topology.election_allowance(),
         seen: seen.clone(),
         stage,
         workers,
-        inflict: Inflict::new(
+        inflict: ScenarioInjector::new(
             cluster.data.clone(),
             regions[0].parse()?,
             recorder.clone(),
@@ -353,7 +353,7 @@ async fn experiment(
     let shown = tokio::select! {
         biased;
         shown = show.conduct(agenda) => shown?,
-        _ = join(join_all(sessions), watching) => Shown::default(),
+        _ = join(join_all(sessions), watching) => RunOutcome::default(),
     };
     let (faults_until_us, healed_at_us) = seen.healed();
     let workers = show.workers.iter();
@@ -452,14 +452,14 @@ fn topology_of(scenario: &Scenario, args: &LabRun) -> String {
 }
 
 /// An experiment on its way.
-struct Show {
+struct ActiveRun {
     began: Instant,
     lasts: Duration,
     heal_limit: Duration,
-    seen: Seen,
+    seen: Observations,
     stage: Stage,
     workers: Vec<Rc<Progress>>,
-    inflict: Inflict,
+    inflict: ScenarioInjector,
     program: Option<Program>,
     program_limit: Duration,
     left: Left,
@@ -473,7 +473,7 @@ struct Left {
 
 /// What came of it, beside what clients saw.
 #[derive(Default)]
-struct Shown {
+struct RunOutcome {
     /// When all nodes were of one mind, with no client calling any more.
     rests_at_us: Option<u64>,
     /// Why the cluster has not healed, or clients do not come to an end.
@@ -482,9 +482,9 @@ struct Shown {
     program: Option<Ended>,
 }
 
-impl Show {
-    async fn conduct(&mut self, mut agenda: Agenda) -> Result<Shown, Failure> {
-        let mut shown = Shown::default();
+impl ActiveRun {
+    async fn conduct(&mut self, mut agenda: Agenda) -> Result<RunOutcome, Failure> {
+        let mut shown = RunOutcome::default();
         let began = self.began;
         while let Some(at) = agenda.next_at()
             && self.goes_on_until(at).await
@@ -521,7 +521,7 @@ impl Show {
         }
         shown.rests_at_us = Some(recorder.now_us());
         if self.program.is_some() {
-            left::look(&self.left.world, &self.left.directory, &recorder).await;
+            left_behind::look(&self.left.world, &self.left.directory, &recorder).await;
         }
         self.stage.phase.set(Phase::Look);
         let looked = wait(LOOK_LIMIT, all(|worker| worker.looked.get())).await;
@@ -555,11 +555,11 @@ async fn wait(limit: Duration, in_the_way: impl Fn() -> Option<String>) -> Resul
     Ok(())
 }
 
-impl Shown {
+impl RunOutcome {
     /// What was judged while it ran.
     fn judgements(
         &self,
-        seen: &Seen,
+        seen: &Observations,
         experiment: &Experiment,
         found: Vec<Finding>,
     ) -> Vec<Judgement> {

@@ -27,7 +27,7 @@ mod error;
 mod figures;
 mod guards;
 mod listening;
-mod needed;
+mod startup_files;
 mod storage;
 
 use listening::{clients_world, listen, wait_for_ports};
@@ -36,7 +36,7 @@ pub use blueprint::Blueprint;
 pub use error::NodeError;
 pub use figures::Figures;
 pub use guards::StartRecord;
-pub use needed::Needed;
+pub use startup_files::StartupFiles;
 pub use storage::Storage;
 
 /// How long requests under way may hold up a stop; with the handover of leadership the whole

@@ -55,7 +55,7 @@ mod unknown;
 pub use bundle::{Bundle, BundleError, TOPOLOGY};
 pub use copying::{Copying, Stop};
 pub use error::DataError;
-pub use exchange::{NodePlace, Told};
+pub use exchange::{MembershipGossip, NodePlace};
 pub use record::{NodeRecord, Record, RegionRecord, Unnamed};
 
 use record::{SPARE, mend_record, new_record, newcomers, read_record, write_record};

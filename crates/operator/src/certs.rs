@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::Failure;
 
-mod elsewhere;
+mod remote;
 mod status;
 
 pub use status::{status, warnings};
@@ -42,7 +42,7 @@ const DAY: u64 = 86_400;
 
 /// Why certificates were not replaced, or not all.
 #[derive(Debug, thiserror::Error)]
-enum Trouble {
+enum CertsError {
     #[error("nothing was changed: there is no node {node}; the cluster has {have}")]
     NoSuchNode { node: NodeName, have: String },
     #[error(
@@ -127,7 +127,7 @@ pub struct Rotation {
 
 /// Replaces certificates while the cluster runs.
 pub async fn rotate(args: &Rotation) -> Result<(), Failure> {
-    let mut site = Site::open(&args.directory)?;
+    let mut site = ClusterCerts::open(&args.directory)?;
     let all = site.folder.nodes();
     let mut asked = Vec::new();
     for node in &args.nodes {
@@ -142,7 +142,7 @@ pub async fn rotate(args: &Rotation) -> Result<(), Failure> {
     }
     if let Some(unknown) = asked.iter().find(|node| !all.contains(node)) {
         let (node, have) = (unknown.clone(), list(&all));
-        return Err(Trouble::NoSuchNode { node, have }.into());
+        return Err(CertsError::NoSuchNode { node, have }.into());
     }
     if site.folder.record().is_spread() {
         site.check_authority()?;
@@ -158,7 +158,7 @@ pub async fn rotate(args: &Rotation) -> Result<(), Failure> {
         return site.replace_authority(&changes, args.days).await;
     }
     if certs::is_replacing_authority(&site.folder.certs()) {
-        return Err(Trouble::Replacing.into());
+        return Err(CertsError::Replacing.into());
     }
     let named = |node: &NodeName| asked.is_empty() || asked.contains(node);
     let nodes: Vec<_> = all.into_iter().filter(named).collect();
@@ -167,7 +167,7 @@ pub async fn rotate(args: &Rotation) -> Result<(), Failure> {
 }
 
 /// A cluster whose certificates are handled, running or not.
-struct Site {
+struct ClusterCerts {
     world: World,
     folder: DataFolder,
     reached: RunningCluster,
@@ -183,7 +183,7 @@ enum Presence {
     Silent(String),
 }
 
-impl Site {
+impl ClusterCerts {
     fn open(directory: &Path) -> Result<Self, Failure> {
         let folder = DataFolder::look(directory)?;
         Ok(Self {
@@ -321,7 +321,7 @@ impl Site {
                 }
                 Ok(_) => format!("switched all connections to its new certificate {short}"),
                 Err(why) => {
-                    return Err(Trouble::NotTaken {
+                    return Err(CertsError::NotTaken {
                         node: node.clone(),
                         why,
                         done: nodes[..at].to_vec(),
@@ -334,7 +334,7 @@ impl Site {
         }
         match silent.is_empty() {
             true => Ok(()),
-            false => Err(Trouble::Skipped { silent, left }.into()),
+            false => Err(CertsError::Skipped { silent, left }.into()),
         }
     }
 
@@ -353,8 +353,8 @@ impl Site {
         }
         if !silent.is_empty() {
             return Err(match self.folder.record().is_spread() {
-                true => Trouble::Unreached { silent }.into(),
-                false => Trouble::Silent { silent }.into(),
+                true => CertsError::Unreached { silent }.into(),
+                false => CertsError::Silent { silent }.into(),
             });
         }
         let next = changes.next_authority()?.fingerprint;
@@ -394,7 +394,7 @@ impl Site {
     ) -> Result<(), Failure> {
         for node in nodes {
             let followed = self.wait_for(node, &is_done).await;
-            followed.map_err(|why| Trouble::NotFollowed {
+            followed.map_err(|why| CertsError::NotFollowed {
                 node: node.clone(),
                 why,
                 state,

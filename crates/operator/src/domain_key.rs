@@ -15,16 +15,16 @@ use tokio::time::{Instant, sleep};
 
 use crate::Failure;
 
-mod begun;
+mod rotation_progress;
 
-use begun::Begun;
+use rotation_progress::RotationProgress;
 
 /// How often a running change is looked at.
 const LOOK: Duration = Duration::from_millis(200);
 
 /// Why a command about the domain key did not do what it should.
 #[derive(Debug, thiserror::Error)]
-enum Trouble {
+enum DomainKeyError {
     #[error("the running cluster has no Region {region}; it has {have}")]
     NoSuchRegion { region: Region, have: String },
     #[error(
@@ -97,14 +97,14 @@ impl Status {
 }
 
 /// One Region of the running cluster, asked through whichever node answers.
-struct Asked<'r> {
+struct RegionClient<'r> {
     world: World,
     region: &'r Region,
     nodes: &'r Nodes,
 }
 
-impl Asked<'_> {
-    async fn ask(&self, change: Option<Value>) -> Result<Value, Trouble> {
+impl RegionClient<'_> {
+    async fn ask(&self, change: Option<Value>) -> Result<Value, DomainKeyError> {
         for node in &self.nodes.nodes {
             let admin = Admin::of(&self.world, node);
             if admin.status().await.is_err() {
@@ -117,25 +117,29 @@ impl Asked<'_> {
                     cause.truncate(said.len());
                 }
                 let region = self.region.clone();
-                Trouble::Refused { region, cause }
+                DomainKeyError::Refused { region, cause }
             };
             return admin.domain_key(change).await.map_err(refused);
         }
-        Err(Trouble::NobodyAnswers {
+        Err(DomainKeyError::NobodyAnswers {
             region: self.region.clone(),
         })
     }
 
-    async fn status(&self) -> Result<Status, Trouble> {
+    async fn status(&self) -> Result<Status, DomainKeyError> {
         let answer = self.ask(None).await?;
-        serde_json::from_value(answer).map_err(|error| Trouble::Refused {
+        serde_json::from_value(answer).map_err(|error| DomainKeyError::Refused {
             region: self.region.clone(),
             cause: format!("the node returned an unexpected response: {error}"),
         })
     }
 
     /// Waits until no node that answers has a version any more; the nodes that do not answer.
-    async fn taken_out(&self, version: u32, limit: Duration) -> Result<Vec<NodeId>, Trouble> {
+    async fn taken_out(
+        &self,
+        version: u32,
+        limit: Duration,
+    ) -> Result<Vec<NodeId>, DomainKeyError> {
         let deadline = Instant::now() + limit;
         loop {
             let (mut silent, mut have) = (Vec::new(), Vec::new());
@@ -152,7 +156,7 @@ impl Asked<'_> {
                 return Ok(silent);
             }
             if Instant::now() > deadline {
-                return Err(Trouble::Late {
+                return Err(DomainKeyError::Late {
                     region: self.region.clone(),
                     version,
                     waits: format!(
@@ -171,7 +175,7 @@ impl Asked<'_> {
 
     /// A rotation that was begun and goes on: the version that waits for nodes, or under which not all is sealed
     /// yet. One that no node has any more is taken back: nothing was sealed under it, and it would wait for ever.
-    async fn begun(&self) -> Result<Option<u32>, Trouble> {
+    async fn begun(&self) -> Result<Option<u32>, DomainKeyError> {
         let status = self.status().await?;
         let mut versions = status.versions.iter();
         let announced = versions.find(|known| known.stage == "announced");
@@ -215,7 +219,7 @@ impl Asked<'_> {
         version: u32,
         limit: Duration,
         done: impl Fn(&Status) -> bool,
-    ) -> Result<Status, Trouble> {
+    ) -> Result<Status, DomainKeyError> {
         let deadline = Instant::now() + limit;
         let mut said = String::new();
         loop {
@@ -226,7 +230,7 @@ impl Asked<'_> {
                 Err(error) => format!("cannot be queried ({error})"),
             };
             if Instant::now() > deadline {
-                return Err(Trouble::Late {
+                return Err(DomainKeyError::Late {
                     region: self.region.clone(),
                     version,
                     waits,
@@ -311,14 +315,14 @@ pub async fn run(
 ) -> Result<(), Failure> {
     let world = World::real();
     let regions = chosen(&running, region)?;
-    let asked = |(region, nodes)| Asked {
+    let asked = |(region, nodes)| RegionClient {
         world: world.clone(),
         region,
         nodes,
     };
     let only = || match &regions[..] {
         [one] => Ok(asked(*one)),
-        several => Err(Trouble::WhichRegion {
+        several => Err(DomainKeyError::WhichRegion {
             have: names(several.iter().map(|(region, _)| *region)),
         }),
     };
@@ -348,7 +352,8 @@ pub async fn run(
             // One that cannot be rotated now does not hold up the others.
             let mut failed = Vec::new();
             let several = regions.len() > 1;
-            let mut begun = several.then(|| Begun::find(running.directory(), world.clock.now()));
+            let mut begun =
+                several.then(|| RotationProgress::find(running.directory(), world.clock.now()));
             for (region, nodes) in regions {
                 let rotated = rotate(&asked((region, nodes)), *wait, begun.as_mut()).await;
                 failed.extend(rotated.err());
@@ -374,7 +379,7 @@ pub async fn run(
             if let Some(at) = known.and_then(|known| known.destroyable_at_ms)
                 && at > status.region_clock_ms
             {
-                return Err(Trouble::TooEarly {
+                return Err(DomainKeyError::TooEarly {
                     region: asked.region.clone(),
                     version: *version,
                     at: time(at),
@@ -414,9 +419,9 @@ pub async fn run(
 
 /// Rotates one Region; `several` has what was begun of those that the same command is about.
 async fn rotate(
-    asked: &Asked<'_>,
+    asked: &RegionClient<'_>,
     wait: Duration,
-    mut several: Option<&mut Begun>,
+    mut several: Option<&mut RotationProgress>,
 ) -> Result<(), Failure> {
     let region = asked.region;
     if let Some(version) = several.as_ref().and_then(|begun| begun.version(region)) {
@@ -467,7 +472,7 @@ async fn rotate(
 fn chosen<'r>(
     running: &'r RunningCluster,
     region: Option<&Region>,
-) -> Result<Vec<(&'r Region, &'r Nodes)>, Trouble> {
+) -> Result<Vec<(&'r Region, &'r Nodes)>, DomainKeyError> {
     let all = running.regions.iter();
     let Some(region) = region else {
         return Ok(all.collect());
@@ -475,7 +480,7 @@ fn chosen<'r>(
     let found: Vec<_> = all.filter(|(name, _)| *name == region).collect();
     match found.is_empty() {
         false => Ok(found),
-        true => Err(Trouble::NoSuchRegion {
+        true => Err(DomainKeyError::NoSuchRegion {
             region: region.clone(),
             have: names(running.regions.keys()),
         }),

@@ -21,12 +21,12 @@ use tokio::time::sleep;
 
 use crate::{Failure, exposed};
 
-mod founding;
-mod places;
+mod bootstrap;
+mod line_numbers;
 
-use places::Places;
+use line_numbers::Places;
 
-pub use founding::declare_first;
+pub use bootstrap::declare_first;
 
 /// How often a node is asked how far it is.
 const WATCH_EVERY: Duration = Duration::from_millis(500);

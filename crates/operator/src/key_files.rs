@@ -28,11 +28,11 @@ use serde_json::{Value, json};
 use crate::Failure;
 use crate::unlock::{self, Source};
 
+mod error;
 mod lock_with;
-mod trouble;
 
+use error::KeyFilesError;
 pub use lock_with::{InvalidCounts, LockWith, ShareCounts};
-use trouble::Trouble;
 
 /// Says which Regions' files lack the version that their keys are sealed under, before a cluster starts.
 pub fn name_missing(folder: &DataFolder) {
@@ -62,7 +62,7 @@ fn regions(folder: &DataFolder, named: Option<&Region>) -> Result<Vec<Region>, F
     match named {
         None => Ok(have),
         Some(region) if have.contains(region) => Ok(vec![region.clone()]),
-        Some(region) => Err(Trouble::NoSuchRegion {
+        Some(region) => Err(KeyFilesError::NoSuchRegion {
             region: region.clone(),
             folder: folder.root().to_owned(),
         }
@@ -249,11 +249,11 @@ impl New {
                 kept.iter()
                     .for_each(|path| drop(std::fs::remove_file(path)));
                 return Err(match cause.kind() {
-                    ErrorKind::AlreadyExists => Trouble::OldShare {
+                    ErrorKind::AlreadyExists => KeyFilesError::OldShare {
                         file,
                         region: self.region.clone(),
                     },
-                    _ => Trouble::Share { file, cause },
+                    _ => KeyFilesError::Share { file, cause },
                 }
                 .into());
             }
@@ -315,7 +315,7 @@ pub async fn back_up(
     let folder = DataFolder::look(&args.directory)?;
     let regions = regions(&folder, args.region.as_ref())?;
     let [region] = &regions[..] else {
-        return Err(Trouble::WhichRegion { have: regions }.into());
+        return Err(KeyFilesError::WhichRegion { have: regions }.into());
     };
     let backup = match source == BackupSource::RunningNode {
         true => from_memory(&world, &folder, region).await?,
@@ -331,7 +331,7 @@ pub async fn back_up(
             })?;
             if let Some(version) = keyrum_crypto::missing_version(file.path())? {
                 let (region, file) = (region.clone(), file.path().to_owned());
-                return Err(Trouble::Lacks {
+                return Err(KeyFilesError::Lacks {
                     region,
                     file,
                     version,
@@ -411,12 +411,12 @@ async fn from_memory(
     let Some(version) = found.iter().map(|(seals, _)| *seals).max() else {
         return Err(match refused {
             Some(error) => error.into(),
-            None => Trouble::NobodyAnswers { region }.into(),
+            None => KeyFilesError::NobodyAnswers { region }.into(),
         });
     };
     let mut backups = found.into_iter().map(|(_, backup)| backup);
     let whole = backups.find(|backup| backup.versions().contains_key(&version));
-    whole.ok_or_else(|| Trouble::NobodyHas { region, version }.into())
+    whole.ok_or_else(|| KeyFilesError::NobodyHas { region, version }.into())
 }
 
 fn opened(answer: &Value, region: &Region, key: &RegionKey) -> Option<Backup> {
@@ -445,7 +445,7 @@ pub async fn restore(args: KeyFiles, from: PathBuf) -> Result<(), Failure> {
     let region = backup.region().clone();
     if let Some(asked) = args.region.filter(|asked| *asked != region) {
         let found = region;
-        return Err(Trouble::OtherRegion { from, found, asked }.into());
+        return Err(KeyFilesError::OtherRegion { from, found, asked }.into());
     }
     regions(&folder, Some(&region))?;
     check(&folder, &backup, &from)?;
@@ -492,7 +492,7 @@ fn check(folder: &DataFolder, backup: &Backup, from: &Path) -> Result<(), Failur
     let region = backup.region();
     let pinned = folder.pinned_keys(region)?;
     if pinned.get(region) != Some(&backup.public_key()) {
-        return Err(Trouble::OtherCluster {
+        return Err(KeyFilesError::OtherCluster {
             from: from.to_owned(),
             region: region.clone(),
         }
@@ -513,7 +513,7 @@ fn check(folder: &DataFolder, backup: &Backup, from: &Path) -> Result<(), Failur
         };
         let (expected, found) = (Fingerprint(noted), backup.fingerprint());
         if expected != found {
-            return Err(Trouble::OtherData {
+            return Err(KeyFilesError::OtherData {
                 from: from.to_owned(),
                 region: region.clone(),
                 found,
@@ -535,7 +535,7 @@ fn check_own<T: PartialEq>(
     match name(file) {
         Ok(name) if name == own => Ok(()),
         Err(KeyFileError::Missing { .. }) => Ok(()),
-        Ok(_) => Err(Trouble::Other {
+        Ok(_) => Err(KeyFilesError::Other {
             file: file.to_owned(),
         }
         .into()),

@@ -20,7 +20,7 @@ use crate::Failure;
 
 /// Why the Region is left as it is.
 #[derive(Debug, thiserror::Error)]
-enum Trouble {
+enum RescueError {
     #[error(
         "nothing was changed: the cluster is running on this data directory, and may write to the node's data; stop \
          it first with `keyrum cluster stop`"
@@ -66,12 +66,12 @@ enum Trouble {
 /// Has the Region begin again, and says what that means.
 pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<(), Failure> {
     if RunningCluster::supervised(&root).is_ok() {
-        return Err(Trouble::ClusterRuns.into());
+        return Err(RescueError::ClusterRuns.into());
     }
     let world = World::real();
     let folder = DataFolder::look(&root)?;
     if !has_data(&folder, node) {
-        return Err(Trouble::NoData { node: node.clone() }.into());
+        return Err(RescueError::NoData { node: node.clone() }.into());
     }
     let store = open(&folder, node)?;
     let own = remains(&store)?;
@@ -83,7 +83,7 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
     let is_voter = |node: &NodeName| name(node.id) == *node && own.voters.contains(&node.id);
     if let Some(other) = lost.iter().chain([node]).find(|node| !is_voter(node)) {
         let names: Vec<_> = own.voters.iter().map(|id| name(*id).to_string()).collect();
-        return Err(Trouble::NoVote {
+        return Err(RescueError::NoVote {
             node: other.clone(),
             voters: names.join(", "),
         }
@@ -95,17 +95,17 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
     for other in others.iter().filter(|other| has_data(&folder, other)) {
         if matches!(open(&folder, other), Ok(store) if has_unreliable_marker(&store)?) {
             let node = other.clone();
-            return Err(Trouble::Recoverable { node }.into());
+            return Err(RescueError::Recoverable { node }.into());
         }
     }
     let ends = ends(&world, &folder, &others).await?;
     if lost.contains(node) {
         let (node, why) = (node.clone(), "its data is in this data directory");
-        return Err(Trouble::NotLost { node, why }.into());
+        return Err(RescueError::NotLost { node, why }.into());
     }
     if let Some(node) = lost.iter().find(|node| ends.contains_key(node)) {
         let why = "it responds or its data is in this data directory";
-        return Err(Trouble::NotLost {
+        return Err(RescueError::NotLost {
             node: node.clone(),
             why,
         }
@@ -113,19 +113,19 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
     }
     let (left, voters) = (own.voters.len() - lost.len(), own.voters.len());
     if left * 2 > voters {
-        return Err(Trouble::Majority { left, voters }.into());
+        return Err(RescueError::Majority { left, voters }.into());
     }
     for other in others.iter().filter(|other| !lost.contains(other)) {
         match ends.get(other) {
             None => {
-                return Err(Trouble::Silent {
+                return Err(RescueError::Silent {
                     node: other.clone(),
                 }
                 .into());
             }
             Some(end) if end.is_newer_than(&LogEnd::from(&own)) => {
                 let (node, last) = (other.clone(), end.index.unwrap_or(0));
-                return Err(Trouble::Newer { node, last }.into());
+                return Err(RescueError::Newer { node, last }.into());
             }
             Some(_) => {}
         }
@@ -158,7 +158,7 @@ pub(crate) fn open(folder: &DataFolder, node: &NodeName) -> Result<Store, Failur
         StoreConfig::default(),
     );
     let store = opened.map_err(|error| match error {
-        StoreError::Locked { .. } => Trouble::Runs { node: node.clone() }.into(),
+        StoreError::Locked { .. } => RescueError::Runs { node: node.clone() }.into(),
         other => Failure::from(other),
     })?;
     let cluster_id = &folder.record().cluster_id;

@@ -10,7 +10,7 @@ use crate::Failure;
 
 /// Why nothing was done, or not all.
 #[derive(Debug, thiserror::Error)]
-enum Trouble {
+enum ReuniteError {
     #[error("nothing was changed: there is no Region {region}; the cluster has {have}")]
     NoSuchRegion { region: Region, have: String },
     #[error(
@@ -29,7 +29,7 @@ pub async fn run(reached: RunningCluster, region: &Region) -> Result<(), Failure
     let world = World::real();
     if !reached.regions.contains_key(region) {
         let (region, have) = (region.clone(), reached.names());
-        return Err(Trouble::NoSuchRegion { region, have }.into());
+        return Err(ReuniteError::NoSuchRegion { region, have }.into());
     }
     for other in reached.regions.keys().filter(|other| *other != region) {
         let reunited = async {
@@ -40,7 +40,7 @@ pub async fn run(reached: RunningCluster, region: &Region) -> Result<(), Failure
             theirs.reunite(region, false).await.map_err(failed)?;
             theirs.reunite(region, true).await.map_err(failed)
         };
-        let keys = reunited.await.map_err(|cause| Trouble::NotYet {
+        let keys = reunited.await.map_err(|cause| ReuniteError::NotYet {
             region: region.clone(),
             other: other.clone(),
             cause,

@@ -23,7 +23,7 @@ const TEXT_BYTES_MAX: usize = 64 << 10;
 
 /// Why nothing is opened.
 #[derive(Debug, thiserror::Error)]
-enum Trouble {
+enum UnlockError {
     #[error(
         "{what} is locked: {by}. Nothing was changed; pass a file with the passphrase or shares to --unlock (- for \
          standard input), or run the command in a terminal to be prompted"
@@ -105,7 +105,7 @@ impl<'s> Source<'s> {
         if let Some(file) = self.named {
             if self.answer.is_none() {
                 let text = read(file)?;
-                let unlock = Unlock::parse(&text).map_err(|cause| Trouble::Invalid {
+                let unlock = Unlock::parse(&text).map_err(|cause| UnlockError::Invalid {
                     file: file.to_owned(),
                     cause,
                 })?;
@@ -122,7 +122,7 @@ impl<'s> Source<'s> {
             }
         };
         if !io::stdin().is_terminal() {
-            return Err(Trouble::NotGiven {
+            return Err(UnlockError::NotGiven {
                 what: what.to_owned(),
                 by: needs,
             }
@@ -139,7 +139,7 @@ impl<'s> Source<'s> {
         };
         let question = format!("{what} is locked: {needs}. {how} (input is hidden):");
         let text = ask(self.world, &question, lines, self.signals).await?;
-        let unlock = Unlock::parse(text.as_bytes()).map_err(Trouble::Typed)?;
+        let unlock = Unlock::parse(text.as_bytes()).map_err(UnlockError::Typed)?;
         Ok(open(self.answer.insert(unlock))?)
     }
 }
@@ -155,7 +155,7 @@ pub(crate) async fn new_passphrase(
         let text = Zeroizing::new(text::decode(&read(file)?).map_err(|error| {
             let cause = error.into();
             let file = file.to_owned();
-            Trouble::Unreadable { file, cause }
+            UnlockError::Unreadable { file, cause }
         })?);
         return Ok(Zeroizing::new(
             text.trim_end_matches(['\n', '\r']).to_owned(),
@@ -166,7 +166,7 @@ pub(crate) async fn new_passphrase(
                     --passphrase-file (- for standard input), or create shares with --shares K/N --out DIR".into());
     }
     // In between nothing is shown either: both lines may be pasted at once.
-    let _hidden = Hidden::new().map_err(Trouble::Terminal)?;
+    let _hidden = Hidden::new().map_err(UnlockError::Terminal)?;
     let question = format!(
         "Enter a new passphrase of at least {PASSPHRASE_CHARS_MIN} characters for {what} (input is hidden):"
     );
@@ -206,10 +206,10 @@ pub fn handed_over() -> Result<Unlock, Failure> {
         let line = read_line()?;
         match line.strip_suffix('\n') {
             // It ended without having said all.
-            None => return Err(Trouble::NotHandedOver.into()),
+            None => return Err(UnlockError::NotHandedOver.into()),
             Some("") if text.is_empty() => return Ok(Unlock::default()),
             Some("") => {
-                return Ok(Unlock::parse(text.as_bytes()).map_err(|_| Trouble::NotHandedOver)?);
+                return Ok(Unlock::parse(text.as_bytes()).map_err(|_| UnlockError::NotHandedOver)?);
             }
             Some(_) => text.push_str(&line),
         }
@@ -234,7 +234,7 @@ fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
         Err(cause) => cause,
     };
     let file = path.to_owned();
-    Err(Trouble::Unreadable { file, cause }.into())
+    Err(UnlockError::Unreadable { file, cause }.into())
 }
 
 /// Lines from the terminal, which shows none of them.
@@ -245,7 +245,7 @@ async fn ask(
     signals: &mut Signals,
 ) -> Result<Zeroizing<String>, Failure> {
     // Before the question: whoever answers at once is not shown either.
-    let _hidden = Hidden::new().map_err(Trouble::Terminal)?;
+    let _hidden = Hidden::new().map_err(UnlockError::Terminal)?;
     output::remark(question);
     let read = move || -> io::Result<Zeroizing<String>> {
         let mut text = Zeroizing::new(String::with_capacity(TEXT_BYTES_MAX));
@@ -266,8 +266,8 @@ async fn ask(
         Ok(text)
     };
     tokio::select! {
-        text = world.blocking.run(read) => Ok(text.map_err(Trouble::Terminal)?),
-        () = signals.next() => Err(Trouble::Interrupted.into()),
+        text = world.blocking.run(read) => Ok(text.map_err(UnlockError::Terminal)?),
+        () = signals.next() => Err(UnlockError::Interrupted.into()),
     }
 }
 

@@ -14,17 +14,17 @@
 //! ```
 
 mod changes;
-mod elsewhere;
 mod error;
 pub(crate) mod facts;
 mod make;
 pub(crate) mod paths;
+mod remote;
 
 pub use facts::Certificate;
 
 pub use changes::{Changes, authorities, is_replacing_authority, node_certificate};
-pub use elsewhere::{Errand, Machine, Outcome, Whose};
 pub use error::CertsError;
 pub use make::{
     Validity, are_lost, can_sign, ensure, ensure_operator, files_for, has_node, remove_node,
 };
+pub use remote::{Errand, Machine, Outcome, Whose};

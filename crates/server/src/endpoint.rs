@@ -19,7 +19,6 @@ use tokio::time::Instant;
 use crate::answers::{self, Answers, Names};
 use crate::audit::StsCall;
 use crate::console::{self, ConsoleHandler, ConsoleOutcome};
-use crate::elsewhere;
 use crate::error::ApiError;
 use crate::feed::Feed;
 use crate::health;
@@ -27,6 +26,7 @@ use crate::http::{Handler, Incoming, Live, RequestFacts, error_answer, json_answ
 use crate::identity;
 use crate::metrics::{self, Call, Calls, Measured};
 use crate::model::Operation;
+use crate::other_services;
 use crate::paths::ASKS_NAMES;
 use crate::regions::{Chosen, Regions, any_node};
 use crate::route::{LocalStackPage, Route};
@@ -425,7 +425,7 @@ impl Handler for Endpoint {
                     match result {
                         Ok(answer) => sts::answer(&answer, request.id, format),
                         Err(error) => {
-                            let error = elsewhere::explain(&request.parts, error);
+                            let error = other_services::explain(&request.parts, error);
                             sts::error(&error, request.id, format)
                         }
                     }
@@ -462,7 +462,7 @@ impl Handler for Endpoint {
                 (Ok(Route::LocalStack(_)), None) => error_answer(&no_hooks()),
                 (Err(error), _) => {
                     self.calls.end(&Call::unknown(), Some(error.code));
-                    elsewhere::answer(&request, &error)
+                    other_services::answer(&request, &error)
                 }
             }
         })

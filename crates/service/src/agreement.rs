@@ -23,7 +23,7 @@ const REACH_LIMIT: Duration = Duration::from_secs(3);
 
 /// Why nothing is delivered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Trouble {
+pub(crate) enum DeliveryError {
     /// It may be by the next attempt.
     #[error("{0}")]
     Undelivered(String),
@@ -32,7 +32,7 @@ pub(crate) enum Trouble {
     Broken(#[from] Broken),
 }
 
-impl From<String> for Trouble {
+impl From<String> for DeliveryError {
     fn from(error: String) -> Self {
         Self::Undelivered(error)
     }
@@ -92,7 +92,7 @@ impl Service {
     }
 
     /// Asks another Region whether it agrees with this one.
-    pub(crate) async fn agree(&self, route: &mut Route) -> Result<(), Trouble> {
+    pub(crate) async fn agree(&self, route: &mut Route) -> Result<(), DeliveryError> {
         let region = route.to.clone();
         let (channel, question) = self.question(&region);
         let receipt = self.bring(route, &question).await?;

@@ -24,7 +24,7 @@ use keyrum_types::{LogIndex, NodeId, Region};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::agreement::Trouble;
+use crate::agreement::DeliveryError;
 use crate::neighbours::{LookUp, Neighbourhood};
 use crate::{Service, ServiceError};
 
@@ -165,12 +165,12 @@ impl Couriers {
         }
     }
 
-    fn failed(&self, to: &Region, error: Trouble) {
+    fn failed(&self, to: &Region, error: DeliveryError) {
         let mut notes = self.notes();
         let note = notes.entry(to.clone()).or_default();
         (note.last_error, note.broken) = match error {
-            Trouble::Undelivered(error) => (Some(error), None),
-            Trouble::Broken(broken) => (None, Some(broken.to_string())),
+            DeliveryError::Undelivered(error) => (Some(error), None),
+            DeliveryError::Broken(broken) => (None, Some(broken.to_string())),
         };
     }
 
@@ -227,12 +227,12 @@ impl Service {
     }
 
     /// Carries one batch; false if nothing waits to be carried.
-    async fn carry(&self, route: &mut Route) -> Result<bool, Trouble> {
+    async fn carry(&self, route: &mut Route) -> Result<bool, DeliveryError> {
         let to = route.to.clone();
         if !route.agrees {
             match self.agree(route).await {
                 Ok(()) => route.agrees = true,
-                Err(broken @ Trouble::Broken(_)) => return Err(broken),
+                Err(broken @ DeliveryError::Broken(_)) => return Err(broken),
                 // A Region that is not there is asked again when there is something for it.
                 Err(error) => match self.inner.group.state().outbox(&to).next() {
                     Some((oldest, _)) => {

@@ -23,7 +23,7 @@ use keyrum_types::NodeId;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::ask::{Effect, LEGITIMATE};
+use crate::family_requests::{Effect, LEGITIMATE};
 use crate::place::{self, Place};
 use crate::session::{Book, Scene};
 

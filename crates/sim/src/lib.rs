@@ -17,15 +17,15 @@
 //! *family sessions* own multi-Region keys and call everywhere; *rights sessions* change what a
 //! key's policy allows, see that it holds at once, and count what was done.
 
-mod ask;
 mod certificates;
 mod effects;
 mod family;
+mod family_final_reads;
+mod family_requests;
 mod faults;
 mod flights;
 mod inbound;
 mod links;
-mod look;
 mod named;
 mod network;
 mod node;
@@ -34,6 +34,7 @@ pub mod plant;
 mod raft_events;
 mod rights;
 mod run;
+mod scenario_plan;
 mod seed;
 mod session;
 mod shorten;
@@ -41,7 +42,6 @@ mod stores;
 mod sweep;
 mod trace;
 mod verdict;
-mod wanted;
 
 use std::collections::BTreeSet;
 use std::io::Write;

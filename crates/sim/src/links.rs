@@ -15,7 +15,7 @@ pub(crate) const LATENCY_MS_MAX: u64 = 10;
 
 /// What a fault does to one link, seen from its first host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Trouble {
+pub(crate) enum LinkFault {
     /// Nothing gets through from the first host to the second.
     CutForth,
     /// Nothing gets through from the second to the first.
@@ -34,7 +34,7 @@ pub(crate) enum Trouble {
     Limit(Rate),
 }
 
-impl Trouble {
+impl LinkFault {
     /// Whether nothing gets through, in one direction at least.
     pub(crate) fn cuts(self) -> bool {
         matches!(self, Self::CutForth | Self::CutBack | Self::Hold)
@@ -52,7 +52,7 @@ struct State {
 /// Every link's state now, and the faults that make it.
 #[derive(Default)]
 pub(crate) struct Links {
-    faults: BTreeMap<usize, Vec<(String, String, Trouble)>>,
+    faults: BTreeMap<usize, Vec<(String, String, LinkFault)>>,
     states: BTreeMap<(String, String), State>,
 }
 
@@ -61,7 +61,7 @@ impl Links {
     pub(crate) fn begin(
         &mut self,
         fault: usize,
-        troubles: Vec<(String, String, Trouble)>,
+        troubles: Vec<(String, String, LinkFault)>,
         sim: &Sim<'_>,
         wires: &Wires,
     ) {
@@ -81,7 +81,7 @@ impl Links {
         &'l self,
         a: &'l str,
         b: &'l str,
-    ) -> impl Iterator<Item = Trouble> + 'l {
+    ) -> impl Iterator<Item = LinkFault> + 'l {
         let troubles = self.faults.values().flatten();
         let theirs = troubles
             .filter(move |(one, other, _)| (one == a && other == b) || (one == b && other == a));
@@ -103,15 +103,17 @@ impl Links {
             };
             let state = wanted.entry((pair.0.clone(), pair.1.clone())).or_default();
             match trouble {
-                Trouble::CutForth if swapped => state.cut_back = true,
-                Trouble::CutBack if swapped => state.cut_forth = true,
-                Trouble::CutForth => state.cut_forth = true,
-                Trouble::CutBack => state.cut_back = true,
-                Trouble::Hold => state.hold = true,
-                Trouble::Slow(ms) => state.slow_ms = state.slow_ms.max(Some(*ms)),
+                LinkFault::CutForth if swapped => state.cut_back = true,
+                LinkFault::CutBack if swapped => state.cut_forth = true,
+                LinkFault::CutForth => state.cut_forth = true,
+                LinkFault::CutBack => state.cut_back = true,
+                LinkFault::Hold => state.hold = true,
+                LinkFault::Slow(ms) => state.slow_ms = state.slow_ms.max(Some(*ms)),
                 // The receiving end does it.
-                Trouble::Lose(_) | Trouble::Repeat(_) | Trouble::Reorder(_) | Trouble::Limit(_) => {
-                }
+                LinkFault::Lose(_)
+                | LinkFault::Repeat(_)
+                | LinkFault::Reorder(_)
+                | LinkFault::Limit(_) => {}
             }
         }
         for (pair, state) in &mut wanted {
@@ -134,18 +136,18 @@ impl Links {
             for (a, b, trouble) in troubles {
                 let pair = if a > b { (b, a) } else { (a, b) };
                 let state = self.states.get(&(pair.0.clone(), pair.1.clone()));
-                if *trouble == Trouble::Hold && state.is_some_and(|state| !state.hold) {
+                if *trouble == LinkFault::Hold && state.is_some_and(|state| !state.hold) {
                     continue;
                 }
                 let (forth, back, what) = match trouble {
-                    Trouble::CutForth => (true, false, Befallen::Cut),
-                    Trouble::CutBack => (false, true, Befallen::Cut),
-                    Trouble::Hold => (true, true, Befallen::Held),
-                    Trouble::Slow(_) => (true, true, Befallen::Slow),
-                    Trouble::Limit(rate) => (true, true, Befallen::Limited(*rate)),
-                    Trouble::Lose(percent) => (true, true, Befallen::Lost(*percent)),
-                    Trouble::Repeat(percent) => (true, true, Befallen::Repeated(*percent)),
-                    Trouble::Reorder(percent) => (true, true, Befallen::Reordered(*percent)),
+                    LinkFault::CutForth => (true, false, Befallen::Cut),
+                    LinkFault::CutBack => (false, true, Befallen::Cut),
+                    LinkFault::Hold => (true, true, Befallen::Held),
+                    LinkFault::Slow(_) => (true, true, Befallen::Slow),
+                    LinkFault::Limit(rate) => (true, true, Befallen::Limited(*rate)),
+                    LinkFault::Lose(percent) => (true, true, Befallen::Lost(*percent)),
+                    LinkFault::Repeat(percent) => (true, true, Befallen::Repeated(*percent)),
+                    LinkFault::Reorder(percent) => (true, true, Befallen::Reordered(*percent)),
                 };
                 if forth {
                     all.push((a.clone(), b.clone(), *fault, what));

@@ -9,7 +9,7 @@ use crate::place;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Named {
     /// Calls are answered so.
-    Answer(Told),
+    Answer(SharedAnswerFault),
     /// A node's clock is ahead by this much in the end, in milliseconds, and the next one's behind.
     ClockDrift { node: NodeChoice, by_ms: i64 },
     /// Nothing comes through the connections that a node and the others have now; others can be made.
@@ -24,10 +24,10 @@ pub(crate) enum Named {
 
 /// What calls are answered. Lives as long as the program: a run is all that one does.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Told(pub(crate) &'static AnswerFault);
+pub(crate) struct SharedAnswerFault(pub(crate) &'static AnswerFault);
 
 // A share is a number.
-impl Eq for Told {}
+impl Eq for SharedAnswerFault {}
 
 impl Named {
     /// As a scenario words it.
@@ -37,7 +37,7 @@ impl Named {
             NamedFault::Answer => {
                 let fault = wanted.answers(place::region(region).as_str(), seed);
                 let fault = fault.expect("the scenario was checked");
-                Self::Answer(Told(Box::leak(Box::new(fault))))
+                Self::Answer(SharedAnswerFault(Box::leak(Box::new(fault))))
             }
             NamedFault::ClockDrift => Self::ClockDrift {
                 node,

@@ -1,15 +1,15 @@
 //! One run, from start to verdict.
 
-mod between;
-mod cast;
+mod cross_region;
 mod damage;
 mod domain_key;
 mod final_checks;
-mod inflict;
+mod inject;
 mod members;
 mod named;
 mod recording;
 mod service;
+mod setup;
 mod triggers;
 
 use std::cell::{Cell, RefCell};
@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use keyrum_lab::checks::exercised::Figures;
 use keyrum_lab::checks::healed::Member;
-use keyrum_lab::checks::history::Told;
+use keyrum_lab::checks::history::NodeHistory;
 use keyrum_lab::checks::{Finding, healed, no_self_stop};
 use keyrum_lab::dice::Dice;
 use keyrum_lab::experiment::Experiment;
@@ -39,18 +39,18 @@ use crate::network::Wires;
 use crate::node::{End, Machine};
 use crate::place::{self, Place, Roster};
 use crate::plant::Plant;
+use crate::scenario_plan;
 use crate::seed::Time;
 use crate::session::Book;
 use crate::stores::{self, Outside};
 use crate::trace::{Ear, Trace};
-use crate::wanted;
 use crate::{CAN_RUN, NODES_MAX, REGIONS_MAX, SimOptions, Verdict};
-use between::{UnderWay, Watched};
-use cast::Cast;
+use cross_region::{UnderWay, Watched};
 use damage::Damaged;
-use inflict::Jumping;
+use inject::Jumping;
 use members::Changes;
 use recording::Recording;
+use setup::Cast;
 
 /// Simulated time a step, in milliseconds. Messages arrive at the beginning of one.
 pub(crate) const STEP_MS: u64 = 2;
@@ -112,7 +112,7 @@ fn play(options: SimOptions, recorded: bool) -> (Verdict, Experiment) {
     let nodes = nodes.clamp(1, NODES_MAX);
     let mut workloads = workloads;
     if let Some(scenario) = &scenario {
-        workloads.extend(wanted::workloads(scenario));
+        workloads.extend(scenario_plan::workloads(scenario));
     }
     workloads.extend(stores::usual_client(seed, scenario.as_ref()));
     let time = Time::default();
@@ -246,7 +246,7 @@ pub(crate) struct Run {
     /// Each Region's changes of nodes.
     pub(crate) changes: Vec<Changes>,
     /// What nodes told that are gone.
-    pub(crate) archive: Vec<Vec<Told>>,
+    pub(crate) archive: Vec<Vec<NodeHistory>>,
     /// Disks in which a bit has flipped.
     pub(crate) damaged: BTreeMap<Place, Damaged>,
     /// Copies of disks that are to be put back, by fault.

@@ -24,7 +24,7 @@ pub use error::{CallError, KeyTrouble, Malformed, ProxyError, StoreTrouble};
 pub use hsm::{Hsm, generate_password, serve_module};
 pub use proxy::{Credential, InvalidProxy, Proxy};
 pub use standin::{
-    FIRST_PASSWORD, Faults, InvalidAnswer, KeyUse, Listening, RefusedWith, STAND_IN_CLUSTER,
-    STAND_IN_CREDENTIAL, STAND_IN_HOST, STAND_IN_PATH, StandIn, TEMPORARY_SUFFIX, Trouble,
+    FIRST_PASSWORD, Faults, InvalidAnswer, KeyStoreFault, KeyUse, Listening, RefusedWith,
+    STAND_IN_CLUSTER, STAND_IN_CREDENTIAL, STAND_IN_HOST, STAND_IN_PATH, StandIn, TEMPORARY_SUFFIX,
     TroubleInForce, WrongAnswer,
 };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use keyrum_runtime::World;
 use keyrum_types::Region;
 use keyrum_xks::{
-    Call, CallError, Client, FIRST_PASSWORD, Hsm, Malformed, ProxyError, StandIn, Trouble,
+    Call, CallError, Client, FIRST_PASSWORD, Hsm, KeyStoreFault, Malformed, ProxyError, StandIn,
 };
 
 const ARN: &str = "arn:aws:kms:us-east-1:111122223333:key/1234abcd-12ab-34cd-56ef-1234567890ab";
@@ -53,27 +53,30 @@ async fn each_trouble_is_met_and_lifted() {
         };
         let long = Duration::from_secs(20);
         let troubles = [
-            Trouble::StoreSlow { by_ms: 60_000 },
-            Trouble::StoreRefuses { error: None },
-            Trouble::StoreGarbage,
-            Trouble::StoreWrongIntegrity,
-            Trouble::StoreForgets { key: None },
-            Trouble::StoreDies,
+            KeyStoreFault::StoreSlow { by_ms: 60_000 },
+            KeyStoreFault::StoreRefuses { error: None },
+            KeyStoreFault::StoreGarbage,
+            KeyStoreFault::StoreWrongIntegrity,
+            KeyStoreFault::StoreForgets { key: None },
+            KeyStoreFault::StoreDies,
         ];
         for (number, trouble) in (1..).zip(troubles) {
             stand_in.put_trouble(number, &trouble, None).unwrap();
             let limit = match trouble {
-                Trouble::StoreSlow { .. } => Duration::from_millis(20),
+                KeyStoreFault::StoreSlow { .. } => Duration::from_millis(20),
                 _ => long,
             };
             let error = encrypt(limit).await.unwrap_err();
             match (&trouble, &error) {
-                (Trouble::StoreSlow { .. }, CallError::TimedOut)
-                | (Trouble::StoreDies, CallError::Ended { .. })
-                | (Trouble::StoreGarbage, CallError::Malformed(Malformed::NotJson { .. }))
-                | (Trouble::StoreWrongIntegrity, CallError::Malformed(Malformed::Integrity))
+                (KeyStoreFault::StoreSlow { .. }, CallError::TimedOut)
+                | (KeyStoreFault::StoreDies, CallError::Ended { .. })
+                | (KeyStoreFault::StoreGarbage, CallError::Malformed(Malformed::NotJson { .. }))
                 | (
-                    Trouble::StoreRefuses { .. } | Trouble::StoreForgets { .. },
+                    KeyStoreFault::StoreWrongIntegrity,
+                    CallError::Malformed(Malformed::Integrity),
+                )
+                | (
+                    KeyStoreFault::StoreRefuses { .. } | KeyStoreFault::StoreForgets { .. },
                     CallError::Refused { .. },
                 ) => {}
                 _ => panic!("{trouble:?}: {error}"),
@@ -89,7 +92,7 @@ async fn each_trouble_is_met_and_lifted() {
                 client.decrypt(key, sealed, b"", &call()).await.unwrap();
             }
         }
-        assert_eq!(is_hsm, Trouble::StoreLocksOut.befalls(is_hsm));
+        assert_eq!(is_hsm, KeyStoreFault::StoreLocksOut.befalls(is_hsm));
     }
 }
 
@@ -99,7 +102,7 @@ async fn rotated_keys_open_the_former_again_when_it_is_lifted() {
     let world = World::real();
     let [(stand_in, client, key, before), _] =
         both([(); 2].map(|()| StandIn::in_memory(&world))).await;
-    let rotates = Trouble::StoreRotates { key: None };
+    let rotates = KeyStoreFault::StoreRotates { key: None };
     stand_in.put_trouble(1, &rotates, None).unwrap();
     let lost = client
         .decrypt(key, &before, b"", &call())
@@ -126,7 +129,7 @@ async fn a_locked_out_user_cannot_log_in_until_the_time_is_over() {
     let [_, (_, client, key, sealed)] = both([other_proxy, open()]).await;
     let (by_command, lasts) = (open(), Duration::from_millis(300));
     by_command
-        .put_trouble(7, &Trouble::StoreLocksOut, Some(lasts))
+        .put_trouble(7, &KeyStoreFault::StoreLocksOut, Some(lasts))
         .unwrap();
     client.decrypt(key, &sealed, b"", &call()).await.unwrap();
     let another = Client::of_hsm(&world, Hsm::StandIn(open()));

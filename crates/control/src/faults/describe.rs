@@ -5,7 +5,7 @@ use std::time::Duration;
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::{Effects, Fault, InForce};
 use keyrum_server::answers::{Answer, AnswerFault, AnswerInForce};
-use keyrum_xks::Trouble;
+use keyrum_xks::KeyStoreFault;
 
 use super::stores::{MockStore, StoreFault};
 
@@ -30,7 +30,11 @@ pub(super) fn injected_in_api(active: &AnswerInForce) -> String {
     format!("fault {number}: {}\n{consequence}", api_fault(active))
 }
 
-pub(super) fn injected_in_stores(number: u64, stores: &[MockStore], fault: &Trouble) -> String {
+pub(super) fn injected_in_stores(
+    number: u64,
+    stores: &[MockStore],
+    fault: &KeyStoreFault,
+) -> String {
     let part =
         |store: &MockStore| format!("fault {number}: {}: {}\n", store.name(), store_fault(fault));
     let parts: String = stores.iter().map(part).collect();
@@ -168,31 +172,31 @@ pub(super) fn api_effects(active: &AnswerInForce) -> String {
     }
 }
 
-pub(super) fn store_fault(fault: &Trouble) -> String {
+pub(super) fn store_fault(fault: &KeyStoreFault) -> String {
     let keys = |key: &Option<String>| match key {
         Some(key) => key.clone(),
         None => "all keys".to_owned(),
     };
     match fault {
-        Trouble::StoreSlow { by_ms } => {
+        KeyStoreFault::StoreSlow { by_ms } => {
             let by = duration(*by_ms);
             format!("responses are delayed by {by}")
         }
-        Trouble::StoreRefuses { error: None } => "rejects every request".to_owned(),
-        Trouble::StoreRefuses { error: Some(error) } => {
+        KeyStoreFault::StoreRefuses { error: None } => "rejects every request".to_owned(),
+        KeyStoreFault::StoreRefuses { error: Some(error) } => {
             format!("rejects every request with {}", error.0)
         }
-        Trouble::StoreGarbage => "returns malformed responses".to_owned(),
-        Trouble::StoreWrongIntegrity => "corrupts ciphertexts in transit".to_owned(),
-        Trouble::StoreForgets { key } => format!("reports {} as not found", keys(key)),
-        Trouble::StoreRotates { key } => {
+        KeyStoreFault::StoreGarbage => "returns malformed responses".to_owned(),
+        KeyStoreFault::StoreWrongIntegrity => "corrupts ciphertexts in transit".to_owned(),
+        KeyStoreFault::StoreForgets { key } => format!("reports {} as not found", keys(key)),
+        KeyStoreFault::StoreRotates { key } => {
             format!(
                 "replaces the material of {}, so older ciphertexts cannot be decrypted",
                 keys(key)
             )
         }
-        Trouble::StoreLocksOut => "the crypto user cannot log in".to_owned(),
-        Trouble::StoreDies => "crashes in the middle of every request".to_owned(),
+        KeyStoreFault::StoreLocksOut => "the crypto user cannot log in".to_owned(),
+        KeyStoreFault::StoreDies => "crashes in the middle of every request".to_owned(),
     }
 }
 

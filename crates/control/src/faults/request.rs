@@ -5,7 +5,7 @@ use keyrum_peers::faults::{DELAY_MAX, Direction, Fault, Party, Rate, Shape, With
 use keyrum_runtime::World;
 use keyrum_server::answers::{Answer, AnswerFault};
 use keyrum_types::{Region, UnixMillis};
-use keyrum_xks::Trouble;
+use keyrum_xks::KeyStoreFault;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -124,7 +124,7 @@ pub enum FaultSpec {
     /// Breaks the mock key stores. In JSON it has the name and the fields of `fault`.
     #[serde(skip)]
     Store {
-        fault: Trouble,
+        fault: KeyStoreFault,
         only: Option<MockStore>,
     },
 }
@@ -139,7 +139,7 @@ impl FaultRequest {
             return Ok(Self { spec, for_ms });
         }
         let only = take(&mut fields, "only")?;
-        let fault: Trouble = serde_json::from_value(fields.clone().into())?;
+        let fault: KeyStoreFault = serde_json::from_value(fields.clone().into())?;
         let known = json!(fault);
         if let Some(unknown) = fields.keys().find(|name| known.get(name).is_none()) {
             return Err(serde_json::Error::custom(format!(
@@ -185,7 +185,7 @@ impl FaultRequest {
                 "a shape partitions nodes from each other in both directions; omit `clients` and `direction`"
             }
             FaultSpec::Store {
-                fault: Trouble::StoreSlow { by_ms },
+                fault: KeyStoreFault::StoreSlow { by_ms },
                 ..
             } if !(1..=DELAY_MAX.as_millis()).contains(&u128::from(*by_ms)) => {
                 "the delay must be above 0 and at most 5 minutes"
@@ -219,7 +219,7 @@ pub(super) enum Effect {
     /// On a file of a killed node.
     File(OrLeader<NodeName>, Corruption, Option<String>),
     /// In the mock key stores.
-    Stores(Trouble, Option<MockStore>),
+    Stores(KeyStoreFault, Option<MockStore>),
 }
 
 impl FaultRequest {

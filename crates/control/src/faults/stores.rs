@@ -8,7 +8,7 @@ use std::time::Duration;
 use keyrum_node::key_stores::StandIns;
 use keyrum_runtime::World;
 use keyrum_types::UnixMillis;
-use keyrum_xks::{StandIn, Trouble, TroubleInForce};
+use keyrum_xks::{KeyStoreFault, StandIn, TroubleInForce};
 use serde::{Deserialize, Serialize};
 
 use super::error::FaultError;
@@ -64,7 +64,7 @@ impl MockStores {
     pub fn put(
         &self,
         number: u64,
-        fault: &Trouble,
+        fault: &KeyStoreFault,
         only: Option<MockStore>,
         for_ms: Option<u64>,
     ) -> Result<Vec<MockStore>, FaultError> {
@@ -126,7 +126,7 @@ impl StoreFault {
         self.active.number
     }
 
-    pub(super) fn kind(&self) -> &Trouble {
+    pub(super) fn kind(&self) -> &KeyStoreFault {
         &self.active.trouble
     }
 

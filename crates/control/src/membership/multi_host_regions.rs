@@ -21,7 +21,7 @@ use crate::running::RunningCluster;
 
 /// Why a Region is not added.
 #[derive(Debug, thiserror::Error)]
-enum Trouble {
+enum AddRegionError {
     #[error(
         "nothing was changed: this cluster runs on several machines, so the nodes of {region} need addresses; pass \
          them with --at, such as --at host1.example,host2.example,host3.example"
@@ -44,7 +44,7 @@ pub async fn add_region(
     }
     if folder.region(region).is_none() && places.is_empty() {
         let region = region.clone();
-        return Err(Trouble::Where { region }.into());
+        return Err(AddRegionError::Where { region }.into());
     }
     if !places.is_empty()
         && folder

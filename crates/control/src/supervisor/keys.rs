@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use keyrum_node::assembly::Needed;
+use keyrum_node::assembly::StartupFiles;
 use keyrum_node::data::DataFolder;
 use keyrum_node::output;
 use keyrum_peers::NodeName;
@@ -71,7 +71,7 @@ impl Supervisor {
                 )
                 .into());
             }
-            Needed::read(&world, &folder, &topology, &name, &unlock)?;
+            StartupFiles::read(&world, &folder, &topology, &name, &unlock)?;
             Ok(())
         };
         let checked = self.world.blocking.run(check).await;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use keyrum_control::faults::{FaultSpec, MockStore};
-use keyrum_xks::{RefusedWith, Trouble};
+use keyrum_xks::{KeyStoreFault, RefusedWith};
 
 use super::fault::{Lasting, short, to_millis};
 
@@ -61,16 +61,18 @@ pub(crate) enum MockStoreFault {
 impl MockStoreFault {
     pub(super) fn into_spec(self) -> (FaultSpec, Lasting) {
         match self {
-            Self::StoreSlow { by, stores } => stores.with(Trouble::StoreSlow {
+            Self::StoreSlow { by, stores } => stores.with(KeyStoreFault::StoreSlow {
                 by_ms: to_millis(by),
             }),
-            Self::StoreRefuses { error, stores } => stores.with(Trouble::StoreRefuses { error }),
-            Self::StoreForgets { key, stores } => stores.with(Trouble::StoreForgets { key }),
-            Self::StoreRotates { key, stores } => stores.with(Trouble::StoreRotates { key }),
-            Self::StoreGarbage(stores) => stores.with(Trouble::StoreGarbage),
-            Self::StoreWrongIntegrity(stores) => stores.with(Trouble::StoreWrongIntegrity),
-            Self::StoreLocksOut(stores) => stores.with(Trouble::StoreLocksOut),
-            Self::StoreDies(stores) => stores.with(Trouble::StoreDies),
+            Self::StoreRefuses { error, stores } => {
+                stores.with(KeyStoreFault::StoreRefuses { error })
+            }
+            Self::StoreForgets { key, stores } => stores.with(KeyStoreFault::StoreForgets { key }),
+            Self::StoreRotates { key, stores } => stores.with(KeyStoreFault::StoreRotates { key }),
+            Self::StoreGarbage(stores) => stores.with(KeyStoreFault::StoreGarbage),
+            Self::StoreWrongIntegrity(stores) => stores.with(KeyStoreFault::StoreWrongIntegrity),
+            Self::StoreLocksOut(stores) => stores.with(KeyStoreFault::StoreLocksOut),
+            Self::StoreDies(stores) => stores.with(KeyStoreFault::StoreDies),
         }
     }
 }
@@ -86,7 +88,7 @@ pub(crate) struct Stores {
 }
 
 impl Stores {
-    pub(super) fn with(self, fault: Trouble) -> (FaultSpec, Lasting) {
+    pub(super) fn with(self, fault: KeyStoreFault) -> (FaultSpec, Lasting) {
         let only = self.only.map(|only| match only {
             WhichStore::Proxy => MockStore::Proxy,
             WhichStore::Hsm => MockStore::Hsm,
@@ -118,7 +120,7 @@ pub(crate) struct StoreFault {
     /// `dies` makes the key store crash in the middle of every request.
     #[arg(value_parser = trouble,
           value_name = "slow=DURATION|refuses|garbage|wrong-integrity|forgets|rotates|locks-out|dies")]
-    pub(crate) trouble: Trouble,
+    pub(crate) trouble: KeyStoreFault,
     #[command(flatten)]
     pub(crate) stores: Stores,
 }
@@ -132,26 +134,26 @@ pub(crate) enum WhichStore {
     Hsm,
 }
 
-fn trouble(text: &str) -> Result<Trouble, String> {
+fn trouble(text: &str) -> Result<KeyStoreFault, String> {
     let (word, value) = match text.split_once('=') {
         Some((word, value)) => (word, Some(value)),
         None => (text, None),
     };
     let key = || value.map(str::to_owned);
     match (word, value) {
-        ("slow", Some(by)) => Ok(Trouble::StoreSlow {
+        ("slow", Some(by)) => Ok(KeyStoreFault::StoreSlow {
             by_ms: u64::try_from(short(by)?.as_millis()).unwrap_or(u64::MAX),
         }),
-        ("refuses", None) => Ok(Trouble::StoreRefuses { error: None }),
-        ("refuses", Some(name)) => Ok(Trouble::StoreRefuses {
+        ("refuses", None) => Ok(KeyStoreFault::StoreRefuses { error: None }),
+        ("refuses", Some(name)) => Ok(KeyStoreFault::StoreRefuses {
             error: Some(RefusedWith::try_from(name.to_owned())?),
         }),
-        ("forgets", _) => Ok(Trouble::StoreForgets { key: key() }),
-        ("rotates", _) => Ok(Trouble::StoreRotates { key: key() }),
-        ("garbage", None) => Ok(Trouble::StoreGarbage),
-        ("wrong-integrity", None) => Ok(Trouble::StoreWrongIntegrity),
-        ("locks-out", None) => Ok(Trouble::StoreLocksOut),
-        ("dies", None) => Ok(Trouble::StoreDies),
+        ("forgets", _) => Ok(KeyStoreFault::StoreForgets { key: key() }),
+        ("rotates", _) => Ok(KeyStoreFault::StoreRotates { key: key() }),
+        ("garbage", None) => Ok(KeyStoreFault::StoreGarbage),
+        ("wrong-integrity", None) => Ok(KeyStoreFault::StoreWrongIntegrity),
+        ("locks-out", None) => Ok(KeyStoreFault::StoreLocksOut),
+        ("dies", None) => Ok(KeyStoreFault::StoreDies),
         _ => Err(
             "expected slow=DURATION (such as slow=300ms), refuses, refuses=ERROR (such as \
              refuses=ThrottlingException), garbage, wrong-integrity, forgets, forgets=KEY, rotates, rotates=KEY, \

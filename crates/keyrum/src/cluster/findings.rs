@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use keyrum_consensus::{ChannelStatus, NodeStatus};
-use keyrum_control::membership;
 use keyrum_control::status::NodeReport;
+use keyrum_control::{membership, supervisor};
 use keyrum_operator::certs;
 use keyrum_peers::NodeName;
 use keyrum_types::{Region, UnixMillis};

@@ -7,14 +7,14 @@ use keyrum_node::output;
 use keyrum_runtime::World;
 
 use super::findings::findings;
-use super::{glance, readiness};
+use super::{live_status, readiness};
 use crate::{Failure, cli, place};
 
 /// Prints the status. With `check`, fails unless every node is ready.
 pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> {
     let controller = place::controller(&args.target).await?;
     if args.show.watch {
-        return glance::watch(&controller).await;
+        return live_status::watch(&controller).await;
     }
     let lines = controller.status().await?.nodes;
     if args.show.json {

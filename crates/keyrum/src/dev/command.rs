@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, ExitStatus};
 
-use keyrum_control::client_environment::Surroundings;
+use keyrum_control::client_environment::ClientEnvironment;
 use keyrum_control::signals::Signals;
 use keyrum_node::output;
 use rustix::process::{Pid, Signal, getpgrp, kill_process};
@@ -22,7 +22,7 @@ const BY_SIGNAL: i32 = 128;
 /// Runs a command to its end and gives its status, as a shell does.
 pub(super) async fn run(
     command: &[OsString],
-    surroundings: &Surroundings,
+    surroundings: &ClientEnvironment,
     signals: &mut Signals,
 ) -> io::Result<ExitCode> {
     let mut started = Command::new(&command[0]);

@@ -11,7 +11,7 @@ const CHECK: &str = "one-history";
 
 /// What a node remembers.
 #[derive(Debug, Clone)]
-pub struct Told {
+pub struct NodeHistory {
     /// Which node.
     pub node: NodeId,
     /// The first entry of the log whose events it would know.
@@ -23,7 +23,7 @@ pub struct Told {
 }
 
 /// Whether the nodes together know of every entry from the first on.
-pub fn is_whole(nodes: &[Told]) -> bool {
+pub fn is_whole(nodes: &[NodeHistory]) -> bool {
     let mut parts: Vec<_> = nodes
         .iter()
         .map(|told| (told.begins, told.through))
@@ -40,14 +40,14 @@ pub fn is_whole(nodes: &[Told]) -> bool {
 }
 
 /// Merges what each node remembers, and finds where two differ.
-pub fn merge(nodes: &[Told]) -> (BTreeMap<LogIndex, HistoryEntry>, Vec<Finding>) {
+pub fn merge(nodes: &[NodeHistory]) -> (BTreeMap<LogIndex, HistoryEntry>, Vec<Finding>) {
     let mut merged: BTreeMap<LogIndex, HistoryEntry> = BTreeMap::new();
     let mut findings = Vec::new();
     for entry in nodes.iter().flat_map(|told| &told.entries) {
         merged.entry(entry.index).or_insert_with(|| entry.clone());
     }
     for told in nodes {
-        let Told {
+        let NodeHistory {
             node,
             begins,
             through,
@@ -97,8 +97,8 @@ mod tests {
         }
     }
 
-    fn told(node: NodeId, begins: LogIndex, entries: Vec<HistoryEntry>) -> Told {
-        Told {
+    fn told(node: NodeId, begins: LogIndex, entries: Vec<HistoryEntry>) -> NodeHistory {
+        NodeHistory {
             node,
             begins,
             through: 2,
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn differences_and_holes_are_found() {
         let both = || vec![entry(1, 1), entry(2, 2)];
-        let findings = |second: Told| merge(&[told(1, 0, both()), second]).1.len();
+        let findings = |second: NodeHistory| merge(&[told(1, 0, both()), second]).1.len();
         assert_eq!(findings(told(2, 0, both())), 0);
         assert_eq!(
             findings(told(2, 2, vec![entry(2, 2)])),
@@ -128,7 +128,7 @@ mod tests {
         assert_eq!(findings(told(2, 0, vec![entry(2, 2)])), 1, "a hole");
         let other = vec![entry(1, 1), entry(2, 3)];
         assert_eq!(findings(told(2, 0, other)), 1, "a difference");
-        let gone = Told {
+        let gone = NodeHistory {
             through: 1,
             ..told(2, 0, vec![entry(1, 1)])
         };
@@ -138,7 +138,7 @@ mod tests {
     /// Catches a history that is judged though a part of it is gone, or not judged though it is there.
     #[test]
     fn a_part_that_nobody_knows_is_missed() {
-        let part = |begins, through| Told {
+        let part = |begins, through| NodeHistory {
             through,
             ..told(1, begins, Vec::new())
         };

@@ -13,7 +13,7 @@ use super::Finding;
 const CHECK: &str = "waits";
 
 /// A primary was told that its replica in a Region ended, and what its own deletion waits for since.
-struct Told {
+struct ReplicaEnded {
     stamp: Stamp,
     /// When the primary is to be deleted, and after how many days.
     due: Option<(UnixMillis, u8)>,
@@ -25,7 +25,7 @@ where
     H: IntoIterator<Item = &'h HistoryEntry>,
 {
     let mut ended: BTreeMap<(Region, KeyRef), Vec<UnixMillis>> = BTreeMap::new();
-    let mut told: BTreeMap<(Region, KeyRef), Vec<Told>> = BTreeMap::new();
+    let mut told: BTreeMap<(Region, KeyRef), Vec<ReplicaEnded>> = BTreeMap::new();
     for (own, history) in histories {
         for entry in history {
             for event in &entry.events {
@@ -50,7 +50,7 @@ where
                         });
                         let stamp = family.stamp;
                         let news = told.entry((region.clone(), *key)).or_default();
-                        news.push(Told { stamp, due });
+                        news.push(ReplicaEnded { stamp, due });
                     }
                     _ => {}
                 }
@@ -62,7 +62,7 @@ where
         // Each end is told once, whoever leads the family then.
         news.sort_by_key(|told| told.stamp);
         let ends = ended.remove(&(region.clone(), key)).unwrap_or_default();
-        for (Told { due, .. }, end) in news.into_iter().zip(ends) {
+        for (ReplicaEnded { due, .. }, end) in news.into_iter().zip(ends) {
             let Some((due, days)) = due else { continue };
             if due < end.plus_days(days.into()) {
                 let what = format_args!(

@@ -18,7 +18,7 @@ use crate::workload::api::outcome_of;
 use crate::workload::recorder::{Asked, Recorder};
 
 /// Passes on and notes.
-pub(super) struct Noting {
+pub(super) struct RecordingEndpoint {
     proxy: Proxy,
     recorder: Recorder,
     lanes: Mutex<Vec<Lane>>,
@@ -33,7 +33,7 @@ struct Lane {
     busy: bool,
 }
 
-impl Noting {
+impl RecordingEndpoint {
     pub(super) fn new(proxy: Proxy, recorder: Recorder, first: String) -> Self {
         Self {
             proxy,
@@ -68,7 +68,7 @@ impl Noting {
 
 /// A call that is under way until this is dropped; without an outcome its client has given up on it.
 struct UnderWay<'n> {
-    noting: &'n Noting,
+    noting: &'n RecordingEndpoint,
     lane: usize,
     number: usize,
     outcome: Option<Outcome>,
@@ -107,7 +107,7 @@ fn account(key: &str) -> Option<&str> {
     digits.then_some(key)
 }
 
-impl Handler for Noting {
+impl Handler for RecordingEndpoint {
     fn handle(&self, request: Incoming) -> BoxFuture<'_, Response<Full<Bytes>>> {
         Box::pin(async move {
             let Some(operation) = operation(&request.parts) else {

@@ -27,7 +27,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Why an experiment's cluster does not run.
 #[derive(Debug, thiserror::Error)]
-enum Trouble {
+enum StartError {
     #[error("the experiment's cluster exited during startup ({status}); see {} for the cause", output.display())]
     Ended {
         status: std::process::ExitStatus,
@@ -94,10 +94,10 @@ impl Cluster {
         let deadline = Instant::now() + START_LIMIT;
         while !ready.exists() {
             if let Some(status) = child.try_wait()? {
-                return Err(Trouble::Ended { status, output }.into());
+                return Err(StartError::Ended { status, output }.into());
             }
             if Instant::now() > deadline {
-                return Err(Trouble::Late { output }.into());
+                return Err(StartError::Late { output }.into());
             }
             sleep(LOOK_EVERY).await;
         }

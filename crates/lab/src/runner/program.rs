@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use keyrum_control::Failure;
 use keyrum_control::api::ControlServer;
-use keyrum_control::client_environment::Surroundings;
+use keyrum_control::client_environment::ClientEnvironment;
 use keyrum_control::controller::LocalCluster;
 use keyrum_control::host::front::routes;
 use keyrum_control::protocol::{Request, Socket};
@@ -27,10 +27,10 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::endpoint::Noting;
+use super::endpoint::RecordingEndpoint;
 use super::namespace;
-use super::printed::Ears;
 use super::processes::{self, Cluster};
+use super::program_output::OutputCapture;
 use crate::checks::Finding;
 use crate::experiment::{Experiment, Holds, Judgement, Printed};
 use crate::workload::recorder::Recorder;
@@ -47,7 +47,7 @@ const ROUTES_EVERY: Duration = Duration::from_millis(250);
 /// A running program, and the endpoint it calls.
 pub(super) struct Program {
     child: Child,
-    ears: Ears,
+    ears: OutputCapture,
     recorder: Recorder,
     url: String,
     _server: Server,
@@ -92,7 +92,7 @@ impl Program {
         processes::request(&cluster.data, forward)
             .await?
             .into_message()?;
-        let noting = Noting::new(proxy, recorder.clone(), regions[0].clone());
+        let noting = RecordingEndpoint::new(proxy, recorder.clone(), regions[0].clone());
         let options = Options {
             // What its client gives up on has an unknown outcome.
             drops_abandoned: true,
@@ -103,7 +103,7 @@ impl Program {
         output::remark(&format!("the endpoint for your application is {url}"));
         let mut started = Command::new(&command[0]);
         started.args(&command[1..]);
-        let surroundings = Surroundings {
+        let surroundings = ClientEnvironment {
             endpoint: url.clone(),
             regions: names,
             data: cluster.data.clone(),
@@ -127,7 +127,7 @@ impl Program {
                 format!("cannot start {name}: {error}; check the command after `--`"),
             )
         })?;
-        let mut ears = Ears::new();
+        let mut ears = OutputCapture::new();
         if let Some(out) = child.stdout.take() {
             ears.listen(out, false, recorder.clone());
         }

@@ -5,7 +5,7 @@ use keyrum_control::faults::FaultInjector;
 use keyrum_peers::NodeName;
 use keyrum_types::{NodeId, Region};
 
-use super::watch::Seen;
+use super::watch::Observations;
 use crate::scenario::{FaultPlan, NodeChoice, Setting};
 
 /// A Region's node with the id after the greatest.
@@ -29,7 +29,7 @@ impl Target {
         injector: &FaultInjector,
         fault: &FaultPlan,
         first: &Region,
-        seen: &Seen,
+        seen: &Observations,
     ) -> Result<Self, Failure> {
         let region = match &fault.region {
             Some(name) => name.parse()?,
@@ -67,7 +67,7 @@ impl Target {
         format!("{} of {hit}{}", fault.kind, lasts.unwrap_or_default())
     }
 
-    pub(super) fn leader(&self, seen: &Seen) -> Result<NodeName, &'static str> {
+    pub(super) fn leader(&self, seen: &Observations) -> Result<NodeName, &'static str> {
         let id = seen.leader(self.region.as_str());
         let id = id.ok_or("the Region currently has no leader")?;
         Ok(NodeName {

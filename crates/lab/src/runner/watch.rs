@@ -15,8 +15,8 @@ use keyrum_types::{LogIndex, NodeId};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use super::noticed::Noticed;
 use super::processes;
+use super::program_faults::ProgramFaults;
 use crate::experiment::{LeaderSeen, MemberSeen, Outcome};
 use crate::workload::api::{Api, Place};
 use crate::workload::recorder::Recorder;
@@ -29,7 +29,7 @@ const LOOK_LIMIT: Duration = Duration::from_secs(1);
 
 /// What has been seen. Clones see the same.
 #[derive(Clone, Default)]
-pub(super) struct Seen(Rc<RefCell<Inner>>);
+pub(super) struct Observations(Rc<RefCell<Inner>>);
 
 #[derive(Default)]
 struct Inner {
@@ -49,7 +49,7 @@ struct Lifted {
     healed_us: Option<u64>,
 }
 
-impl Seen {
+impl Observations {
     /// Who led a Region when it was last looked at; of two that think so, the one with the later
     /// term is right.
     pub(super) fn leader(&self, region: &str) -> Option<NodeId> {
@@ -231,8 +231,8 @@ impl Seen {
 /// Looks until it is dropped, at whatever nodes the cluster on a data folder has then; also at what a program
 /// does to them, if there is one.
 pub(super) async fn watch(
-    seen: Seen,
-    noticed: Option<Noticed>,
+    seen: Observations,
+    noticed: Option<ProgramFaults>,
     data: PathBuf,
     recorder: Recorder,
     mut api: Api,

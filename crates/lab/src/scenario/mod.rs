@@ -23,6 +23,7 @@ use serde::Deserialize;
 use serde::de::{self, Deserializer};
 use toml::Spanned;
 
+pub use crate::workload::api::REGIONS;
 pub use clients::{FAMILIES, SESSIONS};
 pub use clients::{Readers, Workload};
 pub use events::Event;
@@ -36,9 +37,6 @@ pub use stores::StoreFault;
 pub const REGIONS_MAX: usize = 3;
 /// Most nodes of a Region when it is founded.
 pub const NODES_MAX: NodeId = 5;
-
-/// The Regions of scenarios that only say how many.
-pub const REGIONS: [&str; REGIONS_MAX] = ["us-east-1", "eu-west-1", "us-west-2"];
 
 /// Shortest and longest run, in minutes.
 const MINUTES: std::ops::RangeInclusive<f64> = 0.05..=1_440.0;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use keyrum_xks::Trouble;
+use keyrum_xks::KeyStoreFault;
 
 use super::{FaultKind, Scenario};
 use crate::workload::Workload;
@@ -42,18 +42,18 @@ impl StoreFault {
     ];
 
     /// As a stand-in takes it. `latency` is how late answers come, if they do.
-    pub fn trouble(self, latency: Duration) -> Trouble {
+    pub fn trouble(self, latency: Duration) -> KeyStoreFault {
         match self {
-            Self::Slow => Trouble::StoreSlow {
+            Self::Slow => KeyStoreFault::StoreSlow {
                 by_ms: u64::try_from(latency.as_millis()).unwrap_or(u64::MAX),
             },
-            Self::Refuses => Trouble::StoreRefuses { error: None },
-            Self::Garbage => Trouble::StoreGarbage,
-            Self::WrongIntegrity => Trouble::StoreWrongIntegrity,
-            Self::Forgets => Trouble::StoreForgets { key: None },
-            Self::Rotates => Trouble::StoreRotates { key: None },
-            Self::LocksOut => Trouble::StoreLocksOut,
-            Self::Dies => Trouble::StoreDies,
+            Self::Refuses => KeyStoreFault::StoreRefuses { error: None },
+            Self::Garbage => KeyStoreFault::StoreGarbage,
+            Self::WrongIntegrity => KeyStoreFault::StoreWrongIntegrity,
+            Self::Forgets => KeyStoreFault::StoreForgets { key: None },
+            Self::Rotates => KeyStoreFault::StoreRotates { key: None },
+            Self::LocksOut => KeyStoreFault::StoreLocksOut,
+            Self::Dies => KeyStoreFault::StoreDies,
         }
     }
 }

@@ -20,7 +20,6 @@ use tokio::time::timeout;
 
 use super::recorder::{Asked, Recorder};
 use crate::experiment::Outcome;
-use crate::scenario::REGIONS;
 
 /// How long a client tries to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,6 +39,9 @@ pub struct Place {
     /// The node's id.
     pub node: NodeId,
 }
+
+/// The Regions of scenarios that only say how many.
+pub const REGIONS: [&str; 3] = ["us-east-1", "eu-west-1", "us-west-2"];
 
 impl Place {
     /// Returns the name of the node's host in a simulation.

@@ -14,7 +14,7 @@ use super::blueprint::Blueprint;
 use super::guards::StartFiles;
 use super::listening::{check_address, peers_world};
 use super::{
-    Needed, NodeError, Storage, admin_limits, api_options, endpoint_settings, store_config,
+    NodeError, StartupFiles, Storage, admin_limits, api_options, endpoint_settings, store_config,
 };
 use crate::data::DataFolder;
 use crate::topology::{History, Topology};
@@ -38,7 +38,7 @@ pub(super) fn read(
             store: storage.path.clone(),
         });
     }
-    let Needed {
+    let StartupFiles {
         token,
         domain_keys,
         keyring,
@@ -48,7 +48,7 @@ pub(super) fn read(
         attestation_roots,
         key_stores,
         tls,
-    } = Needed::read(world, folder, topology, name, unlock)?;
+    } = StartupFiles::read(world, folder, topology, name, unlock)?;
     check_address(name, &record)?;
     let config = GroupConfig {
         cluster_id: folder.record().cluster_id.clone(),

@@ -22,14 +22,14 @@ use crate::topology::Address;
 
 /// What one machine tells another.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Told {
+pub struct MembershipGossip {
     /// Its `cluster.json`.
     record: Record,
     /// The nodes that it runs: where these are, nobody knows better.
     own: Vec<String>,
 }
 
-impl Told {
+impl MembershipGossip {
     fn is_own(&self, region: &Region, node: &NodeRecord) -> bool {
         self.own.contains(&format!("{region}/{}", node.id))
     }
@@ -108,16 +108,16 @@ impl DataFolder {
     }
 
     /// What this machine tells others.
-    pub fn tell(&self) -> Told {
+    pub fn tell(&self) -> MembershipGossip {
         let own = self.own_nodes();
-        Told {
+        MembershipGossip {
             record: self.record.clone(),
             own: own.iter().map(NodeName::to_string).collect(),
         }
     }
 
     /// Takes over what another machine tells, and gives what this one knows then.
-    pub fn hear(root: &Path, told: &Told) -> Result<Told, DataError> {
+    pub fn hear(root: &Path, told: &MembershipGossip) -> Result<MembershipGossip, DataError> {
         let mut folder = Self::look(root)?;
         if folder.learns(told) {
             folder = Self::change(root, |folder| {
@@ -134,7 +134,7 @@ impl DataFolder {
         Machine {
             compare_nodes: answer(world, {
                 let root = root.clone();
-                move |told: Told| Self::hear(&root, &told)
+                move |told: MembershipGossip| Self::hear(&root, &told)
             }),
             certificates: answer(world, move |errand: Errand| {
                 let folder = Self::look(&root)?;
@@ -150,7 +150,7 @@ impl DataFolder {
     }
 
     /// Takes over what is told, and gives whether any of it was news.
-    fn learns(&mut self, told: &Told) -> bool {
+    fn learns(&mut self, told: &MembershipGossip) -> bool {
         if told.record.cluster_id != self.record.cluster_id || !self.record.is_spread() {
             return false;
         }
@@ -194,7 +194,7 @@ fn answer<Q: DeserializeOwned, A: Serialize>(
 }
 
 impl RegionRecord {
-    fn learn(&mut self, other: &Self, told: &Told, own: &[String]) {
+    fn learn(&mut self, other: &Self, told: &MembershipGossip, own: &[String]) {
         self.founded |= other.founded;
         for id in &other.removed {
             if !self.removed.contains(id) {
@@ -255,7 +255,7 @@ mod tests {
         folder
     }
 
-    fn told(of: &tempfile::TempDir) -> Told {
+    fn told(of: &tempfile::TempDir) -> MembershipGossip {
         DataFolder::look(of.path()).unwrap().tell()
     }
 

@@ -11,7 +11,7 @@ use keyrum_peers::{NodeName, TlsStatus};
 use keyrum_types::UnixMillis;
 use serde::Serialize;
 
-use super::{DAY, Site};
+use super::{ClusterCerts, DAY};
 use crate::Failure;
 
 /// From so many days before its end on, a certificate is warned about.
@@ -53,7 +53,7 @@ struct Report {
 
 /// Returns the certificates on disk and in use, as a table or as JSON.
 pub async fn status(directory: &Path, json: bool) -> Result<String, Failure> {
-    let site = Site::open(directory)?;
+    let site = ClusterCerts::open(directory)?;
     let now = site.world.clock.now();
     let mut report = Report {
         authorities: Vec::new(),
@@ -103,7 +103,7 @@ pub async fn status(directory: &Path, json: bool) -> Result<String, Failure> {
     })
 }
 
-impl Site {
+impl ClusterCerts {
     async fn line(
         &self,
         node: &NodeName,

@@ -21,7 +21,7 @@ pub(super) fn explain(
     caller: &Caller,
     foretold: &Foretold,
 ) -> Value {
-    let told = Told { state, caller };
+    let told = ExplanationContext { state, caller };
     let denied = matches!(&foretold.outcome, Err(error) if error.code == "AccessDeniedException");
     let asked = !foretold.evidence.is_empty() || foretold.outcome.is_ok();
     let message = foretold
@@ -54,12 +54,12 @@ pub(super) fn explain(
     })
 }
 
-struct Told<'a> {
+struct ExplanationContext<'a> {
     state: &'a State,
     caller: &'a Caller,
 }
 
-impl Told<'_> {
+impl ExplanationContext<'_> {
     fn decision(&self, evidence: &Evidence) -> Value {
         let mut weighed: Vec<_> = evidence.statements.iter().collect();
         // A Deny that applies decides.

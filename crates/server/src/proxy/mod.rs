@@ -33,7 +33,6 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::answers::{self, Answers, Names};
 use crate::console::{self, ConsoleHandler, ConsoleOutcome};
-use crate::elsewhere;
 use crate::endpoint::{
     ControlApi, HookAnswer, Hooks, control, hook_answer, no_hooks, span_of, time_left,
 };
@@ -43,6 +42,7 @@ use crate::http::{Handler, Incoming, Live, Origin, ProxyToken, Tls, error_answer
 use crate::identity;
 use crate::metrics::{self, Call, Calls};
 use crate::model::Operation;
+use crate::other_services;
 use crate::paths::ASKS_NAMES;
 use crate::route::Route;
 use crate::sigv4::Claim;
@@ -541,7 +541,7 @@ impl Handler for Proxy {
                 (Ok(Route::LocalStack(_)), None) => error_answer(&no_hooks()),
                 (Err(error), _) => {
                     self.calls.end(&Call::unknown(), Some(error.code));
-                    elsewhere::answer(&request, &error)
+                    other_services::answer(&request, &error)
                 }
             }
         })

@@ -4,7 +4,7 @@ use keyrum_state::{Backend, Cluster, KeyStore, Proxy};
 use keyrum_types::XksProxyConnectivity;
 use keyrum_xks::{CallError, Health, ProxyError, TrustAnchor, WrongAnswer};
 
-use super::outside::{Asking, Trouble, host_of};
+use super::outside::{Asking, BackendError, host_of};
 use crate::{RequestContext, Service, ServiceError};
 
 /// A certificate without anything in it, which is taken as well where no trust anchor is named: Keyrum's guide had it
@@ -41,7 +41,7 @@ impl Service {
         ctx: &RequestContext,
         operation: &'static str,
         store: &KeyStore,
-    ) -> Result<Health, Trouble> {
+    ) -> Result<Health, BackendError> {
         let asking = Asking::by_itself(ctx.request, operation, store);
         self.store_health(store, &asking).await
     }
@@ -113,15 +113,15 @@ impl Service {
             Ok(health) if !health.is_available() => Err(ServiceError::ClusterNotActive),
             Ok(health) if health.lacks_hsms() => Err(ServiceError::ClusterTooSmall),
             Ok(_) => Ok(()),
-            Err(Trouble::Here(error)) => Err(error),
-            Err(Trouble::Outside(CallError::Refused { error, .. })) => match error {
+            Err(BackendError::Here(error)) => Err(error),
+            Err(BackendError::Outside(CallError::Refused { error, .. })) => match error {
                 ProxyError::ClusterNotFound => Err(ServiceError::ClusterNotFound {
                     id: cluster.id.clone(),
                 }),
                 ProxyError::NoHsm => Err(ServiceError::ClusterNotActive),
                 _ => Ok(()),
             },
-            Err(Trouble::Outside(_)) => Ok(()),
+            Err(BackendError::Outside(_)) => Ok(()),
         }
     }
 }

@@ -12,7 +12,7 @@ use keyrum_state::{BACKING_KEYS_MAX, Backend, Command, Connection, KeyRef, KeySt
 use keyrum_types::{ConnectionError, key_arn};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::outside::{Asking, Trouble};
+use super::outside::{Asking, BackendError};
 use crate::Service;
 
 /// Shortest time between two looks at the state, so that a busy Region is not slowed down.
@@ -188,11 +188,11 @@ impl Service {
                 Backend::Cluster(_) => ConnectionError::InsufficientCloudhsmHsms,
                 Backend::Proxy(_) => ConnectionError::XksProxyNotReachable,
             }),
-            Err(Trouble::Here(error)) => {
+            Err(BackendError::Here(error)) => {
                 tracing::warn!(store = %store.id, %error, "cannot send a request to a custom key store");
                 Err(ConnectionError::InternalError)
             }
-            Err(Trouble::Outside(error)) => Err(error.connection_error(store.kind())),
+            Err(BackendError::Outside(error)) => Err(error.connection_error(store.kind())),
         }
     }
 

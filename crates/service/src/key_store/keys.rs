@@ -10,7 +10,7 @@ use keyrum_types::{KeyId, KeyStoreId, Origin, key_arn};
 use keyrum_xks::{KeyTrouble, ProxyError, Sealed};
 use zeroize::Zeroizing;
 
-use super::outside::{Asking, Trouble};
+use super::outside::{Asking, BackendError};
 use crate::lifecycle::{KEY_ID_DRAWS_MAX, missing_event};
 use crate::metadata::KeyMetadata;
 use crate::{CreateKeyInput, RequestContext, Service, ServiceError};
@@ -121,7 +121,7 @@ impl Service {
             .await
             .map_err(|trouble| match (trouble, &place.store.backend) {
                 // For a proxy, its specification prescribes KMSInvalidStateException here.
-                (Trouble::Outside(error), Backend::Cluster(_))
+                (BackendError::Outside(error), Backend::Cluster(_))
                     if error.is(ProxyError::InvalidCiphertext) =>
                 {
                     ServiceError::InvalidCiphertext
@@ -281,7 +281,7 @@ impl Service {
 }
 
 /// What CreateKey and GenerateRandom answer of a cluster: the API has no KMSInvalidStateException for them.
-fn not_done(trouble: Trouble, store: &KeyStore) -> ServiceError {
+fn not_done(trouble: BackendError, store: &KeyStore) -> ServiceError {
     trouble.told(store, |text, _| ServiceError::ExternalKeyFailed {
         trouble: KeyTrouble::StoreState,
         text,

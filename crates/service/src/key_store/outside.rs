@@ -157,26 +157,26 @@ impl<'a> Asking<'a> {
 }
 
 /// Why what is behind a store did not do what was asked.
-pub(super) enum Trouble {
+pub(super) enum BackendError {
     /// It was asked, or could not be.
     Outside(CallError),
     /// This node could not ask.
     Here(ServiceError),
 }
 
-impl From<CallError> for Trouble {
+impl From<CallError> for BackendError {
     fn from(error: CallError) -> Self {
         Self::Outside(error)
     }
 }
 
-impl From<ServiceError> for Trouble {
+impl From<ServiceError> for BackendError {
     fn from(error: ServiceError) -> Self {
         Self::Here(error)
     }
 }
 
-impl Trouble {
+impl BackendError {
     /// What a use of a key answers.
     pub(super) fn in_use(self, store: &KeyStore) -> ServiceError {
         self.told(store, |text, _| ServiceError::OutsideFailed { text })
@@ -220,7 +220,7 @@ impl Service {
     }
 
     /// A client for what is behind a store, made when it is first wanted.
-    pub(super) fn client(&self, store: &KeyStore) -> Result<Client, Trouble> {
+    pub(super) fn client(&self, store: &KeyStore) -> Result<Client, BackendError> {
         let (inner, name) = (&self.inner, store.reference());
         // Held until the end: concurrent first requests must share one client, and with it one module process.
         let mut clients = lock(&inner.outside.clients);
@@ -269,7 +269,7 @@ impl Service {
         store: &KeyStore,
         asking: &Asking<'_>,
         ask: impl Fn(Client) -> F,
-    ) -> Result<T, Trouble>
+    ) -> Result<T, BackendError>
     where
         F: Future<Output = Result<T, CallError>>,
     {
@@ -293,8 +293,13 @@ impl Service {
     }
 
     /// Logs the cause if the failure is the store's.
-    pub(super) fn log_failure(&self, store: &KeyStore, asking: &Asking<'_>, trouble: &Trouble) {
-        if let Trouble::Outside(error) = trouble {
+    pub(super) fn log_failure(
+        &self,
+        store: &KeyStore,
+        asking: &Asking<'_>,
+        trouble: &BackendError,
+    ) {
+        if let BackendError::Outside(error) = trouble {
             let failures = &self.inner.outside.failures;
             failures.error(store, &asking.call(None), error);
         }
@@ -305,7 +310,7 @@ impl Service {
         &self,
         store: &KeyStore,
         asking: &Asking<'_>,
-    ) -> Result<Health, Trouble> {
+    ) -> Result<Health, BackendError> {
         let call = asking.call(None);
         let health = self.ask(
             store,
@@ -338,7 +343,7 @@ impl Service {
         store: &KeyStore,
         cluster: &Cluster,
         asking: &Asking<'_>,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), BackendError> {
         let client = self.client(store)?;
         let next = cluster.next_password.as_ref();
         let next = next.map(|next| self.open_text(store, next)).transpose()?;

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use keyrum_consensus::HistoryEntry;
 use keyrum_lab::checks::acknowledged::{Final, Held};
 use keyrum_lab::checks::exercised::Figures;
-use keyrum_lab::checks::history::Told;
+use keyrum_lab::checks::history::NodeHistory;
 use keyrum_lab::checks::{Finding, acknowledged, channels, exercised, history, never_twice, waits};
 use keyrum_state::{Event, FamilyChange, State};
 use keyrum_types::{LogIndex, NodeId, RotationKind};
@@ -254,12 +254,12 @@ impl Run {
 }
 
 /// What a running node remembers.
-fn told(node: NodeId, live: &Live) -> Result<Told, String> {
+fn told(node: NodeId, live: &Live) -> Result<NodeHistory, String> {
     // Before it is read: all through this entry is there.
     let through = *live.applied.borrow();
     let read = now_or_never(live.group.history(0, usize::MAX));
     let entries = read.ok_or("the history read did not complete immediately")?;
-    Ok(Told {
+    Ok(NodeHistory {
         node,
         begins: live.group.history_begins(),
         through,

@@ -11,8 +11,8 @@ use keyrum_types::UnixMillis;
 
 use super::{RUN, Run};
 use crate::faults::Fault;
-use crate::links::Trouble;
-use crate::named::{Named, Told};
+use crate::links::LinkFault;
+use crate::named::{Named, SharedAnswerFault};
 use crate::node::Order;
 use crate::place::Place;
 
@@ -57,10 +57,10 @@ impl Run {
         number: usize,
         region: usize,
         fault: Named,
-    ) -> Vec<(String, String, Trouble)> {
+    ) -> Vec<(String, String, LinkFault)> {
         let (now_ms, lasts_ms) = (self.time.ms(), self.plan[number].lasts_ms);
         match fault {
-            Named::Answer(Told(fault)) => {
+            Named::Answer(SharedAnswerFault(fault)) => {
                 let order = AnswerOrder {
                     number: 1,
                     fault: fault.clone(),
@@ -99,7 +99,7 @@ impl Run {
                 let links = self.links_between(region, None).into_iter();
                 return links
                     .flat_map(|(here, there)| {
-                        [Trouble::CutForth, Trouble::CutBack]
+                        [LinkFault::CutForth, LinkFault::CutBack]
                             .map(|what| (here.clone(), there.clone(), what))
                     })
                     .collect();

@@ -8,7 +8,7 @@ use keyrum_lab::checks::served::Standing;
 use keyrum_types::NodeId;
 
 use super::{Run, in_region};
-use crate::links::Trouble;
+use crate::links::LinkFault;
 use crate::place::Place;
 
 impl Run {
@@ -36,7 +36,7 @@ impl Run {
             let mut standing = Standing::default();
             for other in running.iter().filter(|_| running.contains(&here)) {
                 let (a, b) = (here.host(), other.host());
-                if !self.links.between(&a, &b).any(Trouble::cuts) {
+                if !self.links.between(&a, &b).any(LinkFault::cuts) {
                     standing.may_reach.insert(other.node);
                 }
                 let are_sound = self.has_sound_disk(here) && self.has_sound_disk(*other);

@@ -1,11 +1,11 @@
 //! Stand-ins for a proxy and for an HSM: real cryptography, with keys in files. For tests, and to learn the protocol.
 
 mod certificate;
+mod fault_kinds;
 mod faults;
 mod keys;
 mod place;
 mod proxy;
-mod trouble;
 mod user;
 mod usual;
 
@@ -24,11 +24,11 @@ use crate::error::ProxyError;
 use crate::serve::{Arrived, Door, Problem, Reply, Vault, respond, serve};
 use place::Place;
 
+pub use fault_kinds::{KeyStoreFault, RefusedWith, TroubleInForce};
 pub use faults::{Faults, InvalidAnswer, WrongAnswer};
 pub use keys::KeyUse;
 pub use place::TEMPORARY_SUFFIX;
 pub use proxy::Listening;
-pub use trouble::{RefusedWith, Trouble, TroubleInForce};
 pub use user::FIRST_PASSWORD;
 pub use usual::{STAND_IN_CLUSTER, STAND_IN_CREDENTIAL, STAND_IN_HOST, STAND_IN_PATH};
 

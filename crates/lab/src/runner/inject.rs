@@ -17,11 +17,11 @@ use keyrum_types::{Region, UnixMillis};
 use tokio::time::{Instant, sleep};
 
 use super::agenda::{Agenda, Turn};
-use super::noticed::{Down, Noticed};
 use super::packets::{self, Addresses, Packets};
 use super::processes;
+use super::program_faults::{Down, ProgramFaults};
 use super::target::{Target, next_node};
-use super::watch::Seen;
+use super::watch::Observations;
 use crate::dice::Dice;
 use crate::experiment::FaultWindow;
 use crate::scenario::{FaultKind, FaultPlan, NamedFault, Unsynced};
@@ -53,7 +53,7 @@ enum Undo {
     /// Answer calls as they are again.
     Answers(u64),
     /// Give these power again.
-    Power(Dark),
+    Power(PowerCut),
     Resume(NodeName),
     /// Start it again; if it does not come up, another takes its place.
     Replace(NodeName),
@@ -62,7 +62,7 @@ enum Undo {
 }
 
 /// Nodes whose power is cut.
-struct Dark {
+struct PowerCut {
     nodes: Vec<NodeName>,
     loss: PowerLoss,
     /// How many changes they lost; `None` if their power goes at a sync that may not have come.
@@ -70,17 +70,17 @@ struct Dark {
 }
 
 /// Puts faults in force and lifts them.
-pub(super) struct Inflict {
+pub(super) struct ScenarioInjector {
     data: PathBuf,
     /// The Region that is hit by faults which name none.
     first: Region,
     recorder: Recorder,
-    seen: Seen,
+    seen: Observations,
     /// What clients are answered, where they make their calls.
     answers: Arc<Answers>,
     /// What cuts nodes off from each other, if they do not do that themselves.
     packets: Option<Rc<Packets>>,
-    noticed: Noticed,
+    noticed: ProgramFaults,
     windows: Vec<FaultWindow>,
     /// Those in force: by number, with their place among the windows.
     in_force: BTreeMap<usize, (usize, Undo)>,
@@ -93,12 +93,12 @@ pub(super) struct Inflict {
     by_chance: BTreeSet<usize>,
 }
 
-impl Inflict {
+impl ScenarioInjector {
     pub(super) fn new(
         data: PathBuf,
         first: Region,
         recorder: Recorder,
-        (seen, noticed): (Seen, Noticed),
+        (seen, noticed): (Observations, ProgramFaults),
         answers: Arc<Answers>,
         packets: Option<Rc<Packets>>,
         seed: u64,
@@ -473,7 +473,7 @@ impl Inflict {
         injector: &FaultInjector,
         target: &Target,
         fault: &FaultPlan,
-    ) -> Result<Option<Dark>, Failure> {
+    ) -> Result<Option<PowerCut>, Failure> {
         let torn = match (fault.kind, fault.unsynced) {
             (FaultKind::LostWrites, _) | (_, Some(Unsynced::Lost)) => false,
             (FaultKind::TornWrites, _) | (_, Some(Unsynced::Torn)) => true,
@@ -494,7 +494,7 @@ impl Inflict {
             after_syncs: at_sync.then(|| fault.after_syncs.unwrap_or(0)),
         };
         let undone = self.dark(&nodes, loss).await?;
-        Ok(Some(Dark {
+        Ok(Some(PowerCut {
             nodes,
             loss,
             undone,

@@ -17,8 +17,8 @@ use keyrum_runtime::Network;
 use keyrum_store::SimDisk;
 use keyrum_types::NodeId;
 
-use super::between::Watched;
-use super::inflict::leading;
+use super::cross_region::Watched;
+use super::inject::leading;
 use super::members::{self, Changes};
 use super::named;
 use super::recording::Recording;
@@ -33,11 +33,11 @@ use crate::node::{Machine, Shape};
 use crate::place::{self, Roster};
 use crate::plant::Plant;
 use crate::rights::RightsSession;
+use crate::scenario_plan;
 use crate::seed::{SeededEntropy, Time};
 use crate::session::{Scene, Session};
 use crate::stores::{self, Outside};
 use crate::trace::Trace;
-use crate::wanted;
 use crate::{CLIENT_HOSTS, client_host};
 
 /// Family sessions pause no longer than this many times as usual: a move takes several calls.
@@ -107,7 +107,7 @@ impl Run {
         let outside = Outside::of(seed, workloads, time, &wires);
         let span = (FAULTS_FROM_MS, faults_until_ms);
         let mut plan = match scenario {
-            Some(scenario) => wanted::plan(seed, scenario, span.0, span.1),
+            Some(scenario) => scenario_plan::plan(seed, scenario, span.0, span.1),
             None => faults::plan(seed, (regions, nodes), span.0, span.1),
         };
         if scenario.is_none() && outside.is_some() {
@@ -170,9 +170,9 @@ impl Run {
         let families_pace = pace.min(FAMILY_PACE_MAX);
         let phase = Rc::new(Cell::new(Phase::Work));
         let mut books = Vec::new();
-        let clients = scenario.and_then(wanted::clients);
+        let clients = scenario.and_then(scenario_plan::clients);
         let is_usual = clients.is_none();
-        let clients = clients.unwrap_or_else(|| wanted::usual_clients(regions));
+        let clients = clients.unwrap_or_else(|| scenario_plan::usual_clients(regions));
         let recorder = recorder(cast, recorded);
         let directory = Rc::new(Directory {
             joining: place::directory(place::whoever(regions), regions).nodes,
@@ -273,7 +273,7 @@ impl Run {
             }
         }
         let election_allowance_ms = scenario.map_or(0, |scenario| {
-            wanted::millis(scenario.topology.election_allowance())
+            scenario_plan::millis(scenario.topology.election_allowance())
         });
         Self {
             sim,

@@ -14,7 +14,7 @@ use crate::data::DataFolder;
 use crate::topology::Topology;
 
 /// What a node needs to start beside its data: read, and checked.
-pub struct Needed {
+pub struct StartupFiles {
     pub(super) token: String,
     pub(super) domain_keys: DomainKeyFile,
     pub(super) keyring: DomainKeyring,
@@ -26,7 +26,7 @@ pub struct Needed {
     pub(super) tls: Option<Tls>,
 }
 
-impl Needed {
+impl StartupFiles {
     /// Changes nothing that a node which runs would notice.
     pub fn read(
         world: &World,

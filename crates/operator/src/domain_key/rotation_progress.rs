@@ -16,14 +16,14 @@ const COUNTS_FOR: Duration = Duration::from_secs(24 * 3600);
 
 /// The note of one command.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Begun {
+pub(super) struct RotationProgress {
     at: UnixMillis,
     versions: BTreeMap<Region, u32>,
     #[serde(skip)]
     file: PathBuf,
 }
 
-impl Begun {
+impl RotationProgress {
     /// What an earlier command has left, or a new note.
     pub(super) fn find(folder: &Path, now: UnixMillis) -> Self {
         let file = folder.join("domain-key.rotating");
@@ -70,7 +70,7 @@ mod tests {
     fn a_note_counts_until_all_is_done() {
         let folder = tempfile::tempdir().unwrap();
         let region: Region = "us-east-1".parse().unwrap();
-        let find = |at| Begun::find(folder.path(), UnixMillis(at));
+        let find = |at| RotationProgress::find(folder.path(), UnixMillis(at));
         let mut begun = find(5);
         assert_eq!(begun.version(&region), None);
         begun.note(&region, 3);

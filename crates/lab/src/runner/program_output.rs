@@ -23,7 +23,7 @@ const LINE_MAX: usize = 4 << 10;
 const REST: Duration = Duration::from_millis(500);
 
 /// Listens to a program's two outputs.
-pub(super) struct Ears {
+pub(super) struct OutputCapture {
     heard: Arc<Mutex<Heard>>,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -35,7 +35,7 @@ struct Heard {
     left_out: usize,
 }
 
-impl Ears {
+impl OutputCapture {
     pub(super) fn new() -> Self {
         Self {
             heard: Arc::default(),

@@ -21,11 +21,11 @@ const HEADINGS: [&str; 8] = [
 
 /// Shows the cluster until an interrupt, or until the output is closed.
 pub(super) async fn watch(controller: &Controller) -> Result<(), Failure> {
-    let mut former = Seen::default();
+    let mut former = PreviousSample::default();
     let render = async || {
         let lines = controller.status().await?.nodes;
         let words = findings(&lines, World::real().clock.now());
-        let seen = Seen::of(&lines);
+        let seen = PreviousSample::of(&lines);
         let text = format!("{}{}", table(&lines, &former, &seen), wrapped(&words));
         former = seen;
         Ok(text)
@@ -35,12 +35,12 @@ pub(super) async fn watch(controller: &Controller) -> Result<(), Failure> {
 
 /// What is remembered until the next look: how far each node had come, and when.
 #[derive(Default)]
-struct Seen {
+struct PreviousSample {
     at: Option<Instant>,
     applied: BTreeMap<String, u64>,
 }
 
-impl Seen {
+impl PreviousSample {
     fn of(lines: &[NodeReport]) -> Self {
         let applied = lines.iter().filter_map(|line| {
             let applied = line.status.as_ref()?.applied?;
@@ -63,7 +63,7 @@ impl Seen {
     }
 }
 
-fn table(lines: &[NodeReport], former: &Seen, seen: &Seen) -> String {
+fn table(lines: &[NodeReport], former: &PreviousSample, seen: &PreviousSample) -> String {
     let mut rows = vec![HEADINGS.map(str::to_owned)];
     for line in lines {
         let Some(status) = &line.status else {
@@ -159,8 +159,8 @@ mod tests {
         let mut lines = vec![line(1, 123_456_789), line(2, 123_456_700), line(3, 0)];
         lines[2].status = None;
         lines[2].process = "killed".to_owned();
-        let seen = Seen::of(&lines);
-        let table = table(&lines, &Seen::default(), &seen);
+        let seen = PreviousSample::of(&lines);
+        let table = table(&lines, &PreviousSample::default(), &seen);
         assert!(table.lines().all(|line| line.len() <= COLUMNS), "{table}");
         let rows: Vec<Vec<_>> = table
             .lines()

@@ -6,10 +6,10 @@ use keyrum_node::data::DataError;
 use keyrum_peers::NodeName;
 use keyrum_peers::certs::{self, Certificate, Changes, Errand, Outcome, Whose};
 
-use super::{Site, Trouble};
+use super::{CertsError, ClusterCerts};
 use crate::Failure;
 
-impl Site {
+impl ClusterCerts {
     /// Refuses a machine that cannot sign what the others would believe.
     pub(super) fn check_authority(&self) -> Result<(), Failure> {
         let folder = self.folder.certs();
@@ -18,7 +18,7 @@ impl Site {
         }
         if certs::are_lost(&folder) {
             let file = folder.join("authority.pem");
-            return Err(Trouble::NoAuthority { file }.into());
+            return Err(CertsError::NoAuthority { file }.into());
         }
         Ok(())
     }
@@ -77,7 +77,7 @@ impl Site {
         days: Option<u64>,
     ) -> Result<Certificate, Failure> {
         let Outcome::Key(key) = self.send(node, &Errand::Key { whose }).await? else {
-            return Err(Trouble::OldProgram { node: node.clone() }.into());
+            return Err(CertsError::OldProgram { node: node.clone() }.into());
         };
         let (made, certificate) =
             changes.sign(&node.region, node.id, whose, key, self.validity(days))?;
@@ -89,7 +89,7 @@ impl Site {
     async fn send(&self, node: &NodeName, errand: &Errand) -> Result<Outcome, Failure> {
         let sent = self.admin(node).run_errand(errand).await;
         sent.map_err(|error| match error {
-            AdminError::Unknown { .. } => Trouble::OldProgram { node: node.clone() }.into(),
+            AdminError::Unknown { .. } => CertsError::OldProgram { node: node.clone() }.into(),
             error => error.into(),
         })
     }

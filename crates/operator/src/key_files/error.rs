@@ -7,7 +7,7 @@ use keyrum_types::Region;
 
 /// Why a command changes nothing.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Trouble {
+pub(super) enum KeyFilesError {
     #[error("nothing was changed: there is no Region {region} in {}", folder.display())]
     NoSuchRegion { region: Region, folder: PathBuf },
     #[error(

@@ -14,8 +14,8 @@ use keyrum_types::{
 };
 use ring::digest::{Context, SHA256};
 
+use crate::key_metadata::metadata;
 use crate::record::{From, INTERNAL, Identity, Record, Resource, Who, date};
-use crate::words::metadata;
 
 /// Where and whose the history is.
 #[derive(Debug, Clone, Copy)]
@@ -375,7 +375,7 @@ fn replica(object: &mut ObjectWriter, entry: &HistoryEntry) {
 }
 
 /// What a Region did by itself.
-struct Told {
+struct ServiceEvent {
     name: &'static str,
     account: AccountId,
     parameters: Vec<u8>,
@@ -387,7 +387,7 @@ struct Told {
     has_request: bool,
 }
 
-impl Told {
+impl ServiceEvent {
     fn new(region: &Region, name: &'static str, key: KeyRef) -> Self {
         Self {
             name,
@@ -407,7 +407,12 @@ impl Told {
     }
 }
 
-fn by_itself(region: &Region, state: &State, entry: &HistoryEntry, event: &Event) -> Vec<Told> {
+fn by_itself(
+    region: &Region,
+    state: &State,
+    entry: &HistoryEntry,
+    event: &Event,
+) -> Vec<ServiceEvent> {
     let told = match event {
         // Told once it is known what became of its cluster's key.
         Event::KeyDeleted { key, .. }
@@ -421,7 +426,7 @@ fn by_itself(region: &Region, state: &State, entry: &HistoryEntry, event: &Event
             cluster,
             destroyed,
         } => {
-            let told = Told::new(region, "DeleteKey", *key);
+            let told = ServiceEvent::new(region, "DeleteKey", *key);
             let mut additional = ObjectWriter::new();
             additional
                 .text("customKeyStoreId", &store.to_string())
@@ -431,25 +436,25 @@ fn by_itself(region: &Region, state: &State, entry: &HistoryEntry, event: &Event
                     "backingKeysDeletionStatus",
                     if *destroyed { "SUCCESS" } else { "FAILURE" },
                 );
-            Told {
+            ServiceEvent {
                 response: key_alone(&key_arn(region, key.account, key.id)),
                 additional: additional.finish(),
                 ..told
             }
         }
         Event::KeyDeleted { key, .. } => {
-            let told = Told::new(region, "DeleteKey", *key);
+            let told = ServiceEvent::new(region, "DeleteKey", *key);
             let response = key_alone(&key_arn(region, key.account, key.id));
-            Told { response, ..told }
+            ServiceEvent { response, ..told }
         }
         Event::KeyMaterialExpired { key, material, .. } => {
             let mut details = ObjectWriter::new();
             details
                 .text("keyId", &key.id.to_string())
                 .text("keyMaterialId", &material.to_string());
-            let told = Told::new(region, "DeleteExpiredKeyMaterial", *key);
+            let told = ServiceEvent::new(region, "DeleteExpiredKeyMaterial", *key);
             let details = details.finish();
-            Told { details, ..told }
+            ServiceEvent { details, ..told }
         }
         // A fixture's earlier versions were never current.
         Event::KeyRotated { .. } if entry.command == "SeedKey" => return Vec::new(),
@@ -492,23 +497,23 @@ fn by_itself(region: &Region, state: &State, entry: &HistoryEntry, event: &Event
 }
 
 /// What is shared came from the primary.
-fn synchronized(primary: &Region, key: KeyRef) -> Told {
-    Told {
+fn synchronized(primary: &Region, key: KeyRef) -> ServiceEvent {
+    ServiceEvent {
         response: key_alone(&key_arn(primary, key.account, key.id)),
         is_service_event: false,
         has_request: true,
-        ..Told::new(primary, "SynchronizeMultiRegionKey", key)
+        ..ServiceEvent::new(primary, "SynchronizeMultiRegionKey", key)
     }
 }
 
-fn created(region: &Region, key: &Key, shown: &KeyMetadata) -> Told {
+fn created(region: &Region, key: &Key, shown: &KeyMetadata) -> ServiceEvent {
     let mut response = ObjectWriter::new();
     response.raw("keyMetadata", &metadata(shown));
-    Told {
+    ServiceEvent {
         response: response.finish(),
         is_service_event: false,
         has_request: true,
-        ..Told::new(region, "CreateKey", key.reference())
+        ..ServiceEvent::new(region, "CreateKey", key.reference())
     }
 }
 
@@ -518,7 +523,7 @@ fn rotated(
     origin: Origin,
     previous: Option<MaterialId>,
     (current, kind): (MaterialId, RotationKind),
-) -> Told {
+) -> ServiceEvent {
     let mut details = ObjectWriter::new();
     details
         .text("keyId", &key.id.to_string())
@@ -529,9 +534,9 @@ fn rotated(
         previous.map(|id| id.to_string()).as_deref(),
     );
     details.text("currentKeyMaterialId", &current.to_string());
-    Told {
+    ServiceEvent {
         details: details.finish(),
-        ..Told::new(region, "RotateKey", key)
+        ..ServiceEvent::new(region, "RotateKey", key)
     }
 }
 
@@ -541,7 +546,7 @@ fn family_changed(
     key: KeyRef,
     (change, family): (&FamilyChange, &Family),
     (materials, rotation): (&[NewMaterial], Option<&Rotation>),
-) -> Vec<Told> {
+) -> Vec<ServiceEvent> {
     let rotated = came_rotated(region, state, key, (materials, rotation));
     match change {
         // The last record of a former primary may be the first to tell of a rotation that was completed.
@@ -558,19 +563,19 @@ fn family_changed(
 }
 
 /// A member that is primary from now on. The old primary's Region has the caller's record.
-fn stepped_up(region: &Region, key: KeyRef) -> Told {
+fn stepped_up(region: &Region, key: KeyRef) -> ServiceEvent {
     let arn = key_arn(region, key.account, key.id);
     let mut parameters = ObjectWriter::new();
     parameters
         .text("keyId", &arn)
         .text("primaryRegion", region.as_str());
-    Told {
+    ServiceEvent {
         parameters: parameters.finish(),
         response: key_alone(&arn),
         resources: Vec::new(),
         is_service_event: false,
         has_request: true,
-        ..Told::new(region, "UpdatePrimaryRegion", key)
+        ..ServiceEvent::new(region, "UpdatePrimaryRegion", key)
     }
 }
 
@@ -580,7 +585,7 @@ fn came_rotated(
     state: &State,
     key: KeyRef,
     (materials, rotation): (&[NewMaterial], Option<&Rotation>),
-) -> Option<Told> {
+) -> Option<ServiceEvent> {
     let last = rotation?.rotations.last()?;
     let is_new = |material: &NewMaterial| material.id == last.material;
     if !materials.iter().any(is_new) {

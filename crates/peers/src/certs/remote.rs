@@ -69,9 +69,9 @@ pub enum Outcome {
 }
 
 /// A public key as it comes from another machine.
-struct Told(Vec<u8>);
+struct RemotePublicKey(Vec<u8>);
 
-impl PublicKeyData for Told {
+impl PublicKeyData for RemotePublicKey {
     fn der_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -101,7 +101,7 @@ impl Changes {
             Whose::Operators => (operator_name(&self.cluster_id), OPERATOR_USAGES),
         };
         let make = |error: rcgen::Error| CertsError::Make(error.to_string());
-        let cert = leaf(name, usages, validity)?.signed_by(&Told(public_key), &issuer);
+        let cert = leaf(name, usages, validity)?.signed_by(&RemotePublicKey(public_key), &issuer);
         let cert = cert.map_err(make)?;
         let made = Certificate::of(cert.der()).map_err(CertsError::Make)?;
         Ok((made, cert.pem()))

@@ -20,7 +20,7 @@ const FOLDER: &str = "troubles";
 /// What a stand-in does wrong as long as it is in force.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "fault", rename_all = "kebab-case")]
-pub enum Trouble {
+pub enum KeyStoreFault {
     /// Each answer comes so much later.
     StoreSlow {
         /// In milliseconds.
@@ -80,7 +80,7 @@ pub struct TroubleInForce {
     /// Names it.
     pub number: u64,
     /// What.
-    pub trouble: Trouble,
+    pub trouble: KeyStoreFault,
     /// Since when.
     pub since: UnixMillis,
     /// When it ends by itself.
@@ -93,7 +93,7 @@ pub struct TroubleInForce {
 #[derive(Serialize, Deserialize)]
 struct Entry {
     #[serde(flatten)]
-    trouble: Trouble,
+    trouble: KeyStoreFault,
     since_ms: u64,
     until_ms: Option<u64>,
     /// Of each key that was rotated the first version that still opens.
@@ -109,7 +109,7 @@ fn met(number: u64) -> String {
     format!("{FOLDER}-met/{number}")
 }
 
-impl Trouble {
+impl KeyStoreFault {
     /// Whether it can befall an HSM, or else a proxy.
     pub fn befalls(&self, is_hsm: bool) -> bool {
         match self {
@@ -165,12 +165,12 @@ impl StandIn {
     pub fn put_trouble(
         &self,
         number: u64,
-        trouble: &Trouble,
+        trouble: &KeyStoreFault,
         lasts: Option<Duration>,
     ) -> io::Result<()> {
         let since_ms = self.0.world.clock.now().0;
         let mut opens_from = BTreeMap::new();
-        if let Trouble::StoreRotates { key } = trouble {
+        if let KeyStoreFault::StoreRotates { key } = trouble {
             let names = match key {
                 Some(key) => vec![key.clone()],
                 None => self.keys()?,
@@ -256,7 +256,7 @@ impl StandIn {
             if entry.trouble.concerns(path) {
                 self.0.place.count(&met(number))?;
                 entry.trouble.add_to(faults, is_hsm);
-                dies |= entry.trouble == Trouble::StoreDies;
+                dies |= entry.trouble == KeyStoreFault::StoreDies;
             }
         }
         Ok(dies)

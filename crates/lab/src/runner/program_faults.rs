@@ -15,7 +15,7 @@ use crate::scenario::FaultKind;
 
 /// What has been noticed. Clones notice the same.
 #[derive(Clone, Default)]
-pub(super) struct Noticed(Rc<RefCell<Inner>>);
+pub(super) struct ProgramFaults(Rc<RefCell<Inner>>);
 
 #[derive(Default)]
 struct Inner {
@@ -48,7 +48,7 @@ fn kind(fault: &ActiveFault) -> String {
     }
 }
 
-impl Noticed {
+impl ProgramFaults {
     /// The lab is about to put a fault in force under this number.
     pub(super) fn lab_puts(&self, number: u64) {
         self.0.borrow_mut().own.insert(number);
@@ -230,7 +230,7 @@ mod tests {
     /// not at all.
     #[test]
     fn what_the_lab_does_is_set_aside() {
-        let noticed = Noticed::default();
+        let noticed = ProgramFaults::default();
         noticed.lab_stops("us-east-1/2", Down::Killed);
         noticed.lab_moves_clock("us-east-1", 5_000);
         let look = |condition: &str, kills, at| {

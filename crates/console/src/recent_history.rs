@@ -27,10 +27,10 @@ const OF_STATUS: [&str; 5] = ["not_ready", "role", "term", "leader", "stopped"];
 
 /// What is known.
 #[derive(Default)]
-pub(super) struct Minutes(Mutex<Kept>);
+pub(super) struct RecentHistory(Mutex<Timeline>);
 
 #[derive(Default)]
-struct Kept {
+struct Timeline {
     /// When it was asked for last.
     asked: UnixMillis,
     /// The Regions as they were at the last look.
@@ -43,7 +43,7 @@ struct Kept {
     calls: VecDeque<(UnixMillis, Totals)>,
 }
 
-impl Minutes {
+impl RecentHistory {
     /// What came after `since`; of the cluster and its faults also how they were then.
     pub(super) fn tell(&self, since: u64, clock: &dyn Clock) -> Value {
         let mut kept = lock(&self.0);
@@ -79,7 +79,7 @@ impl Minutes {
 
 /// What is looked at.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Looked {
+pub(super) enum PolledView {
     Cluster,
     /// Nodes that stand still are waited for.
     Faults,
@@ -88,13 +88,13 @@ pub(super) enum Looked {
 /// Looks at the cluster again and again, for as long as somebody has its minutes.
 pub(super) async fn watch(
     world: World,
-    looked: Looked,
+    looked: PolledView,
     cluster: Weak<Backend>,
-    minutes: Weak<Minutes>,
+    minutes: Weak<RecentHistory>,
 ) {
     let (what, every) = match looked {
-        Looked::Cluster => ("cluster", EVERY),
-        Looked::Faults => ("faults", FAULTS_EVERY),
+        PolledView::Cluster => ("cluster", EVERY),
+        PolledView::Faults => ("faults", FAULTS_EVERY),
     };
     loop {
         let Some(cluster) = cluster.upgrade() else {
@@ -109,11 +109,11 @@ pub(super) async fn watch(
             let mut kept = lock(&minutes.0);
             let now = world.clock.now();
             match (looked, told) {
-                (Looked::Cluster, Some(mut told)) => {
+                (PolledView::Cluster, Some(mut told)) => {
                     note(&mut kept.cluster, now, parts(&told));
                     kept.latest = told["regions"].take();
                 }
-                (Looked::Faults, Some(mut told)) => {
+                (PolledView::Faults, Some(mut told)) => {
                     note(&mut kept.faults, now, told["faults"].take());
                 }
                 (_, None) => {}
@@ -126,7 +126,7 @@ pub(super) async fn watch(
 }
 
 /// Counts a listener's calls again and again, for as long as it is there.
-pub(super) async fn watch_calls(world: World, calls: Weak<Calls>, minutes: Weak<Minutes>) {
+pub(super) async fn watch_calls(world: World, calls: Weak<Calls>, minutes: Weak<RecentHistory>) {
     let mut former = None;
     loop {
         tokio::time::sleep(EVERY).await;
@@ -193,7 +193,7 @@ mod tests {
         }
         let kept: Vec<_> = changes.iter().map(|(_, was)| was.clone()).collect();
         assert_eq!(kept, [json!(3), json!(4), json!(5)]);
-        let minutes = Minutes::default();
+        let minutes = RecentHistory::default();
         lock(&minutes.0).cluster = changes;
         let told = minutes.tell(26 * 60_000, &*World::real().clock);
         assert_eq!(told["cluster"].as_array().unwrap().len(), 1);

@@ -12,7 +12,7 @@ use keyrum_types::UnixMillis;
 use super::Run;
 use super::members::Wanted;
 use crate::faults::{Fault, Loss, Over};
-use crate::links::Trouble;
+use crate::links::LinkFault;
 use crate::node::{Machine, Order};
 use crate::place::Place;
 use crate::plant::Plant;
@@ -114,9 +114,9 @@ impl Run {
         let mut troubles = Vec::new();
         let mut trouble = |a: String, b: String, what| troubles.push((a, b, what));
         let cuts = |cut| match cut {
-            Direction::Both => vec![Trouble::CutForth, Trouble::CutBack],
-            Direction::Out => vec![Trouble::CutForth],
-            Direction::In => vec![Trouble::CutBack],
+            Direction::Both => vec![LinkFault::CutForth, LinkFault::CutBack],
+            Direction::Out => vec![LinkFault::CutForth],
+            Direction::In => vec![LinkFault::CutBack],
         };
         let region = planned.region;
         match planned.fault {
@@ -165,14 +165,14 @@ impl Run {
             Fault::Halves => {
                 let (one, other) = self.halves(region, None);
                 for (here, there) in apart(Shape::Halves, &[&other[..], &one].concat()) {
-                    trouble(here.host(), there.host(), Trouble::CutForth);
-                    trouble(here.host(), there.host(), Trouble::CutBack);
+                    trouble(here.host(), there.host(), LinkFault::CutForth);
+                    trouble(here.host(), there.host(), LinkFault::CutBack);
                 }
                 for client in 0..CLIENT_HOSTS {
                     let unseen = if client % 2 == 0 { &other } else { &one };
                     for node in unseen {
-                        trouble(client_host(client), node.host(), Trouble::CutForth);
-                        trouble(client_host(client), node.host(), Trouble::CutBack);
+                        trouble(client_host(client), node.host(), LinkFault::CutForth);
+                        trouble(client_host(client), node.host(), LinkFault::CutBack);
                     }
                 }
             }
@@ -183,14 +183,14 @@ impl Run {
                     order.push(self.roster.after(order[order.len() - 1]));
                 }
                 for (here, there) in apart(Shape::Minority, &order) {
-                    trouble(here.host(), there.host(), Trouble::CutForth);
-                    trouble(here.host(), there.host(), Trouble::CutBack);
+                    trouble(here.host(), there.host(), LinkFault::CutForth);
+                    trouble(here.host(), there.host(), LinkFault::CutBack);
                 }
                 for here in order.iter().take((there.len() - 1) / 2) {
                     for client in (0..CLIENT_HOSTS).filter(|client| with_clients && client % 2 == 0)
                     {
-                        trouble(here.host(), client_host(client), Trouble::CutForth);
-                        trouble(here.host(), client_host(client), Trouble::CutBack);
+                        trouble(here.host(), client_host(client), LinkFault::CutForth);
+                        trouble(here.host(), client_host(client), LinkFault::CutBack);
                     }
                 }
             }
@@ -199,34 +199,34 @@ impl Run {
                 let (one, other) = self.halves(region, Some(bridge));
                 let order = [&other[..], &[bridge], &one].concat();
                 for (here, there) in apart(Shape::Bridge, &order) {
-                    trouble(here.host(), there.host(), Trouble::CutForth);
-                    trouble(here.host(), there.host(), Trouble::CutBack);
+                    trouble(here.host(), there.host(), LinkFault::CutForth);
+                    trouble(here.host(), there.host(), LinkFault::CutBack);
                 }
             }
             Fault::Ring => {
                 for (here, there) in apart(Shape::Ring, &self.roster.of(region)) {
-                    trouble(here.host(), there.host(), Trouble::CutForth);
-                    trouble(here.host(), there.host(), Trouble::CutBack);
+                    trouble(here.host(), there.host(), LinkFault::CutForth);
+                    trouble(here.host(), there.host(), LinkFault::CutBack);
                 }
             }
             Fault::Lose { over, percent } => {
                 for (here, there) in self.links_over(region, over) {
-                    trouble(here, there, Trouble::Lose(percent));
+                    trouble(here, there, LinkFault::Lose(percent));
                 }
             }
             Fault::Bandwidth { over, rate } => {
                 for (here, there) in self.links_over(region, over) {
-                    trouble(here, there, Trouble::Limit(rate));
+                    trouble(here, there, LinkFault::Limit(rate));
                 }
             }
             Fault::Repeat { over, percent } => {
                 for (here, there) in self.links_over(region, over) {
-                    trouble(here, there, Trouble::Repeat(percent));
+                    trouble(here, there, LinkFault::Repeat(percent));
                 }
             }
             Fault::Reorder { over, percent } => {
                 for (here, there) in self.links_over(region, over) {
-                    trouble(here, there, Trouble::Reorder(percent));
+                    trouble(here, there, LinkFault::Reorder(percent));
                 }
             }
             Fault::ClockJump { node, by_ms } => {
@@ -279,16 +279,16 @@ impl Run {
             Fault::Stall { node } => {
                 let node = self.who(region, node);
                 for other in self.roster.beside(node) {
-                    trouble(node.host(), other.host(), Trouble::Hold);
+                    trouble(node.host(), other.host(), LinkFault::Hold);
                 }
                 for client in 0..CLIENT_HOSTS {
-                    trouble(node.host(), client_host(client), Trouble::Hold);
+                    trouble(node.host(), client_host(client), LinkFault::Hold);
                 }
             }
             Fault::Slow { node, latency_ms } => {
                 let node = self.who(region, node);
                 for other in self.roster.beside(node) {
-                    trouble(node.host(), other.host(), Trouble::Slow(latency_ms));
+                    trouble(node.host(), other.host(), LinkFault::Slow(latency_ms));
                 }
             }
             Fault::CutClient { client, node } => {
@@ -323,12 +323,12 @@ impl Run {
             }
             Fault::Delay => {
                 for (here, there) in self.links_between(region, None) {
-                    trouble(here, there, Trouble::Hold);
+                    trouble(here, there, LinkFault::Hold);
                 }
             }
             Fault::Distant { latency_ms } => {
                 for (here, there) in self.links_between(region, None) {
-                    trouble(here, there, Trouble::Slow(latency_ms));
+                    trouble(here, there, LinkFault::Slow(latency_ms));
                 }
             }
             Fault::TimePasses { days } => {
@@ -557,7 +557,7 @@ impl Run {
             .chain((0..CLIENT_HOSTS).map(client_host));
         let silence: Vec<_> = all
             .filter(|other| *other != host && quietly)
-            .map(|other| (host.clone(), other, Trouble::CutForth))
+            .map(|other| (host.clone(), other, LinkFault::CutForth))
             .collect();
         self.links
             .begin(usize::MAX, silence, &self.sim, &self.wires);
