@@ -272,3 +272,14 @@ pub struct Violation {
     /// no call shows it.
     pub calls: Vec<usize>,
 }
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Done(_) => f.write_str("succeeded"),
+            Self::Refused { error, message } => write!(f, "rejected with {error}: {message}"),
+            Self::NotDone(reason) => write!(f, "not executed: {reason}"),
+            Self::Unknown(reason) => write!(f, "outcome unknown: {reason}"),
+        }
+    }
+}

@@ -1,5 +1,7 @@
 //! The fault plan: what goes wrong in a run, and when. A seed fixes it before the run starts.
 
+mod describe;
+
 use std::fmt;
 
 use keyrum_lab::dice::Dice;
@@ -256,7 +258,7 @@ impl fmt::Display for Planned {
         let (fault, lasts_ms) = (self.fault, self.lasts_ms);
         write!(
             f,
-            "at {} ms {fault:?} for {lasts_ms} ms in {}",
+            "at {} ms {fault} for {lasts_ms} ms in {}",
             self.at_ms,
             place::region(self.region)
         )?;

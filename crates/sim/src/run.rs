@@ -504,7 +504,7 @@ impl Run {
 fn member(machine: &Machine) -> Member {
     let life = machine.life.borrow();
     let running = match (&life.ended, &life.running) {
-        (Some(end), _) => Err(format!("{end:?}")),
+        (Some(End::Refused(reason) | End::Stopped(reason)), _) => Err(reason.clone()),
         (None, None) => Err("the node has not started".to_owned()),
         (None, Some(_)) => Ok(()),
     };

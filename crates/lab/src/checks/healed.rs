@@ -32,26 +32,31 @@ pub fn check(members: &[Member]) -> Result<(), Finding> {
         }
     }
     if first.leader.is_none() || members.iter().any(|member| member.leader != first.leader) {
-        let leaders: Vec<_> = members
-            .iter()
-            .map(|member| (member.node, member.leader))
-            .collect();
+        let follows =
+            |member: &Member| format!("node {} follows {}", member.node, or_none(member.leader));
+        let leaders: Vec<_> = members.iter().map(follows).collect();
         return missing(format!(
-            "the nodes do not agree on a leader; each node and its leader: {leaders:?}"
+            "the nodes do not agree on a leader: {}",
+            leaders.join(", ")
         ));
     }
     let (last, applied) = first.log;
     if last != applied || members.iter().any(|member| member.log != first.log) {
-        let logs: Vec<_> = members
-            .iter()
-            .map(|member| (member.node, member.log))
-            .collect();
+        let applied = |member: &Member| {
+            let (last, applied) = (or_none(member.log.0), or_none(member.log.1));
+            format!("node {} applied {applied} of {last}", member.node)
+        };
+        let logs: Vec<_> = members.iter().map(applied).collect();
         return missing(format!(
-            "the nodes have not all applied the same complete log; each node with its last and \
-             applied log index: {logs:?}"
+            "the nodes have not all applied the same complete log: {}",
+            logs.join(", ")
         ));
     }
     Ok(())
+}
+
+fn or_none(number: Option<u64>) -> String {
+    number.map_or_else(|| "none".to_owned(), |number| number.to_string())
 }
 
 #[cfg(test)]

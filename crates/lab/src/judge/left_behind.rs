@@ -51,7 +51,7 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
                 let (operation, outcome) = (&call.operation, &call.outcome);
                 sight.unknown(format!(
                     "#{number} {operation} did not succeed, so orphaned keys and grants cannot \
-                     be checked: {outcome:?}"
+                     be checked: {outcome}"
                 ));
             }
             continue;

@@ -204,8 +204,8 @@ fn rules(node: &NodeName, fault: &Fault, nodes: &Addresses) -> Result<Vec<String
         } => (with, *direction, *share),
         other => {
             return Err(format!(
-                "the fault {other:?} cannot be injected by dropping packets; run without \
-                 --packets"
+                "the fault \"{}\" cannot be injected by dropping packets; run without --packets",
+                other.describe()
             ));
         }
     };

@@ -435,7 +435,7 @@ impl Owner<'_> {
                     let key = &self.keys[self.sealed[which].key].id;
                     return self.find(format_args!(
                         "a ciphertext of key {key} fails to decrypt although its custom key \
-                         store has recovered: {outcome:?}"
+                         store has recovered: {outcome}"
                     ));
                 }
                 self.client.move_on();

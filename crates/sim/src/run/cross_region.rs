@@ -50,8 +50,8 @@ impl Watched {
             let (now, before) = (state.clock(), self.state().map(State::clock));
             if let Some(before) = before.filter(|before| now < *before) {
                 let back = format!(
-                    "the Region's clock went backward at log index {index}: from {before:?} to \
-                     {now:?}"
+                    "the Region's clock went backward at log index {index}: from {} ms to {} ms",
+                    before.0, now.0
                 );
                 self.clock_back = Some(Finding::new(CLOCK, back));
             }

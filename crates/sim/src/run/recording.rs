@@ -99,8 +99,8 @@ impl Run {
         let window = FaultWindow {
             kind: planned.fault.kind().name().into(),
             what: match planned.trigger {
-                Some(trigger) => format!("{:?}, triggered by {}", planned.fault, trigger.event),
-                None => format!("{:?}", planned.fault),
+                Some(trigger) => format!("{}, triggered by {}", planned.fault, trigger.event),
+                None => planned.fault.to_string(),
             },
             region: Some(place::region(planned.region).to_string()),
             nodes: hit.into_iter().collect(),
