@@ -510,7 +510,7 @@ async fn a_terminal_is_asked_and_shows_nothing() {
         let mut child = terminal.run(cluster.keyrum("domain-key", &["lock"]));
         terminal.shows("(input is hidden)").await;
         terminal.types(&format!("{PASSPHRASE}\n"));
-        terminal.shows("again").await;
+        terminal.shows("Repeat the passphrase").await;
         terminal.types(&format!("{second}\n"));
         terminal
             .shows(if locks { "is locked" } else { "do not match" })

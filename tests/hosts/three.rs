@@ -279,7 +279,7 @@ async fn make_mistakes() {
     says(&site.hosts[2], "us-east-1/3", "its console is ").await;
     let printed = site.hosts[2].said("us-east-1/3");
     let (_, url) = printed.rsplit_once("its console is ").unwrap();
-    let (url, _) = url.split_once(';').unwrap();
+    let (url, _) = url.split_once(' ').unwrap();
     assert!(site.hosts[2].get(url).contains(" 200 "), "{url}");
     assert!(site.hosts[0].get(url).contains(" 403 "), "{url}");
 

@@ -119,7 +119,7 @@ fn the_timeline_can_be_used() {
     let told = text(&mut browser, "#call");
     let call = &sample::experiment().calls[cited];
     assert!(told.contains(&call.operation), "{told}");
-    let seconds = format!("Began{}.", call.start_us / 1_000_000);
+    let seconds = format!("Started{}.", call.start_us / 1_000_000);
     assert!(told.contains(&seconds), "{told}");
     let near = text(&mut browser, "#range");
     assert_ne!(near, "0 to 62.000 s");

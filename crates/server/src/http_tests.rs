@@ -377,7 +377,7 @@ async fn other_services_are_told_whom_they_reached() {
             let told = answer.body.to_lowercase();
             assert!(answer.body.contains(begins), "{answer:?}");
             assert!(
-                told.contains("keyrum answers here: it has kms and sts"),
+                told.contains("this endpoint is keyrum, which provides kms and sts"),
                 "{told}"
             );
             assert!(told.contains(&format!("not {service}")), "{told}");

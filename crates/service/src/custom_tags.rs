@@ -140,7 +140,7 @@ mod tests {
                 (MATERIAL, &material),
                 false,
                 KeySpec::EccNistP256,
-                "of a ECC_NIST_P256 key",
+                "for key spec ECC_NIST_P256",
             ),
         ] {
             let error = taken(&[tag], multi_region, spec).unwrap_err();

@@ -2,16 +2,25 @@
 
 use serde_json::{Map, Value, json};
 
-/// Seeded random choices.
-pub(crate) struct Dice(fastrand::Rng);
+/// SplitMix64. It is not a library's generator, because the other evaluator's recorded answers depend on it.
+pub(crate) struct Dice(u64);
 
 impl Dice {
     pub(crate) fn new(seed: u64) -> Self {
-        Self(fastrand::Rng::with_seed(seed))
+        // Neighbours must not share a sequence.
+        let mut dice = Self(!seed);
+        Self(dice.next() ^ dice.next().rotate_left(32))
+    }
+
+    fn next(&mut self) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        z ^ (z >> 31)
     }
 
     pub(crate) fn below(&mut self, end: usize) -> usize {
-        self.0.usize(..end)
+        usize::try_from(self.next() % end as u64).unwrap()
     }
 
     fn one_in(&mut self, many: usize) -> bool {

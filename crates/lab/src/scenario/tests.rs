@@ -266,7 +266,7 @@ fn wrong_faults_are_told() {
     for (settings, part) in [
         (
             "kind = \"meteor\"",
-            "unknown fault kind \"meteor\"; the kinds are crash, blackout, ",
+            "unknown fault kind \"meteor\"; the kinds are cut, kill, flip, crash, blackout, ",
         ),
         ("kind = \"crash\"", "fault crash: this fault requires `for`"),
         (

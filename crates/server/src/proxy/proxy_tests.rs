@@ -200,7 +200,7 @@ async fn requests_reach_their_region() {
     assert_eq!(answer.status, 500);
     assert_eq!(
         answer.body,
-        r#"{"__type":"DependencyTimeoutException","message":"No node of the Region eu-west-2 answered in time. Nothing was changed."}"#
+        r#"{"__type":"DependencyTimeoutException","message":"No node of the Region eu-west-2 responded in time. Nothing was changed."}"#
     );
     setting
         .addresses
