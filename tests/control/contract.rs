@@ -37,6 +37,16 @@ async fn lab_run_keeps_the_contract() {
     contract(Mode::Lab).await;
 }
 
+/// Catches a membership change that is sent to a partitioned follower although the leader is reachable.
+#[tokio::test]
+async fn the_leader_is_removed_while_a_follower_is_partitioned() {
+    let site = Site::start(Mode::ClusterUp).await;
+    site.run("cluster add us-east-1/4").await;
+    site.run("fault cut us-east-1/4").await;
+    site.run("cluster remove us-east-1/leader").await;
+    site.accepts_writes().await;
+}
+
 async fn contract(mode: Mode) {
     let mut site = Site::start(mode).await;
     // The quick operations run both ways. Both end in the same code, so one way is enough for the slow ones.
@@ -99,7 +109,7 @@ async fn api_faults(site: &Site) {
 async fn key_store_faults(site: &Site) {
     if site.mode == Mode::Standalone {
         return site
-            .rejects("fault store garbage", "no mock key stores")
+            .rejects("fault store-garbage", "no mock key stores")
             .await;
     }
     let way = if site.over_http { "http" } else { "data" };
@@ -112,7 +122,7 @@ async fn key_store_faults(site: &Site) {
             "RawSecretAccessKey": "TheStandInProxyOfKeyrumTakesThisSecretFromEverybody",
         },
     });
-    site.run("fault store refuses=AccessDeniedException").await;
+    site.run("fault store-refuses=AccessDeniedException").await;
     let error = error_of(site, "CreateCustomKeyStore", &store).await;
     assert!(error.as_str().unwrap().starts_with("XksProxy"), "{error}");
     site.heal().await;
@@ -190,13 +200,13 @@ async fn processes(site: &Site) {
 
 async fn disks(site: &Site) {
     for id in 1..=3 {
-        site.run(&format!("fault error us-east-1/{id} slow=300ms"))
+        site.run(&format!("fault slow-disk 300ms us-east-1/{id}"))
             .await;
     }
     assert!(site.latency("CreateKey").await >= Duration::from_millis(300));
     site.heal().await;
     for id in [1, 2] {
-        site.run(&format!("fault error us-east-1/{id} full")).await;
+        site.run(&format!("fault disk-full us-east-1/{id}")).await;
     }
     // The log's file has some space allocated in advance.
     let large = json!({ "Description": "x".repeat(8000) });
@@ -213,7 +223,7 @@ async fn disks(site: &Site) {
         return;
     }
     for id in [1, 2] {
-        site.run(&format!("fault error us-east-1/{id} sync")).await;
+        site.run(&format!("fault sync-fails us-east-1/{id}")).await;
     }
     site.rejects_writes("two disks fail").await;
     wait::until_true("the end of both nodes", wait::LONG, async || {
@@ -230,7 +240,7 @@ async fn console_heals_all(site: &Site) {
     }
     for fault in [
         "answer ThrottlingException",
-        "store garbage",
+        "store-garbage",
         "cut us-east-1/1",
         "kill us-east-1/2",
     ] {
@@ -255,19 +265,19 @@ async fn corruption_and_membership(site: &Site) {
         for line in [
             "cluster add us-east-1/4",
             "cluster remove us-east-1/3",
-            "fault error us-east-1/3 --flip",
+            "fault flip us-east-1/3",
         ] {
             site.rejects(line, NEEDS_SUPERVISOR).await;
         }
         return;
     }
-    site.rejects("fault error us-east-1/3 --flip", "nothing was corrupted")
+    site.rejects("fault flip us-east-1/3", "nothing was corrupted")
         .await;
     site.run("fault kill us-east-1/3").await;
     let mark = site.data.join(HERE).join("node-3/store/mark");
     for corruption in ["flip", "tear"] {
         let before = std::fs::read(&mark).unwrap();
-        site.run(&format!("fault error us-east-1/3 --{corruption}=mark"))
+        site.run(&format!("fault {corruption} us-east-1/3 mark"))
             .await;
         assert_ne!(std::fs::read(&mark).unwrap(), before, "{corruption}");
     }
@@ -318,7 +328,7 @@ async fn reset(site: &Site) {
     if supported {
         for fault in [
             "answer ThrottlingException",
-            "store garbage",
+            "store-garbage",
             "kill us-east-1/2",
         ] {
             site.run(&format!("fault {fault}")).await;

@@ -47,7 +47,7 @@ impl GroupStatus {
 
     /// Fails if a node is already a voter, or was a member and has been removed.
     pub(crate) fn check_can_join(&self, node: &NodeName) -> Result<(), SupervisorError> {
-        let (_, group) = self.best(None)?;
+        let (_, group) = self.leader()?;
         if group.voters.contains(&node.id) {
             return Err(SupervisorError::Votes { node: node.clone() });
         }
@@ -65,7 +65,7 @@ impl GroupStatus {
         address: String,
         failed: impl Future<Output = SupervisorError>,
     ) -> Result<(), SupervisorError> {
-        let (member, _) = self.best(Some(node))?;
+        let (member, _) = self.leader()?;
         // This step is never abandoned, because it could take effect after the rollback.
         member.add_learner(node.id, address).await?;
         tokio::select! {
@@ -76,16 +76,16 @@ impl GroupStatus {
 
     /// Removes a node from the group.
     pub(crate) async fn remove(&self, node: &NodeName) -> Result<(), SupervisorError> {
-        let (member, _) = self.best(Some(node))?;
+        let (member, _) = self.leader()?;
         Ok(member.remove(node.id).await?)
     }
 
-    /// Returns the newest leader, or else any node, but never `except`.
-    fn best(&self, except: Option<&NodeName>) -> Result<(&Admin, &NodeStatus), SupervisorError> {
+    /// Returns the newest leader, or else any node, which forwards a change once there is a leader. A follower is not
+    /// preferred even when the leader removes itself, because the follower may be partitioned.
+    fn leader(&self) -> Result<(&Admin, &NodeStatus), SupervisorError> {
         let nodes = self.admins.iter().zip(&self.statuses);
-        let others = nodes.filter(|(_, status)| except.is_none_or(|node| node.id != status.node));
-        let best = others
-            .max_by_key(|(_, status)| (status.role == Role::Leader, status.term, status.node));
+        let best =
+            nodes.max_by_key(|(_, status)| (status.role == Role::Leader, status.term, status.node));
         best.ok_or_else(|| SupervisorError::NobodyAnswers {
             region: self.region.clone(),
         })
