@@ -153,11 +153,11 @@ fn faults_can_be_chosen() {
 fn a_simulation_outlives_the_reader_of_its_trace() {
     let (reader, writer) = io::pipe().unwrap();
     drop(reader);
-    let output = sim("--seed 1 --minutes 0.25 --trace -")
+    let output = sim("--seed 2 --minutes 0.25 --trace -")
         .stdout(writer)
         .output()
         .unwrap();
     let words = words(&output.stderr);
     assert!(output.status.success(), "{words}");
-    assert!(words.starts_with("seed 1: passed"), "{words}");
+    assert!(words.starts_with("seed 2: passed"), "{words}");
 }

@@ -469,6 +469,7 @@ fn a_fault_that_comes_to_nothing_fails_its_scenario() {
     let output = Run::of(1, &file).start().wait_with_output().unwrap();
     let words = text(&output);
     assert!(!output.status.success(), "{words}");
-    let part = "not-exercised: this fault never took effect: #0 at 5000 ms MemberRemoved";
+    let part =
+        "not-exercised: this fault never took effect: #0 at 5000 ms member-removed of the leader";
     assert!(words.contains(part), "{words}");
 }

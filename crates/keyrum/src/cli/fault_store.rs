@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
 use keyrum_control::faults::{FaultSpec, MockStore};
 use keyrum_xks::{KeyStoreFault, RefusedWith};
@@ -41,6 +42,7 @@ pub(crate) enum MockStoreFault {
     /// Make the mock key stores report keys as not found
     StoreForgets {
         /// ID of the only external key to affect
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
         key: Option<String>,
         #[command(flatten)]
         stores: Stores,
@@ -48,6 +50,7 @@ pub(crate) enum MockStoreFault {
     /// Replace the material of external keys, so that they cannot decrypt older ciphertexts
     StoreRotates {
         /// ID of the only external key to affect
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
         key: Option<String>,
         #[command(flatten)]
         stores: Stores,

@@ -174,6 +174,7 @@ enum AllKinds {
 #[serde(deny_unknown_fields)]
 pub struct FaultPlan {
     /// The kind of fault: a name that `keyrum fault` has, such as `"kill"` or `"cut"`, or one from the table of kinds.
+    /// `"cut"`, and `"delay"` with `latency`, affect one node if `node` is set, and otherwise the links between Regions.
     #[serde(rename = "kind", deserialize_with = "spelling::known_name")]
     name: String,
     /// The kind, resolved from `name` and the settings.
@@ -394,7 +395,7 @@ impl Scenario {
             let fault = fault.get_mut();
             fault.node = names::settle(fault.named.take(), &mut fault.region)
                 .map_err(|what| invalid(Some(at), format!("fault {}: {what}", fault.name)))?;
-            let resolved = fault.resolve_kind();
+            let resolved = fault.resolve_kind(stage);
             resolved.map_err(|what| invalid(Some(at), format!("fault {}: {what}", fault.name)))?;
         }
         for workload in &mut scenario.workloads {

@@ -7,11 +7,11 @@ use keyrum_peers::faults::Shape;
 use serde::Deserialize;
 use serde::de::{self, Deserializer};
 
-use super::{Direction, FaultKind, FaultPlan};
+use super::{Direction, FaultKind, FaultPlan, Stage};
 
 const CUT: &str = "cut";
 
-/// The names of `keyrum fault` that no kind has, each with the kind that it means without further settings.
+/// The names of `keyrum fault` that no kind has, each with the kind that it means for one node.
 const COMMON_NAMES: [(&str, FaultKind); 3] = [
     (CUT, FaultKind::Isolate),
     ("kill", FaultKind::Crash),
@@ -50,14 +50,17 @@ pub(super) fn known_name<'de, D: Deserializer<'de>>(from: D) -> Result<String, D
 }
 
 impl FaultPlan {
-    /// Sets `kind` from the name, and removes the settings that only select the kind.
-    pub(super) fn resolve_kind(&mut self) -> Result<(), String> {
+    /// Sets `kind` from the name, and removes the settings that only select the kind. As on the command line, `cut` and
+    /// `delay` apply to a whole Region unless they name a node.
+    pub(super) fn resolve_kind(&mut self, stage: Stage) -> Result<(), String> {
         self.kind = match kind_named(&self.name)? {
-            _ if self.name == CUT => self.partition(),
-            // Without a latency, `delay` keeps its released meaning.
-            FaultKind::Delay if self.latency.is_some() => match self.between_regions.take() {
-                Some(true) => FaultKind::Distant,
-                _ => FaultKind::Slow,
+            _ if self.name == CUT => self.partition(stage)?,
+            FaultKind::Delay => match (self.latency, self.node) {
+                (Some(_), Some(_)) => FaultKind::Slow,
+                (Some(_), None) => FaultKind::Distant,
+                (None, Some(_)) => return Err("this fault requires `latency`".to_owned()),
+                // The released meaning.
+                (None, None) => FaultKind::Delay,
             },
             kind => kind,
         };
@@ -67,24 +70,30 @@ impl FaultPlan {
         }
     }
 
-    fn partition(&mut self) -> FaultKind {
-        let between_regions = self.between_regions.take() == Some(true);
-        let one_way = self
-            .direction
-            .take_if(|way| *way == Direction::Both)
-            .is_none()
-            && self.direction.is_some();
-        match self.shape.take() {
+    fn partition(&mut self, stage: Stage) -> Result<FaultKind, String> {
+        self.direction.take_if(|way| *way == Direction::Both);
+        let shape = self.shape.take();
+        if self.clients.take() == Some(true) {
+            return match (shape, self.node, stage) {
+                (Some(_), ..) => Err("`shape` cannot be combined with `clients`"),
+                (_, None, _) => Err("`clients` requires `node`; list one fault for each node"),
+                (.., Stage::Simulation) => {
+                    Err("the simulator partitions one client host at a time; use `cut-client`")
+                }
+                _ => Ok(FaultKind::CutClient),
+            }
+            .map_err(str::to_owned);
+        }
+        Ok(match shape {
             Some(Shape::Halves) => FaultKind::Halves,
             Some(Shape::Minority) => FaultKind::Minority,
             Some(Shape::Bridge) => FaultKind::Bridge,
             Some(Shape::Ring) => FaultKind::Ring,
-            None if self.to.is_some() && self.node.is_some() => FaultKind::CutCourier,
-            None if self.to.is_some() || between_regions => FaultKind::Sever,
-            None if self.clients.take() == Some(true) => FaultKind::CutClient,
-            None if one_way => FaultKind::OneWay,
+            None if self.node.is_none() => FaultKind::Sever,
+            None if self.to.is_some() => FaultKind::CutCourier,
+            None if self.direction.is_some() => FaultKind::OneWay,
             None => FaultKind::Isolate,
-        }
+        })
     }
 }
 
@@ -109,19 +118,16 @@ mod tests {
         for (fault, expected) in [
             ("kind = 'kill'", "crash"),
             ("kind = 'flip'", "bit-flip"),
-            ("kind = 'cut'", "isolate"),
-            ("kind = 'cut'; direction = 'both'", "isolate"),
-            ("kind = 'cut'; direction = 'in'", "one-way"),
-            ("kind = 'cut'; clients = true", "cut-client"),
+            ("kind = 'cut'; node = 'leader'", "isolate"),
+            ("kind = 'cut'; node = 1; direction = 'both'", "isolate"),
+            ("kind = 'cut'; node = 1; direction = 'in'", "one-way"),
+            ("kind = 'cut'; node = 1; clients = true", "cut-client"),
             ("kind = 'cut'; shape = 'ring'", "ring"),
-            ("kind = 'cut'; between_regions = true", "sever"),
+            ("kind = 'cut'; region = 'eu-west-1'", "sever"),
             ("kind = 'cut'; to = 'eu-west-1'; direction = 'out'", "sever"),
             ("kind = 'cut'; to = 'eu-west-1'; node = 2", "cut-courier"),
-            ("kind = 'delay'; latency = '5ms'", "slow"),
-            (
-                "kind = 'delay'; latency = '5ms'; between_regions = true",
-                "distant",
-            ),
+            ("kind = 'delay'; latency = '5ms'; node = 1", "slow"),
+            ("kind = 'delay'; latency = '5ms'", "distant"),
             ("kind = 'delay'", "delay"),
             ("kind = 'isolate'; clients = true", "isolate"),
         ] {
@@ -130,11 +136,16 @@ mod tests {
         for (fault, setting) in [
             ("kind = 'kill'; shape = 'ring'", "`shape`"),
             ("kind = 'cut'; shape = 'ring'; to = 'eu-west-1'", "`to`"),
-            ("kind = 'cut'; between_regions = true; node = 1", "`node`"),
             (
-                "kind = 'cut'; clients = true; direction = 'in'",
+                "kind = 'cut'; shape = 'minority'; clients = true",
+                "`clients`",
+            ),
+            ("kind = 'cut'; clients = true", "`node`"),
+            (
+                "kind = 'cut'; node = 1; clients = true; direction = 'in'",
                 "`direction`",
             ),
+            ("kind = 'delay'; node = 1", "`latency`"),
         ] {
             assert!(kind(fault).unwrap_err().contains(setting), "{fault}");
         }
