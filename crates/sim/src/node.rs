@@ -164,6 +164,13 @@ impl Machine {
         })
     }
 
+    /// Replaces the whole disk. The record of starts goes with it, so only the node's peers can detect the loss.
+    pub(crate) fn replace_disk(&self, disk: SimDisk) {
+        self.disk.replace(disk);
+        self.last_start.take();
+        self.audit.take();
+    }
+
     /// Whether the node runs and has not stopped by itself.
     pub(crate) fn runs(&self) -> bool {
         let life = self.life.borrow();

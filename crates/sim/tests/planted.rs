@@ -30,11 +30,10 @@ const SEEDS_MAX: u64 = 200;
 
 /// A seed that finds each bug, and what says so. As in `docs/development/planted-bugs.md`, which `sweep` prints.
 const FOUND: [(&str, u64, &str); 27] = [
-    ("acknowledge-before-sync", 1, "run"),
+    ("acknowledge-before-sync", 2, "run"),
     ("vote-not-synced", 1, "ballots"),
-    ("read-without-read-index", 1, "session-order"),
-    // Seed 1 finds it too, but with a history that is still linearizable.
-    ("leader-restored", 2, "session-order"),
+    ("read-without-read-index", 2, "session-order"),
+    ("leader-restored", 1, "session-order"),
     ("requests-forgotten", 1, "replicas-agree"),
     ("authorize-before-decide", 1, "authorization"),
     ("digest-skipped", 3, "replicas-agree"),
@@ -44,9 +43,9 @@ const FOUND: [(&str, u64, &str); 27] = [
     ("message-taken-twice", 4, "channels"),
     ("epoch-ignored", 1, "families"),
     ("step-up-before-step-down", 1, "families"),
-    ("rotate-unconfirmed", 1, "families"),
+    ("rotate-unconfirmed", 2, "families"),
     ("claimed-delivery", 1, "channels"),
-    ("candidate-at-once", 5, "linearizable"),
+    ("candidate-at-once", 1, "linearizable"),
     ("leader-stays", 1, "served"),
     ("integrity-unchecked", 1, "key-stores"),
     ("leaving-store-serves", 1, "key-stores"),
@@ -57,7 +56,7 @@ const FOUND: [(&str, u64, &str); 27] = [
     ("folder-shared", 1, "run"),
     ("old-messages-dropped", 2, "channels"),
     ("renewal-unseen", 1, "healed"),
-    ("terms-compared", 1, "no-self-stop"),
+    ("terms-compared", 2, "no-self-stop"),
 ];
 
 /// Bugs that clients meet, and not only those who look at the nodes' states.

@@ -93,10 +93,7 @@ impl Run {
         self.trace
             .line(&place.host(), format_args!("gets a disk that {says}"));
         let machine = self.machine(place);
-        *machine.disk.borrow_mut() = disk;
-        // The whole disk is replaced, so only the peers can detect the loss.
-        machine.last_start.take();
-        machine.audit.take();
+        machine.replace_disk(disk);
         machine.founds.set(false);
         self.note_damage(place, fault, says.to_owned(), true);
     }

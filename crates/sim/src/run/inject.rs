@@ -545,7 +545,7 @@ impl Run {
             self.effects.add(fault, 1);
         }
         if self.plant == Some(Plant::ForgetfulNode) && (node.region, node.node) == (0, 1) {
-            *machine.disk.borrow_mut() = SimDisk::new();
+            machine.replace_disk(SimDisk::new());
         }
         // A machine without power says no goodbye: what its sockets send when they are dropped
         // must not arrive.
