@@ -2,6 +2,7 @@
 //! and habits of the text.
 
 mod arrows;
+mod cycles;
 mod experiments;
 mod licences;
 mod links;
