@@ -154,7 +154,7 @@ def source(folder: pathlib.Path) -> None:
     assert simulation.returncode == 1, simulation
     assert "RUSTFLAGS='--cfg tokio_unstable'" in simulation.stderr, simulation
     assert simulation.stderr.count("\n") == 1, simulation
-    # keyrum-lab depends on most of the other crates, so checking it covers them too.
+    # keyrum-sim depends on most of the other crates, so checking it covers them too.
     run("cargo", "new", "--lib", "other", folder=folder)
     run("cargo", "add", "--git", url, "keyrum-sim", folder=folder / "other")
     run("cargo", "check", folder=folder / "other")

@@ -75,7 +75,7 @@ fn every_link_leads_somewhere() {
 }
 
 /// Catches a comment or message that names a page or a section which is not there any more, such as
-/// docs/guides/lab.md, "Scenarios".
+/// docs/guides/lab.md, "Write a scenario".
 #[test]
 fn every_mention_names_a_page() {
     let texts = tree::texts();

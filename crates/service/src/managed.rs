@@ -5,7 +5,7 @@
 //! Deviation: the real service makes it for a predefined alias alone. The keys of other services are made
 //! there when the service first needs one; there are no services here, so DescribeKey makes those as well.
 //!
-//! Source: AWS KMS API Reference, DescribeKey and ListAliases; the spec's `errors.md`.
+//! Source: AWS KMS API Reference, DescribeKey and ListAliases.
 
 use std::sync::Arc;
 
