@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Shows the faults that docs/development/bugs.md lists: builds each state of the code that has one, and runs its command.
+"""Reproduces the bugs in docs/development/bugs.md: builds the code without each fix, and runs the listed command.
 
     python3 tests/bugs.py [COMMIT ...]
 
-Without commits it takes all rows. Builds are in target/bugs; CARGO names another cargo.
+Without arguments, it reproduces every bug. Builds go to target/bugs. Set CARGO to use another cargo binary.
 """
 
 import os
@@ -18,7 +18,7 @@ FOLDER = ROOT / "target" / "bugs"
 
 
 def rows():
-    """Commit, files as before, command and what it says of each row of the page's table."""
+    """Yields the commit, the files to revert, the command and the expected output of each row in the page's table."""
     for line in (ROOT / "docs" / "development" / "bugs.md").read_text().splitlines():
         cells = [cell.strip() for cell in line.strip("|").split(" | ")]
         if line.startswith("| ") and cells[1].startswith("`"):
@@ -30,7 +30,7 @@ def git(*arguments, cwd=ROOT):
 
 
 def built(commit, files):
-    """The program of a commit without its mend, and where its source is."""
+    """Builds a commit with its fix reverted, and returns the binary and the source directory."""
     source = FOLDER / commit
     if not source.exists():
         git("worktree", "add", "--quiet", "--detach", str(source), commit)
@@ -50,7 +50,7 @@ def main():
     missed = 0
     known = [row for row in rows() if not wanted or row[0][0] in wanted]
     if not known:
-        sys.exit(f"docs/development/bugs.md has no row of {' or '.join(wanted)}")
+        sys.exit(f"docs/development/bugs.md has no row for {' or '.join(wanted)}")
     for (commit,), files, (command,), (says,) in known:
         program, source = built(commit, files)
         arguments = shlex.split(command)
@@ -59,10 +59,10 @@ def main():
         findings = [line.strip() for line in ran.stdout.splitlines() if line.strip().startswith(says)]
         shown = ran.returncode == 1 and findings
         missed += not shown
-        print(f"{commit} {command}\n  {findings[0] if shown else 'NOT SHOWN: ' + ran.stdout + ran.stderr}", flush=True)
+        print(f"{commit} {command}\n  {findings[0] if shown else 'NOT FOUND: ' + ran.stdout + ran.stderr}", flush=True)
     for commit in {row[0][0] for row in known}:
         git("worktree", "remove", "--force", str(FOLDER / commit))
-    sys.exit(f"{missed} of {len(known)} were not shown" if missed else 0)
+    sys.exit(f"{missed} of {len(known)} bugs were not reproduced" if missed else 0)
 
 
 if __name__ == "__main__":

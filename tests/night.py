@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Runs many seeds, shortens what it finds, and writes a page of it: `make lab-night` calls it.
+"""Simulates many seeds, minimizes each failure, and writes an HTML summary. `make lab-night` calls this script.
 
     python3 tests/night.py KEYRUM FIRST COUNT SCENARIO
 
-Everything is in target/lab-night. Interrupted, it goes on from there at the next call, unless the program or the
-scenario is another one by then.
+The results are in target/lab-night. After an interruption, the next run resumes from these results, unless the binary
+or the scenario has changed.
 """
 
 import hashlib
@@ -24,7 +24,7 @@ PAGE = """<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
 <meta name="viewport" content="width=device-width, initial-scale=1">
-<title>A night in the lab</title>
+<title>Results of the overnight simulation</title>
 <style>
 %(colours)s
 body { margin: 0 auto; padding: 2.5rem 1.25rem; max-width: 70rem; background: var(--paper); color: var(--ink);
@@ -38,13 +38,13 @@ a { color: inherit; }
 .bad { color: var(--bad); }
 .good { color: var(--good); }
 </style>
-<h1>A night in the lab</h1>
+<h1>Results of the overnight simulation</h1>
 <p class="%(mood)s"><b>%(sum)s</b></p>
 <p>%(about)s</p>
 %(failed)s
-<h2>What each fault did</h2>
+<h2>Faults and their effects</h2>
 <table>
-<thead><tr><th>fault<th class="number">began<th class="number">took effect<th class="number">effects</thead>
+<thead><tr><th>Fault<th class="number">Injected<th class="number">Had an effect<th class="number">Total effects</thead>
 %(faults)s
 </table>
 </html>
@@ -52,7 +52,7 @@ a { color: inherit; }
 
 
 def lines(name):
-    """What was noted before; a line that was cut short is run again."""
+    """Returns the recorded verdicts by seed. A truncated line is ignored, so its seed runs again."""
     file = FOLDER / name
     found = {}
     for line in file.read_text().splitlines() if file.exists() else []:
@@ -70,7 +70,7 @@ def note(name, verdict):
 
 
 def stretches(seeds):
-    """Seeds in a row: where each row begins, and how long it is."""
+    """Returns the first seed and the length of each range of consecutive seeds."""
     found = []
     for seed in seeds:
         if found and sum(found[-1]) == seed:
@@ -81,14 +81,14 @@ def stretches(seeds):
 
 
 def sweep(sim, wanted, done):
-    """Runs the seeds that were not run yet, and notes each verdict as it comes."""
+    """Runs the seeds that have no verdict yet, and records each verdict immediately."""
     for first, count in stretches([seed for seed in wanted if seed not in done]):
         command = [*sim, "--json", "--seed", str(first), "--seeds", str(count)]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as running:
             for line in running.stdout:
                 verdict = json.loads(line)
                 if "seed" not in verdict:
-                    continue  # What all came to.
+                    continue  # The summary of all seeds.
                 note("verdicts.jsonl", verdict)
                 done[verdict["seed"]] = verdict
                 if verdict["findings"]:
@@ -96,7 +96,7 @@ def sweep(sim, wanted, done):
 
 
 def shorten(sim, verdict):
-    """The few faults that it takes, and the page that plays them."""
+    """Finds a small set of faults that reproduces a failure, and writes the report of that run."""
     seed = ["--seed", str(verdict["seed"])]
     ran = subprocess.run([*sim, *seed, "--shorten", "--json"], capture_output=True, text=True)
     shorter = json.loads(ran.stdout)
@@ -126,7 +126,7 @@ def write(scenario, wanted, done, shortened, seconds):
     for verdict in sorted(failed, key=lambda verdict: verdict["seed"]):
         seed, known = verdict["seed"], shortened.get(verdict["seed"])
         shown = known if known and known["findings"] else verdict
-        plan = [shown["plan"][number] for number in shown["faults"] or []] if known else ["not shortened yet"]
+        plan = [shown["plan"][number] for number in shown["faults"] or []] if known else ["not minimized yet"]
         command = f"keyrum lab sim --scenario {shlex.quote(scenario)} --seed {seed} {' '.join(faults(shown))}"
         page = f"seed-{seed}.html"
         link = f'<a href="{page}">{seed}</a>' if (FOLDER / page).exists() else str(seed)
@@ -134,12 +134,12 @@ def write(scenario, wanted, done, shortened, seconds):
             f"<tr><td>{link}<td>{html.escape(told(shown))}<td>{'<br>'.join(map(html.escape, plan))}"
             f"<td><code>{html.escape(command.strip())}</code>"
         )
-    table = "<h2>What failed</h2><table><thead><tr><th>seed<th>what it found<th>the faults that it takes<th>again"
+    table = "<h2>Failed seeds</h2><table><thead><tr><th>Seed<th>Violation<th>Required faults<th>Command to reproduce"
     minutes = sum(verdict["simulated_ms"] for verdict in done.values()) / 60_000
-    speed = f"; the last stretch took {seconds / 60:.1f} minutes" if seconds else ""
+    speed = f"; the latest run took {seconds / 60:.1f} minutes" if seconds else ""
     summary = f"{len(done):,} seeds: {len(done) - len(failed):,} passed, {len(failed):,} failed"
     if len(done) < len(wanted):
-        summary += f", {len(wanted) - len(done):,} are left or gave no verdict"
+        summary += f", {len(wanted) - len(done):,} have not run or produced no verdict"
     (FOLDER / "index.html").write_text(
         PAGE
         % {
@@ -172,7 +172,7 @@ def main():
     inside = {seed: verdict for seed, verdict in lines("verdicts.jsonl").items() if seed in wanted}
     shortened = lines("shortened.jsonl")
     if inside:
-        print(f"{len(inside)} of these seeds were run before", flush=True)
+        print(f"skipping {len(inside)} seeds that already have a verdict", flush=True)
     sim, began = [program, "lab", "sim", "--scenario", scenario], time.monotonic()
     try:
         sweep(sim, wanted, inside)
@@ -180,7 +180,7 @@ def main():
             if verdict["findings"] and seed not in shortened:
                 shortened[seed] = shorten(sim, verdict)
     except KeyboardInterrupt:
-        print("interrupted; the same command goes on from here")
+        print("interrupted; run the same command again to resume")
     passed = write(scenario, wanted, inside, shortened, time.monotonic() - began)
     sys.exit(0 if passed else 1)
 

@@ -1,21 +1,21 @@
 #!/usr/bin/env python3
-"""Runs the examples of pages in their order, as a reader would type them.
+"""Runs the examples of the manual's pages in order, as a reader would type them.
 
-    python3 tests/pages.py [PAGE]...        # README.md and every page in docs/ unless some are named
+    python3 tests/pages.py [PAGE]...        # README.md and every page in docs/ by default
 
-Needs a built target/release/keyrum, the AWS CLI, boto3 and openssl. How a block is marked says how it runs:
+Needs a built target/release/keyrum, the AWS CLI, boto3 and openssl. A code block's label determines how it runs:
 
-    ```sh           in one shell, the page's; each command must succeed
-    ```sh server    in a terminal of its own, once the former one was stopped with Ctrl-C; the next
-                    block begins when the cluster is ready
-    ```sh skip      not at all, since it takes long or needs what is not everywhere
+    ```sh           in the page's shared shell; each command must succeed
+    ```sh server    in the background, after the previous server was stopped with Ctrl-C; the next
+                    block starts when the cluster is ready
+    ```sh skip      not at all, because it is slow or needs extra tools
     ```python       as a program
 
-A command with a comment that begins with an error's name, such as `# NotFoundException`, must fail with that.
-Everything else on a page is for reading.
+A command with a comment that begins with an error's name, such as `# NotFoundException`, must fail with that
+error. Other code blocks do not run.
 
-Each page starts in an empty folder with links to what it uses. Where Linux allows it, all runs in a network of
-its own: the ports are free there, and a client that looks for the real service finds nobody.
+Each page starts in an empty directory with links to the files that it uses. If Linux allows it, the script runs in a
+private network namespace, where all ports are free and no client can reach the real AWS.
 """
 
 import fcntl
@@ -51,23 +51,23 @@ serve() {
     sleep 0.1
   done
 }
-# What must be refused, and how.
+# Runs a command that must fail with the given error.
 refused() {
   local error=$1 said
   shift
-  if said=$(env "$@" 2>&1); then echo "succeeded: $*"; return 1; fi
+  if said=$(env "$@" 2>&1); then echo "expected $error, but the command succeeded: $*"; return 1; fi
   grep -q "$error" <<<"$said" || { echo "$said"; return 1; }
 }
 trap 'echo "$PAGE:$LINENO: failed" >&2' ERR
 trap stop EXIT
 """
 
-# Here the program is built, and `make run` starts it.
+# A substitute for make: the binary is already built, so `make run` only starts it.
 MAKE = '#!/bin/sh\n[ "$1" = run ] && shift && exec keyrum dev ${1#ARGS=}\n'
 
 
 def script(page):
-    """The page as a shell script. Each line stays where it is, so that the shell's complaints lead to it."""
+    """Returns the page as a shell script with the same line numbers, so that shell errors point to the page."""
     lines, ending, quiet = [], None, True
     for line in page.read_text().splitlines():
         if line.startswith("```") and ending is None:
@@ -125,12 +125,12 @@ def run(page):
 
 
 def alone():
-    """Goes on in a network of its own, if there can be one."""
+    """Re-executes this script in a private network namespace, if possible."""
     if ALONE not in os.environ:
         apart = ["unshare", "--net"] + ([] if os.geteuid() == 0 else ["--map-root-user"])
         if shutil.which("unshare") and subprocess.run([*apart, "true"], capture_output=True).returncode == 0:
             os.execvpe("unshare", [*apart, sys.executable, *sys.argv], os.environ | {ALONE: "1"})
-        print("no network of its own here: the ports of the pages must be free", file=sys.stderr)
+        print("cannot create a network namespace, so the ports that the pages use must be free", file=sys.stderr)
         return
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
         up = struct.pack("16sh", b"lo", 0x1)  # IFF_UP

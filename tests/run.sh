@@ -11,7 +11,7 @@ target=${CARGO_TARGET_DIR:-$PWD/target}
 export KEYRUM_BIN=$target/debug/keyrum
 export KEYRUM_POWERLOSS_LIBRARY=$target/debug/libkeyrum_powerloss.so
 export KEYRUM_SKIPS_FILE=$target/skipped-tests.tsv
-# Property tests try the same cases each time; another seed has them try others.
+# Property tests generate the same cases in every run. Set another seed to generate other cases.
 export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
 
 # Always `--workspace`: for a single package, Cargo would enable other features and build the dependencies again.
