@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use keyrum_service::CUSTOM_MATERIAL_TAG;
 
 use crate::error::ApiError;
 use crate::fields::Fields;
@@ -26,6 +27,7 @@ pub fn check<'a>(operation: &Operation, body: &'a [u8]) -> Result<Fields<'a>, Ap
     let mut validator = Validator {
         model: Model::get(),
         findings: Vec::new(),
+        in_secret: false,
     };
     validator.structure(operation.input, &mut members, None)?;
     if validator.findings.is_empty() {
@@ -43,6 +45,8 @@ pub fn check<'a>(operation: &Operation, body: &'a [u8]) -> Result<Fields<'a>, Ap
 struct Validator {
     model: &'static Model,
     findings: Vec<String>,
+    /// Whether the current value is key material that the service model does not mark as sensitive.
+    in_secret: bool,
 }
 
 /// Where a value is: the way back to the top, so that nothing is built unless it is shown.
@@ -99,7 +103,11 @@ impl Validator {
         members: &mut Members<'_>,
         parent: Option<&Path<'_>>,
     ) -> Result<(), WrongType> {
+        let tag_key = json::find(members, "TagKey");
+        let holds_material =
+            matches!(tag_key, Some(Value::Text(key)) if key == CUSTOM_MATERIAL_TAG);
         for member in self.model.members(id) {
+            self.in_secret = holds_material;
             let path = Path {
                 parent,
                 step: Step::Member(member.name),
@@ -117,6 +125,7 @@ impl Validator {
                 _ => {}
             }
         }
+        self.in_secret = false;
         Ok(())
     }
 
@@ -213,8 +222,9 @@ impl Validator {
     }
 
     fn text(&mut self, shape: &Shape, text: &str, path: &Path<'_>) {
+        let is_secret = shape.sensitive || self.in_secret;
         let show = |out: &mut String| {
-            if shape.sensitive {
+            if is_secret {
                 out.push_str("Value");
             } else {
                 out.push_str("Value '");

@@ -21,6 +21,21 @@ fn accepted(operation: &str, body: &Json) {
 
 const KEY: &str = "1234abcd-12ab-34cd-56ef-1234567890ab";
 
+/// Catches key material in an error message, and other tags that are hidden with it.
+#[test]
+fn key_material_in_a_tag_is_not_echoed() {
+    let tags = json!({"Tags": [
+        {"TagKey": "_custom_key_material_", "TagValue": "secret".repeat(50)},
+        {"TagKey": "other", "TagValue": "public".repeat(50)},
+    ]});
+    let message = refused("CreateKey", &tags);
+    assert!(message.contains("2 validation errors"), "{message}");
+    assert!(
+        !message.contains("secret") && message.contains("public"),
+        "{message}"
+    );
+}
+
 /// Catches a message that differs by a character from the real service's.
 #[test]
 fn messages_are_the_real_ones() {

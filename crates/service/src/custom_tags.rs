@@ -17,7 +17,8 @@ use zeroize::Zeroizing;
 use crate::ServiceError;
 
 const ID: &str = "_custom_id_";
-const MATERIAL: &str = "_custom_key_material_";
+/// The key of the tag whose value is key material.
+pub const MATERIAL: &str = "_custom_key_material_";
 
 /// What the tags of a CreateKey say about the key.
 #[derive(Default)]

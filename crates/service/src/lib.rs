@@ -73,6 +73,7 @@ pub use crypto_ops::{
     GetPublicKeyOutput, MacOutput, ReEncryptInput, ReEncryptOutput, SharedSecretOutput, SignInput,
     SignOutput, VerifyInput, VerifyMacInput, VerifyOutput,
 };
+pub use custom_tags::MATERIAL as CUSTOM_MATERIAL_TAG;
 pub use domain_key::{DomainKeyError, DomainKeyStatus, DomainKeyVersionStatus, HandedOut};
 pub use error::ServiceError;
 pub use grant::{
