@@ -29,10 +29,10 @@ export function nextSteps(members) {
   });
   for (const [region, { family }] of members) {
     if (!family) continue;
-    if (family.moves === 'requested') steps.push(`${family.with} has not agreed to become the primary yet`);
+    if (family.moves === 'requested') steps.push(`Waiting for ${family.with} to confirm that it can become the primary`);
     const isDown = members.get(family.with)?.family?.moves === 'stepped-down';
     if (family.moves === 'reserved' && !isDown) steps.push(`${family.with} must step down before ${region} becomes the primary`);
-    if (family.moves === 'stepped-down') steps.push(`${family.with} has not taken over as the primary yet`);
+    if (family.moves === 'stepped-down') steps.push(`Waiting for ${family.with} to confirm that it is the primary`);
   }
   if ([...members.values()].some(({ state }) => state === 'PendingReplicaDeletion')) steps.push('The primary’s waiting period starts after the last replica is deleted');
   return [...new Set(steps)];

@@ -22,7 +22,7 @@ const ROWS = [
   { name: 'Requests', unit: 'per second', bars: [['calls', ({ done, refused, failed }) => done + refused + failed]], says: (last) => `${count(last ? last.done + last.refused + last.failed : 0)} per second` },
   {
     name: 'Latency', unit: '', bars: [['slowest', ({ most_ms: most }) => most ?? 0], ['middle', ({ half_ms: half }) => half ?? 0]],
-    says: (last) => (last?.half_ms ? `${quick(last.half_ms)} · p99 ${quick(last.most_ms ?? 0)}` : '–'),
+    says: (last) => (last?.half_ms ? `p50 ${quick(last.half_ms)} · p99 ${quick(last.most_ms ?? 0)}` : '–'),
   },
   {
     name: 'Rejected', unit: 'per second', bars: [['refused', ({ refused, failed }) => refused + failed], ['failed', ({ failed }) => failed]],

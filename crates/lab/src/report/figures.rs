@@ -149,7 +149,7 @@ pub(super) fn facts(experiment: &Experiment) -> String {
     if !experiment.replay.is_empty() {
         let _ = write!(
             html,
-            "\n<p class=\"replay\"><span>Replay this run</span><code>{}</code></p>",
+            "\n<p class=\"replay\"><span>Command that repeats this run</span><code>{}</code></p>",
             Html(&experiment.replay)
         );
     }
