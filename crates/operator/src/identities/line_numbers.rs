@@ -75,7 +75,7 @@ impl Places {
                     let boundary =
                         boundary.map(|text| ("the permissions boundary".to_owned(), text));
                     for (policy, text) in policies.chain(trust).chain(boundary) {
-                        let what = format!("{name} cannot be so: {policy}");
+                        let what = format!("{name} is invalid: {policy}");
                         note(what, text.span().start);
                     }
                 }
