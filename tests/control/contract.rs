@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use super::site::{Mode, Site};
 
 const NEEDS_SUPERVISOR: &str = "requires `keyrum dev` or `keyrum cluster up`";
-const IN_LAB: &str = "`keyrum lab run` checks one continuous history";
+const IN_LAB: &str = "under `keyrum lab run`, your application cannot stop the cluster, reset it or add a Region, \
+                      because the lab checks one continuous history";
 
 /// Catches an operation that `keyrum dev` accepts without an effect.
 #[tokio::test(flavor = "multi_thread")]

@@ -80,7 +80,7 @@ async fn a_run_that_breaks_off_is_told() {
     kill_process(runs[0], Signal::KILL).unwrap();
     let output = sweep.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
-    let sum = "1 seeds: 0 passed, none failed, 1 ended without a verdict (1)\n";
+    let sum = "1 seed: 0 passed, none failed, 1 ended without a verdict (1)\n";
     assert!(words(&output.stdout).starts_with(sum), "{output:?}");
     let told = words(&output.stderr);
     assert!(

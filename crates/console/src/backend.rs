@@ -221,7 +221,12 @@ fn show_node(report: &NodeReport, running: &str) -> Value {
 /// Parses an optional query parameter.
 fn parameter<T: FromStr>(query: &Query, name: &str) -> Result<Option<T>, HttpError> {
     let parse = |text: &String| {
-        let invalid = |_| HttpError(400, format!("the parameter {name}={text} is invalid"));
+        let invalid = |_| {
+            HttpError(
+                400,
+                format!("the request parameter {name}={text} is invalid"),
+            )
+        };
         text.parse().map_err(invalid)
     };
     query.get(name).map(parse).transpose()
@@ -229,7 +234,7 @@ fn parameter<T: FromStr>(query: &Query, name: &str) -> Result<Option<T>, HttpErr
 
 fn required<T: FromStr>(query: &Query, name: &str) -> Result<T, HttpError> {
     parameter(query, name)?
-        .ok_or_else(|| HttpError(400, format!("the parameter {name} is missing")))
+        .ok_or_else(|| HttpError(400, format!("the request parameter {name} is missing")))
 }
 
 fn region(query: &Query) -> Result<Region, HttpError> {

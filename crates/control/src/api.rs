@@ -56,7 +56,7 @@ impl ControlServer {
     /// `cluster`, it controls only standalone nodes.
     pub fn for_topology(cluster: LocalCluster, topology: &Topology) -> Arc<Self> {
         let disabled = if !topology.test_clock {
-            Some("this is not a test cluster (`test_clock = true` in the topology file)")
+            Some("this is not a test cluster (the topology file does not set `test_clock = true`)")
         } else if topology.credentials != Credentials::Any {
             Some("this cluster accepts only declared credentials")
         } else if !topology.bind.to_canonical().is_loopback() || topology.is_spread() {
@@ -98,7 +98,7 @@ impl ControlServer {
             && let Ok(run) = RunFile::find(&self.cluster.directory)
         {
             let message = format!(
-                "nothing was changed: this cluster's control API is at {}",
+                "nothing was changed: send the request to this cluster's control API, which is at {}",
                 run.endpoint
             );
             return Err(HttpError(409, message));
@@ -141,7 +141,7 @@ impl ControlServer {
             },
             _ => {
                 let message = format!(
-                    "there is no such operation; the operations under /_keyrum/ are {PATHS}"
+                    "the control API has no such operation; the operations under /_keyrum/ are {PATHS}"
                 );
                 return Err(HttpError(404, message));
             }

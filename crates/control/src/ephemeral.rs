@@ -13,7 +13,9 @@ const PREFIX: &str = "keyrum-dev-";
 
 /// Several ephemeral clusters match.
 #[derive(Debug, thiserror::Error)]
-#[error("several ephemeral clusters were started in this directory; select one with --data: {0}")]
+#[error(
+    "several ephemeral clusters (--ephemeral) were started from the current directory; select one with --data: {0}"
+)]
 pub struct Ambiguous(String);
 
 /// Creates a temporary data directory. The private cluster of a test fixture must not be `discoverable`.

@@ -232,7 +232,9 @@ impl RequestHandler for Answers {
     fn handle(self: Arc<Self>, request: Request, _: Stop) -> BoxFuture<'static, Reply> {
         Box::pin(std::future::ready(match request {
             Request::Answers { asked } => asked.execute(Some(&self)),
-            _ => Reply::Failed("this socket accepts only API faults".to_owned()),
+            _ => Reply::Failed(
+                "this control socket accepts only requests that manage API faults".to_owned(),
+            ),
         }))
     }
 }

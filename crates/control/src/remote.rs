@@ -44,7 +44,8 @@ impl FromStr for EndpointUrl {
         match (uri.scheme_str(), address) {
             (Some("http"), Some(address)) if !address.starts_with(':') => Ok(Self { address }),
             (Some("https"), _) => {
-                Err("HTTPS is not supported here; use http://HOST:PORT, or --data".to_owned())
+                Err("this command cannot connect over HTTPS; use http://HOST:PORT, or select the cluster's data \
+                     directory with --data".to_owned())
             }
             _ => Err("expected http://HOST:PORT, such as http://127.0.0.1:4599".to_owned()),
         }

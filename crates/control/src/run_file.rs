@@ -209,8 +209,9 @@ pub fn remove_ready_file(file: Option<&Path>) -> io::Result<()> {
 #[derive(Debug, thiserror::Error)]
 pub enum NotRunning {
     /// There is nothing to find it by.
-    #[error("no cluster is running on the data directory {}; start one with `keyrum cluster up` or `keyrum dev`, or \
-             pass another data directory with --data", folder.display())]
+    #[error("no cluster is running on the data directory {}. If a cluster is running on another data directory, pass \
+             that directory with --data or set KEYRUM_DATA. Otherwise, start a cluster with `keyrum cluster up` or \
+             `keyrum dev`", folder.display())]
     NoRunFile {
         /// Which folder.
         folder: PathBuf,

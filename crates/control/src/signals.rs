@@ -10,7 +10,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 pub fn outlive_large_files() {
     let signal_number = rustix::process::Signal::XFSZ.as_raw();
     if let Err(error) = signal(SignalKind::from_raw(signal_number)) {
-        tracing::debug!(%error, "cannot handle SIGXFSZ; exceeding the file size limit will kill the process");
+        tracing::debug!(%error, "cannot install a handler for SIGXFSZ; exceeding the file size limit will \
+             kill the process");
     }
 }
 

@@ -126,7 +126,7 @@ async fn report_node(
     }
     if is_running && status.is_none() && !cluster.is_spread() && !node.data.is_dir() {
         said = Some(format!(
-            "its directory {} is missing; run `keyrum cluster remove {name}`, then add a node with a new ID",
+            "the node's directory {} is missing; run `keyrum cluster remove {name}`, then add a node with a new ID",
             node.data.display()
         ));
     }

@@ -286,7 +286,8 @@ fn seeded(entry: Entry, place: &Place<'_>) -> Result<Seeded, Problem> {
     }
     let symmetric = spec == KeySpec::SymmetricDefault;
     if materials.len() > 1 && (!symmetric || origin == Origin::External) {
-        let problem = "has several versions, which only keys with spec SYMMETRIC_DEFAULT and origin AWS_KMS support";
+        let problem = "has several versions, but only keys with spec SYMMETRIC_DEFAULT and origin AWS_KMS \
+                       can have more than one";
         return Err(wrong("material", problem));
     }
     if entry.rotation.is_some() && (!symmetric || origin == Origin::External) {

@@ -63,7 +63,10 @@ pub(crate) fn make(args: &MakeBundle) -> Result<(), Failure> {
     output::print(&format!("{}\n", *code.show()))?;
     let own = folder.own_nodes();
     if !own.is_empty() {
-        output::remark(&format!("keyrum: this machine keeps {}", names(&own)));
+        output::remark(&format!(
+            "keyrum: these nodes remain on this machine: {}",
+            names(&own)
+        ));
     }
     Ok(())
 }

@@ -37,9 +37,10 @@ fn unlock_one(directory: &Path) -> io::Result<String> {
     let hsm = StandIn::open(&World::real(), directory)?;
     let mut report = String::from(match hsm.unlock_user()? {
         true => {
-            "unlocked the crypto user. If a key store is in the FAILED state, disconnect it and connect it again."
+            "unlocked the crypto user of the mock HSM. If a key store is in the FAILED state, disconnect it and \
+             connect it again."
         }
-        false => "the crypto user is not locked.",
+        false => "the mock HSM's crypto user is not locked.",
     });
     if !hsm.troubles()?.is_empty() {
         report += " An injected fault is still active: clear it with `keyrum fault heal`.";

@@ -91,9 +91,9 @@ pub(crate) async fn run(verb: Identity) -> Result<ExitCode, Failure> {
     for id in taken_from_strangers(&gone) {
         output::remark(&format!(
             "keyrum: warning: a cluster that accepts undeclared access keys (credentials = \"any\", as in `keyrum \
-             dev`) still accepts {id}, because Keyrum did not generate that ID. A caller who uses it now counts as \
-             undeclared, and may act as an account's root user. To block the access key, declare it again and \
-             disable it"
+             dev`) still accepts {id}, because Keyrum did not generate that ID. The cluster now treats the access key \
+             as undeclared, so a caller who uses it may act as an account's root user. To block the access key, \
+             declare it again and disable it"
         ));
     }
     Ok(told)

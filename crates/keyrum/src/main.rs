@@ -78,7 +78,7 @@ fn allow_files() {
     // macOS starts with 256, names no highest limit, and takes none above this one. Source: its setrlimit(2),
     // OPEN_MAX.
     if let Err(error) = raise(limit.maximum).or_else(|_| raise(Some(10_240))) {
-        tracing::debug!(%error, "cannot raise the limit on open files");
+        tracing::debug!(%error, "cannot raise this process's limit on open files");
     }
 }
 

@@ -225,7 +225,7 @@ fn wake_when_orphaned() {
     if let Err(error) =
         rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::CONT))
     {
-        tracing::warn!(%error, "cannot set the parent-death signal; if this node is paused when its supervisor \
-             dies, it will not exit");
+        tracing::warn!(%error, "cannot set the parent-death signal; if `keyrum cluster up` dies while this node is \
+             paused, the node will not exit");
     }
 }

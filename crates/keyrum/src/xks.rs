@@ -111,15 +111,20 @@ fn break_on_purpose(args: &XksFault) -> Result<ExitCode, Failure> {
     };
     existing(&args.data)?.set_faults(&faults)?;
     output::print(match faults == Faults::default() {
-        true => "cleared all faults of the proxy\n",
-        false => "the faults are now active; run the command without fault flags to clear them\n",
+        true => "cleared all faults of the mock XKS proxy\n",
+        false => {
+            "the faults are now active on the mock XKS proxy; run the command without fault flags to clear them\n"
+        }
     })?;
     Ok(ExitCode::SUCCESS)
 }
 
 fn rotate(args: &XksRotate) -> Result<ExitCode, Failure> {
     existing(&args.data)?.rotate_key(&args.key, !args.lose_former)?;
-    output::print(&format!("rotated the material of {}\n", args.key))?;
+    output::print(&format!(
+        "rotated the material of the external key {}\n",
+        args.key
+    ))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -127,7 +132,7 @@ fn rotate(args: &XksRotate) -> Result<ExitCode, Failure> {
 pub(crate) async fn serve_module(args: HsmModule) -> Result<ExitCode, Failure> {
     let served = keyrum_xks::serve_module(&World::real(), &args.library, &args.token).await;
     served.map_err(|error| {
-        format!("this command is for internal use by nodes, and requires a socket as standard input ({error})")
+        format!("this command is for internal use by Keyrum's nodes, and requires a socket as standard input ({error})")
     })?;
     Ok(ExitCode::SUCCESS)
 }

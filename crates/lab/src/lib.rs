@@ -16,4 +16,5 @@ pub mod report;
 pub mod rolling;
 pub mod runner;
 pub mod scenario;
+pub mod wording;
 pub mod workload;

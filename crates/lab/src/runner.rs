@@ -95,7 +95,8 @@ pub async fn play(args: &LabRun) -> Result<ExitCode, Failure> {
         .is_some_and(|random| !random.events(&scenario.topology).is_empty())
     {
         output::remark(
-            "`events = \"all\"` selects no events on processes; use `keyrum lab sim` for event-triggered faults",
+            "`events = \"all\"` selects no events when the scenario runs on real processes; use \
+             `keyrum lab sim` for event-triggered faults",
         );
     }
     // Before anything is started, since it may start the command again.
@@ -154,12 +155,13 @@ pub async fn play(args: &LabRun) -> Result<ExitCode, Failure> {
             }
         }
     }
+    let total = crate::wording::count(count.get() as usize, "seed", "seeds");
     output::print(&match &failed[..] {
-        [] => format!("{count} seeds: all passed\n"),
+        [] => format!("{total}: all passed\n"),
         failed => {
             let passed = count.get() - failed.len() as u64;
             format!(
-                "{count} seeds: {passed} passed, these failed: {}\n",
+                "{total}: {passed} passed, these failed: {}\n",
                 failed.join(", ")
             )
         }
@@ -192,7 +194,8 @@ async fn one(
         }
     };
     let nodes = scenario.topology.nodes() * scenario.topology.regions().len() as u64;
-    output::remark(&format!("{}: starting {nodes} nodes", scenario.title));
+    let starting = crate::wording::count(nodes as usize, "node", "nodes");
+    output::remark(&format!("{}: starting {starting}", scenario.title));
     // The library knows files by their paths without symbolic links.
     let root = folder.path().canonicalize()?;
     let played = tokio::select! {

@@ -302,10 +302,11 @@ impl Running {
         let until = (begun + STOP_WAIT).max(Instant::now() + USES_WAIT_MIN);
         match timeout_at(until, self.service.commit_uses()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "cannot record the last use of keys"),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot record when each key was last used"),
             Err(_) => {
                 tracing::warn!(
-                    "the last use of keys may not have been recorded: a quorum did not respond in time"
+                    "the times at which keys were last used may not have been recorded: a quorum did not respond in \
+                     time"
                 )
             }
         }

@@ -287,7 +287,7 @@ fn read_anchor(file: &Path) -> Result<TrustAnchor, String> {
 pub fn named<T: std::str::FromStr<Err: fmt::Display>>(text: &str) -> Result<(String, T), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     if name.is_empty() {
-        return Err("the name before = is missing".to_owned());
+        return Err("expected NAME=VALUE, but the name before = is missing".to_owned());
     }
     let value = value
         .parse()

@@ -514,7 +514,10 @@ impl Topology {
                 }
                 for port in [plan.api, plan.peer, plan.admin] {
                     if port != 0 && !ports.insert((plan.machine(), port)) {
-                        return Err((offset, format!("port {port} is used twice")));
+                        return Err((
+                            offset,
+                            format!("port {port} is used twice; give each listener its own port"),
+                        ));
                     }
                 }
             }
@@ -596,7 +599,9 @@ const WAIT_MAX: Duration = Duration::from_secs(300);
 pub fn short_wait(text: &str) -> Result<Duration, String> {
     let wait = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     if wait > WAIT_MAX {
-        return Err(format!("{text} is too long: the maximum is 5m"));
+        return Err(format!(
+            "the duration {text} is too long: the maximum is 5m"
+        ));
     }
     Ok(wait)
 }

@@ -256,7 +256,7 @@ fn waits_for(status: &Status, version: u32) -> String {
     let nodes = nodes.join(", ");
     match known.stage.as_str() {
         "announced" | "withdrawn" if nodes.is_empty() => {
-            "is about to enter its next stage".to_owned()
+            "is about to enter the next stage of its rotation or destruction".to_owned()
         }
         "announced" => format!("is waiting for nodes {nodes} to store it"),
         "withdrawn" => format!("is waiting for nodes {nodes} to purge the log entries that use it"),
@@ -407,7 +407,8 @@ pub async fn run(
             if !silent.is_empty() {
                 let silent: Vec<_> = silent.iter().map(ToString::to_string).collect();
                 text += &format!(
-                    "  nodes {} do not respond; they will remove the version from their key files when they start\n",
+                    "  nodes {} do not respond; they will remove the destroyed version from their key files when they \
+                     start\n",
                     silent.join(", ")
                 );
             }
@@ -512,15 +513,16 @@ fn table(region: &Region, status: &Status) -> String {
         line += match (&*known.stage, known.here, known.in_file) {
             ("destroyed", ..) | (_, _, true) => "",
             (_, true, false) => {
-                "  in the memory of running nodes but NOT in the domain key file; a node that restarts loses this \
-                 version"
+                "  this version is in the memory of running nodes but NOT in the domain key file; a node that \
+                 restarts loses this version"
             }
             ("announced", false, false) => {
-                "  missing on this node; if no node has this version, run `keyrum domain-key rotate` to replace it"
+                "  this version is missing on this node; if no node has it, run `keyrum domain-key rotate` to replace \
+                 it"
             }
             (_, false, false) => {
-                "  NEITHER in memory nor in the domain key file, so its secrets are unusable; run `keyrum \
-                 domain-key restore` with a backup that contains this version"
+                "  this version is NEITHER in memory nor in the domain key file, so the secrets that it encrypts are \
+                 unusable; run `keyrum domain-key restore` with a backup that contains this version"
             }
         };
         if let Some(at) = known.destroyable_at_ms {

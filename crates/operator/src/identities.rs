@@ -224,7 +224,8 @@ fn spread(changed: &Value) -> String {
     let (has, waits) = (texts(&changed["has"]), texts(&changed["waits"]));
     match (&has[..], &waits[..]) {
         ([], _) => {
-            "  the replication status is unknown; every Region receives the change when it is reachable\n".to_owned()
+            "  the replication status of the change is unknown; each Region receives the change once that Region is \
+             reachable\n".to_owned()
         }
         (_, []) => format!("  replicated to every Region: {}\n", has.join(", ")),
         _ => format!(

@@ -146,8 +146,8 @@ pub async fn lock(args: KeyFiles, with: LockWith) -> Result<(), Failure> {
     }
     if RunFile::find(folder.root()).is_ok() {
         output::remark(
-            "the running cluster stays available, but it cannot restart a node or change the domain key; at a \
-             convenient time, stop the cluster and start it with --unlock",
+            "the running cluster stays available, but it cannot restart a node or change the domain key, because the \
+             key files are now locked; at a convenient time, stop the cluster and start it with --unlock",
         );
     }
     crate::conclude(failed)
@@ -474,8 +474,8 @@ pub async fn restore(args: KeyFiles, from: PathBuf) -> Result<(), Failure> {
     output::print(&say(&region, &backup, &restored))?;
     if RunFile::find(folder.root()).is_ok() {
         output::remark(
-            "running nodes add any versions that they hold in memory to the restored file; check all versions with \
-             `keyrum domain-key status`",
+            "running nodes add any versions that they hold in memory to the restored domain key file; check all \
+             versions with `keyrum domain-key status`",
         );
     } else if let Some(version) = keyrum_crypto::missing_version(&domain_key)? {
         output::remark(&format!(

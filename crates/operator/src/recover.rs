@@ -10,7 +10,9 @@ use crate::{Failure, rescue};
 
 #[derive(Debug, thiserror::Error)]
 enum RecoverError {
-    #[error("this directory holds no node's data; run the command on the host of the stopped node")]
+    #[error(
+        "this data directory holds no node's data; run the command on the host of the stopped node"
+    )]
     NoData,
     #[error("{0} node(s) could not be recovered; the lines above give the cause and the next step")]
     Incomplete(usize),

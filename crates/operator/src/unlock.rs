@@ -40,8 +40,8 @@ enum UnlockError {
     #[error("interrupted; nothing was changed")]
     Interrupted,
     #[error(
-        "the supervisor did not send the keys that unlock the domain key; only `keyrum cluster up` may use \
-         --supervised"
+        "this node was started with --supervised, but its parent process did not send the keys that unlock the domain \
+         key; only `keyrum cluster up` may use --supervised"
     )]
     NotHandedOver,
 }

@@ -60,7 +60,10 @@ impl FamilySession {
             }
         }
         let region = place::region(region);
-        self.find("healed", format_args!("{region} does not respond"));
+        self.find(
+            "healed",
+            format_args!("{region} does not respond after all faults were cleared"),
+        );
         None
     }
 
@@ -100,7 +103,10 @@ impl FamilySession {
             }
             other => {
                 if let Outcome::Refused { error, message } = &other {
-                    self.find(CHECK, format_args!("{operation}: {error} {message}"));
+                    self.find(
+                        CHECK,
+                        format_args!("{operation} was rejected: {error} {message}"),
+                    );
                 }
                 Err(other)
             }
@@ -165,8 +171,13 @@ impl FamilySession {
         if let Some(period) = period
             && seen != *period
         {
+            let days = |days: Option<u64>| match days {
+                Some(days) => format!("{days} days"),
+                None => "not set".to_owned(),
+            };
+            let (seen, period) = (days(seen), days(*period));
             let what = format_args!(
-                "key {id} in {region}: the rotation period is {seen:?}, but must be {period:?}"
+                "key {id} in {region}: the rotation period is {seen}, but must be {period}"
             );
             self.find(CHECK, what);
         }
@@ -185,7 +196,10 @@ impl FamilySession {
         while !self.decrypt(which, region).await {
             if Instant::now() > deadline {
                 let region = place::region(region);
-                self.find("healed", format_args!("{region} does not respond"));
+                self.find(
+                    "healed",
+                    format_args!("{region} does not respond after all faults were cleared"),
+                );
                 return false;
             }
             sleep(Duration::from_millis(50)).await;

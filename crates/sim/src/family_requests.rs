@@ -248,7 +248,10 @@ impl FamilySession {
             }
             Outcome::Refused { error, message } => {
                 let (operation, id) = (ask.operation, key.id.clone());
-                self.find(ORDER, format_args!("{operation} {id}: {error} {message}"));
+                self.find(
+                    ORDER,
+                    format_args!("{operation} on key {id} was rejected: {error} {message}"),
+                );
             }
         }
     }

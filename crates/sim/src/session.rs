@@ -388,11 +388,21 @@ impl Session {
                     .map(str::to_owned);
                 match state.as_deref().and_then(KeyState::from_name) {
                     Some(state) => state,
-                    None => return self.find("session-order", format_args!("{id}: {answer}")),
+                    None => {
+                        return self.find(
+                            "session-order",
+                            format_args!(
+                                "DescribeKey on key {id} returned an invalid response: {answer}"
+                            ),
+                        );
+                    }
                 }
             }
             Outcome::Refused { error, message } => {
-                return self.find("session-order", format_args!("{id}: {error} {message}"));
+                return self.find(
+                    "session-order",
+                    format_args!("DescribeKey on key {id} was rejected: {error} {message}"),
+                );
             }
             Outcome::NotDone(_) | Outcome::Unknown(_) => return,
         };
@@ -413,11 +423,21 @@ impl Session {
         let seen = match self.call("DescribeKey", json!({ "KeyId": alias })).await {
             Outcome::Done(answer) => match key_id(&answer) {
                 Some(id) => Some(id),
-                None => return self.find("session-order", format_args!("{alias}: {answer}")),
+                None => {
+                    return self.find(
+                        "session-order",
+                        format_args!(
+                            "DescribeKey on {alias} returned an invalid response: {answer}"
+                        ),
+                    );
+                }
             },
             Outcome::Refused { error, .. } if error == "NotFoundException" => None,
             Outcome::Refused { error, message } => {
-                return self.find("session-order", format_args!("{alias}: {error} {message}"));
+                return self.find(
+                    "session-order",
+                    format_args!("DescribeKey on {alias} was rejected: {error} {message}"),
+                );
             }
             Outcome::NotDone(_) | Outcome::Unknown(_) => return,
         };
@@ -447,7 +467,10 @@ impl Session {
                     .map(str::to_owned)
             }
             Outcome::Refused { error, message } => {
-                return self.find("session-order", format_args!("{id}: {error} {message}"));
+                return self.find(
+                    "session-order",
+                    format_args!("ListResourceTags on key {id} was rejected: {error} {message}"),
+                );
             }
             Outcome::NotDone(_) | Outcome::Unknown(_) => return,
         };

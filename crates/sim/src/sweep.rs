@@ -170,7 +170,8 @@ impl fmt::Display for Sweep {
             broken => format!(", {broken} ended without a verdict {}", list(&self.broken)),
         };
         let (runs, passed) = (self.runs(), self.passed);
-        writeln!(f, "{runs} seeds: {passed} passed, {failed}{broken}")?;
+        let runs = keyrum_lab::wording::count(runs as usize, "seed", "seeds");
+        writeln!(f, "{runs}: {passed} passed, {failed}{broken}")?;
         let (minutes, wall) = (self.simulated_ms as f64 / 60_000.0, self.wall.as_secs_f64());
         writeln!(
             f,

@@ -105,8 +105,8 @@ impl fmt::Display for Verdict {
         if let Some(faults) = &self.faults {
             writeln!(
                 f,
-                "  the plan has {} faults, of which {} were selected",
-                self.plan.len(),
+                "  the plan has {}; {} selected",
+                keyrum_lab::wording::count(self.plan.len(), "fault", "faults"),
                 faults.len()
             )?;
             for (number, planned) in self.plan.iter().enumerate() {

@@ -138,7 +138,7 @@ async fn grow() {
     .await;
     let joined = done(&["cluster", "add-region", THIRD, "--data", &second], "");
     assert!(
-        joined.contains("every node of the other Regions knows about it"),
+        joined.contains("every node of the other Regions knows about the new Region"),
         "{joined}"
     );
     let there = sdk::client("http://10.77.0.1:4603", THIRD, "test");

@@ -44,7 +44,7 @@ pub(super) fn between(
     let (mut first, mut second) = match &links.parties[..] {
         [first] => (first, None),
         [first, second] => (first, Some(second)),
-        _ => return invalid("specify one or two nodes or Regions"),
+        _ => return invalid("this fault requires one or two targets, each a node or a Region"),
     };
     if let Some(other) = second {
         members(injector, other)?;
@@ -124,7 +124,7 @@ pub fn cuts(nodes: Vec<NodeName>, shape: Shape) -> Result<Faults, FaultError> {
     let cuts = shape.apart(nodes.len()).map_err(|needs| {
         let have = nodes.len();
         FaultError::Invalid(format!(
-            "this shape requires {needs} nodes, but the Region has {have}"
+            "this partition shape requires {needs} nodes, but the Region has {have}"
         ))
     })?;
     Ok(cuts

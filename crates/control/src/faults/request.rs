@@ -174,7 +174,7 @@ impl FaultRequest {
                 "the duration of a fault must be between 1 ms and 100 years"
             }
             FaultSpec::Flip { .. } | FaultSpec::Tear { .. } if self.for_ms.is_some() => {
-                "file corruption is permanent; omit the duration"
+                "file corruption is permanent; omit the duration of this fault"
             }
             FaultSpec::Cut {
                 shape: Some(_),
@@ -182,13 +182,13 @@ impl FaultRequest {
                 clients,
                 ..
             } if *clients || *direction != Direction::Both => {
-                "a shape partitions nodes from each other in both directions; omit `clients` and `direction`"
+                "`shape` partitions nodes from each other in both directions; omit `clients` and `direction`"
             }
             FaultSpec::Store {
                 fault: KeyStoreFault::StoreSlow { by_ms },
                 ..
             } if !(1..=DELAY_MAX.as_millis()).contains(&u128::from(*by_ms)) => {
-                "the delay must be above 0 and at most 5 minutes"
+                "the delay of a fault must be above 0 and at most 5 minutes"
             }
             _ => return Ok(()),
         };

@@ -173,7 +173,7 @@ impl HostedNode for ChildNode {
                 if Instant::now() > deadline {
                     let limit = STOPPED_LIMIT.as_secs();
                     return Err(io::Error::other(format!(
-                        "the process had not paused {limit} s after SIGSTOP"
+                        "the node's process had not paused {limit} s after SIGSTOP"
                     )));
                 }
                 sleep(Duration::from_millis(1)).await;
@@ -234,8 +234,8 @@ impl ChildNode {
             child.kill().await?;
             let limit = DARK_LIMIT.as_secs();
             return Err(io::Error::other(format!(
-                "the process kept running for {limit} s after the simulated power loss, so it was killed without \
-                 losing any writes; check that --power-loss names the library from `cargo build --package \
+                "the node's process kept running for {limit} s after the simulated power loss, so it was killed \
+                 without losing any writes; check that --power-loss names the library from `cargo build --package \
                  keyrum-powerloss`"
             )));
         }

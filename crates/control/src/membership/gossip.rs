@@ -105,7 +105,7 @@ pub async fn follow(world: &World, root: &Path, node: &NodeName) {
             let (root, region) = (root.to_owned(), node.region.clone());
             let note = move || DataFolder::note_region_founded(&root, &region);
             if let Err(error) = world.blocking.run(note).await {
-                tracing::warn!(%error, "cannot record that this Region has bootstrapped; will retry");
+                tracing::warn!(%error, "cannot record that this Region has bootstrapped; the node will retry");
             }
         }
         if own.look_for_regions().await.is_ok() {

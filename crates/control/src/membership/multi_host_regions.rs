@@ -78,9 +78,10 @@ pub async fn add_region(
     let untold = untold(&world, &reached, region).await;
     let nodes = reached.nodes_of(region).len();
     let told = match untold.is_empty() {
-        true => "every node of the other Regions knows about it".to_owned(),
+        true => "every node of the other Regions knows about the new Region".to_owned(),
         false => format!(
-            "these nodes of other Regions do not respond, and will learn about it when they are reachable: {}",
+            "these nodes of other Regions do not respond, and will learn about the new Region when they are \
+             reachable: {}",
             untold.join(", ")
         ),
     };

@@ -26,7 +26,7 @@ pub(crate) enum SupervisorError {
     #[error("{node} could not be started: {error}")]
     NotStarted { node: NodeName, error: Failure },
     #[error(
-        "nothing was stopped: this `keyrum dev` runs a command, and stops when that command exits"
+        "nothing was stopped: this cluster was started with `keyrum dev -- COMMAND`, and stops when that command exits"
     )]
     RunsCommand,
     #[error(
@@ -35,8 +35,8 @@ pub(crate) enum SupervisorError {
     )]
     CopyInProcess,
     #[error(
-        "nothing was changed: `keyrum lab run` checks one continuous history of the scenario's Regions, so your \
-         application cannot stop the cluster, reset it or add a Region"
+        "nothing was changed: under `keyrum lab run`, your application cannot stop the cluster, reset it or add a \
+         Region, because the lab checks one continuous history of the scenario's Regions"
     )]
     InLab,
     #[error("the reset failed: {0}")]
@@ -129,7 +129,8 @@ pub(crate) enum SupervisorError {
     Busy,
     #[error("{0:?} is not a valid Region name; use a name such as ap-south-1")]
     NoRegionName(String),
-    #[error("{region} did not elect a leader within {} s of starting, so it was removed again", START_LIMIT.as_secs())]
+    #[error("{region} did not elect a leader within {} s of starting, so the new Region was removed again",
+        START_LIMIT.as_secs())]
     NotFounded { region: Region },
     #[error(
         "{cause}. Removing the partly added Region {region} also failed ({removal}), so it will be bootstrapped \
@@ -174,8 +175,8 @@ pub(crate) enum SupervisorError {
         error: std::io::Error,
     },
     #[error(
-        "{cause}. Removing {node} from its Raft group again also failed ({removal}); run `keyrum cluster remove \
-         {node}` when the Region has a quorum"
+        "{cause}. The attempt to remove {node} from its Raft group also failed ({removal}); run `keyrum cluster \
+         remove {node}` when the Region has a quorum"
     )]
     HalfAdded {
         node: NodeName,

@@ -51,7 +51,10 @@ impl Supervisor {
             let is_lost =
                 self.has_run_file.load(Ordering::SeqCst) && !self.folder().run_file().exists();
             if is_lost && self.write_run_file().is_ok() {
-                output::remark("keyrum: rewrote run.json, which was missing");
+                output::remark(
+                    "keyrum: rewrote run.json, which was missing; other commands use this file to find the \
+                     running cluster",
+                );
             }
         }
     }
@@ -65,8 +68,8 @@ impl Supervisor {
             let folder = DataFolder::of_node(&root, &name)?;
             if folder.is_gone(&name) {
                 return Err(format!(
-                    "its data in {} is missing; run `keyrum cluster remove {name}`, then add a node with a new ID \
-                     using `keyrum cluster add`",
+                    "the node's data in {} is missing; run `keyrum cluster remove {name}`, then add a node with a new \
+                     ID using `keyrum cluster add`",
                     folder.store(&name).display()
                 )
                 .into());

@@ -62,11 +62,11 @@ impl Supervisor {
         };
         Ok(match untold.join(", ") {
             none if none.is_empty() => format!(
-                "{region} has joined with {members}; every node of the other Regions knows about it"
+                "{region} has joined with {members}; every node of the other Regions knows about the new Region"
             ),
             untold => format!(
-                "{region} has joined with {members}; these nodes of other Regions will learn about it when they are \
-                 reachable: {untold}"
+                "{region} has joined with {members}; these nodes of other Regions will learn about the new Region \
+                 when they are reachable: {untold}"
             ),
         })
     }

@@ -25,7 +25,8 @@ pub(super) async fn shorten(args: &LabSim) -> Result<ExitCode, Failure> {
         serde_json::from_slice::<Verdict>(&output.ok()?.stdout).ok()
     };
     let whole = tokio::select! {
-        verdict = run(args.faults.clone()) => verdict.ok_or("the run ended without a verdict; rerun it without --shorten to see the cause")?,
+        verdict = run(args.faults.clone()) => verdict.ok_or("the simulation ended without a verdict; \
+            rerun it without --shorten to see the cause")?,
         () = signals.next() => return Ok(ExitCode::from(INTERRUPTED)),
     };
     let best = RefCell::new(whole.clone());

@@ -93,7 +93,7 @@ pub fn check(
             }
             (Ending::NotDone, Some(key)) => {
                 find(format!(
-                    "the request to create {description} failed, but key {} exists",
+                    "the request to create the key {description} failed, but key {} exists",
                     key.id
                 ));
             }

@@ -138,7 +138,7 @@ pub fn check_families(figures: &Figures, pace: u64) -> Vec<Finding> {
         ),
         (
             figures.cuts / 100,
-            "fewer than 100 consistent cuts of the Regions' logs were checked",
+            "fewer than 100 consistent cuts (simultaneous states of all Regions) were checked",
         ),
     ];
     missing(&needed)

@@ -13,6 +13,7 @@ use keyrum_state::{Key, KeyRef, State, Transit};
 use keyrum_types::{AccountId, KeyId, KeyState, MultiRegionRole, Region};
 
 use super::Finding;
+use crate::wording::list;
 
 const CHECK: &str = "families";
 
@@ -52,7 +53,8 @@ pub fn at_an_instant(members: &Members<'_>) -> Result<(), Finding> {
         let primaries = primaries(members);
         if primaries.len() > 1 {
             return find(format_args!(
-                "multi-Region key {id} has more than one primary, in {primaries:?}"
+                "multi-Region key {id} has more than one primary, in {}",
+                list(&primaries)
             ));
         }
         let using = || members.iter().filter(|(_, key)| usable(key));
@@ -79,6 +81,22 @@ pub fn at_an_instant(members: &Members<'_>) -> Result<(), Finding> {
     Ok(())
 }
 
+/// Describes the stage of an unfinished change of primary Region, or returns `None` if there is none.
+fn unfinished(transit: &Transit) -> Option<String> {
+    match transit {
+        Transit::Settled => None,
+        Transit::Requested { to, .. } => Some(format!(
+            "the key is still the primary, although {to} was requested"
+        )),
+        Transit::Reserved { from } => Some(format!(
+            "the key is waiting to take over from the primary in {from}"
+        )),
+        Transit::SteppedDown => {
+            Some("the key is no longer the primary, and is waiting for the new primary".to_owned())
+        }
+    }
+}
+
 /// Judges a cut at which no message is on its way and nobody calls.
 pub fn at_rest(members: &Members<'_>) -> Result<(), Finding> {
     for (id, members) in members {
@@ -91,22 +109,19 @@ pub fn at_rest(members: &Members<'_>) -> Result<(), Finding> {
                 ));
             }
             let family = state.family(key.reference());
-            if let Some(family) = family
-                && family.transit != Transit::Settled
-            {
-                let transit = &family.transit;
+            if let Some(stage) = family.and_then(|family| unfinished(&family.transit)) {
                 return find(format_args!(
-                    "the primary Region change of key {id} has not finished in {region}: \
-                     {transit:?}"
+                    "UpdatePrimaryRegion of multi-Region key {id} has not finished in {region}: \
+                     {stage}"
                 ));
             }
         }
         let primaries = primaries(members);
         if primaries.len() != 1 {
             return find(format_args!(
-                "multi-Region key {id} must have exactly one primary, but has {} primaries: \
-                 {primaries:?}",
-                primaries.len()
+                "multi-Region key {id} must have exactly one primary, but has {} primaries: {}",
+                primaries.len(),
+                list(&primaries)
             ));
         }
         agree(*id, members)?;
@@ -130,7 +145,10 @@ fn agree(id: KeyId, members: &[(&State, &Arc<Key>)]) -> Result<(), Finding> {
         // A primary that never had a replica keeps no roster.
         if !(listed == here || listed.is_empty() && here.len() == 1) {
             return find(format_args!(
-                "multi-Region key {id} exists in {here:?}, but {region} lists it in {listed:?}"
+                "multi-Region key {id} exists in these Regions: {}; but its key in {region} lists \
+                 these: {}",
+                list(&here),
+                list(&listed)
             ));
         }
         match &first {

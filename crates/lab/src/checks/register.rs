@@ -7,6 +7,29 @@
 
 use std::fmt;
 
+use keyrum_types::KeyState;
+
+/// A register value that a finding can print.
+pub trait Readable {
+    /// Returns the value as text.
+    fn text(&self) -> String;
+}
+
+impl Readable for KeyState {
+    fn text(&self) -> String {
+        self.to_string()
+    }
+}
+
+impl<T: fmt::Display> Readable for Option<T> {
+    fn text(&self) -> String {
+        match self {
+            Some(value) => format!("\"{value}\""),
+            None => "absent".to_owned(),
+        }
+    }
+}
+
 /// One thing with one writer: a key's state, a tag's value, an alias's target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Register<V> {
@@ -31,7 +54,7 @@ impl fmt::Display for Impossible {
     }
 }
 
-impl<V: Clone + PartialEq + fmt::Debug> Register<V> {
+impl<V: Clone + PartialEq> Register<V> {
     /// A register whose value is known.
     pub fn new(value: V) -> Self {
         Self {
@@ -57,7 +80,10 @@ impl<V: Clone + PartialEq + fmt::Debug> Register<V> {
     }
 
     /// A linearizable read that began after everything noted here had ended.
-    pub fn read(&mut self, seen: &V) -> Result<(), Impossible> {
+    pub fn read(&mut self, seen: &V) -> Result<(), Impossible>
+    where
+        V: Readable,
+    {
         if *seen == self.value {
             return Ok(());
         }
@@ -68,13 +94,13 @@ impl<V: Clone + PartialEq + fmt::Debug> Register<V> {
             }
             unsure => {
                 let expected = match &unsure {
-                    None => format!("{:?}", self.value),
-                    Some(unsure) => format!("{:?} or {unsure:?}", self.value),
+                    None => self.value.text(),
+                    Some(unsure) => format!("{} or {}", self.value.text(), unsure.text()),
                 };
                 self.unsure = unsure;
                 Err(Impossible {
                     expected,
-                    seen: format!("{seen:?}"),
+                    seen: seen.text(),
                 })
             }
         }
@@ -84,6 +110,12 @@ impl<V: Clone + PartialEq + fmt::Debug> Register<V> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Readable for i32 {
+        fn text(&self) -> String {
+            self.to_string()
+        }
+    }
 
     /// Catches a check that takes a stale or invented value, or one that goes back.
     #[test]

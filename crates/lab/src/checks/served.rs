@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_types::NodeId;
 
 use super::Finding;
+use crate::wording::list;
 
 /// How long a Region may be without such a leader: the former one notices that nobody follows it, its last
 /// follower forgets it, and two nodes that stand for election at once do so again.
@@ -52,8 +53,9 @@ impl Served {
             Some((group, since)) => Err(Finding::new(
                 "served",
                 format_args!(
-                    "nodes {group:?} form a quorum and have been connected for {} ms, but there \
-                     is no leader that a quorum can reach",
+                    "nodes {} form a quorum and have been connected for {} ms, but there is no \
+                     leader that a quorum can reach",
+                    list(group),
                     now_ms - since
                 ),
             )),

@@ -66,7 +66,7 @@ where
             let Some((due, days)) = due else { continue };
             if due < end.plus_days(days.into()) {
                 let what = format_args!(
-                    "primary key {}: its replica in {region} was deleted at {end}, and the \
+                    "primary key {}: its replica in {region} was deleted at {end}, but the \
                      primary's deletion is scheduled for {due}, before the waiting period of \
                      {days} days has passed",
                     key.id

@@ -15,6 +15,7 @@ use super::model::is_weak;
 use super::model::names::{account, items, key_of, metadata, text};
 use super::policy::{denies_all, may_allow};
 use crate::experiment::{Call, Experiment, Judgement, Outcome};
+use crate::wording::count;
 
 /// The policy that a key has whose maker gives none: the owner's account may do everything.
 const DEFAULT_POLICY: &str = r#"{"Statement":[]}"#;
@@ -104,7 +105,7 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
                 format!("account {account}")
             });
             let what = format_args!(
-                "#{number} {} succeeded after its permission was revoked: no policy or grant \
+                "call #{number} {} succeeded after its permission was revoked: no policy or grant \
                  still allowed it for {who}",
                 call.operation
             );
@@ -112,7 +113,8 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
         }
     }
     sight.remark(format!(
-        "checked the authorization of {done} successful calls"
+        "checked the authorization of {}",
+        count(done, "successful call", "successful calls")
     ));
     sight.judgement()
 }

@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::Sight;
 use super::model::names::{key_in, key_of, text};
 use crate::experiment::{Call, Experiment, Judgement, Outcome};
+use crate::wording::count;
 
 /// A ciphertext that a call gave out.
 struct Ciphertext<'e> {
@@ -87,8 +88,9 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
     }
     if !known.is_empty() {
         sight.remark(format!(
-            "{} ciphertexts, {decrypted} successful decryptions",
-            known.len()
+            "{}, {}",
+            count(known.len(), "ciphertext", "ciphertexts"),
+            count(decrypted, "successful decryption", "successful decryptions")
         ));
     }
     sight.judgement()

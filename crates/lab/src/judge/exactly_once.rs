@@ -10,6 +10,7 @@ use super::Sight;
 use super::existence::walks;
 use super::model::names::{items, key_of, metadata, text};
 use crate::experiment::{Experiment, Judgement, Outcome};
+use crate::wording::count;
 
 /// What names a creation among all.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,8 +97,12 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
         }
     }
     sight.remark(format!(
-        "checked {} creations identified by their description or name",
-        asked.len()
+        "checked {} description or name",
+        count(
+            asked.len(),
+            "creation identified by its",
+            "creations identified by their"
+        )
     ));
     sight.judgement()
 }

@@ -49,7 +49,8 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
     if !uncounted.is_empty() {
         let uncounted = uncounted.join(", ");
         sight.remark(format!(
-            "effects not measurable, or injected at random with nothing to affect: {uncounted}"
+            "faults whose effects are not measurable, or that were injected at random with \
+             nothing to affect: {uncounted}"
         ));
     }
     sight.judgement()

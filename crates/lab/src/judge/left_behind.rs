@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::Sight;
 use super::model::names::{items, key_of, metadata, text};
 use crate::experiment::{Call, Experiment, Judgement, Outcome};
+use crate::wording::count;
 
 /// The checker's name.
 pub const LEFT_BEHIND: &str = "left-behind";
@@ -50,8 +51,8 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
             if !later.any(is_same) {
                 let (operation, outcome) = (&call.operation, &call.outcome);
                 sight.unknown(format!(
-                    "#{number} {operation} did not succeed, so orphaned keys and grants cannot \
-                     be checked: {outcome}"
+                    "call #{number} {operation} did not succeed, so orphaned keys and grants \
+                     cannot be checked: {outcome}"
                 ));
             }
             continue;
@@ -104,8 +105,8 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
         }
     }
     sight.remark(format!(
-        "{} create calls with an unknown outcome",
-        sight.looked
+        "{} with an unknown outcome",
+        count(sight.looked, "create call", "create calls")
     ));
     sight.judgement()
 }

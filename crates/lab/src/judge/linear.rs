@@ -9,6 +9,7 @@ use super::model::{History, Model, Object, Op};
 use super::search::{Entry, Found};
 use super::shrink::smallest;
 use crate::experiment::{Call, Experiment, Judgement};
+use crate::wording::count;
 
 /// A call's operation with the bounds that its beginning and end are.
 pub(super) fn strict(op: &Op, call: &Call) -> Entry {
@@ -67,7 +68,8 @@ pub(super) fn durable(experiment: &Experiment) -> Judgement {
     });
     if never_read > 0 {
         sight.remark(format!(
-            "{never_read} objects were not read after their last write"
+            "{} not read after the last write",
+            count(never_read, "object was", "objects were")
         ));
     }
     sight.judgement()

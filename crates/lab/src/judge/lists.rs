@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use super::Sight;
 use super::existence::{Everything, List, walks};
 use crate::experiment::{Experiment, Judgement};
+use crate::wording::count;
 
 /// Judges `lists`.
 pub(super) fn judge(experiment: &Experiment) -> Judgement {
@@ -50,6 +51,6 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
             }
         }
     }
-    sight.remark(format!("{pages} pages"));
+    sight.remark(count(pages, "page", "pages"));
     sight.judgement()
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::Sight;
 use crate::experiment::{Experiment, Judgement, Outcome};
+use crate::wording::count;
 
 /// Judges `lost-updates`.
 pub(super) fn judge(experiment: &Experiment) -> Judgement {
@@ -36,9 +37,9 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
         }
     }
     sight.remark(format!(
-        "{} counter increments in {} tags",
-        sight.looked,
-        counted.len()
+        "{} in {}",
+        count(sight.looked, "counter increment", "counter increments"),
+        count(counted.len(), "tag", "tags")
     ));
     sight.judgement()
 }

@@ -44,6 +44,7 @@ use spec::Spec;
 
 use crate::checks::Finding;
 use crate::experiment::{Experiment, Holds, Judgement, Violation};
+use crate::wording::count;
 
 /// A checker.
 #[derive(Debug, Clone, Copy)]
@@ -114,7 +115,7 @@ pub static CHECKERS: [Checker; 18] = [
     },
     Checker {
         name: "exercised",
-        about: "every injected fault kind with measurable effects took effect",
+        about: "every kind of injected fault took effect, where its effects can be measured",
         promised: true,
         judge: exercised::judge,
     },
@@ -152,8 +153,8 @@ pub static CHECKERS: [Checker; 18] = [
     },
     Checker {
         name: "writes-follow-reads",
-        about: "a write by a client is ordered after the state that the client had read, for every \
-             client that sees both",
+        about: "if a client reads one write and then makes another, every client that sees both \
+             writes sees them in that order",
         promised: false,
         judge: session::writes_follow_reads,
     },
@@ -282,9 +283,10 @@ impl Sight {
 
     fn judgement(mut self) -> Judgement {
         if let Some(first) = self.given_up.first() {
-            let objects = self.given_up.len();
+            let objects = count(self.given_up.len(), "object", "objects");
             self.unknown.push(format!(
-                "the search reached its step limit on {objects} objects, such as {first}"
+                "the search for a valid order of calls reached its step limit on {objects}, such \
+                 as {first}"
             ));
         }
         let nothing = self.looked == 0 && self.findings.is_empty();

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Sight, cut};
 use crate::experiment::{Experiment, Judgement};
+use crate::wording::count;
 
 /// Judges `one-primary`.
 pub(super) fn judge(experiment: &Experiment) -> Judgement {
@@ -74,9 +75,9 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
         }
     }
     sight.remark(format!(
-        "{} state changes of {} multi-Region keys",
-        seen.len(),
-        primaries.len()
+        "{} of {}",
+        count(seen.len(), "state change", "state changes"),
+        count(primaries.len(), "multi-Region key", "multi-Region keys")
     ));
     sight.judgement()
 }
@@ -97,7 +98,8 @@ fn judge_logs(sight: &mut Sight, experiment: &Experiment) {
                 if one.may_be_seen_with(other) {
                     let what = format_args!(
                         "multi-Region key {key} has primaries in {other} and in {one}, and \
-                         neither Region had been notified that the other stepped down"
+                         neither Region had been notified that the other had stopped being the \
+                         primary"
                     );
                     sight.find(what, Vec::new());
                 }
@@ -106,10 +108,10 @@ fn judge_logs(sight: &mut Sight, experiment: &Experiment) {
     }
     sight.looked(reigns.len());
     sight.remark(format!(
-        "{} primaries of {} multi-Region keys, according to the logs of {} Regions",
-        reigns.len(),
-        families.len(),
-        experiment.logs.len()
+        "{} of {}, according to the logs of {}",
+        count(reigns.len(), "primary", "primaries"),
+        count(families.len(), "multi-Region key", "multi-Region keys"),
+        count(experiment.logs.len(), "Region", "Regions")
     ));
 }
 

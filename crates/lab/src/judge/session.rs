@@ -22,6 +22,7 @@ use super::model::{History, Model, Op};
 use super::search::{Entry, Found};
 use super::shrink::smallest;
 use crate::experiment::{Call, Experiment, FaultWindow, Judgement};
+use crate::wording::count;
 
 /// Faults that leave a node's process as it is, in alphabetical order.
 const HARMLESS: [&str; 27] = [
@@ -122,7 +123,8 @@ pub(super) fn monotonic_reads(experiment: &Experiment) -> Judgement {
         vec![entries]
     });
     if anywhere > 0 {
-        sight.remark(format!("ignored {anywhere} reads whose node is unknown"));
+        let reads = count(anywhere, "read", "reads");
+        sight.remark(format!("ignored {reads} whose node is unknown"));
     }
     sight.judgement()
 }
@@ -266,7 +268,8 @@ fn judge(
     }
     if changes_alone > 0 {
         let why = "the writes alone have no valid order, so the reads cannot be checked";
-        sight.unknown(format!("{changes_alone} objects: {why}"));
+        let objects = count(changes_alone, "object", "objects");
+        sight.unknown(format!("{objects}: {why}"));
     }
     sight.remark(model.about());
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Sight;
 use crate::experiment::{Experiment, Judgement, Outcome};
+use crate::wording::count;
 
 /// What came of the uses of a key.
 struct Uses {
@@ -56,8 +57,12 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
         }
     }
     sight.remark(format!(
-        "{} new keys that their creators tried to use",
-        sight.looked
+        "{} tried to use",
+        count(
+            sight.looked,
+            "new key that its creator",
+            "new keys that their creators"
+        )
     ));
     sight.judgement()
 }

@@ -9,6 +9,7 @@ use crate::experiment::{Experiment, Judgement};
 use crate::judge::{self, export};
 use crate::report;
 use crate::scenario::Expectation;
+use crate::wording::count;
 
 /// Most findings of a checker that are shown.
 const SHOWN_MAX: usize = 3;
@@ -70,9 +71,9 @@ fn in_words(experiment: &Experiment, unexpected: &[Finding]) -> String {
         "FAILED"
     };
     text += &format!(
-        "{sum}: {} calls, {} faults in {seconds} s\n",
-        calls.len(),
-        faults.len()
+        "{sum}: {}, {} in {seconds} s\n",
+        count(calls.len(), "call", "calls"),
+        count(faults.len(), "fault", "faults")
     );
     for finding in unexpected {
         text += &format!("  {finding}\n");

@@ -144,7 +144,7 @@ impl Workload {
             (Stage::Simulation, true, _) => self.check_own(),
             (Stage::Processes { .. }, true, _) => Err(
                 "this workload runs only in a simulation, where each client can predict every \
-                 response; use `keyrum lab sim` or choose another kind"
+                 response; use `keyrum lab sim` or choose another workload kind"
                     .to_owned(),
             ),
             (_, false, Some(_)) => Ok(()),

@@ -374,9 +374,8 @@ impl FaultKind {
                  `keyrum lab sim`, which injects this fault above TCP"
             }
             (Stage::Processes { .. }, Self::SnapshotNow | Self::PurgeNow) => {
-                "real processes decide themselves when to take a snapshot; lower \
-                 `snapshot_every` for more frequent snapshots, or use `keyrum lab sim`, which \
-                 can choose the moment"
+                "the lab cannot make a real process take a snapshot at a chosen moment; lower \
+                 `snapshot_every` for more frequent snapshots, or use `keyrum lab sim`"
             }
             (Stage::Processes { .. }, Self::OldDisk | Self::LostDisk) => {
                 "the lab cannot replace the data directory of a real process; use `keyrum lab \

@@ -67,8 +67,8 @@ impl NamedFault {
                  `keyrum lab sim`"
             }
             (_, Self::Away) => {
-                "with real processes, combine `sever` and `time-passes` instead; only `keyrum \
-                 lab sim` supports this as a single fault"
+                "only `keyrum lab sim` supports this fault; with real processes, combine the \
+                 faults `sever` and `time-passes` instead"
             }
             (_, Self::CertificatesEnd) => {
                 "the certificates of real processes are valid for days; use `keyrum lab sim`, \

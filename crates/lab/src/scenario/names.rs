@@ -30,7 +30,8 @@ pub(super) fn settle(
     };
     match (&*region, its) {
         (Some(said), Some(its)) if *said != its => Err(format!(
-            "`node` names a node in {its}, but `region` is {said}; remove one of the two Regions"
+            "`node` names a node in {its}, but `region` is {said}; name the Region in only one of \
+             the two settings"
         )),
         (_, its) => {
             *region = its.or_else(|| region.take());

@@ -65,7 +65,7 @@ impl FaultPlan {
             kind => kind,
         };
         match self.shape {
-            Some(_) => Err("only `cut` accepts `shape`".to_owned()),
+            Some(_) => Err("only the fault kind `cut` accepts `shape`".to_owned()),
             None => Ok(()),
         }
     }
@@ -77,9 +77,10 @@ impl FaultPlan {
             return match (shape, self.node, stage) {
                 (Some(_), ..) => Err("`shape` cannot be combined with `clients`"),
                 (_, None, _) => Err("`clients` requires `node`; list one fault for each node"),
-                (.., Stage::Simulation) => {
-                    Err("the simulator partitions one client host at a time; use `cut-client`")
-                }
+                (.., Stage::Simulation) => Err(
+                    "the simulator partitions one client host at a time; use the fault kind \
+                     `cut-client`",
+                ),
                 _ => Ok(FaultKind::CutClient),
             }
             .map_err(str::to_owned);

@@ -157,7 +157,11 @@ impl Api {
         match timeout(ANSWER_TIMEOUT, before).await {
             Ok(None) => {}
             Ok(Some(answered)) => return Outcome::NotDone(answered.error.code.to_owned()),
-            Err(_) => return Outcome::NotDone("no answer in time, by a fault".to_owned()),
+            Err(_) => {
+                return Outcome::NotDone(
+                    "no response in time, because of an injected fault".to_owned(),
+                );
+            }
         }
         let outcome = self.attempt(place, operation, input, reads).await;
         if !matches!(outcome, Outcome::Done(_)) {
@@ -167,7 +171,9 @@ impl Api {
         match timeout(ANSWER_TIMEOUT, after).await {
             Ok(None) => outcome,
             Ok(Some(answered)) => Outcome::Unknown(answered.error.code.to_owned()),
-            Err(_) => Outcome::Unknown("no answer in time, by a fault".to_owned()),
+            Err(_) => {
+                Outcome::Unknown("no response in time, because of an injected fault".to_owned())
+            }
         }
     }
 
@@ -191,7 +197,7 @@ impl Api {
             None => match timeout(CONNECT_TIMEOUT, connect(&*self.network, addr)).await {
                 Ok(Ok(sender)) => sender,
                 Ok(Err(error)) => return Outcome::NotDone(format!("cannot connect: {error}")),
-                Err(_) => return Outcome::NotDone("cannot connect in time".to_owned()),
+                Err(_) => return Outcome::NotDone("the connection attempt timed out".to_owned()),
             },
         };
         let host = addr.split(':').next().unwrap_or(addr);
@@ -217,7 +223,7 @@ impl Api {
                 outcome
             }
             Ok(Err(error)) => Outcome::Unknown(error),
-            Err(_) => Outcome::Unknown("no answer in time".to_owned()),
+            Err(_) => Outcome::Unknown("no response in time".to_owned()),
         }
     }
 }

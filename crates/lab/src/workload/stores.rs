@@ -459,9 +459,9 @@ impl Owner<'_> {
             }
             if Instant::now() > deadline {
                 let name = &self.stores[which].name;
+                let state = state.as_deref().unwrap_or("unknown");
                 self.find(format_args!(
-                    "the custom key store {name} can no longer be connected; its state is \
-                     {state:?}"
+                    "the custom key store {name} can no longer be connected; its state is {state}"
                 ));
                 return false;
             }

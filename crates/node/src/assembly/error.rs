@@ -102,7 +102,7 @@ pub enum NodeError {
         cause: std::io::Error,
     },
     /// It cannot note that it has data.
-    #[error("{}: {cause}; the node must be able to write this file to record that it has data", file.display())]
+    #[error("{}: {cause}; the node uses this file to record that it has data, so make the file writable", file.display())]
     Started {
         /// Which file.
         file: PathBuf,

@@ -91,8 +91,8 @@ pub enum BundleError {
         node: String,
     },
     /// The code does not open it.
-    #[error("{}: the code is not the one that was printed when the bundle was created, or the file was modified. \
-         Nothing was changed", file.display())]
+    #[error("{}: cannot decrypt the bundle: the code that you entered is not the one that was printed when the bundle \
+         was created, or the file was modified. Nothing was changed", file.display())]
     WrongCode {
         /// Which file.
         file: PathBuf,

@@ -164,7 +164,10 @@ fn a_bundle_is_refused_where_it_does_not_belong() {
     let code = home.bundle(&one, &["us-east-1/2"], "b");
     let words = |result: Result<DataFolder, BundleError>| result.unwrap_err().to_string();
     let other_code = home.bundle(&one, &["eu-west-1/2"], "c");
-    assert!(words(home.unpack("b", "two", &other_code)).contains("the code is not the one"));
+    assert!(
+        words(home.unpack("b", "two", &other_code))
+            .contains("the code that you entered is not the one")
+    );
     assert!(!home.path("two").join("cluster.json").exists());
 
     let late = Bundle::read(&home.path("b"), &home.path("two"), &At(3 * HOUR));

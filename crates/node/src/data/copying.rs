@@ -208,9 +208,9 @@ impl Copying {
             let region = &region.name;
             if let Some(version) = keyrum_crypto::missing_version(&self.copy.domain_key(region))? {
                 warnings.push(format!(
-                    "{region}: the domain key file lacks version {version}, under which the Region's keys are sealed. \
-                     The keys cannot be used, in the original or in the copy, until you run `keyrum domain-key \
-                     restore` with a backup that has this version"
+                    "{region}: the domain key file lacks version {version}, which encrypts the Region's keys. The \
+                     keys cannot be used, in the original or in the copy, until you run `keyrum domain-key restore` \
+                     with a backup that has this version"
                 ));
             }
         }
@@ -245,7 +245,8 @@ impl Copying {
         }
         for path in unexpected {
             warnings.push(format!(
-                "{} is not in the copy, since the cluster does not use it: copy it manually if you need it",
+                "{} is not in the copy of the data directory, because the cluster does not use it: copy it manually \
+                 if you need it",
                 path.display()
             ));
         }

@@ -22,8 +22,8 @@ pub enum DataError {
         pid: Option<u32>,
     },
     /// It holds another cluster than the one asked for.
-    #[error("the data directory {} contains {held}, but you requested {asked}. Request the existing Regions and nodes, \
-         pass another directory with --data, or remove this directory to start with an empty cluster", folder.display())]
+    #[error("the data directory {} contains {held}, but you requested {asked}. Specify the Regions and nodes that it \
+         already contains, pass another directory with --data, or remove this directory to start with an empty cluster", folder.display())]
     OtherCluster {
         /// Which folder.
         folder: PathBuf,
@@ -81,8 +81,9 @@ pub enum DataError {
     #[error("nothing was copied: the command was interrupted, and the partial copy was removed")]
     CopyStopped,
     /// Other machines have the rest of the cluster.
-    #[error("nothing was copied: {} contains only this host's nodes, so the copy could not start. Back up what the \
-         other hosts cannot supply instead: the key files, with `keyrum domain-key backup`, and the `certs` directory", folder.display())]
+    #[error("nothing was copied: {} contains only this host's nodes, so the copy could not start. Instead, back up \
+         the key files (with `keyrum domain-key backup`) and the `certs` directory, which the other hosts cannot \
+         supply", folder.display())]
     PartOnly {
         /// Which folder.
         folder: PathBuf,

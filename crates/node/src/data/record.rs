@@ -360,7 +360,7 @@ fn read_file(file: PathBuf) -> Result<Option<Record>, DataError> {
         Ok(record) if record.format == FORMAT => Ok(Some(record)),
         Ok(record) => Err(DataError::Unreadable {
             file,
-            what: format!("it has format {}", record.format),
+            what: format!("its format version {} is not supported", record.format),
         }),
         Err(error) => Err(DataError::Unreadable {
             file,

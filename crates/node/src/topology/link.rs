@@ -64,11 +64,14 @@ pub(crate) fn check(
         }
         if round_trip_ms.saturating_add(*jitter_ms) > ROUND_TRIP_MS_MAX {
             return wrong(format!(
-                "the round-trip time must be at most {ROUND_TRIP_MS_MAX} ms, including jitter"
+                "the round-trip time of a link between Regions must be at most {ROUND_TRIP_MS_MAX} ms, including \
+                 jitter"
             ));
         }
         if !(0.0..=LOSS_MAX).contains(loss) {
-            return wrong(format!("a link's loss must be 0 to {LOSS_MAX}, not {loss}"));
+            return wrong(format!(
+                "the `loss` of a link between Regions must be 0 to {LOSS_MAX}, not {loss}"
+            ));
         }
     }
     Ok(())
@@ -161,23 +164,23 @@ mod tests {
             ),
             (
                 link("us-east-1", "us-west-2", "401"),
-                "the round-trip time must be at most 400",
+                "the round-trip time of a link between Regions must be at most 400",
             ),
             (
                 link("us-east-1", "us-west-2", "400, jitter_ms = 1"),
-                "the round-trip time must be at most 400",
+                "the round-trip time of a link between Regions must be at most 400",
             ),
             (
                 link("us-east-1", "us-west-2", "1, loss = 0.6"),
-                "a link's loss must be 0 to 0.5, not 0.6",
+                "the `loss` of a link between Regions must be 0 to 0.5, not 0.6",
             ),
             (
                 link("us-east-1", "us-west-2", "1, loss = -0.1"),
-                "a link's loss must be 0 to 0.5",
+                "the `loss` of a link between Regions must be 0 to 0.5",
             ),
             (
                 link("us-east-1", "us-west-2", "1, loss = nan"),
-                "a link's loss must be 0 to 0.5",
+                "the `loss` of a link between Regions must be 0 to 0.5",
             ),
             (link("us-east-1", "us-west-2", "-1"), "invalid value"),
         ] {

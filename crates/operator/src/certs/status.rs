@@ -146,7 +146,7 @@ impl ClusterCerts {
                 "the node still uses {}",
                 short(&credentials.shown.fingerprint)
             ),
-            None => condition.unwrap_or("does not answer").to_owned(),
+            None => condition.unwrap_or("does not respond").to_owned(),
         };
         if credentials.is_none() {
             let text = days_left.and_then(|days| ending(&node.to_string(), days, ""));

@@ -51,15 +51,15 @@ pub(super) enum KeyFilesError {
          the Region's keys, so a backup could not decrypt them; look for the version in an earlier backup"
     )]
     NobodyHas { region: Region, version: u32 },
-    #[error("nothing was changed: cannot write the share {}: {cause}", file.display())]
+    #[error("nothing was changed: cannot write the share file {}: {cause}", file.display())]
     Share {
         file: PathBuf,
         cause: std::io::Error,
     },
     #[error(
-        "nothing was changed: the share {} already exists, and an earlier lock or backup may still need it. Choose \
-         another directory with --out, and add `--region {region}` if other Regions are already locked. You can \
-         delete an old share once no file that it unlocks remains",
+        "nothing was changed: the share file {} already exists, and may still be needed to unlock a domain key file \
+         or a backup. Choose another directory with --out, and add `--region {region}` if other Regions are already \
+         locked. You can delete an old share once no file that it unlocks remains",
         file.display()
     )]
     OldShare { file: PathBuf, region: Region },

@@ -22,7 +22,9 @@ pub struct ShareCounts {
 
 /// The text is not K/N.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("expected K/N, such as 2/3, where K is between 2 and N, and N is at most 255")]
+#[error(
+    "expected K/N, such as 2/3, where any K of N shares unlock the key; K is between 2 and N, and N is at most 255"
+)]
 pub struct InvalidCounts;
 
 impl FromStr for ShareCounts {

@@ -3,6 +3,7 @@
 
 use keyrum_crypto::DomainKeys as _;
 use keyrum_lab::checks::Finding;
+use keyrum_lab::wording::list;
 use keyrum_state::{DomainKeyStage, State};
 
 use super::{Run, in_region};
@@ -48,10 +49,10 @@ fn rests(machine: &Machine, state: &State) -> Result<(), String> {
         let kept = kept.map(|secret| secret.fingerprint());
         match known.stage {
             DomainKeyStage::Announced | DomainKeyStage::Withdrawn => {
-                let (stage, confirmed) = (known.stage.name(), &known.confirmed);
+                let (stage, confirmed) = (known.stage.name(), list(&known.confirmed));
                 return Err(format!(
-                    "domain key version {version} is still {stage}; confirmed by nodes \
-                     {confirmed:?}"
+                    "domain key version {version} is still {stage}; nodes that have confirmed it: \
+                     {confirmed}"
                 ));
             }
             DomainKeyStage::Destroyed if kept.is_some() => {
@@ -74,8 +75,8 @@ fn rests(machine: &Machine, state: &State) -> Result<(), String> {
     let old = old.find(|version| *version != seals && state.sealings_under(*version) > 0);
     match old {
         Some(version) => Err(format!(
-            "secrets are still sealed under domain key version {version}, but the active version \
-             is {seals}"
+            "secrets are still encrypted under domain key version {version}, but the active \
+             version is {seals}"
         )),
         None => Ok(()),
     }

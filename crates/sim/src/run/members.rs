@@ -104,7 +104,7 @@ impl Run {
                 Err(TryRecvError::Empty) if now_ms < change.asked_ms + ANSWER_MS_MAX => {
                     return false;
                 }
-                Err(_) => Err("no answer".to_owned()),
+                Err(_) => Err("no response".to_owned()),
             };
             change.answer = None;
             self.trace.line(

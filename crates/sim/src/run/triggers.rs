@@ -140,8 +140,9 @@ impl Run {
                 random_fired |= planned.trigger.is_some() && !planned.certain;
             } else if planned.certain {
                 let what = format!(
-                    "this trigger never fired: #{number} {planned}; add a fault or workload that causes the event, \
-                     early enough for this fault to end within the run"
+                    "this trigger never fired: #{number} {planned}; add a fault or workload that \
+                     causes the trigger's event early enough for the triggered fault to end \
+                     within the run"
                 );
                 findings.push(Finding::new(exercised::CHECK, what));
             }

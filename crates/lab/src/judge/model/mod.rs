@@ -20,6 +20,7 @@ use serde_json::Value;
 
 use super::spec::{Does, FREE, NOTHING, Needs, Shape, Spec};
 use crate::experiment::{Call, Experiment, Outcome};
+use crate::wording::count;
 use facts::Facts;
 use names::{alias_used, is_whole, items, key_in, key_of, metadata, text};
 
@@ -155,7 +156,11 @@ impl Model {
 
     /// How much it rests on, in words.
     pub(super) fn about(&self) -> String {
-        let mut about = format!("{} calls on {} objects", self.calls, self.objects.len());
+        let mut about = format!(
+            "{} on {}",
+            count(self.calls, "call", "calls"),
+            count(self.objects.len(), "object", "objects")
+        );
         if !self.ignored.is_empty() {
             let ignored: Vec<_> = self.ignored.iter().collect();
             let ignored: Vec<_> = ignored

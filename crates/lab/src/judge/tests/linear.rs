@@ -288,6 +288,6 @@ fn what_is_not_modelled_is_counted() {
     let judgement = judged("linearizable", calls);
     assert_eq!(
         judgement.about,
-        "1 calls on 1 objects; ignored: 1 GenerateRandom"
+        "1 call on 1 object; ignored: 1 GenerateRandom"
     );
 }

@@ -60,7 +60,7 @@ pub(super) fn refused(call: Call, error: &str, message: &str) -> Call {
 
 pub(super) fn unknown(call: Call) -> Call {
     Call {
-        outcome: Outcome::Unknown("no answer in time".to_owned()),
+        outcome: Outcome::Unknown("no response in time".to_owned()),
         ..call
     }
 }

@@ -1,0 +1,18 @@
+//! Helpers that format counts and lists for findings and summaries.
+
+use std::fmt::Display;
+
+/// Returns a number followed by the singular or plural of what it counts, such as "1 fault".
+pub fn count(value: usize, one: &str, many: &str) -> String {
+    let word = if value == 1 { one } else { many };
+    format!("{value} {word}")
+}
+
+/// Returns the items separated by commas, or "none" if there are no items.
+pub fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
+    let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+    if items.is_empty() {
+        return "none".to_owned();
+    }
+    items.join(", ")
+}
