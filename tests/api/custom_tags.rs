@@ -56,7 +56,7 @@ async fn tags_choose_id_and_material() {
         }
         let again = with_tags(desk.kms.create_key(), Some(UUID), None);
         let taken = format!(
-            "A key with the ID of the tag {ID} already exists: {}",
+            "The tag {ID} specifies the ID of a key that already exists: {}",
             desk.arn(&format!("key/{UUID}"))
         );
         refused(again.send().await, "AlreadyExistsException", &taken);

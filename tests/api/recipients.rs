@@ -126,7 +126,7 @@ async fn others_get_nothing() {
     let words = |why: &str| format!("The attestation document was not accepted: {why}.");
 
     let garbage = recipient(b"document");
-    let why = words("it is malformed: it is not a COSE_Sign1 message");
+    let why = words("the document is malformed: the data is not a COSE_Sign1 message");
     let data_key = kms.generate_data_key().key_id(&key.id);
     let data_key = data_key.key_spec(DataKeySpec::Aes256);
     let made = data_key.clone().send().await.unwrap();
@@ -159,10 +159,10 @@ async fn others_get_nothing() {
     let mut altered = right.clone();
     *altered.last_mut().unwrap() ^= 1;
     let hour = 60 * 60 * 1000;
-    let no_root = "its certificate chain does not lead to a trusted root";
-    let not_fresh = "its timestamp is more than 5 minutes from this server's time";
+    let no_root = "the document's certificate chain does not lead to a trusted root";
+    let not_fresh = "the document's timestamp is more than 5 minutes from this server's time";
     for (document, why) in [
-        (altered, "its signature does not verify"),
+        (altered, "the document's signature does not verify"),
         (other.attest(now_ms(), &enclave), no_root),
         (hypervisor.attest(now_ms() - hour, &enclave), not_fresh),
         (hypervisor.attest(now_ms() + hour, &enclave), not_fresh),

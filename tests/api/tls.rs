@@ -220,7 +220,7 @@ async fn unusable_files_are_told() {
         ),
         (
             format!("tls_cert = \"{cert}\"\ntls_key = \"{cert}\""),
-            "it contains no private key",
+            "the file contains no private key",
         ),
         (
             format!("tls_cert = \"{cert}.x\"\ntls_key = \"{cert}\""),

@@ -212,7 +212,10 @@ async fn two_of_three_shares_open_the_domain_key() {
     cluster.reshape(&unlocked_by(&shape, &given));
     unlock(&shares[1]);
     let refused = cluster.try_start().await.unwrap_err();
-    says(&refused, &["2 different shares", "only share 2 was given"]);
+    says(
+        &refused,
+        &["2 different key shares", "only share 2 was given"],
+    );
     unlock(&shares.concat().replacen('7', "8", 1));
     let refused = cluster.try_start().await.unwrap_err();
     says(&refused, &["line 1", "mistyped"]);

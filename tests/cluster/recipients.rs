@@ -23,7 +23,7 @@ async fn every_node_answers_enclaves() {
     std::fs::write(&root, "no certificate").unwrap();
     let words = cluster.try_start().await.unwrap_err();
     assert!(
-        words.contains("the file contains no certificate"),
+        words.contains("the attestation root certificate file contains no certificate"),
         "{words}"
     );
 

@@ -295,7 +295,7 @@ fn open_locked(path: &Path) -> io::Result<File> {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(io::Error::new(
             io::ErrorKind::ResourceBusy,
-            "another process is writing to it",
+            "another process is writing to the audit trail",
         )),
         Err(TryLockError::Error(error)) => Err(error),
     }

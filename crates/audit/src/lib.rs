@@ -173,8 +173,8 @@ impl Audit {
         let all = told.wait_for(|told| *told >= applied);
         if !matches!(timeout(STOP_WAIT, all).await, Ok(Ok(_))) {
             tracing::warn!(
-                "shutting down before the audit trail has caught up with the event history; it will catch up at the \
-                 next start"
+                "shutting down before the audit trail has records for all committed writes; the missing records \
+                 will be written at the next start"
             );
         }
         inner.closing.send_replace(true);
@@ -300,7 +300,8 @@ async fn tell_forever(audit: Audit, mut known: std::collections::BTreeSet<[u8; 1
         let taken = match group.taken_after(through, patient).await {
             Ok(taken) => taken,
             Err(reason) => {
-                tracing::warn!(%reason, "cannot read the event history for the audit trail any more");
+                tracing::warn!(%reason, "can no longer read the history of committed writes, from which audit \
+                    records are produced");
                 return;
             }
         };

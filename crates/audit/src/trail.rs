@@ -252,7 +252,7 @@ impl Trail {
         };
         if let Err(error) = self.shared.blocking.run(set).await {
             // Then the next start reads more than it must.
-            tracing::warn!(%error, "cannot save the audit trail's position in the log");
+            tracing::warn!(%error, "cannot save the Raft log index up to which audit records have been written");
         }
     }
 

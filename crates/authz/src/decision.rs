@@ -130,8 +130,10 @@ impl fmt::Display for DeniedReason {
         f.write_str(match self {
             Self::NoIdentityBasedPolicy => "no identity-based policy allows it",
             Self::NoResourceBasedPolicy => "no resource-based policy allows it",
-            Self::NoCaller => "the command has no caller",
-            Self::RegionOnly => "only the Region itself can issue this command",
+            Self::NoCaller => "the command does not identify the principal that sent it",
+            Self::RegionOnly => {
+                "this command is internal to Keyrum, and no API caller can issue it"
+            }
             Self::DeniedByIdentityPolicy => "an identity-based policy denies it",
             Self::DeniedByResourcePolicy => "a resource-based policy denies it",
             Self::DeniedBySessionPolicy => "a session policy denies it",

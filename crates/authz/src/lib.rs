@@ -42,6 +42,7 @@ mod question;
 mod statement;
 mod template;
 mod values;
+mod wording;
 
 pub use decide::{GrantHit, IdentitySide, KeyPolicy, ResourceSide, decide, locks_out};
 pub use decision::{Denied, DeniedReason, DeniedResource, Permit, Principal, authorize};
@@ -56,3 +57,4 @@ pub use managed::{VIA_SERVICE, managed_key_allows, managed_key_policy};
 pub use policy::{Policy, PolicyKind, default_policy};
 pub use principal::{NamedAs, NamedPrincipal, NotAPrincipal, check_grant_principal};
 pub use question::{Asker, Context, NoContext, PrincipalKind, Question, Values};
+pub use wording::reword;

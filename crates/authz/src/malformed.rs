@@ -4,12 +4,16 @@ use keyrum_types::text;
 use serde::{Deserialize, Serialize};
 
 use crate::json::{Fault, Json};
+use crate::wording::reword;
 
 /// Why a text cannot be a policy of its kind.
 ///
 /// The texts are the API's own where it has one. Each is a MalformedPolicyDocumentException,
 /// except [`MalformedPolicy::InvalidArn`], which is an InvalidArnException.
 /// Part of replicated outcomes: released variants keep their place for good.
+///
+/// The `Display` output is stored in the results of identity commands, so it cannot change without a feature level.
+/// Show [`MalformedPolicy::message`] to users instead.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum MalformedPolicy {
     /// Not JSON, or JSON of another shape than a policy's.
@@ -94,6 +98,11 @@ pub enum MalformedPolicy {
 }
 
 impl MalformedPolicy {
+    /// Returns the error message to show to users.
+    pub fn message(&self) -> String {
+        reword(&self.to_string())
+    }
+
     /// The fault with the line on which it stands in the policy's text. Outcomes in logs name the one on which
     /// it was noticed: of a member that is there twice, where its object ends.
     pub fn located_in(self, policy: &str) -> Self {

@@ -164,7 +164,8 @@ impl Inner {
             match self.world.blocking.run(move || lost::begin(&store)).await {
                 Ok(()) => self.newcomer.store(false, Ordering::Release),
                 Err(error) => {
-                    tracing::warn!(%error, "cannot record that this node has joined the bootstrap of its Region")
+                    tracing::warn!(%error, "cannot record that this node has taken part in bootstrapping its \
+                        Region's Raft group")
                 }
             }
             return false;

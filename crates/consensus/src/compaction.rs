@@ -38,7 +38,7 @@ impl Group {
         let without = self.without(target).await;
         if !without.is_empty() {
             return Err(ends(format!(
-                "the log is kept until these nodes respond and have caught up: {}",
+                "the Raft log cannot be purged until these nodes respond and have caught up: {}",
                 without
                     .iter()
                     .map(ToString::to_string)
@@ -53,7 +53,7 @@ impl Group {
             let asked = self.inner.raft.trigger().purge_log(target).await;
             asked.map_err(|error| ends(error.to_string()))?;
             if Instant::now() > deadline || self.inner.stop_reason().is_some() {
-                return Err(ends("the log was not purged".to_owned()));
+                return Err(ends("the Raft log was not purged".to_owned()));
             }
             tokio::time::sleep(PURGE_PAUSE).await;
         }

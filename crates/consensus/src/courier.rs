@@ -87,8 +87,10 @@ pub(crate) async fn carry_out(
     body: &[u8],
 ) -> Result<Vec<u8>, String> {
     if kind != Kind::Deliver {
-        tracing::warn!(%from, "rejected a request from a node of another Region, which may only deliver messages");
-        return Err("a node of another Region may only deliver messages".to_owned());
+        tracing::warn!(%from, "rejected a request from a node of another Region, which may only deliver replication \
+            messages");
+        return Err("a node of another Region may only deliver replication messages, and may not send other \
+            requests".to_owned());
     }
     let delivery: Delivery = codec::decode(body).map_err(|error| error.to_string())?;
     let receiver = lock(&inner.receiver).clone();

@@ -96,7 +96,7 @@ async fn compare(inner: &Inner, voters: impl Iterator<Item = NodeId>) -> Option<
             if inner.mutations_stopped.swap(None).is_some() {
                 tracing::warn!(
                     index,
-                    "a majority of nodes agrees on the state again; writes resume"
+                    "a majority of the Region's nodes has the same state digest again; writes resume"
                 );
             }
             return Some(index);

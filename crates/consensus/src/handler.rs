@@ -188,7 +188,9 @@ async fn carry_out(
         }
         Kind::Voters => Ok(codec::encode(&inner.voters())),
         Kind::Presence => Ok(codec::encode(&inner.hear_of_presence(question(body)?))),
-        Kind::Deliver => Err("only the courier of another Region may deliver messages".to_owned()),
+        Kind::Deliver => {
+            Err("only a node of another Region may deliver replication messages".to_owned())
+        }
     }
 }
 

@@ -113,10 +113,11 @@ impl Inner {
         let me = self.config.node;
         let has = last.map_or_else(|| "is empty".to_owned(), |last| format!("ends at {last}"));
         self.stop_for_good(format!(
-            "the data of node {me} is older than the node: its log {has}, but it had told node {leader}, \
-             the leader, that it has all through {through}. It was put back from a copy, or its disk lost \
-             what it had written. It may have voted since, so it must not go on with this data: put its \
-             newest data back, or remove node {me} from its group and add one with another id"
+            "the data of node {me} is older than the node's last acknowledged write: its log {has}, but it had \
+             acknowledged entries through {through} to the leader, node {leader}. The data was restored from a \
+             backup, or the disk lost synced writes. The node may also have lost a vote that it cast, so it must \
+             not run with this data. Restore its newest data, or remove node {me} from its Region and add a node \
+             with another id"
         ))
         .await;
     }
@@ -164,7 +165,8 @@ impl Inner {
         match self.newcomer.load(Ordering::Acquire) {
             false => Ok(()),
             true => Err(
-                "this node has no data, and its peers have not yet confirmed that it is not a voter".to_owned(),
+                "this node has no data, so it rejects Raft requests until its peers confirm that it is a new node \
+                 and not a voter that lost its data".to_owned(),
             ),
         }
     }
@@ -200,7 +202,7 @@ impl Inner {
         }
         let store = self.store.clone();
         if let Err(error) = self.world.blocking.run(move || begin(&store)).await {
-            tracing::warn!(%error, "cannot record that this node is not a voter");
+            tracing::warn!(%error, "cannot record that this node is new, and not a voter that lost its data");
             return false;
         }
         self.newcomer.store(false, Ordering::Release);

@@ -204,8 +204,8 @@ fn apply_proposal(state: &mut State, proposal: &Proposal) -> Result<Applied, io:
         return Err(io::Error::new(
             io::ErrorKind::Unsupported,
             format!(
-                "the Region's feature level is {}, but this binary supports only level {FEATURE_LEVEL_SUPPORTED}; \
-                 nothing is lost, start this node with a newer keyrum",
+                "the Region's feature level (the version of its replicated rules) is {}, but this binary supports \
+                 only level {FEATURE_LEVEL_SUPPORTED}; nothing is lost, start this node with a newer keyrum",
                 state.feature_level()
             ),
         ));

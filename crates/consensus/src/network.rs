@@ -176,7 +176,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
             .first()
             .is_some_and(|first| first.index() != rpc.prev_log_id.next_index())
         {
-            return Err(unreachable("the entries were purged while they were read").into());
+            return Err(
+                unreachable("the Raft log entries were purged while they were being read").into(),
+            );
         }
         let offered = rpc.entries.len();
         let bytes = truncate(&mut rpc.entries, self.pacer.batch_bytes());

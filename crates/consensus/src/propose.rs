@@ -160,7 +160,10 @@ impl Group {
         };
         match applied.outcome {
             Ok(_) => *last_confirmed = confirmed,
-            Err(refusal) => tracing::warn!(%refusal, "a clock jump was rejected"),
+            Err(refusal) => {
+                tracing::warn!(%refusal, "the state machine rejected a proposal to confirm a forward \
+                jump of the Region's clock")
+            }
         }
         Ok(now.min(confirmed))
     }
@@ -237,7 +240,8 @@ impl Group {
         match self.propose(None, now, command).await {
             Ok(_) => common >= FEATURE_LEVEL_SUPPORTED,
             Err(error) => {
-                tracing::debug!(%error, "the feature level could not be raised");
+                tracing::debug!(%error, "the Region's feature level (the version of its replicated rules) could not \
+                    be raised");
                 false
             }
         }
@@ -342,7 +346,7 @@ impl Inner {
                 ProposeAnswer::NotLeader
             }
             Err(error) => {
-                tracing::debug!(%error, "the outcome of a proposal is unknown");
+                tracing::debug!(%error, "it is unknown whether a proposed write was committed");
                 ProposeAnswer::Unknown
             }
         }

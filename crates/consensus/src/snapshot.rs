@@ -82,8 +82,8 @@ impl Builder {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
                     format!(
-                        "this node's in-memory state is corrupt: its digest is {digest} instead of {}; nothing \
-                         acknowledged is lost, restart the node",
+                        "this node's in-memory state is corrupt: its digest is {digest} instead of {}; no \
+                         acknowledged write is lost, so restart the node",
                         state.digest()
                     ),
                 ));

@@ -52,16 +52,16 @@ pub struct AttestationRoots {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidAttestationRoots {
     /// Not PEM.
-    #[error("the file is not valid PEM: {cause}")]
+    #[error("the attestation root certificate file is not valid PEM: {cause}")]
     NotPem {
         /// What the parser said.
         cause: String,
     },
     /// PEM without any certificate.
-    #[error("the file contains no certificate")]
+    #[error("the attestation root certificate file contains no certificate")]
     Empty,
     /// A certificate cannot be parsed.
-    #[error("certificate {number} in the file cannot be used as a root: {cause}")]
+    #[error("certificate {number} in the file cannot be used as an attestation root: {cause}")]
     NotARoot {
         /// Which, counted from 1.
         number: usize,
@@ -69,7 +69,10 @@ pub enum InvalidAttestationRoots {
         cause: String,
     },
     /// A certificate's key cannot have signed what a document's chain needs.
-    #[error("the key of certificate {number} in the file is not on the curve P-384")]
+    #[error(
+        "the key of certificate {number} in the file is not on the curve P-384, which an attestation root must \
+        use"
+    )]
     OtherCurve {
         /// Which, counted from 1.
         number: usize,
@@ -80,31 +83,31 @@ pub enum InvalidAttestationRoots {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AttestationError {
     /// Not an attestation document.
-    #[error("it is malformed: {what}")]
+    #[error("the document is malformed: {what}")]
     Malformed {
         /// What is wrong with it.
         what: &'static str,
     },
     /// Its certificates lead to no root that is configured.
-    #[error("its certificate chain does not lead to a trusted root")]
+    #[error("the document's certificate chain does not lead to a trusted root")]
     Untrusted,
     /// A certificate's time is over.
-    #[error("a certificate in its chain has expired")]
+    #[error("a certificate in the document's chain has expired")]
     Expired,
     /// A certificate's time has not begun.
-    #[error("a certificate in its chain is not valid yet")]
+    #[error("a certificate in the document's chain is not valid yet")]
     NotYetValid,
     /// The signer did not sign this.
-    #[error("its signature does not verify")]
+    #[error("the document's signature does not verify")]
     WrongSignature,
     /// Made too long ago, or in the future.
-    #[error("its timestamp is more than 5 minutes from this server's time")]
+    #[error("the document's timestamp is more than 5 minutes from this server's time")]
     NotFresh,
     /// Nothing to encrypt to.
-    #[error("it has no public_key")]
+    #[error("the document has no public_key field")]
     NoPublicKey,
     /// Not a key of the one kind that answers are encrypted to.
-    #[error("its public_key is not a DER-encoded RSA key of 2048 to 4096 bits")]
+    #[error("the document's public_key is not a DER-encoded RSA key of 2048 to 4096 bits")]
     InvalidPublicKey,
 }
 
@@ -160,7 +163,7 @@ impl AttestationRoots {
                 number,
                 cause: match error {
                     webpki::Error::BadDer | webpki::Error::TrailingData(_) => {
-                        "it is corrupt".to_owned()
+                        "the certificate is corrupt".to_owned()
                     }
                     other => other.to_string(),
                 },
@@ -186,7 +189,7 @@ impl AttestationRoots {
 
         let certificate = CertificateDer::from(payload.certificate);
         let malformed = |_| AttestationError::Malformed {
-            what: "its signing certificate is invalid",
+            what: "the document's signing certificate is invalid",
         };
         let signer = EndEntityCert::try_from(&certificate).map_err(malformed)?;
         let above = payload.bundle.iter().map(|&der| CertificateDer::from(der));

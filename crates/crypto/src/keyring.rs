@@ -97,7 +97,7 @@ impl DomainSecret {
 /// The domain key is not the one the data was sealed under.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "wrong domain key: the data was sealed under {expected}, but the file contains {found}. Nothing is lost and \
+    "wrong domain key: the data was encrypted under {expected}, but the file contains {found}. Nothing is lost and \
      nothing was changed. Move the file away, restore the Region's own file from a backup with `keyrum domain-key \
      restore` or copy it from another node of the Region, and start again"
 )]
@@ -112,21 +112,26 @@ pub struct WrongDomainKey {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum UnsealError {
     /// Written by a version of Keyrum that this one does not know.
-    #[error("sealed material has format {format}; this version of Keyrum reads format 1")]
+    #[error(
+        "the encrypted key material has format {format}; this version of Keyrum reads format 1"
+    )]
     OtherFormat {
         /// The format found.
         format: u8,
     },
     /// Sealed under another version of the domain key.
     #[error(
-        "the material is sealed under version {version} of the domain key, which this node does not have"
+        "the key material is encrypted under version {version} of the domain key, which this node does not have"
     )]
     OtherDomainKey {
         /// The version found.
         version: u32,
     },
     /// Damaged, or of another key, or under another domain key.
-    #[error("cannot unseal the material: it is corrupt, or belongs to another key or Region")]
+    #[error(
+        "cannot decrypt the stored key material with the domain key: the material is corrupt, or belongs to \
+        another key or Region"
+    )]
     Damaged,
 }
 

@@ -57,7 +57,9 @@ pub enum UseError {
         message_type: MessageType,
     },
     /// A digest or mu has not the length that the algorithm's has.
-    #[error("a message of this type for {algorithm} must have {expected} bytes, not {found}")]
+    #[error(
+        "with this MessageType, the message for {algorithm} must have {expected} bytes, not {found}"
+    )]
     DigestLength {
         /// The algorithm asked for.
         algorithm: SigningAlgorithm,
@@ -87,7 +89,7 @@ pub enum UseError {
 
 /// The material does not make a key of the spec.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the material is not a valid {spec} key")]
+#[error("the key material is not a valid {spec} key")]
 pub struct UnusableMaterial {
     /// The spec it was to have.
     pub spec: KeySpec,

@@ -84,21 +84,28 @@ pub struct WrongRegionKey {
 
 /// The pinned public key is no point to wrap to, such as zeros.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("cannot wrap material for the pinned public key {0}: the entry in cluster.json is corrupt")]
+#[error(
+    "cannot encrypt key material for another Region with its public key {0}: that key's entry in cluster.json \
+    is corrupt"
+)]
 pub struct WrapError(pub RegionPublicKey);
 
 /// Why wrapped material does not open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum UnwrapError {
     /// Written by a version of Keyrum that this one does not know.
-    #[error("wrapped material has format {format}, which this version of Keyrum does not read")]
+    #[error(
+        "the encrypted key material from another Region has format {format}, which this version of Keyrum does \
+        not read"
+    )]
     OtherFormat {
         /// The format found.
         format: u8,
     },
     /// Damaged, of another key or material, or from or for another Region.
     #[error(
-        "cannot unwrap the material: it is corrupt, belongs to another key, or was wrapped by or for another Region"
+        "cannot decrypt the key material that another Region sent: the material is corrupt, belongs to another key, \
+         or was encrypted for a different pair of Regions"
     )]
     Damaged,
 }

@@ -251,7 +251,8 @@ impl PeerClient {
             node: inner.target.id,
             reason,
         };
-        let addr = (inner.addr)().ok_or_else(|| unreachable("its address is unknown".into()))?;
+        let addr =
+            (inner.addr)().ok_or_else(|| unreachable("the node's address is unknown".into()))?;
         // Before it is made: it may have been made with older TLS credentials than there are then.
         let changes = inner
             .links

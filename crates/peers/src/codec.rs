@@ -16,7 +16,7 @@ pub const WITH_ORIGIN: u8 = 2;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// There is nothing.
-    #[error("the record is empty")]
+    #[error("the record or peer message is empty")]
     Empty,
     /// A newer program wrote them.
     #[error(

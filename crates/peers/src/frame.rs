@@ -83,7 +83,7 @@ pub(crate) async fn read_frame<R: AsyncRead + Unpin>(
         .ok_or_else(|| {
             io::Error::new(
                 io::ErrorKind::InvalidData,
-                "received a frame with an invalid size",
+                "a peer sent a frame with an invalid size",
             )
         })?;
     let number = u64::from_be_bytes(header[4..12].try_into().expect("8 bytes"));

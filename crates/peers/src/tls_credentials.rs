@@ -388,12 +388,16 @@ impl Files {
 impl Set {
     /// Whether peers with the same trust would believe that this is the node of that name.
     fn check(&self, name: &str, now: UnixMillis) -> Result<(), String> {
-        let (cert, others) = self.content.chain.split_first().ok_or("it is empty")?;
+        let (cert, others) = self
+            .content
+            .chain
+            .split_first()
+            .ok_or("the certificate chain is empty")?;
         let by = &self.content.authorities;
         let checked = check_server(cert, others, by, name, now)
             .and_then(|()| check_client(cert, others, by, now));
         checked.map_err(|reason| {
-            format!("it is not a valid certificate for {name} from a CA that this node trusts ({reason})")
+            format!("the file does not hold a valid certificate for {name} from a CA that this node trusts ({reason})")
         })
     }
 }

@@ -284,7 +284,10 @@ impl Admin {
                 Ok(taken) => done(taken),
                 Err(_) => Err(Refused(503, "the snapshot is still being taken".to_owned())),
             },
-            (method, path) => Err(Refused(404, format!("there is no {method} {path} here"))),
+            (method, path) => Err(Refused(
+                404,
+                format!("the node's admin API has no route {method} {path}"),
+            )),
         }
     }
 }
@@ -298,7 +301,7 @@ impl Handler for Admin {
             } else {
                 Err(Refused(
                     401,
-                    "the Authorization header must be Bearer followed by the node's token"
+                    "the Authorization header must be Bearer followed by the node's admin token"
                         .to_owned(),
                 ))
             };

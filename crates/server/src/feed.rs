@@ -180,12 +180,12 @@ impl Feed {
                 "after" => {
                     filter.after = value
                         .parse()
-                        .map_err(|_| format!("after={value} is not a number"))?
+                        .map_err(|_| format!("the query parameter after={value} is not a number"))?
                 }
                 "number" => {
-                    let number = value
-                        .parse()
-                        .map_err(|_| format!("number={value} is not a number"))?;
+                    let number = value.parse().map_err(|_| {
+                        format!("the query parameter number={value} is not a number")
+                    })?;
                     filter.number = Some(number);
                 }
                 "region" => filter.region = text,
@@ -193,7 +193,7 @@ impl Feed {
                 "principal" => filter.principal = text,
                 "key" => filter.key = text,
                 "result" => filter.result = text,
-                _ => return Err(format!("unknown parameter {name}")),
+                _ => return Err(format!("unknown query parameter {name}")),
             }
         }
         // One that always keeps them has no end that could be later.

@@ -32,7 +32,8 @@ pub(crate) fn caller(claim: Option<&Claim<'_>>, default: AccountId, region: &Reg
 pub(crate) fn speaks_for_itself(headers: &HeaderMap) -> Result<(), ApiError> {
     if headers.contains_key(VIA) {
         return Err(ApiError::validation(
-            "The header x-keyrum-via-service cannot be used with the credentials of a declared identity.",
+            "The header x-keyrum-via-service cannot be used with the credentials of a declared identity (an \
+             account, user or role that is defined in Keyrum).",
         ));
     }
     Ok(())

@@ -225,7 +225,7 @@ fn tags(form: &Form) -> Result<Vec<(String, String)>, ApiError> {
     }
     let tag = |(key, value): (Option<String>, String)| Some((key?, value));
     let tags: Option<_> = tags.into_values().map(tag).collect();
-    tags.ok_or_else(|| ApiError::validation("A tag has no Key."))
+    tags.ok_or_else(|| ApiError::validation("Each member of Tags must have a Key."))
 }
 
 /// Both forms of an answer have the same members under the same names.

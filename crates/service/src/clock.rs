@@ -125,7 +125,8 @@ impl Service {
                         Ok(0) => Some(RETRY_MS),
                         Ok(_) => continue,
                         Err(error) => {
-                            tracing::debug!(%error, "cannot propose the scheduled deletions, expirations or rotations that are due");
+                            tracing::debug!(%error, "cannot write to the Raft log to run the key deletions, \
+                                expirations or rotations that are due");
                             Some(RETRY_MS)
                         }
                     },

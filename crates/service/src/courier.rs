@@ -196,7 +196,8 @@ impl Service {
                     }
                     Ok(false) => self.inner.couriers.clear(&route.to),
                     Err(error) => {
-                        tracing::debug!(to = %route.to, %error, "cannot deliver messages to another Region");
+                        tracing::debug!(to = %route.to, %error, "cannot deliver replication messages to another \
+                            Region");
                         (route.agrees, route.taken) = (false, None);
                         self.inner.couriers.failed(&route.to, error);
                         // New messages do not end the pause: they wait for the same Region.

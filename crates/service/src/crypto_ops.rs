@@ -610,7 +610,7 @@ impl Service {
 
     fn prepare(&self, key: &Key, material: &NewMaterial) -> Result<Ready, ServiceError> {
         let failed = |error: &dyn std::fmt::Display| {
-            tracing::error!(key = %key.id, material = %material.id, %error, "cannot use a key's material");
+            tracing::error!(key = %key.id, material = %material.id, %error, "cannot use the key material of a KMS key");
             ServiceError::Internal
         };
         let keyring = &self.inner.keyring;

@@ -200,7 +200,7 @@ impl Service {
             if !reason.is_empty() && reason != said {
                 tracing::warn!(
                     reason,
-                    "a domain key change in the log has not been completed on this node yet"
+                    "this node has not yet completed a change to the domain key that the Raft log records"
                 );
             }
             said = reason;
@@ -324,7 +324,11 @@ impl Service {
     ) -> Result<std::sync::Arc<DomainSecret>, String> {
         let (inner, region) = (&self.inner, self.region());
         let own = inner.couriers.own();
-        let own = own.ok_or_else(|| "this node has no Region key".to_owned())?;
+        let own = own.ok_or_else(|| {
+            "this node has no Region key (the key pair that protects key material sent \
+            between Regions)"
+                .to_owned()
+        })?;
         let mut unwrapping = own.unwrapping(Crossing {
             from: region,
             to: region,
@@ -414,10 +418,12 @@ impl Service {
                 return match unopened.pop_first() {
                     None => Ok(true),
                     Some((place, problem)) => Err(format!(
-                        "{} cannot be resealed under version {version} and is left unchanged: {problem}",
+                        "{} cannot be re-encrypted under version {version} of the domain key and is left unchanged: \
+                         {problem}",
                         match place {
                             Place::Key(key) => format!("key {}", key.id),
-                            Place::Sent(to, number) => format!("message {number} to {to}"),
+                            Place::Sent(to, number) =>
+                                format!("replication message {number} to {to}"),
                             Place::Identity(name) => name.to_string(),
                             Place::KeyStore(store) => format!("custom key store {}", store.id),
                         }
@@ -460,7 +466,7 @@ impl Service {
         if let Some(named) = named
             && let Err(reason) = self.hold_version(seals, named).await
         {
-            tracing::warn!(%reason, "cannot seal a command under the active domain key version");
+            tracing::warn!(%reason, "cannot encrypt the secrets of a write under the active domain key version");
             return false;
         }
         if !inner.keyring.seal_under(seals) {

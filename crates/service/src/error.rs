@@ -106,10 +106,10 @@ pub enum ServiceError {
 
     // Parameters. All are ValidationException unless they say otherwise.
     /// Both the key spec and its deprecated name.
-    #[error("the key spec is given twice, once under its deprecated name")]
+    #[error("KeySpec and the deprecated CustomerMasterKeySpec cannot both be specified")]
     SpecGivenTwice,
     /// No usage for a key whose spec has none by default.
-    #[error("a usage must be given for every key but symmetric encryption keys")]
+    #[error("KeyUsage is required for all keys except symmetric encryption keys")]
     UsageRequired,
     /// The usage is not one of the spec's.
     #[error("usage {usage} is not compatible with spec {spec}")]
@@ -139,13 +139,13 @@ pub enum ServiceError {
     #[error("the origin is not compatible with the given custom key store or external key")]
     OriginNotForStore,
     /// The waiting period is outside 7 to 30 days.
-    #[error("the waiting period must be 7 to 30 days")]
+    #[error("the waiting period before key deletion must be 7 to 30 days")]
     WaitingDaysOutOfRange,
     /// Neither or both of a data key's spec and length.
-    #[error("either a number of bytes or a key spec must be given")]
+    #[error("exactly one of NumberOfBytes and KeySpec must be specified")]
     DataKeySize,
     /// GenerateRandom without a length.
-    #[error("a number of bytes is required")]
+    #[error("NumberOfBytes is required")]
     NumberOfBytesRequired,
     /// Decrypt with an asymmetric algorithm or without looking at the ciphertext, and no key id.
     #[error("a key id is required")]
@@ -157,7 +157,7 @@ pub enum ServiceError {
     #[error("a ciphertext is required")]
     CiphertextRequired,
     /// The ciphertext is to be ignored, but the request is no dry run.
-    #[error("the ciphertext can be ignored only in a dry run")]
+    #[error("DryRunModifiers can be used only with DryRun")]
     IgnoreCiphertextWithoutDryRun,
     /// The encryption context has an empty name or value, or is too long.
     #[error("the encryption context has an empty key or value, or is too large")]
@@ -166,10 +166,10 @@ pub enum ServiceError {
     #[error("IncludeKeyMaterial is valid only for symmetric keys")]
     IncludeMaterialOfAsymmetric,
     /// A marker that this operation did not give for the same filter. InvalidMarkerException.
-    #[error("the marker is not valid for this operation")]
+    #[error("the pagination marker is not valid for this operation")]
     InvalidMarker,
     /// A marker that ListResourceTags never gave; it repeats it.
-    #[error("the marker {marker:?} is not valid for this operation")]
+    #[error("the pagination marker {marker:?} is not valid for this operation")]
     InvalidTagMarker {
         /// As the caller sent it.
         marker: String,
@@ -250,7 +250,7 @@ pub enum ServiceError {
         algorithm: SigningAlgorithm,
     },
     /// An external mu that is not 64 bytes long. ValidationException.
-    #[error("the external mu has the wrong length for algorithm {algorithm}")]
+    #[error("the EXTERNAL_MU message has the wrong length for algorithm {algorithm}")]
     MuLength {
         /// What was asked.
         algorithm: SigningAlgorithm,
@@ -286,7 +286,7 @@ pub enum ServiceError {
     IncorrectKey,
     /// A recipient without a document or an algorithm. ValidationException, in the grammar of model
     /// constraints.
-    #[error("a recipient requires a key encryption algorithm and an attestation document")]
+    #[error("the Recipient parameter requires both KeyEncryptionAlgorithm and AttestationDocument")]
     RecipientIncomplete {
         /// Whether it has a document.
         document_given: bool,
@@ -347,13 +347,16 @@ pub enum ServiceError {
 
     // Imported material.
     /// No date at which the material expires, though it shall. ValidationException.
-    #[error("an expiration date is required for material that expires")]
+    #[error("ValidTo is required for imported key material that expires")]
     ValidToRequired,
     /// A date, though the material shall not expire. ValidationException.
-    #[error("an expiration date is not allowed for material that does not expire")]
+    #[error("ValidTo is not allowed for imported key material that does not expire")]
     ValidToForbidden,
     /// Material of this spec is not wrapped that way. ValidationException.
-    #[error("{algorithm} with a key of spec {wrapping} cannot wrap material of spec {spec}")]
+    #[error(
+        "wrapping algorithm {algorithm} with wrapping key spec {wrapping} cannot be used to import key material \
+        of spec {spec}"
+    )]
     WrappingNotForSpec {
         /// What was asked.
         algorithm: WrappingAlgorithm,
@@ -440,16 +443,22 @@ pub enum ServiceError {
         id: String,
     },
     /// No HSM of a cluster answers. CloudHsmClusterNotActiveException.
-    #[error("no HSM in the cluster is responding")]
+    #[error("no HSM in the CloudHSM cluster is responding")]
     ClusterNotActive,
     /// A cluster has too few HSMs that answer. CloudHsmClusterInvalidConfigurationException.
-    #[error("fewer than two HSMs in the cluster are responding")]
+    #[error("fewer than two HSMs in the CloudHSM cluster are responding")]
     ClusterTooSmall,
     /// Another cluster than a custom key store's has another trust anchor. CloudHsmClusterNotRelatedException.
-    #[error("the cluster's trust anchor differs from that of the custom key store")]
+    #[error(
+        "the new CloudHSM cluster has a different trust anchor certificate than the custom key store's original \
+        cluster"
+    )]
     ClusterNotRelated,
     /// The certificate is none, or not the cluster's. IncorrectTrustAnchorException.
-    #[error("the trust anchor is not the cluster's certificate")]
+    #[error(
+        "the TrustAnchorCertificate in the request is not the CloudHSM cluster's trust anchor; specify the \
+        certificate that the cluster was initialized with"
+    )]
     IncorrectTrustAnchor,
     /// Key managers behind proxies give no random bytes. UnsupportedOperationException.
     #[error("an external key store does not generate random bytes")]

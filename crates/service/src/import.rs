@@ -131,7 +131,8 @@ impl Service {
             key_arn: key_arn(self.region(), key.account, key.id),
             token: pair.token(&self.inner.keyring, name_of(key), entropy),
             public_key: pair.public_key_der().map_err(|error| {
-                tracing::error!(%error, "a new wrapping key pair cannot be used");
+                tracing::error!(%error, "a newly generated wrapping key pair for importing key material cannot be \
+                    used");
                 ServiceError::Internal
             })?,
             valid_to,

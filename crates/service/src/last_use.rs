@@ -123,7 +123,7 @@ impl Service {
             while !self.inner.uses.all().is_empty() {
                 sleep(NOTED_FOR).await;
                 if let Err(error) = self.commit_uses().await {
-                    tracing::debug!(%error, "cannot commit the last-use records of keys");
+                    tracing::debug!(%error, "cannot write the times at which keys were last used to the Raft log");
                 }
             }
         }

@@ -190,8 +190,8 @@ impl KeySeed {
         let mut left = Vec::new();
         if key.state == KeyState::PendingImport && !self.materials.is_empty() {
             left.push(format!(
-                "the imported material of key {id} in {region} was deleted or has expired, and the seed does not \
-                 restore it; import it again to use the key"
+                "the imported material of key {id} in {region} was deleted or has expired, and the seed file does \
+                 not restore it; import the material again to use the key"
             ));
         }
         left.extend(self.aliases.iter().filter_map(|alias| {

@@ -90,13 +90,15 @@ pub enum StsError {
     #[error("{0}")]
     Validation(String),
     /// The session's policy is none. MalformedPolicyDocument.
-    #[error("{0}")]
+    #[error("{}", .0.message())]
     MalformedPolicy(MalformedPolicy),
     /// The session's policy and tags are too long. PackedPolicyTooLarge.
     #[error("{0}")]
     TooLarge(String),
     /// No session can be sealed here yet. InternalFailure, to be tried again.
-    #[error("the session key has not been replicated to this Region yet; try again")]
+    #[error(
+        "the key that encrypts STS session tokens has not been replicated to this Region yet; try again"
+    )]
     NoSessionKey,
     /// Anything else.
     #[error(transparent)]

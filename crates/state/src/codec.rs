@@ -35,24 +35,24 @@ const READ_CONFIG: bincode::config::Configuration<
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// Not even a version.
-    #[error("the record is empty")]
+    #[error("the encoded state machine record is empty")]
     Empty,
     /// Written by a build with another format.
     #[error(
-        "the record has format version {version}, but this build reads version {FORMAT_VERSION}"
+        "the encoded state machine record has format version {version}, but this build reads version {FORMAT_VERSION}"
     )]
     UnknownVersion {
         /// The record's version.
         version: u8,
     },
     /// Not a record of this kind.
-    #[error("malformed record: {reason}")]
+    #[error("malformed state machine record: {reason}")]
     Malformed {
         /// What the decoder says.
         reason: String,
     },
     /// More bytes than the record has.
-    #[error("{bytes} unexpected bytes after the end of a record")]
+    #[error("{bytes} unexpected bytes after the end of a state machine record")]
     TrailingBytes {
         /// How many.
         bytes: usize,
@@ -135,7 +135,8 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, CodecError> {
         (Some(caller), 0) => caller.details = details,
         (None, 0) => {
             return Err(CodecError::Malformed {
-                reason: "the record has caller details but no caller".to_owned(),
+                reason: "the log entry has details about a caller but does not identify the caller"
+                    .to_owned(),
             });
         }
         (_, bytes) => return Err(CodecError::TrailingBytes { bytes }),

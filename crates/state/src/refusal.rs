@@ -95,12 +95,13 @@ pub enum Refusal {
         limit: u32,
     },
     /// The policy is not one.
-    #[error("malformed policy: {0}")]
+    #[error("malformed policy: {}", .0.message())]
     MalformedPolicy(keyrum_authz::MalformedPolicy),
     /// The command's clock is too far ahead of the Region's and nobody confirms it. The
     /// proposer asks the other nodes' clocks (`ConfirmClock`) and proposes again.
     #[error(
-        "the proposer's time {proposed} is not confirmed by a quorum; the Region's time is {region}"
+        "the clock of the node that proposed the write ({proposed}) is too far ahead of the Region's clock \
+         ({region}), and a quorum has not confirmed the later time"
     )]
     ClockUnconfirmed {
         /// What the proposer's clock said.
@@ -115,7 +116,10 @@ pub enum Refusal {
         level: u32,
     },
     /// The request id is older than the state remembers: whether it was applied is unknown.
-    #[error("the request is too old to determine whether it was applied")]
+    #[error(
+        "the request is older than the Region's record of recent requests, so it is unknown whether the request \
+        was applied"
+    )]
     OutcomeUnknown,
     /// The operation is not for keys whose material comes from there.
     #[error("key {} has the origin {origin}", key.id)]
@@ -150,7 +154,7 @@ pub enum Refusal {
         limit: u8,
     },
     /// A key whose material is imported rotates to imported material, and none waits for that.
-    #[error("key {} has no imported material to rotate to", key.id)]
+    #[error("key {} has no imported key material to rotate to", key.id)]
     NoMaterialToRotateTo {
         /// Which key.
         key: KeyRef,
@@ -204,7 +208,7 @@ pub enum Refusal {
         region: Region,
     },
     /// A delivery that does not follow what was taken. The courier begins again at the cursor.
-    #[error("messages from {from} after number {cursor} are missing")]
+    #[error("replication messages from {from} after number {cursor} are missing")]
     MessagesMissing {
         /// The sending Region.
         from: Region,
@@ -212,7 +216,7 @@ pub enum Refusal {
         cursor: u64,
     },
     /// A Region cannot have taken what was never sent.
-    #[error("message {number} was never sent to {to}")]
+    #[error("replication message {number} was never sent to {to}")]
     NeverSent {
         /// The receiving Region.
         to: Region,
@@ -236,16 +240,18 @@ pub enum Refusal {
         spec: KeySpec,
     },
     /// New material has no name that a caller could know.
-    #[error("a material id was given for new material")]
+    #[error("a key material id cannot be specified when importing new key material")]
     NewMaterialNamed,
     /// Material cannot have expired before it is there.
-    #[error("the material would expire at {expires}, which is in the past")]
+    #[error("the imported key material would expire at {expires}, which is in the past")]
     ExpiryPast {
         /// When it would.
         expires: UnixMillis,
     },
     /// Material expires within a year.
-    #[error("the material would expire at {expires}, later than {days_max} days from now")]
+    #[error(
+        "the imported key material would expire at {expires}, later than {days_max} days from now"
+    )]
     ExpiryTooFar {
         /// When it would.
         expires: UnixMillis,
@@ -253,7 +259,7 @@ pub enum Refusal {
         days_max: u32,
     },
     /// The bytes are not the ones wanted.
-    #[error("the imported material does not match the material expected for key {}", key.id)]
+    #[error("the imported key material does not match the key material expected for key {}", key.id)]
     OtherMaterialExpected {
         /// Which key.
         key: KeyRef,
@@ -262,7 +268,7 @@ pub enum Refusal {
         expected: Option<MaterialId>,
     },
     /// Material said to be new is the key's already.
-    #[error("material {material} is already associated with key {}", key.id)]
+    #[error("key material {material} is already associated with key {}", key.id)]
     MaterialAssociated {
         /// Which key.
         key: KeyRef,
@@ -270,7 +276,7 @@ pub enum Refusal {
         material: MaterialId,
     },
     /// A key has one version at most that waits to be rotated to.
-    #[error("material {pending} of key {} is pending rotation", key.id)]
+    #[error("key material {pending} of key {} is pending rotation", key.id)]
     MaterialPendingRotation {
         /// Which key.
         key: KeyRef,
@@ -280,25 +286,26 @@ pub enum Refusal {
         new: MaterialId,
     },
     /// Replicas know only material that the primary has.
-    #[error("new material must be imported into the primary of key {}, not into a replica", key.id)]
+    #[error("new key material must be imported into the primary of key {}, not into a replica", key.id)]
     NewMaterialOnReplica {
         /// Which key.
         key: KeyRef,
     },
     /// The primary's description is every member's.
-    #[error("a material description must be set on the primary of key {}, not on a replica", key.id)]
+    #[error("a key material description must be set on the primary of key {}, not on a replica", key.id)]
     DescriptionOnReplica {
         /// Which key.
         key: KeyRef,
     },
     /// A family uses no material that a member lacks.
-    #[error("key {} cannot be rotated until all of its replicas have confirmed that they have the new material", key.id)]
+    #[error("key {} cannot be rotated until all of its replicas have confirmed that they have the new key \
+        material", key.id)]
     ReplicasLackMaterial {
         /// Which key.
         key: KeyRef,
     },
     /// The key never had that material.
-    #[error("material {material} was never imported into key {}", key.id)]
+    #[error("key material {material} was never imported into key {}", key.id)]
     NoSuchMaterial {
         /// Which key.
         key: KeyRef,
@@ -356,8 +363,8 @@ pub enum Refusal {
     },
     /// What is asked follows rules that do not hold yet.
     #[error(
-        "the Region's feature level is below {needed}; upgrade every node of the Region, and the level rises \
-         automatically"
+        "this request needs feature level {needed} (the version of the Region's replicated rules), and the Region's \
+         level is lower; upgrade every node of the Region, and the level rises automatically"
     )]
     FeatureLevelTooLow {
         /// The level from which on it can be.
@@ -384,7 +391,7 @@ pub enum Refusal {
         name: IdentityName,
     },
     /// It cannot be so.
-    #[error("{name} is invalid: {problem}")]
+    #[error("{name} is invalid: {}", keyrum_authz::reword(problem))]
     InvalidIdentity {
         /// Which.
         name: IdentityName,
@@ -413,8 +420,8 @@ pub enum Refusal {
     },
     /// What the command brings is sealed under a version of the domain key that does not seal.
     #[error(
-        "the secret is sealed under domain key version {version}, but the active version is {seals}. Nothing was \
-         changed"
+        "the secret in the request is encrypted under domain key version {version}, but the active version is \
+         {seals}. Nothing was changed"
     )]
     SealingRetired {
         /// The version it is sealed under.
@@ -442,7 +449,7 @@ pub enum Refusal {
         nodes: Vec<NodeId>,
     },
     /// There are secrets that only this version opens.
-    #[error("{sealings} secrets are still sealed under version {version} of the domain key")]
+    #[error("{sealings} secrets are still encrypted under version {version} of the domain key")]
     DomainKeyInUse {
         /// Which version.
         version: u32,
@@ -451,7 +458,8 @@ pub enum Refusal {
     },
     /// Callers may hold import tokens that only this version opens.
     #[error(
-        "import tokens sealed under version {version} of the domain key are valid until {until} by the Region's clock"
+        "import tokens encrypted under version {version} of the domain key are valid until {until} by the Region's \
+         clock"
     )]
     DomainKeyTokensValid {
         /// Which version.
@@ -502,7 +510,7 @@ pub enum Refusal {
         store: KeyStoreId,
     },
     /// What was said of a custom key store does not fit together.
-    #[error("{problem}")]
+    #[error("{}", keyrum_authz::reword(problem))]
     KeyStoreParameters {
         /// What is wrong, as a sentence.
         problem: String,

@@ -5,8 +5,8 @@ use std::fmt::Display;
 use std::io;
 
 /// What to do about a folder whose content cannot be trusted.
-const REPLACE: &str = "stop using this directory: move it away and add the node again under a new id, so that it catches up from the \
-     other nodes";
+const REPLACE: &str = "stop using this node's data directory: move it away and add the node again under a new id, \
+    so that it catches up from the other nodes";
 
 /// A node's own trouble with its disk. It stops the node; it is never part of a replicated result.
 ///
@@ -26,7 +26,7 @@ pub enum StoreError {
     },
     /// The disk is full. Nothing acknowledged was lost.
     #[error(
-        "{file}: disk full during {during} ({message}); nothing acknowledged was lost; free up space on this disk"
+        "{file}: disk full during {during} ({message}); no acknowledged write was lost; free up space on this disk"
     )]
     DiskFull {
         /// The file, with its folder.
@@ -39,8 +39,8 @@ pub enum StoreError {
     /// A file may not grow any more, though the disk may have room: a limit of the process, `ulimit -f`, says
     /// so. Nothing acknowledged was lost.
     #[error(
-        "{file}: file size limit (`ulimit -f`) exceeded during {during} ({message}); nothing acknowledged was lost. \
-         Raise the limit of the running process with `prlimit --fsize=unlimited --pid {pid}` if you have the \
+        "{file}: file size limit (`ulimit -f`) exceeded during {during} ({message}); no acknowledged write was \
+         lost. Raise the limit of the running process with `prlimit --fsize=unlimited --pid {pid}` if you have the \
          privilege, or run `ulimit -f unlimited` and restart the process"
     )]
     FileLimit {
@@ -56,7 +56,7 @@ pub enum StoreError {
     /// Writing or syncing failed, so what the disk holds beyond the last acknowledgement is
     /// unknown until the folder is opened again. Nothing acknowledged was lost.
     #[error(
-        "{file}: {during} failed ({message}); nothing acknowledged was lost, but the node accepts no more writes. \
+        "{file}: {during} failed ({message}); no acknowledged write was lost, but the node accepts no more writes. \
          Check the disk, then restart the node"
     )]
     Io {

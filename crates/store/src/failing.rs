@@ -347,7 +347,7 @@ mod tests {
         assert!(
             failure
                 .to_string()
-                .contains("nothing acknowledged was lost")
+                .contains("no acknowledged write was lost")
         );
         assert!(faults.effects(7) >= 1);
     }

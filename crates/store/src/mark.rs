@@ -73,7 +73,7 @@ pub(crate) fn read(folder: &dyn Folder) -> Result<Found, StoreError> {
         });
     }
     let next = Cursor(&body[9..]).u64();
-    let damaged = || StoreError::corrupt(&path, "mark", "its content cannot be parsed");
+    let damaged = || StoreError::corrupt(&path, "mark", "the content cannot be parsed");
     next.map(Found::Next).ok_or_else(damaged)
 }
 

@@ -179,7 +179,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<Result<Record<'_>, String>> {
     }
     let length = end.next_multiple_of(PAGE_BYTES);
     let record = content(body, number, length);
-    Some(record.ok_or_else(|| "its content cannot be parsed".into()))
+    Some(record.ok_or_else(|| "the record's content cannot be parsed".into()))
 }
 
 fn content(body: &[u8], number: u64, length: usize) -> Option<Record<'_>> {

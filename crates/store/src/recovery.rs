@@ -78,7 +78,7 @@ fn refuse_data(folder: &dyn Folder) -> Result<(), StoreError> {
     if snapshots.is_empty() && log.is_empty() && !released::has_data(folder)? {
         return Ok(());
     }
-    let what = "missing, although the directory contains data";
+    let what = "the file is missing, although the directory contains data";
     let file = mark::path(folder);
     Err(StoreError::corrupt(&file, "the whole file", what))
 }

@@ -28,8 +28,8 @@ const JOURNAL_HEADER_BYTES: usize = 24;
 const ROW_FORMAT: u8 = 1;
 /// Rows are written anew this many bytes at a time.
 const BATCH_BYTES: usize = 512 << 10;
-const UNREADABLE: &str = "its content cannot be parsed";
-const MISSING: &str = "rows are missing before it";
+const UNREADABLE: &str = "the record's content cannot be parsed";
+const MISSING: &str = "earlier rows are missing";
 
 /// What the mark said, but for its format version.
 struct Mark {
@@ -311,7 +311,7 @@ impl Rows {
                 None => String::from_utf8_lossy(key).into_owned(),
             };
             let Some((header, body)) = value.split_at_checked(5) else {
-                return Err(self.corrupt(row, "too short"));
+                return Err(self.corrupt(row, "the record is too short"));
             };
             let crc = crc32c::crc32c_append(crc32c::crc32c(key), &header[..1]);
             if header[1..] != crc32c::crc32c_append(crc, body).to_le_bytes() {

@@ -150,7 +150,7 @@ impl SnapshotReader {
         };
         let mut header = reader.take(HEADER_BYTES as u64, "header")?;
         if &header[..8] != MAGIC {
-            return Err(reader.damaged("header", "not a snapshot header"));
+            return Err(reader.damaged("header", "the file does not start with a snapshot header"));
         }
         let meta_bytes = u32::from_le_bytes([header[9], header[10], header[11], header[12]]);
         let rest = reader.take(u64::from(meta_bytes) + 4, "header")?;
@@ -217,7 +217,7 @@ impl SnapshotReader {
                 self.ended = true;
                 Ok(None)
             }
-            _ => Err(self.damaged(&row, "neither a chunk nor the trailer")),
+            _ => Err(self.damaged(&row, "expected a snapshot chunk or the snapshot's trailer")),
         }
     }
 

@@ -279,14 +279,14 @@ impl Store {
                 (None, None) => None,
                 _ => {
                     return Err(StoreError::misuse(
-                        "a truncation needs both the index and its id".into(),
+                        "truncating the log requires both the index and the id of the last entry to keep".into(),
                     ));
                 }
             };
             let purged = view.state.purged_index();
             if last.is_some() && index < purged {
                 return Err(StoreError::misuse(format!(
-                    "cannot truncate the log to {}: it is purged through {}",
+                    "cannot truncate the log to {}: the entries through {} are already purged",
                     index.unwrap_or_default(),
                     purged.unwrap_or_default()
                 )));
@@ -341,7 +341,7 @@ impl Store {
         check_id(&id)?;
         if self.view().state.purged_index() > Some(index) {
             return Err(StoreError::misuse(format!(
-                "cannot restart the log after {index}: it is already purged beyond that index"
+                "cannot restart the log after {index}: later entries are already purged"
             )));
         }
         self.call(Request::Reset {

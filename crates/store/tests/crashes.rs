@@ -489,7 +489,10 @@ fn a_damaged_log_is_refused_unless_its_last_record_is_torn() {
         let text = open(&disk).unwrap_err().to_string();
         let number = format!("{LOG_FILE}: record {}", offset / PAGE);
         assert!(text.contains(&number), "{offset}: {text}");
-        assert!(text.contains("stop using this directory"), "{text}");
+        assert!(
+            text.contains("stop using this node's data directory"),
+            "{text}"
+        );
     }
     let (disk, _) = three_records();
     damage(&disk, 3 * PAGE + 60);
@@ -512,7 +515,10 @@ fn a_log_without_a_mark_is_refused() {
     drop(folder);
     let text = open(&disk).unwrap_err().to_string();
     assert!(text.contains("mark: the whole file"), "{text}");
-    assert!(text.contains("stop using this directory"), "{text}");
+    assert!(
+        text.contains("stop using this node's data directory"),
+        "{text}"
+    );
 }
 
 /// Catches a store that trusts what it reads after a failed sync: it may be in memory only, no later sync writes
@@ -645,7 +651,7 @@ fn a_failing_disk_stops_the_store_and_loses_nothing() {
         };
         let text = first.to_string();
         assert!(
-            text.contains(words) && text.contains("nothing acknowledged was lost"),
+            text.contains(words) && text.contains("no acknowledged write was lost"),
             "{text}"
         );
         disk.set_full(false);

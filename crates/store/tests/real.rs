@@ -207,7 +207,9 @@ fn missing_files_are_refused() {
         fs::remove_file(folder.path().join(file)).unwrap();
         let error = open(folder.path()).unwrap_err();
         assert!(
-            error.to_string().contains("stop using this directory"),
+            error
+                .to_string()
+                .contains("stop using this node's data directory"),
             "{file}: {error}"
         );
     }

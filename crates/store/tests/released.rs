@@ -135,7 +135,10 @@ fn what_an_old_folder_lacks_is_noticed() {
         disk.put_rows(Path::new(FOLDER), rows);
         let error = open(&disk).unwrap_err().to_string();
         assert!(error.contains("data/rows/db"), "{key:?}: {error}");
-        assert!(error.contains("stop using this directory"), "{error}");
+        assert!(
+            error.contains("stop using this node's data directory"),
+            "{error}"
+        );
     }
     for damaged in 0..all.len() {
         let disk = released_folder();

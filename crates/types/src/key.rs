@@ -19,7 +19,7 @@ pub struct KeyId {
 /// The real service takes an upper-case UUID for the id of a key that does not exist, so callers
 /// ask [`KeyId::is_well_formed`] to choose the message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a key id")]
+#[error("invalid key id: expected a lower-case UUID, or mrk- followed by 32 hex digits")]
 pub struct InvalidKeyId;
 
 impl KeyId {

@@ -116,7 +116,8 @@ const NO_BEGIN: &str = "the PEM block that ends here has a missing or corrupt fi
      again";
 const NO_END: &str = "the PEM block that starts here has no last line (-----END ...-----), so the file is truncated or lines are \
      missing: copy the complete file again";
-const NO_DASHES: &str = "this line must end with five dashes: copy the complete file again";
+const NO_DASHES: &str =
+    "this PEM BEGIN or END line must end with five dashes: copy the complete file again";
 const OF_OPENSSL: &str = "the certificate that starts here is in an OpenSSL-specific format: convert it to standard PEM with `openssl x509 \
      -in FILE`";
 const IS_DER: &str = "the file is DER, not PEM: convert a certificate with `openssl x509 -inform DER -in FILE`, or a key with `openssl \

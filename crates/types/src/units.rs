@@ -94,7 +94,7 @@ pub struct WaitingDays(u8);
 
 /// The waiting period is outside 7 to 30 days.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the waiting period must be 7 to 30 days, not {days}")]
+#[error("the waiting period before key deletion must be 7 to 30 days, not {days}")]
 pub struct WaitingDaysOutOfRange {
     /// What was given.
     pub days: i64,
@@ -128,7 +128,7 @@ pub struct RotationDays(u16);
 
 /// The rotation period is outside 90 to 2560 days.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the rotation period must be 90 to 2560 days, not {days}")]
+#[error("the key rotation period must be 90 to 2560 days, not {days}")]
 pub struct RotationDaysOutOfRange {
     /// What was given.
     pub days: i64,

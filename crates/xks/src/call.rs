@@ -74,10 +74,10 @@ impl KeyMetadata {
     /// XksKeyInvalidConfigurationException.
     pub fn defect(&self) -> Option<&'static str> {
         [
-            (self.is_aes_256, "keySpec is not AES_256"),
-            (self.encrypts, "keyUsage lacks ENCRYPT"),
-            (self.decrypts, "keyUsage lacks DECRYPT"),
-            (self.enabled, "keyStatus is not ENABLED"),
+            (self.is_aes_256, "the external key's keySpec is not AES_256"),
+            (self.encrypts, "the external key's keyUsage lacks ENCRYPT"),
+            (self.decrypts, "the external key's keyUsage lacks DECRYPT"),
+            (self.enabled, "the external key's keyStatus is not ENABLED"),
         ]
         .into_iter()
         .find_map(|(holds, defect)| (!holds).then_some(defect))

@@ -51,7 +51,7 @@ fn said(message: &Option<String>) -> String {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// The status line or a header is not valid HTTP.
-    #[error("it is not valid HTTP: {cause}")]
+    #[error("the response is not valid HTTP: {cause}")]
     NotHttp {
         /// The parser's message.
         cause: String,
@@ -71,13 +71,13 @@ pub enum Malformed {
         member: String,
     },
     /// It is longer than any answer may be.
-    #[error("it is longer than {max} bytes")]
+    #[error("the response is longer than {max} bytes")]
     TooLong {
         /// Most bytes that are read.
         max: usize,
     },
     /// A status that says something else than the body, or an error without a known name.
-    #[error("HTTP status {status} without a known errorName")]
+    #[error("the response has HTTP status {status} but no known errorName")]
     Status {
         /// Of HTTP.
         status: u16,

@@ -106,7 +106,10 @@ async fn keys_are_judged_by_what_they_are() {
     let whole = client.key_metadata("both", &call()).await.unwrap();
     assert_eq!(whole.defect(), None);
     let half = client.key_metadata("encrypts", &call()).await.unwrap();
-    assert_eq!(half.defect(), Some("keyUsage lacks DECRYPT"));
+    assert_eq!(
+        half.defect(),
+        Some("the external key's keyUsage lacks DECRYPT")
+    );
     assert!(half.encrypts && half.enabled, "{half:?}");
     let unknown = client.key_metadata("unknown", &call()).await.unwrap_err();
     assert_eq!(unknown.key_trouble(), KeyTrouble::NotFound);

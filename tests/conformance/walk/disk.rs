@@ -39,7 +39,7 @@ pub(super) async fn walk(model: &Kms) {
         let refused = kms.ask_once(operation, body).await.expect_err("no disk");
         let found = (
             &*refused.code,
-            refused.message.contains("nothing acknowledged was lost"),
+            refused.message.contains("no acknowledged write was lost"),
         );
         assert_eq!(
             found,

@@ -85,7 +85,7 @@ async fn probe(inner: &Inner, leader: Option<NodeId>) -> Result<(), NotReady> {
     };
     timeout(grace_period(inner), caught_up).await.map_err(|_| {
         Cause::Lag.because(
-            "it is behind in applying its Region's log; if it does not catch up, check disk latency and the \
+            "the node is behind in applying its Region's log; if it does not catch up, check disk latency and the \
              bandwidth between nodes",
         )
     })
@@ -97,20 +97,24 @@ async fn read_index(inner: &Inner, leader: NodeId) -> Result<LogIndex, String> {
     if leader == inner.config.node {
         return match timeout(limit, inner.answer_reader(question)).await {
             Ok(ReadAnswer::Index(index)) => Ok(index),
-            _ => Err("it was elected, but too few followers respond".to_owned()),
+            _ => Err("the node was elected leader, but too few followers respond".to_owned()),
         };
     }
     // A node whose peer port is blocked can still call out, but would never see the next write.
     let heard_at = *lock(&inner.readiness.leader_heard_at);
     if heard_at.is_none_or(|at| at.elapsed() > inner.config.timing.election_timeout()) {
         return Err(format!(
-            "no heartbeats arrive from its leader, node {leader}"
+            "the node receives no heartbeats from its leader, node {leader}"
         ));
     }
     let peer = inner.directory.requests(leader);
     match peer.call(Kind::ReadIndex, &question, limit).await {
         Ok(ReadAnswer::Index(index)) => Ok(index),
-        Ok(_) => Err(format!("its leader, node {leader}, has too few followers")),
-        Err(_) => Err(format!("its leader, node {leader}, does not confirm reads")),
+        Ok(_) => Err(format!(
+            "the Region's leader, node {leader}, has too few followers"
+        )),
+        Err(_) => Err(format!(
+            "the Region's leader, node {leader}, does not respond to read index requests"
+        )),
     }
 }

@@ -61,7 +61,7 @@ pub(super) fn check(skew_ms: i64) -> Option<NotReady> {
         let side = if skew_ms > 0 { "ahead of" } else { "behind" };
         let seconds = (skew_ms.unsigned_abs() + 500) / 1000;
         Cause::Clock.because(format!(
-            "its clock is {seconds} s {side} the majority of its Region; synchronize it with NTP"
+            "the node's clock is {seconds} s {side} the majority of its Region; synchronize the clock with NTP"
         ))
     })
 }

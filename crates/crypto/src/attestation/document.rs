@@ -77,18 +77,18 @@ impl<'a> Document<'a> {
             header = reader.pull()?;
         }
         if header != Header::Array(Some(4)) {
-            return Err(malformed("it is not a COSE_Sign1 message"));
+            return Err(malformed("the data is not a COSE_Sign1 message"));
         }
         if reader.bytes(PROTECTED.len())? != PROTECTED {
-            return Err(malformed("its signature algorithm is not ES384"));
+            return Err(malformed("the COSE signature algorithm is not ES384"));
         }
         if reader.pull()? != Header::Map(Some(0)) {
-            return Err(malformed("its unprotected header is not empty"));
+            return Err(malformed("the unprotected COSE header is not empty"));
         }
         let payload = reader.bytes(usize::MAX)?;
         let signature = reader.bytes(SIGNATURE_BYTES)?;
         if signature.len() != SIGNATURE_BYTES {
-            return Err(malformed("its signature has the wrong length"));
+            return Err(malformed("the COSE signature has the wrong length"));
         }
         reader.end()?;
         Ok(Self { payload, signature })
@@ -119,7 +119,7 @@ impl<'a> Payload<'a> {
     pub(super) fn parse(bytes: &'a [u8]) -> Result<Self, AttestationError> {
         let mut reader = Reader(bytes);
         let Header::Map(Some(fields)) = reader.pull()? else {
-            return Err(malformed("its payload is not a map"));
+            return Err(malformed("the COSE payload is not a CBOR map"));
         };
         let (mut module_id, mut digest, mut timestamp) = (None, None, None);
         let (mut pcrs, mut certificate, mut bundle) = (None, None, None);
@@ -136,17 +136,17 @@ impl<'a> Payload<'a> {
                 "public_key" => once(&mut public_key, reader.optional_bytes()?)?,
                 "user_data" => once(&mut user_data, reader.optional_bytes()?)?,
                 "nonce" => once(&mut nonce, reader.optional_bytes()?)?,
-                _ => return Err(malformed("its payload has an unknown field")),
+                _ => return Err(malformed("the COSE payload has an unknown field")),
             }
         }
         reader.end()?;
-        let missing = || malformed("its payload lacks a required field");
+        let missing = || malformed("the COSE payload lacks a required field");
         let module_id = module_id.ok_or_else(missing)?;
         if module_id.is_empty() {
-            return Err(malformed("its module_id is empty"));
+            return Err(malformed("the module_id field is empty"));
         }
         if digest.ok_or_else(missing)? != "SHA384" {
-            return Err(malformed("its digest is not SHA384"));
+            return Err(malformed("the digest field is not SHA384"));
         }
         Ok(Self {
             timestamp: timestamp.ok_or_else(missing)?,
@@ -167,7 +167,7 @@ fn malformed(what: &'static str) -> AttestationError {
 fn once<T>(place: &mut Option<T>, value: T) -> Result<(), AttestationError> {
     match place.replace(value) {
         None => Ok(()),
-        Some(_) => Err(malformed("its payload has a duplicate field")),
+        Some(_) => Err(malformed("the COSE payload has a duplicate field")),
     }
 }
 
@@ -179,7 +179,8 @@ impl<'a> Reader<'a> {
     fn pull(&mut self) -> Result<Header, AttestationError> {
         let mut decoder = Decoder::from(self.0);
         let header = decoder.pull();
-        let header = header.map_err(|_| malformed("it is not valid CBOR, or is truncated"))?;
+        let header =
+            header.map_err(|_| malformed("the data is not valid CBOR, or is truncated"))?;
         self.0 = &self.0[decoder.offset()..];
         Ok(header)
     }
@@ -187,10 +188,10 @@ impl<'a> Reader<'a> {
     /// What a head said is next.
     fn take(&mut self, bytes: usize, bytes_max: usize) -> Result<&'a [u8], AttestationError> {
         if bytes > bytes_max {
-            return Err(malformed("a field is too long"));
+            return Err(malformed("a CBOR field is too long"));
         }
         let parts = self.0.split_at_checked(bytes);
-        let (taken, rest) = parts.ok_or_else(|| malformed("it is truncated"))?;
+        let (taken, rest) = parts.ok_or_else(|| malformed("the CBOR data is truncated"))?;
         self.0 = rest;
         Ok(taken)
     }
@@ -198,7 +199,7 @@ impl<'a> Reader<'a> {
     fn bytes(&mut self, bytes_max: usize) -> Result<&'a [u8], AttestationError> {
         match self.pull()? {
             Header::Bytes(Some(bytes)) => self.take(bytes, bytes_max),
-            _ => Err(malformed("expected a byte string")),
+            _ => Err(malformed("expected a CBOR byte string")),
         }
     }
 
@@ -207,22 +208,22 @@ impl<'a> Reader<'a> {
         match self.pull()? {
             Header::Bytes(Some(bytes)) => self.take(bytes, FIELD_BYTES_MAX).map(Some),
             Header::Simple(NULL) => Ok(None),
-            _ => Err(malformed("expected a byte string or null")),
+            _ => Err(malformed("expected a CBOR byte string or null")),
         }
     }
 
     fn text(&mut self, bytes_max: usize) -> Result<&'a str, AttestationError> {
         match self.pull()? {
             Header::Text(Some(bytes)) => str::from_utf8(self.take(bytes, bytes_max)?)
-                .map_err(|_| malformed("a text string is not UTF-8")),
-            _ => Err(malformed("expected a text string")),
+                .map_err(|_| malformed("a CBOR text string is not UTF-8")),
+            _ => Err(malformed("expected a CBOR text string")),
         }
     }
 
     fn number(&mut self) -> Result<u64, AttestationError> {
         match self.pull()? {
             Header::Positive(number) => Ok(number),
-            _ => Err(malformed("expected a number")),
+            _ => Err(malformed("expected a CBOR number")),
         }
     }
 
@@ -231,7 +232,7 @@ impl<'a> Reader<'a> {
             Header::Map(Some(count @ 1..=PCRS_MAX)) => count,
             _ => {
                 return Err(malformed(
-                    "its measurements (PCRs) are not a map of 1 to 32 entries",
+                    "the measurements (PCRs) are not a map of 1 to 32 entries",
                 ));
             }
         };
@@ -240,11 +241,12 @@ impl<'a> Reader<'a> {
             let index = self.number()?;
             let index = u8::try_from(index).ok();
             let index = index.filter(|&index| usize::from(index) < PCRS_MAX);
-            let index = index.ok_or_else(|| malformed("a measurement's index is above 31"))?;
+            let index =
+                index.ok_or_else(|| malformed("the index of a measurement (PCR) is above 31"))?;
             let value = self.bytes(PCR_BYTES)?.try_into();
-            let value = value.map_err(|_| malformed("a measurement has the wrong length"))?;
+            let value = value.map_err(|_| malformed("a measurement (PCR) has the wrong length"))?;
             if pcrs.insert(index, value).is_some() {
-                return Err(malformed("it has a duplicate measurement"));
+                return Err(malformed("a measurement (PCR) appears twice"));
             }
         }
         Ok(pcrs)
@@ -256,7 +258,7 @@ impl<'a> Reader<'a> {
                 .map(|_| self.bytes(CERTIFICATE_BYTES_MAX))
                 .collect(),
             _ => Err(malformed(
-                "its cabundle is not a list of 1 to 8 certificates",
+                "the cabundle field is not a list of 1 to 8 certificates",
             )),
         }
     }
@@ -264,7 +266,7 @@ impl<'a> Reader<'a> {
     fn end(&self) -> Result<(), AttestationError> {
         match self.0 {
             [] => Ok(()),
-            _ => Err(malformed("it has trailing data")),
+            _ => Err(malformed("unexpected bytes follow the CBOR data")),
         }
     }
 }

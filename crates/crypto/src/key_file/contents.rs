@@ -48,11 +48,12 @@ const REGION_KEY: &str = "region-key";
 /// Bytes of a check.
 const CHECK_BYTES: usize = 8;
 
-pub(super) const OTHER_FORMAT: &str = "it was written by another version of Keyrum";
-pub(super) const NO_BEGINNING: &str = "it does not start with the expected header";
-pub(super) const NO_KEY: &str = "its key is missing";
-pub(super) const BAD_KEY: &str = "its key is corrupt";
-pub(super) const MIXED: &str = "its two values do not match, so one of them is corrupt";
+pub(super) const OTHER_FORMAT: &str = "the file was written by another version of Keyrum";
+pub(super) const NO_BEGINNING: &str = "the file does not start with the expected header";
+pub(super) const NO_KEY: &str = "the key in the file is missing";
+pub(super) const BAD_KEY: &str = "the key in the file is corrupt";
+pub(super) const MIXED: &str = "the key in the file does not match the fingerprint or public key stored with \
+    it, so one of them is corrupt";
 
 /// A secret of a file.
 pub(super) type Secret = Zeroizing<[u8; DOMAIN_KEY_BYTES]>;
@@ -101,7 +102,11 @@ impl<'t> Body<'t> {
         let region = field(lines.peek().copied(), "region");
         let region: Option<Region> = match region {
             None => None,
-            Some(region) => Some(region.parse().map_err(|_| "its Region name is corrupt")?),
+            Some(region) => Some(
+                region
+                    .parse()
+                    .map_err(|_| "the Region name in the file is corrupt")?,
+            ),
         };
         if region.is_some() {
             lines.next();
@@ -111,7 +116,9 @@ impl<'t> Body<'t> {
             Some(lock) => {
                 lines.next();
                 let lock = Lock::parse(lock)?;
-                let region = region.clone().ok_or("its Region name is missing")?;
+                let region = region
+                    .clone()
+                    .ok_or("the Region name in the file is missing")?;
                 let tokens = field(lines.peek().copied(), TOKENS).and_then(bytes_of);
                 let with = |key| FileLock {
                     lock,
@@ -146,10 +153,11 @@ impl<'t> Body<'t> {
     }
 
     fn tokens(&mut self) -> Result<Secret, Unfit> {
-        let encoded = field(self.lines.next(), TOKENS).ok_or("its token key is missing")?;
+        let encoded =
+            field(self.lines.next(), TOKENS).ok_or("the token key in the file is missing")?;
         let stays = self.lock.as_ref().map(|lock| lock.lock.way);
         self.secret(TOKENS, encoded).ok_or(match stays {
-            None => Unfit::Damaged("its token key is corrupt"),
+            None => Unfit::Damaged("the token key in the file is corrupt"),
             // The file fits its check, so it is the key that does not fit.
             Some(Way::Passphrase(_)) => Unfit::Locked(StaysLocked::WrongPassphrase),
             Some(Way::Shares { .. }) => Unfit::Locked(StaysLocked::Forged),
@@ -157,8 +165,9 @@ impl<'t> Body<'t> {
     }
 
     fn region_key(&mut self) -> Result<RegionKey, Unfit> {
-        const DAMAGED: &str = "its Region key is corrupt";
-        let line = field(self.lines.next(), REGION_KEY).ok_or("its Region key is missing")?;
+        const DAMAGED: &str = "the Region key in the file is corrupt";
+        let line =
+            field(self.lines.next(), REGION_KEY).ok_or("the Region key in the file is missing")?;
         let (public, encoded) = line.split_once(' ').ok_or(DAMAGED)?;
         let secret = self.secret(&format!("{REGION_KEY} {public}"), encoded);
         let key = RegionKey::from_bytes(&*secret.ok_or(DAMAGED)?);
@@ -167,7 +176,7 @@ impl<'t> Body<'t> {
     }
 
     fn version(&self, line: &str) -> Result<(u32, DomainSecret), &'static str> {
-        let damaged = "one of its version lines is corrupt";
+        let damaged = "a key version line in the file is corrupt";
         let line = field(Some(line), VERSION).ok_or(damaged)?;
         let (head, encoded) = line.rsplit_once(' ').ok_or(damaged)?;
         let (number, name) = head.split_once(' ').ok_or(damaged)?;
@@ -188,17 +197,18 @@ impl<'t> Body<'t> {
             let (version, secret) = self.version(line)?;
             if versions.insert(version, secret).is_some() {
                 return Err(Unfit::Damaged(
-                    "it has two key versions with the same number",
+                    "the file has two key versions with the same number",
                 ));
             }
         }
         let name = self.name;
         match versions.first_key_value() {
-            None => Err(Unfit::Damaged("it has no key version")),
+            None => Err(Unfit::Damaged("the file has no key version")),
             Some((&FIRST_DOMAIN_KEY_VERSION, first))
                 if first.fingerprint() != name || first.tokens() != tokens =>
             {
-                let problem = "its first key version does not match its fingerprint";
+                let problem =
+                    "the first key version in the file does not match the file's fingerprint";
                 Err(Unfit::Damaged(problem))
             }
             Some(_) => Ok(Contents {
@@ -338,7 +348,10 @@ impl BackedUp {
             None => return Err(Unfit::Damaged(NO_BEGINNING)),
         }
         let mut body = Body::parse(text, unlock)?;
-        let region = body.region.clone().ok_or("its Region name is missing")?;
+        let region = body
+            .region
+            .clone()
+            .ok_or("the Region name in the file is missing")?;
         let tokens = body.tokens()?;
         Ok(Self {
             region,
@@ -398,7 +411,7 @@ impl Text {
 
 /// A file's text. Copies are kept and sent in many ways, some of which change how lines end.
 pub(super) fn text_of(bytes: &[u8]) -> Result<Zeroizing<String>, &'static str> {
-    let text = text::decode(bytes).map_err(|_| "it is not a text file")?;
+    let text = text::decode(bytes).map_err(|_| "the file is not a text file")?;
     Ok(Zeroizing::new(text))
 }
 
@@ -415,7 +428,7 @@ pub(super) fn field<'t>(line: Option<&'t str>, name: &str) -> Option<&'t str> {
 fn parse_name(line: Option<&str>) -> Result<Fingerprint, &'static str> {
     field(line, "fingerprint")
         .and_then(|name| name.parse().ok())
-        .ok_or("its fingerprint is corrupt")
+        .ok_or("the key fingerprint in the file is corrupt")
 }
 
 /// A secret, plain or sealed, from its base64.
@@ -435,14 +448,14 @@ pub(super) fn bytes_of<const N: usize>(encoded: &str) -> Option<Zeroizing<[u8; N
 
 /// The lines that the last one checks.
 pub(super) fn checked(text: &str) -> Result<&str, &'static str> {
-    let cut = "it is truncated or corrupt: its checksum is missing";
+    let cut = "the file is truncated or corrupt: its checksum is missing";
     let body = text.strip_suffix('\n').ok_or(cut)?;
     let at = body.rfind('\n').ok_or(cut)? + 1;
     let (lines, last) = body.split_at(at);
     let check = field(Some(last), "check").ok_or(cut)?;
     match check == check_of(lines.as_bytes()) {
         true => Ok(lines),
-        false => Err("it is corrupt: its checksum does not match"),
+        false => Err("the file is corrupt: its checksum does not match"),
     }
 }
 

@@ -82,7 +82,7 @@ impl Place {
         let file = File::open(&self.path).map_err(self.failed("open"))?;
         let metadata = file.metadata().map_err(self.failed("inspect"))?;
         if !metadata.is_file() {
-            return Err(self.unusable("it is not a regular file"));
+            return Err(self.unusable("the path is not a regular file"));
         }
         let mode = metadata.permissions().mode() & 0o777;
         if mode & 0o007 != 0 || mode & 0o070 != 0 && !self.is_given_to_a_group(metadata.gid()) {
@@ -98,7 +98,7 @@ impl Place {
             .read_to_end(&mut bytes)
             .map_err(self.failed("read"))?;
         if bytes.len() > FILE_BYTES_MAX {
-            return Err(self.unusable("it is too large"));
+            return Err(self.unusable("the file is too large for a key file"));
         }
         Ok(bytes)
     }
@@ -203,7 +203,9 @@ impl Held<'_> {
         done: &mut dyn FnMut() -> io::Result<()>,
     ) -> Result<(), KeyFileError> {
         if text.len() > FILE_BYTES_MAX {
-            return Err(self.place.unusable("it would exceed the maximum file size"));
+            return Err(self
+                .place
+                .unusable("the file would exceed the maximum size of a key file"));
         }
         let file = &self.file;
         let (draft, was) = (beside(file, ".draft"), beside(file, ".old"));

@@ -31,14 +31,15 @@ impl SecretKind {
     fn without_it(self) -> &'static str {
         match self {
             Self::DomainKey => {
-                ", and this node has data sealed under that key. No KMS key in this Region can be used without it. \
-                 Nothing was changed. Restore the file from a backup with `keyrum domain-key restore`, or copy it \
-                 from another node of the Region with mode 0600. Then start again"
+                ", and this node has data encrypted under that key. No KMS key in this Region can be used without \
+                 it. Nothing was changed. Restore the file from a backup with `keyrum domain-key restore`, or copy \
+                 it from another node of the Region with mode 0600. Then start again"
             }
             Self::RegionKey => {
-                ". Other Regions wrap key material for that key, so this Region cannot receive multi-Region keys \
-                 without it. Nothing was changed. Restore the file from a backup with `keyrum domain-key restore`, or \
-                 copy it from another node of the Region with mode 0600. Then start again"
+                ". Other Regions use that key to encrypt the key material that they send here, so this Region \
+                 cannot receive multi-Region keys without it. Nothing was changed. Restore the file from a backup \
+                 with `keyrum domain-key restore`, or copy it from another node of the Region with mode 0600. Then \
+                 start again"
             }
             Self::Backup => ". Nothing was changed",
         }
@@ -108,8 +109,8 @@ pub enum KeyFileError {
     },
     /// It is locked, and what was given does not open it.
     #[error(
-        "the {kind} file {} cannot be unlocked: {why}. Pass the passphrase or shares with --unlock (for a cluster, \
-         when you start it). Nothing was changed", path.display()
+        "the {kind} file {} cannot be unlocked: {why}. Pass the passphrase or key shares with --unlock (for a \
+         cluster, when you start it). Nothing was changed", path.display()
     )]
     Locked {
         /// Which secret.
@@ -132,9 +133,9 @@ pub enum KeyFileError {
     },
     /// Another domain key took the file's place.
     #[error(
-        "the domain key file {} does not contain the domain key that this Region's keys are sealed under. Nothing was \
-         changed. Move it away (to its own Region's directory, if it has one). Running nodes then rewrite the correct \
-         file, or you can restore it from a backup with `keyrum domain-key restore`", path.display()
+        "the domain key file {} does not contain the domain key that this Region's keys are encrypted under. \
+         Nothing was changed. Move it away (to its own Region's directory, if it has one). Running nodes then \
+         rewrite the correct file, or you can restore it from a backup with `keyrum domain-key restore`", path.display()
     )]
     Exchanged {
         /// Which file.
@@ -153,8 +154,9 @@ pub enum KeyFileError {
     },
     /// It is gone, and this node could write it only as it was before somebody locked it.
     #[error(
-        "the domain key file {} is missing. It was locked after this node started, so the node does not rewrite it, \
-         which would bypass the new lock. Restore it from a backup with `keyrum domain-key restore`", path.display()
+        "the domain key file {} is missing. The file was locked with a passphrase or key shares after this node \
+         started. The node does not rewrite the file, because its copy would not have the new lock. Restore the \
+         file from a backup with `keyrum domain-key restore`", path.display()
     )]
     LockedAndGone {
         /// Which file.
@@ -162,8 +164,8 @@ pub enum KeyFileError {
     },
     /// It is locked, and lacks what this node holds.
     #[error(
-        "the domain key file {} lacks version {version}, and this node does not have the passphrase or shares that \
-         unlock the file",
+        "the domain key file {} lacks version {version} of the key, and this node does not have the passphrase or \
+         key shares that unlock the file",
         path.display()
     )]
     LockedWithout {

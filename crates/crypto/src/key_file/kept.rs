@@ -229,7 +229,7 @@ impl DomainKeyFile {
         let seal = region::seal_of(keyring.tokens());
         match region::read(&place, || Ok(seal.copy())) {
             Ok(there) if there.public() == key.public() => Ok(false),
-            Ok(_) => Err(place.unusable("it contains another Region's key")),
+            Ok(_) => Err(place.unusable("the file contains another Region's key")),
             Err(KeyFileError::Missing { .. }) => {
                 let is_locked = seen.lock.is_some() || seen.locked_otherwise;
                 let seal = is_locked.then_some(&seal);

@@ -92,9 +92,10 @@ impl DomainKeys for MemoryDomainKeys {
     ) -> Result<(), DomainKeysError> {
         let mut versions = self.versions();
         match versions.get(&version) {
-            Some(there) if !replace && !same(there, secret) => {
-                Err(format!("a different key already exists as version {version}").into())
-            }
+            Some(there) if !replace && !same(there, secret) => Err(format!(
+                "the domain key already has a version {version}, with a different secret"
+            )
+            .into()),
             _ => {
                 versions.insert(version, copy(secret));
                 Ok(())
@@ -117,9 +118,10 @@ impl DomainKeys for MemoryDomainKeys {
     fn remove(&self, version: u32) -> Result<(), DomainKeysError> {
         let mut versions = self.versions();
         if versions.len() == 1 && versions.contains_key(&version) {
-            return Err(
-                format!("version {version} is the only version and cannot be removed").into(),
-            );
+            return Err(format!(
+                "version {version} is the only version of the domain key and cannot be removed"
+            )
+            .into());
         }
         versions.remove(&version);
         Ok(())

@@ -131,7 +131,8 @@ impl fmt::Display for Lock {
 
 impl Lock {
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
-        const DAMAGED: &str = "its lock parameters are corrupt";
+        const DAMAGED: &str =
+            "the file's lock parameters (its passphrase or key share settings) are corrupt";
         let parts: Vec<&str> = text.split(' ').collect();
         let id = |text| u64::from_str_radix(text, 16).map(LockId);
         let lock = match parts[..] {
@@ -170,7 +171,7 @@ impl Lock {
             let (memory_kib, passes, lanes) = Stretch::MOST;
             if stretch.memory_kib > memory_kib || stretch.passes > passes || stretch.lanes > lanes {
                 return Err(
-                    "its lock parameters require more memory or CPU time than Keyrum allows",
+                    "the file's passphrase hashing parameters require more memory or CPU time than Keyrum allows",
                 );
             }
         }
@@ -244,20 +245,22 @@ pub enum InvalidLock {
     ShortPassphrase,
     /// It could not be given as one line.
     #[error(
-        "the passphrase must not contain line breaks or other control characters, and must not start like a share"
+        "the passphrase must not contain line breaks or other control characters, and must not start with the \
+         prefix that marks a key share"
     )]
     OddPassphrase,
     /// It would look like another one.
-    #[error("the passphrase starts or ends with whitespace: remove it")]
+    #[error("the passphrase starts or ends with whitespace: remove the whitespace")]
     BlankAtEnds,
     /// It has a character that nobody sees.
     #[error(
-        "the passphrase contains an invisible character, such as a zero-width space: remove it"
+        "the passphrase contains an invisible character, such as a zero-width space: remove that character"
     )]
     Unseen,
     /// Shares that make no sense.
     #[error(
-        "expected K/N such as 2/3, meaning that any K of N shares unlock the file; K must be at least 2 and at most N"
+        "expected K/N such as 2/3, meaning that the unlock secret is split into N key shares and any K of them \
+         unlock the file; K must be at least 2 and at most N"
     )]
     Shares,
 }

@@ -106,19 +106,20 @@ impl Parcel {
     pub fn parse(bytes: &[u8]) -> Result<Self, &'static str> {
         let text = text_of(bytes)?;
         if !text.starts_with("keyrum-parcel ") {
-            return Err("it does not start with the expected header");
+            return Err("the encrypted file does not start with the expected header");
         }
         let mut lines = checked(&text)?.lines();
         if lines.next() != Some(BEGINS) {
-            return Err("it was written by another version of Keyrum");
+            return Err("the encrypted file was written by another version of Keyrum");
         }
-        let mut next = |name| field(lines.next(), name).ok_or("a line is missing");
+        let mut next =
+            |name| field(lines.next(), name).ok_or("a line of the encrypted file is missing");
         let about = next("about")?.to_owned();
         let lock = Lock::parse(next("lock")?)?;
         let sealed = STANDARD.decode(next("sealed")?);
-        let sealed = sealed.map_err(|_| "its encrypted content is corrupt")?;
+        let sealed = sealed.map_err(|_| "the file's encrypted content is corrupt")?;
         if sealed.len() < SECRET_AT {
-            return Err("its encrypted content is truncated");
+            return Err("the file's encrypted content is truncated");
         }
         Ok(Self {
             about,
@@ -179,7 +180,10 @@ mod tests {
 
         let changed = text.replace("for b", "for c");
         let damaged = Parcel::parse(changed.as_bytes()).err();
-        assert_eq!(damaged, Some("it is corrupt: its checksum does not match"));
+        assert_eq!(
+            damaged,
+            Some("the file is corrupt: its checksum does not match")
+        );
         let lines = &changed[..changed.rfind("check").unwrap()];
         let forged = format!("{lines}check {}\n", check_of(lines.as_bytes()));
         let forged = Parcel::parse(forged.as_bytes()).ok().unwrap();

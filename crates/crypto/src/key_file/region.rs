@@ -21,7 +21,7 @@ use crate::kdf::{derive, prf_key};
 use crate::keyring::DOMAIN_KEY_BYTES;
 use crate::wrap::{REGION_KEY_BYTES, RegionKey, RegionPublicKey};
 
-const BAD_PUBLIC: &str = "its public key is corrupt";
+const BAD_PUBLIC: &str = "the public key in the file is corrupt";
 
 // Both secrets have this length, so one pair of functions reads and writes them.
 const _: () = assert!(DOMAIN_KEY_BYTES == REGION_KEY_BYTES);

@@ -39,14 +39,18 @@ pub struct Share {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidShare {
     /// A share of some other form.
-    #[error("is a share from another version of Keyrum")]
+    #[error(
+        "the key share (one part of the secret that unlocks the domain key) was created by another version of \
+        Keyrum"
+    )]
     OtherFormat,
     /// A part of it is missing.
-    #[error("is a share that is truncated")]
+    #[error("the key share (one part of the secret that unlocks the domain key) is truncated")]
     Cut,
     /// It was changed.
     #[error(
-        "is a share that was mistyped or is corrupt: its checksum (the last 8 digits) does not match"
+        "the key share (one part of the secret that unlocks the domain key) was mistyped or is corrupt: its \
+         checksum (the last 8 digits) does not match"
     )]
     Mistyped,
 }

@@ -176,13 +176,19 @@ fn damaged_files_are_refused_without_showing_the_key() {
         (good.replacen("key 1", "key 3", 1), "another version"),
         (
             good.replacen("fingerprint ", "fingerprint x", 1),
-            "fingerprint is corrupt",
+            "fingerprint in the file is corrupt",
         ),
-        (good.replace(key, &swapped), "two values do not match"),
-        (good.replace(key, &key[4..]), "its key is corrupt"),
+        (
+            good.replace(key, &swapped),
+            "does not match the fingerprint or public key",
+        ),
+        (
+            good.replace(key, &key[4..]),
+            "the key in the file is corrupt",
+        ),
         (
             good.replace(&format!("key {key}\n"), ""),
-            "its key is missing",
+            "the key in the file is missing",
         ),
         ("x".repeat(70_000), "too large"),
     ] {
@@ -448,7 +454,7 @@ fn the_region_key_has_a_file_of_its_own() {
     let missing = load_region_key(&path).err().unwrap().to_string();
     assert!(missing.contains("the Region key file"), "{missing}");
     assert!(
-        missing.contains("wrap key material for that key"),
+        missing.contains("use that key to encrypt the key material"),
         "{missing}"
     );
     let made = create_region_key(&path, &entropy).ok().unwrap();
@@ -468,5 +474,8 @@ fn the_region_key_has_a_file_of_its_own() {
     let mixed = text.replace(&made.public().to_string(), &other);
     fs::write(&path, mixed).unwrap();
     let error = load_region_key(&path).err().unwrap().to_string();
-    assert!(error.contains("two values do not match"), "{error}");
+    assert!(
+        error.contains("does not match the fingerprint or public key"),
+        "{error}"
+    );
 }

@@ -26,7 +26,7 @@ pub struct Unlock {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidUnlock {
     /// A share that cannot be used.
-    #[error("line {line} {problem}")]
+    #[error("line {line}: {problem}")]
     Share {
         /// Which line, from 1.
         line: usize,
@@ -34,13 +34,16 @@ pub enum InvalidUnlock {
         problem: InvalidShare,
     },
     /// More than one line that is no share.
-    #[error("line {line} is not a share, and an earlier line already contains a passphrase")]
+    #[error(
+        "line {line} is not a key share, and an earlier line already contains a passphrase; the unlock input \
+        may contain only one passphrase"
+    )]
     TwoPassphrases {
         /// Which line, from 1.
         line: usize,
     },
     /// Nothing at all.
-    #[error("the input contains neither a passphrase nor a share")]
+    #[error("the input for unlocking the domain key contains neither a passphrase nor a key share")]
     Empty,
     /// Not text.
     #[error(transparent)]
@@ -51,10 +54,13 @@ pub enum InvalidUnlock {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StaysLocked {
     /// Nothing was given that could open it.
-    #[error("it is locked with a passphrase, and none was given")]
+    #[error("the file is locked with a passphrase, and none was given")]
     NoPassphrase,
     /// It is locked with shares, and none was given.
-    #[error("it is locked with shares and requires any {needed} of {of}, but none was given")]
+    #[error(
+        "the file is locked with a secret that is split into key shares. Unlocking requires any {needed} of \
+        {of} shares, but none was given"
+    )]
     NoShares {
         /// How many it takes.
         needed: u8,
@@ -62,13 +68,13 @@ pub enum StaysLocked {
         of: u8,
     },
     /// The Region's key opens with the domain key only.
-    #[error("it is locked together with the domain key")]
+    #[error("the file is encrypted under the domain key, so the domain key must be unlocked first")]
     WithDomainKey,
     /// The passphrase is another one.
     #[error("the passphrase is wrong")]
     WrongPassphrase,
     /// Too few shares.
-    #[error("{needed} different shares are required, but only {} given", match numbers[..] {
+    #[error("{needed} different key shares are required, but only {} given", match numbers[..] {
         [only] => format!("share {only} was"),
         _ => format!("shares {} were", numbers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
     })]
@@ -79,22 +85,24 @@ pub enum StaysLocked {
         numbers: Vec<u8>,
     },
     /// Shares, but of something else.
-    #[error("none of the shares belongs to this domain key; they belong to {}", of.join(", "))]
+    #[error("none of the given key shares belongs to this domain key; they belong to {}", of.join(", "))]
     OtherShares {
         /// Of what.
         of: Vec<String>,
     },
     /// Shares of a lock that this domain key had or has elsewhere, such as a backup's.
     #[error(
-        "the shares belong to a different lock of this domain key, such as an earlier lock or that of a backup; the \
-         correct shares contain {lock}"
+        "the key shares were created for a different lock of this domain key, such as an earlier lock or that of a \
+         backup; the correct shares contain {lock}"
     )]
     OtherLock {
         /// What the right shares have in them.
         lock: String,
     },
     /// The shares made a key that does not fit.
-    #[error("the shares do not unlock it, so at least one of them is forged")]
+    #[error(
+        "the key shares have valid checksums but do not unlock the file, so at least one of them is forged"
+    )]
     Forged,
 }
 

@@ -7,7 +7,7 @@ pub enum PeerKeyError {
     #[error("the public key is not a SubjectPublicKeyInfo in DER")]
     Malformed,
     /// A public key, but not on the key pair's own curve.
-    #[error("the public key is not on the key pair's curve")]
+    #[error("the peer's public key is not on the same elliptic curve as the KMS key")]
     OtherCurve,
     /// On the right curve by name, but the point is none of its points.
     #[error("the public key is not a valid point on its curve")]

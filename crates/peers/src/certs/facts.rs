@@ -37,7 +37,7 @@ pub struct Certificate {
 impl Certificate {
     /// Reads what a certificate in DER says; what is wrong with it, if it says nothing.
     pub fn of(der: &[u8]) -> Result<Self, String> {
-        parse(der).map_err(|error| format!("it is not a valid certificate ({error})"))
+        parse(der).map_err(|error| format!("the data is not a valid certificate ({error})"))
     }
 
     /// What the certificates in a PEM file say, in order; at least one.
@@ -67,7 +67,7 @@ pub(crate) fn ders(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
         .collect::<Result<_, _>>()
         .map_err(|error| error.to_string())?;
     match found.is_empty() {
-        true => Err("it contains no certificate".to_owned()),
+        true => Err("the file contains no certificate".to_owned()),
         false => Ok(found),
     }
 }

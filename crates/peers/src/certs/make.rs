@@ -245,7 +245,10 @@ pub(super) fn signer(
     match read_key(&next_path(&key_path)) {
         Ok(next) if fits(&next) => Ok(Issuer::new(authority_params(cluster_id), next)),
         _ => {
-            let reason = format!("it is not the private key of {}", cert_path.display());
+            let reason = format!(
+                "the file does not contain the private key of {}",
+                cert_path.display()
+            );
             Err(unusable(&key_path, reason))
         }
     }

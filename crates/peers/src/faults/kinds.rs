@@ -256,7 +256,7 @@ impl Fault {
                 no("a network fault must specify at least one node or Region")
             }
             Fault::Lose { share, .. } if !(*share > 0.0 && *share <= 1.0) => {
-                no("the fraction of lost segments must be above 0 and at most 1")
+                no("the packet loss fraction must be above 0 and at most 1")
             }
             Fault::Delay {
                 by_ms, jitter_ms, ..
@@ -264,7 +264,7 @@ impl Fault {
                 no("the delay must be above 0 and at most 5 minutes")
             }
             Fault::SlowDisk { by_ms } if *by_ms > most || *by_ms == 0 => {
-                no("the sync delay must be above 0 and at most 5 minutes")
+                no("the disk sync delay must be above 0 and at most 5 minutes")
             }
             _ => Ok(()),
         }

@@ -31,7 +31,7 @@ impl KeysAsked {
             "" => 0,
             from => from
                 .parse()
-                .map_err(|_| format!("from={from} is not a number"))?,
+                .map_err(|_| format!("the query parameter from={from} is not a number"))?,
         };
         let words = text("search").split_whitespace().map(str::to_lowercase);
         let ids = text("ids").split(',').filter(|id| !id.is_empty());

@@ -28,12 +28,15 @@ pub(super) async fn page(group: &Group, query: &str) -> Result<Value, Refused> {
     for (name, value) in form_pairs(query) {
         match name.as_str() {
             "from" => {
-                from = value
-                    .parse()
-                    .map_err(|_| Refused(400, format!("from={value} is not a log index")))?;
+                from = value.parse().map_err(|_| {
+                    Refused(
+                        400,
+                        format!("the query parameter from={value} is not a log index"),
+                    )
+                })?;
             }
             "key_id" => key_id = Some(value),
-            _ => return Err(Refused(400, format!("unknown parameter {name}"))),
+            _ => return Err(Refused(400, format!("unknown query parameter {name}"))),
         }
     }
     let begins = group.history_begins();

@@ -19,15 +19,21 @@ const ROWS: usize = 1000;
 pub(super) async fn show(group: &Group, query: &str) -> Result<Value, Refused> {
     let (mut key, mut at, mut from) = (None, LogIndex::MAX, 0);
     for (name, value) in form_pairs(query) {
-        let wrong = || Refused(400, format!("{name}={value} is not valid"));
+        let wrong = || {
+            Refused(
+                400,
+                format!("the query parameter {name}={value} is not valid"),
+            )
+        };
         match name.as_str() {
             "key_id" => key = Some(value.parse::<KeyId>().map_err(|_| wrong())?),
             "at" => at = value.parse().map_err(|_| wrong())?,
             "from" => from = value.parse().map_err(|_| wrong())?,
-            _ => return Err(Refused(400, format!("unknown parameter {name}"))),
+            _ => return Err(Refused(400, format!("unknown query parameter {name}"))),
         }
     }
-    let key = key.ok_or_else(|| Refused(400, "key_id is missing".to_owned()))?;
+    let key =
+        key.ok_or_else(|| Refused(400, "the query parameter key_id is missing".to_owned()))?;
     // Then this node has what others may have told of already.
     let now = group.read(ReadMode::Linearizable).await;
     let level = now

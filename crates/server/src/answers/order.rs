@@ -26,8 +26,8 @@ pub(super) fn let_go(number: u64) -> ApiError {
         ..ApiError::fault(
             "ServiceUnavailable",
             format!(
-                "Injected fault {number} held this request without a response and has now been cleared. Nothing was \
-                 changed."
+                "Injected fault {number} held this request until the fault was cleared. The request was not \
+                 executed. Nothing was changed."
             ),
         )
     }
@@ -149,7 +149,9 @@ impl AnswerFault {
     /// Gives the operations that it is for, if it means anything.
     pub fn check(&self) -> Result<Vec<&'static str>, UnfitAnswer> {
         if !(self.share > 0.0 && self.share <= 1.0) {
-            return no("the fraction of requests must be above 0 and at most 1");
+            return no(
+                "the fraction of requests that a fault affects must be above 0 and at most 1",
+            );
         }
         if let Answer::SlowMs(by_ms) = self.answer
             && !(1..=SLOW_MS_MAX).contains(&by_ms)

@@ -312,7 +312,7 @@ async fn accept(
         };
         if shared.connections.fetch_add(1, Ordering::Relaxed) >= shared.limits.connections_max {
             shared.connections.fetch_sub(1, Ordering::Relaxed);
-            tracing::warn!(%from, "too many connections; closing one");
+            tracing::warn!(%from, "too many client connections are open; closing one of them");
             continue;
         }
         let counted = Counted(shared.clone());

@@ -159,13 +159,13 @@ impl Shared {
                 self.config.store(Arc::new(config));
                 self.ends.store(ends, Ordering::Relaxed);
                 look.failed = None;
-                tracing::info!(certificate = %self.certificate.display(), "the new certificate is in use");
+                tracing::info!(certificate = %self.certificate.display(), "the API's new TLS certificate is in use");
             }
             Err(error) => {
                 if look.failed.as_ref() != Some(&error) {
                     tracing::warn!(
-                        "the new certificate cannot be used, so the previous one stays in use: {error}; install a \
-                         valid certificate and its key (no restart is needed)"
+                        "the API's new TLS certificate cannot be used, so the previous one stays in use: {error}; \
+                         install a valid certificate and its key (no restart is needed)"
                     );
                 }
                 look.failed = Some(error);
@@ -204,7 +204,10 @@ fn read(certificate: &Path, key: &Path) -> Result<(ServerConfig, u64), TlsError>
         .collect::<Result<_, _>>()
         .map_err(|error| file(certificate, error.to_string()))?;
     if chain.is_empty() {
-        return Err(file(certificate, "it contains no certificate".to_owned()));
+        return Err(file(
+            certificate,
+            "the file contains no certificate".to_owned(),
+        ));
     }
     let ends = Certificate::of(&chain[0]).map_or(0, |facts| facts.not_after);
     let private = text(key)?;
@@ -214,7 +217,7 @@ fn read(certificate: &Path, key: &Path) -> Result<(ServerConfig, u64), TlsError>
         return Err(file(key, reason.to_owned()));
     }
     let private = PrivateKeyDer::from_pem_slice(private.as_bytes())
-        .map_err(|error| file(key, format!("it contains no private key ({error})")))?;
+        .map_err(|error| file(key, format!("the file contains no private key ({error})")))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])

@@ -241,8 +241,8 @@ fn unusable_files_are_named() {
     };
     // The year 4096, which rcgen's certificates last for.
     assert_eq!(files.tls().unwrap().ends(), Some(67_090_118_400));
-    assert!(said(&key, &key).contains("key.pem: it contains no certificate"));
-    assert!(said(&cert, &cert).contains("cert.pem: it contains no private key"));
+    assert!(said(&key, &key).contains("key.pem: the file contains no certificate"));
+    assert!(said(&cert, &cert).contains("cert.pem: the file contains no private key"));
     let locked = fs::read_to_string(&key).unwrap();
     let locked = locked.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
     fs::write(key.with_extension("locked"), locked).unwrap();

@@ -97,8 +97,8 @@ impl Calls {
     pub(crate) fn new() -> Self {
         let count = Opts::new(
             "keyrum_calls_total",
-            "Number of requests that the listener has responded to. The result label is `ok` or the error name. An \
-             unrecognized operation or Region is counted as `unknown`.",
+            "Number of requests that this endpoint or node has responded to. The `result` label is `ok` or the \
+             error name. An unrecognized operation or Region is counted as `unknown`.",
         );
         let faulted = Opts::new(
             "keyrum_calls_faulted_total",
@@ -106,7 +106,7 @@ impl Calls {
         );
         let time = HistogramOpts::new(
             "keyrum_call_duration_seconds",
-            "Request latency, from the receipt of the complete request to the response.",
+            "Latency of API requests in seconds, from the receipt of the complete request to the response.",
         );
         let time = time.buckets(TIMES.to_vec());
         let right = "names and labels are constants, and a test makes one";

@@ -117,7 +117,8 @@ pub(crate) fn page(
     for region in regions {
         let about = (
             "keyrum_region_info",
-            "Always 1 for each Region behind the listener, even if none of the Region's nodes responds.",
+            "The Regions that this endpoint or node serves, with one series for each Region. The value is always 1, \
+             even if none of the Region's nodes responds.",
         );
         families.gauge(about, &[("region", region.as_str())], true);
     }
@@ -127,7 +128,7 @@ pub(crate) fn page(
     let version = [("version", env!("CARGO_PKG_VERSION"))];
     let about = (
         "keyrum_build_info",
-        "Always 1. The version label holds the version of Keyrum.",
+        "The version of Keyrum, in the `version` label. The value is always 1.",
     );
     families.gauge(about, &version, true);
     let mut all: Vec<_> = families.0.into_values().collect();

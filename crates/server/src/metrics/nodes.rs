@@ -57,8 +57,9 @@ pub struct SyncHistogram(Histogram);
 
 pub(super) const CERTIFICATE: (&str, &str) = (
     "keyrum_certificate_expiry_timestamp_seconds",
-    "Expiry time of the node's peer certificate, in Unix seconds. With the additional label `shown_to=callers`, the \
-     expiry time of the API's certificate (`tls_cert`).",
+    "Expiry time of a TLS certificate, in Unix seconds. A series with the label `shown_to=callers` is for the \
+     certificate that API clients see (`tls_cert`). A series without that label is for the certificate that the \
+     node presents to other nodes.",
 );
 
 /// What tells a certificate that callers are shown from those of nodes.
@@ -66,7 +67,7 @@ pub(super) const TO_CALLERS: (&str, &str) = ("shown_to", "callers");
 
 const SYNCS: (&str, &str) = (
     "keyrum_log_sync_duration_seconds",
-    "Time that the node's disk takes to sync Raft log entries.",
+    "Time that the node's disk takes to sync Raft log entries, in seconds.",
 );
 
 /// In seconds: from a good SSD to a disk that holds its Region up.
@@ -94,21 +95,22 @@ fn add_readiness(families: &mut Families, node: &NodeFigures, own: [(&str, &str)
     let current = status.not_ready.as_ref().map(|why| why.cause);
     let about = (
         "keyrum_node_ready",
-        "1 if the node is ready to serve requests, otherwise 0.",
+        "Whether the node is ready to serve requests: 1 if it is ready, otherwise 0.",
     );
     families.gauge(about, &own, current.is_none());
     for cause in Cause::ALL {
         let about = (
             "keyrum_node_not_ready",
-            "1 if the node is not ready for the reason in the cause label, otherwise 0.",
+            "Whether the node is not ready for the reason in the `cause` label: 1 if that is the current reason, \
+             otherwise 0.",
         );
         let labels = [("cause", cause.name()), own[0], own[1]];
         families.gauge(about, &labels, current == Some(cause));
     }
     let about = (
         "keyrum_clock_skew_seconds",
-        "How far the node's clock is ahead of the majority of its Region. The value is negative if the clock is \
-         behind.",
+        "Number of seconds by which the node's clock is ahead of the clocks of a majority of its Region's nodes. \
+         The value is negative if the clock is behind.",
     );
     families.gauge(about, &own, status.clock_skew_ms as f64 / 1000.0);
     if let Some(now) = status.machine_clock {
@@ -150,12 +152,13 @@ pub(super) fn tell(families: &mut Families, node: &NodeFigures) {
 
     gauge(
         "keyrum_node_up",
-        "1 while the node is an active member of its Region, and 0 after it has stopped itself.",
+        "Whether the node is running as an active member of its Region: 1 if it is, or 0 if it has stopped itself, \
+         for example after a disk error.",
         whether(status.stopped.is_none()),
     );
     gauge(
         "keyrum_leader",
-        "1 if the node is its Region's leader and has a quorum, otherwise 0.",
+        "Whether the node is its Region's Raft leader: 1 if it is the leader and has a quorum, otherwise 0.",
         whether(status.leads_quorum()),
     );
     gauge(
@@ -200,7 +203,7 @@ pub(super) fn tell(families: &mut Families, node: &NodeFigures) {
     );
     gauge(
         "keyrum_history_size_bytes",
-        "Size of the node's event history files.",
+        "Size of the node's event history files, which record the results of applied log entries.",
         number(disk.history_bytes),
     );
     gauge(
@@ -215,19 +218,20 @@ pub(super) fn tell(families: &mut Families, node: &NodeFigures) {
     );
     gauge(
         "keyrum_mutations_stopped",
-        "1 while the node rejects writes because the Region's nodes have diverged and no majority agrees on the \
-         state. `keyrum cluster status` shows the details.",
+        "Whether the node has suspended writes: 1 if it rejects writes because the states of the Region's nodes \
+         differ and no majority has the same state, otherwise 0. `keyrum cluster status` shows the details.",
         whether(status.mutations_stopped.is_some()),
     );
     gauge(
         "keyrum_audit_failing",
-        "1 while the node cannot write audit records. `keyrum cluster status` shows the cause.",
+        "Whether the node's audit trail is failing: 1 if the node cannot write audit records, otherwise 0. `keyrum \
+         cluster status` shows the cause.",
         whether(status.audit_trouble.is_some()),
     );
     gauge(
         "keyrum_domain_key_trouble",
-        "1 while the node has a problem with the files of the domain key, which encrypts the Region's key material. \
-         `keyrum cluster status` shows the cause.",
+        "Whether the node has a problem with the files of the domain key, which encrypts the Region's key material: \
+         1 if it has, otherwise 0. `keyrum cluster status` shows the cause.",
         whether(status.keys_trouble.is_some()),
     );
     if let Some(tls) = &status.tls {
@@ -273,8 +277,8 @@ pub(super) fn tell(families: &mut Families, node: &NodeFigures) {
         families.gauge(about, &labels, channel.waiting);
         let about = (
             "keyrum_messages_oldest_seconds",
-            "How long the leader has seen the oldest replication message wait for delivery to the Region in the `to` \
-             label, or 0 if no message is waiting.",
+            "Number of seconds that the oldest undelivered replication message for the Region in the `to` label has \
+             waited, as observed by the current leader. The value is 0 if no message is waiting.",
         );
         let oldest = channel.oldest_ms.filter(|_| channel.waiting > 0);
         families.gauge(about, &labels, oldest.unwrap_or(0) as f64 / 1000.0);

@@ -47,7 +47,7 @@ pub(super) fn api_error(error: ServiceError, scene: Scene<'_>) -> ApiError {
         // Own text.
         ServiceError::CustomIdTaken { arn } => ApiError::client(
             "AlreadyExistsException",
-            format!("A key with the ID of the tag _custom_id_ already exists: {arn}"),
+            format!("The tag _custom_id_ specifies the ID of a key that already exists: {arn}"),
         ),
 
         ServiceError::InvalidKeyId { text } => not_found(format!("Invalid keyId '{text}'")),
@@ -291,7 +291,7 @@ pub(super) fn api_error(error: ServiceError, scene: Scene<'_>) -> ApiError {
         // Own text.
         ServiceError::ClusterNotFound { id } => ApiError::client(
             "CloudHsmClusterNotFoundException",
-            format!("The cluster {id} was not found."),
+            format!("The CloudHSM cluster {id} was not found."),
         ),
         ServiceError::ClusterNotActive => key_store::not_active(),
         ServiceError::ClusterTooSmall => key_store::too_small(),
@@ -326,8 +326,8 @@ pub(super) fn api_error(error: ServiceError, scene: Scene<'_>) -> ApiError {
         ServiceError::DomainKeyMissing { version } => ApiError::fault(
             "DependencyTimeoutException",
             format!(
-                "This node does not have version {version} of the domain key, under which the key's material is \
-                 sealed. Nothing was changed. Run keyrum domain-key status for recovery steps."
+                "This node does not have version {version} of the domain key, which encrypts this KMS key's \
+                 material. Nothing was changed. Run keyrum domain-key status for recovery steps."
             ),
         ),
         ServiceError::Internal => ApiError::fault(
@@ -437,7 +437,7 @@ fn malformed_policy(malformed: &MalformedPolicy) -> ApiError {
         | MalformedPolicy::OverlyPermissiveCondition { .. } => "MalformedPolicyDocumentException",
     };
     // `authz` words these as the API does.
-    ApiError::client(code, malformed.to_string())
+    ApiError::client(code, malformed.message())
 }
 
 fn outcome_unknown() -> ApiError {

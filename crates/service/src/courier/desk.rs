@@ -70,7 +70,7 @@ impl Service {
         let level = group.state().feature_level();
         if messages.iter().any(|(_, message)| message.level() > level) {
             return Err(format!(
-                "messages are held until every node of {} is upgraded to a version that can read them",
+                "replication messages are held until every node of {} is upgraded to a version that can read them",
                 self.region()
             ));
         }

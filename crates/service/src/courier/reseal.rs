@@ -52,7 +52,7 @@ impl Reseal for Wrapper<'_> {
     ) -> Result<SealedMaterial, String> {
         let (inner, name) = (self.inner, name_of(key));
         let secret = inner.keyring.unseal(name, id, sealed);
-        let secret = secret.map_err(|error| format!("material of {}: {error}", key.id))?;
+        let secret = secret.map_err(|error| format!("key material of {}: {error}", key.id))?;
         let wrapping = self.wrapping()?;
         Ok(wrapping.wrap(name, id, &secret, &*inner.world.entropy))
     }
@@ -81,7 +81,7 @@ impl Reseal for Unwrapper<'_> {
     ) -> Result<SealedMaterial, String> {
         let (inner, name) = (self.inner, name_of(key));
         let secret = self.unwrapping.unwrap(name, id, sealed);
-        let secret = secret.map_err(|error| format!("material of {}: {error}", key.id))?;
+        let secret = secret.map_err(|error| format!("key material of {}: {error}", key.id))?;
         let entropy = &*inner.world.entropy;
         Ok(inner.keyring.seal(name, id, &secret, entropy))
     }
@@ -116,7 +116,12 @@ impl Inner {
         let from = self.group.region();
         let crossing = Crossing { from, to };
         let pinned = self.couriers.pinned.borrow().get(to).copied();
-        let pinned = pinned.ok_or_else(|| format!("no public key is pinned for {to}"))?;
+        let pinned = pinned.ok_or_else(|| {
+            format!(
+                "cannot encrypt key material for {to}, because this node is \
+                 not configured with that Region's public key"
+            )
+        })?;
         let mut wrapper = Wrapper {
             inner: self,
             crossing,
@@ -139,7 +144,11 @@ impl Inner {
         let to = self.group.region();
         let crossing = Crossing { from, to };
         let own = self.couriers.own.as_ref();
-        let own = own.ok_or_else(|| "this node has no Region key".to_owned())?;
+        let own = own.ok_or_else(|| {
+            "this node has no Region key (the key pair that protects key material sent \
+             between Regions)"
+                .to_owned()
+        })?;
         let mut unwrapper = Unwrapper {
             inner: self,
             unwrapping: own.unwrapping(crossing),

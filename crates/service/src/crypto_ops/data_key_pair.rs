@@ -112,7 +112,7 @@ impl Service {
         }
         let pair = UsableKey::new(spec, &self.generate(spec).await?);
         let pair = pair.map_err(|error| {
-            tracing::error!(%error, "a new key pair is unusable");
+            tracing::error!(%error, "a newly generated data key pair is unusable");
             ServiceError::Internal
         })?;
         let (Some(private_key), Some(public_key)) = (pair.private_key_der(), pair.public_key_der())

@@ -124,9 +124,14 @@ impl Service {
     /// Hands the domain key and the Region's key, as this node holds them in memory, to whoever has the secret
     /// half of `to`: a backup that takes no file.
     pub fn hand_out_keys(&self, to: &str) -> Result<HandedOut, String> {
-        let to: RegionPublicKey = to.parse().map_err(|_| "not a public key")?;
+        let to: RegionPublicKey = to
+            .parse()
+            .map_err(|_| "the recipient key for the export is not a valid public key")?;
         let own = self.inner.couriers.own();
-        let own = own.ok_or("this node has no Region key")?;
+        let own = own.ok_or(
+            "this node has no Region key (the key pair that protects key material sent between \
+            Regions)",
+        )?;
         let (keyring, entropy) = (&self.inner.keyring, &*self.inner.world.entropy);
         let parts = Backup::hand_out(self.region(), keyring, own, &to, entropy);
         let parts = parts.map_err(|error| error.to_string())?;

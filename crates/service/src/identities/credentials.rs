@@ -216,7 +216,12 @@ impl Service {
                 let secret = self.inner.keyring.unseal_identity(&name, &key.secret);
                 let secret = secret.map_err(|error| closed(&name, error))?;
                 let key = SessionTokenKey::new(version, &secret);
-                key.ok_or_else(|| unusable(&name, &"it has the wrong length for a session key"))
+                key.ok_or_else(|| {
+                    unusable(
+                        &name,
+                        &"the stored key for encrypting STS session tokens has the wrong length",
+                    )
+                })
             },
         )?;
         Ok(Some(opened))

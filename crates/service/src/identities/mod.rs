@@ -377,7 +377,7 @@ impl Service {
                 .propose_as_region(Command::ShareIdentities { with })
                 .await
             {
-                tracing::debug!(%error, "cannot send identities to another Region");
+                tracing::debug!(%error, "cannot replicate identities (accounts, users and roles) to another Region");
                 return false;
             }
         }
@@ -409,7 +409,7 @@ impl Service {
 
 /// A sealed secret that does not open: a fault of this node, or of its data.
 fn unusable(name: &str, error: &dyn std::fmt::Display) -> ServiceError {
-    tracing::error!(name, %error, "cannot use the secret of an identity");
+    tracing::error!(name, %error, "cannot encrypt or decrypt a secret access key or the key for STS session tokens");
     ServiceError::Internal
 }
 

@@ -163,7 +163,8 @@ impl Service {
             failure,
         };
         if let Err(error) = self.propose_as_region(command).await {
-            tracing::debug!(store = %store.id, %error, "cannot propose the connection state of a custom key store");
+            tracing::debug!(store = %store.id, %error, "cannot write the connection state of a custom key store to \
+                the Raft log");
             sleep(RETRY).await;
         }
     }
@@ -219,7 +220,7 @@ impl Service {
             .propose_as_region(Command::EndBackingKeys { ended })
             .await
         {
-            tracing::debug!(%error, "cannot propose the result of deleting keys from CloudHSM clusters");
+            tracing::debug!(%error, "cannot write the result of deleting keys from CloudHSM clusters to the Raft log");
             sleep(RETRY).await;
         }
     }

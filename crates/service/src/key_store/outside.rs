@@ -213,7 +213,8 @@ impl Service {
         opened.map_err(|error| match error {
             UnsealError::OtherDomainKey { version } => ServiceError::DomainKeyMissing { version },
             error => {
-                tracing::error!(store = %store.id, %error, "cannot unseal the credentials of a custom key store");
+                tracing::error!(store = %store.id, %error, "cannot decrypt the stored credentials of a custom key \
+                    store");
                 ServiceError::Internal
             }
         })
@@ -319,7 +320,8 @@ impl Service {
         );
         let health = health.await?;
         if !health.is_available() {
-            let cause = "every healthStatus in ekmFleetDetails is UNAVAILABLE";
+            let cause = "the XKS proxy reports that all of its external key managers are down: every healthStatus \
+                in ekmFleetDetails is UNAVAILABLE";
             self.inner.outside.failures.unusable(store, &call, cause);
         }
         Ok(health)

@@ -73,7 +73,7 @@ impl StateDecoder {
             let item;
             (item, rest) = take(rest)?;
             if self.end.is_some() {
-                return Err(not_a_state("there is data after its end marker"));
+                return Err(not_a_state("there is data after the snapshot's end marker"));
             }
             match item {
                 Item::Row(row) => self.push_row(row)?,
@@ -92,8 +92,16 @@ impl StateDecoder {
                 state.put(Row::Registers(registers));
                 self.state = Some(state);
             }
-            (None, _) => return Err(not_a_state("it does not start with the registers row")),
-            (Some(_), Row::Registers(_)) => return Err(not_a_state("it has two registers rows")),
+            (None, _) => {
+                return Err(not_a_state(
+                    "the snapshot does not start with the row of Region-wide values (the registers row)",
+                ));
+            }
+            (Some(_), Row::Registers(_)) => {
+                return Err(not_a_state(
+                    "the snapshot has two rows of Region-wide values (registers rows)",
+                ));
+            }
             (Some(state), row) => {
                 if let Row::Answer { outcome, .. } = &row {
                     // Read once here, so that a later repeated request can rely on it.
@@ -108,10 +116,10 @@ impl StateDecoder {
     /// The state, once all chunks were taken.
     pub fn finish(self) -> Result<State, CodecError> {
         let (Some(state), Some((rows, recorded))) = (self.state, self.end) else {
-            return Err(not_a_state("its end marker is missing"));
+            return Err(not_a_state("the snapshot's end marker is missing"));
         };
         if rows != self.rows {
-            return Err(not_a_state("rows are missing"));
+            return Err(not_a_state("rows are missing from the snapshot"));
         }
         // Every row went through `put`, so the running digest is made anew here, unless a row
         // came twice: then it is not what was written, and the sums differ or the counts do.
@@ -146,20 +154,20 @@ mod tests {
         assert_eq!(decode_all(&chunks).unwrap().digest(), state.digest());
         assert_eq!(
             decode_all(&[]).unwrap_err(),
-            not_a_state("its end marker is missing")
+            not_a_state("the snapshot's end marker is missing")
         );
         assert_eq!(decode_all(&[vec![]]).unwrap_err(), CodecError::Empty);
         let twice = [chunks[0].clone(), chunks[0].clone()];
         assert_eq!(
             decode_all(&twice).unwrap_err(),
-            not_a_state("there is data after its end marker")
+            not_a_state("there is data after the snapshot's end marker")
         );
         let mut newer = chunks[0].clone();
         newer[0] = 2;
         let error = decode_all(&[newer]).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "the record has format version 2, but this build reads version 1"
+            "the encoded state machine record has format version 2, but this build reads version 1"
         );
         let mut changed = chunks[0].clone();
         let at = changed.windows(4).position(|w| w == b"us-e").unwrap();

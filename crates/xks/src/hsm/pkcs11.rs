@@ -62,7 +62,7 @@ impl Token {
                 });
             }
         }
-        let message = format!("the module has no token with the label {label}");
+        let message = format!("the PKCS#11 module has no token with the label {label}");
         Err(Problem::new(ProxyError::ClusterNotFound, message))
     }
 
@@ -207,7 +207,12 @@ impl Vault for Token {
                 .encrypt(&mechanism, key, plaintext)
                 .map_err(problem)?;
             drop(mechanism);
-            let short = || Problem::new(ProxyError::Internal, "the ciphertext has no tag");
+            let short = || {
+                Problem::new(
+                    ProxyError::Internal,
+                    "the ciphertext has no authentication tag",
+                )
+            };
             let at = text.len().checked_sub(16).ok_or_else(short)?;
             let tag = text.split_off(at);
             Ok(Sealed {

@@ -95,7 +95,12 @@ pub(crate) fn respond(
     path: &str,
     body: &[u8],
 ) -> Result<Zeroizing<Vec<u8>>, Problem> {
-    let no_path = || Problem::new(ProxyError::InvalidUriPath, "there is no such path");
+    let no_path = || {
+        Problem::new(
+            ProxyError::InvalidUriPath,
+            "the XKS proxy API has no such path",
+        )
+    };
     let mut parts = path.strip_prefix('/').ok_or_else(no_path)?.split('/');
     let parts = [parts.next(), parts.next(), parts.next(), parts.next()];
     let request = || {

@@ -62,7 +62,7 @@ impl TryFrom<String> for RefusedWith {
     fn try_from(text: String) -> Result<Self, String> {
         match WrongAnswer::try_from(text) {
             Ok(WrongAnswer::Error(error)) => Ok(Self(error)),
-            Ok(_) => Err("it is not an error defined by the XKS proxy API".to_owned()),
+            Ok(_) => Err("the value is not an error name defined by the XKS proxy API".to_owned()),
             Err(error) => Err(error.to_string()),
         }
     }

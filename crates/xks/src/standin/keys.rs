@@ -167,7 +167,8 @@ pub(crate) fn encrypt(
         file.check(KeyUse::Encrypt)?;
         let number = file.versions.len();
         let version = file.version(number);
-        let version = version.ok_or_else(|| trouble("its latest version is not a 256-bit key"))?;
+        let version =
+            version.ok_or_else(|| trouble("the key's latest version is not a 256-bit key"))?;
         let metadata = format!("{VERSION}{number}").into_bytes();
         let mut nonce = [0; 12];
         entropy.fill(&mut nonce);

@@ -214,7 +214,8 @@ impl ProxyDoor {
         let stamp = date::basic(at);
         let parts: Vec<_> = scope.split('/').collect();
         let [day, _region, SERVICE, "aws4_request"] = parts[..] else {
-            let scope = format!("the scope must be DATE/REGION/{SERVICE}/aws4_request");
+            let scope =
+                format!("the SigV4 credential scope must be DATE/REGION/{SERVICE}/aws4_request");
             return Err(no(&scope));
         };
         if !date::text(&stamp).starts_with(day) || day.len() != 8 {

@@ -85,10 +85,12 @@ pub(super) fn check(
     new_password: Option<&str>,
 ) -> Result<(), Problem> {
     let bytes = place.read(FILE).map_err(trouble)?.unwrap_or_default();
-    let corrupt = || trouble("the file is corrupt; run `keyrum hsm unlock` to repair it");
+    let corrupt = || {
+        trouble("the mock HSM's crypto user file is corrupt; run `keyrum hsm unlock` to repair it")
+    };
     let mut user = User::parse(&bytes).ok_or_else(corrupt)?;
     if user.wrong >= WRONG_MAX {
-        let advice = "too many wrong passwords; run `keyrum hsm unlock`";
+        let advice = "the mock HSM's crypto user is locked after too many wrong passwords; run `keyrum hsm unlock`";
         return Err(Problem::new(ProxyError::UserLockedOut, advice));
     }
     if !user.accepts(place, password).map_err(trouble)? {

@@ -119,7 +119,7 @@ fn what_was_locked_is_not_written_plain() {
     fs::remove_file(&path).unwrap();
     let error = node.keep().err().unwrap();
     assert!(
-        error.reason.contains("is missing. It was locked"),
+        error.reason.contains("is missing. The file was locked"),
         "{error:?}"
     );
     assert!(!path.exists());
@@ -129,7 +129,7 @@ fn what_was_locked_is_not_written_plain() {
     fs::remove_file(&node.paths()[0]).unwrap();
     let error = node.keep().err().unwrap();
     assert!(
-        error.reason.contains("is missing. It was locked"),
+        error.reason.contains("is missing. The file was locked"),
         "{error:?}"
     );
 

@@ -291,7 +291,7 @@ fn a_mistyped_share_is_named() {
         let error = Unlock::parse(changed.as_bytes()).err();
         let error = error.unwrap_or_else(|| panic!("{changed} is taken"));
         let words = error.to_string();
-        assert!(words.starts_with("line 1 is a share"), "{words}");
+        assert!(words.starts_with("line 1: the key share"), "{words}");
         assert!(Share::parse(&line[..at]).is_err(), "cut to {at}");
     }
     let digits = line.split(' ').nth(7).unwrap();
@@ -364,7 +364,7 @@ fn altered_locks_are_refused() {
     assert_eq!(parse(&good), None);
     let costs = |costs: &str| good.replace("argon2id 65536 3 1", &format!("argon2id {costs}"));
     for absurd in ["4194304 3 1", "65536 99999 1", "65536 3 4096"] {
-        let asks = "its lock parameters require more memory or CPU time than Keyrum allows";
+        let asks = "the file's passphrase hashing parameters require more memory or CPU time than Keyrum allows";
         assert_eq!(
             parse(&costs(absurd)),
             Some(Unfit::Damaged(asks)),
@@ -374,7 +374,9 @@ fn altered_locks_are_refused() {
     for odd in ["065536 3 1", "65536 3", "-1 3 1"] {
         assert_eq!(
             parse(&costs(odd)),
-            Some(Unfit::Damaged("its lock parameters are corrupt"))
+            Some(Unfit::Damaged(
+                "the file's lock parameters (its passphrase or key share settings) are corrupt"
+            ))
         );
     }
     // Costs under which Argon2 does nothing at all.

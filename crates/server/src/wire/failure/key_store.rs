@@ -24,22 +24,23 @@ pub(super) fn not_active() -> ApiError {
 pub(super) fn too_small() -> ApiError {
     ApiError::client(
         "CloudHsmClusterInvalidConfigurationException",
-        "The cluster must have at least two active HSMs.",
+        "The CloudHSM cluster must have at least two active HSMs.",
     )
 }
 
 pub(super) fn not_related() -> ApiError {
     ApiError::client(
         "CloudHsmClusterNotRelatedException",
-        "The cluster does not share a backup history with the custom key store's original cluster: their certificates \
-         differ.",
+        "The CloudHSM cluster does not share a backup history with the custom key store's original cluster: their \
+         certificates differ.",
     )
 }
 
 pub(super) fn incorrect_trust_anchor() -> ApiError {
     ApiError::client(
         "IncorrectTrustAnchorException",
-        "The trust anchor certificate does not match the cluster's certificate.",
+        "The TrustAnchorCertificate in the request is not the CloudHSM cluster's trust anchor. Specify the \
+         certificate that the cluster was initialized with.",
     )
 }
 

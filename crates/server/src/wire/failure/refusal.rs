@@ -71,7 +71,8 @@ pub(super) fn refused(refusal: Refusal, scene: Scene<'_>) -> ApiError {
              clock.",
         ),
         Refusal::FeatureLevelNotHigher { .. } => {
-            ApiError::fault("KMSInternalException", "The feature level can only be increased.")
+            ApiError::fault("KMSInternalException", "The Region's feature level (the version of its replicated \
+                rules) can only be increased.")
         }
         Refusal::OutcomeUnknown => outcome_unknown(),
         Refusal::CredentialsEnded => crate::sigv4::unrecognized(),
@@ -230,10 +231,10 @@ pub(super) fn refused(refusal: Refusal, scene: Scene<'_>) -> ApiError {
             "CustomKeyStoreHasCMKsException",
             format!("Custom key store {store} still contains KMS keys. Keys that are pending deletion also count."),
         ),
-        Refusal::KeyStoreParameters { problem } => ApiError::validation(problem),
+        Refusal::KeyStoreParameters { problem } => ApiError::validation(keyrum_authz::reword(&problem)),
         Refusal::ClusterInUse { cluster } => ApiError::client(
             "CloudHsmClusterInUseException",
-            format!("Another custom key store already uses the cluster {cluster}."),
+            format!("Another custom key store already uses the CloudHSM cluster {cluster}."),
         ),
         Refusal::ProxyUriInUse { uri } => ApiError::client(
             "XksProxyUriInUseException",
@@ -280,7 +281,7 @@ pub(super) fn refused(refusal: Refusal, scene: Scene<'_>) -> ApiError {
         ),
         Refusal::MessagesMissing { .. } | Refusal::NeverSent { .. } => ApiError::fault(
             "KMSInternalException",
-            "A message between Regions arrived out of sequence. Nothing was changed.",
+            "A replication message between Regions arrived out of sequence. Nothing was changed.",
         ),
     }
 }
