@@ -25,9 +25,11 @@ pub(crate) struct GroupStatus {
 impl GroupStatus {
     /// Queries the nodes of a Region.
     pub(crate) async fn query(region: &Region, nodes: Vec<Admin>) -> Self {
-        let query = async |admin: Admin| admin.status().await.ok().map(|status| (admin, status));
-        let responses = join_all(nodes.into_iter().map(query)).await;
-        let (admins, statuses) = responses.into_iter().flatten().unzip();
+        let responses = join_all(nodes.iter().map(Admin::status)).await;
+        let responding = nodes.into_iter().zip(responses);
+        let (admins, statuses) = responding
+            .filter_map(|(admin, status)| Some((admin, status.ok()?)))
+            .unzip();
         Self {
             region: region.clone(),
             admins,
