@@ -123,7 +123,7 @@ async fn key_store_faults(site: &Site) {
             "RawSecretAccessKey": "TheStandInProxyOfKeyrumTakesThisSecretFromEverybody",
         },
     });
-    site.run("fault store-refuses=AccessDeniedException").await;
+    site.run("fault store-refuses AccessDeniedException").await;
     let error = error_of(site, "CreateCustomKeyStore", &store).await;
     assert!(error.as_str().unwrap().starts_with("XksProxy"), "{error}");
     site.heal().await;

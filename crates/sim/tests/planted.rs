@@ -32,7 +32,8 @@ const SEEDS_MAX: u64 = 200;
 const FOUND: [(&str, u64, &str); 27] = [
     ("acknowledge-before-sync", 2, "run"),
     ("vote-not-synced", 1, "ballots"),
-    ("read-without-read-index", 2, "session-order"),
+    // Seed 2 finds it too, but has custom key stores, whose disconnects the exported history lacks.
+    ("read-without-read-index", 5, "session-order"),
     ("leader-restored", 1, "session-order"),
     ("requests-forgotten", 1, "replicas-agree"),
     ("authorize-before-decide", 1, "authorization"),

@@ -27,7 +27,8 @@ pub fn at_an_instant(cut: &[&State]) -> Result<(), Finding> {
         }
         if there > here.sent {
             let what = format_args!(
-                "{channel}: the receiver applied message {there}, but only {} messages were sent",
+                "{channel}: the receiving Region applied message number {there}, but the sending Region has \
+                 sent only {} messages",
                 here.sent
             );
             return Err(Finding::new(CHECK, what));

@@ -86,7 +86,7 @@ fn unfinished(transit: &Transit) -> Option<String> {
     match transit {
         Transit::Settled => None,
         Transit::Requested { to, .. } => Some(format!(
-            "the key is still the primary, although {to} was requested"
+            "the key is still the primary, although UpdatePrimaryRegion moved the primary to {to}"
         )),
         Transit::Reserved { from } => Some(format!(
             "the key is waiting to take over from the primary in {from}"

@@ -66,7 +66,10 @@ fn reads_are_chosen_for_all_and_for_each() {
     assert_eq!(parse(delay).propagation_delay, Duration::from_secs(30));
     for field in ["propagation_delay", "hold_transient"] {
         for (value, words) in [
-            ("\"301s\"", "301s is too long: the maximum is 5m"),
+            (
+                "\"301s\"",
+                "the duration 301s is too long: the maximum is 5m",
+            ),
             ("\"soon\"", "expected number"),
             ("30", "invalid type: integer `30`"),
         ] {

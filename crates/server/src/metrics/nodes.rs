@@ -230,8 +230,8 @@ pub(super) fn tell(families: &mut Families, node: &NodeFigures) {
     );
     gauge(
         "keyrum_domain_key_trouble",
-        "Whether the node has a problem with the files of the domain key, which encrypts the Region's key material: \
-         1 if it has, otherwise 0. `keyrum cluster status` shows the cause.",
+        "1 if the node has a problem with its domain key files, otherwise 0. The domain key encrypts the Region's key \
+         material. `keyrum cluster status` shows the cause.",
         whether(status.keys_trouble.is_some()),
     );
     if let Some(tls) = &status.tls {
@@ -277,8 +277,8 @@ pub(super) fn tell(families: &mut Families, node: &NodeFigures) {
         families.gauge(about, &labels, channel.waiting);
         let about = (
             "keyrum_messages_oldest_seconds",
-            "Number of seconds that the oldest undelivered replication message for the Region in the `to` label has \
-             waited, as observed by the current leader. The value is 0 if no message is waiting.",
+            "Age in seconds of the oldest replication message that is not yet delivered to the Region in the `to` \
+             label, as observed by the current leader. The value is 0 if no message is waiting.",
         );
         let oldest = channel.oldest_ms.filter(|_| channel.waiting > 0);
         families.gauge(about, &labels, oldest.unwrap_or(0) as f64 / 1000.0);
