@@ -87,6 +87,7 @@ bugs: tools
 # Runs the examples on every page of the manual, which takes several minutes. Needs the AWS CLI, boto3 and openssl.
 pages: tools
 	$(CARGO) build --release --package keyrum
+	$(CARGO) build --package keyrum-powerloss
 	python3 tests/pages.py
 
 # Regenerates the pages in docs/reference from the source files and the binary.
