@@ -117,7 +117,7 @@ done
 expect '"version"' "$(ask plain 4566 /_localstack/info --fail)"
 expect '"completed":true' "$(ask plain 4566 /_localstack/init/ready --fail)"
 expect '"KeyState":"Enabled"' "$(kms plain CreateKey)"
-expect 'has kms and sts, not DynamoDB' "$(ask plain 4566 / --header 'X-Amz-Target: DynamoDB_20120810.ListTables' --data '{}')"
+expect 'provides kms and sts but not DynamoDB' "$(ask plain 4566 / --header 'X-Amz-Target: DynamoDB_20120810.ListTables' --data '{}')"
 expect 'is ready' "$(engine exec keyrum-try-plain keyrum health)"
 engine exec keyrum-try-plain keyrum clock advance 1d >/dev/null || fail 'keyrum clock advance failed'
 
