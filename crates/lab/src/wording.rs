@@ -4,8 +4,12 @@ use std::fmt::Display;
 
 /// Returns a number followed by the singular or plural of what it counts, such as "1 fault".
 pub fn count(value: usize, one: &str, many: &str) -> String {
-    let word = if value == 1 { one } else { many };
-    format!("{value} {word}")
+    format!("{value} {}", noun(value, one, many))
+}
+
+/// Returns the singular for 1, and the plural otherwise.
+pub(crate) fn noun<'w>(value: usize, one: &'w str, many: &'w str) -> &'w str {
+    if value == 1 { one } else { many }
 }
 
 /// Returns the items separated by commas, or "none" if there are no items.

@@ -157,20 +157,8 @@ pub(crate) struct Chosen {
 }
 
 impl Regions {
-    /// Puts these Regions and nodes in place of the former ones. The first Region takes unsigned
-    /// requests. A Region may be without nodes for a while: its requests are refused, not lost.
-    pub fn set(&self, regions: Vec<(Region, Vec<Service>)>) {
-        let plain = |service| ServedNode {
-            service,
-            audit: None,
-            client_faults: None,
-        };
-        let region =
-            |(region, nodes): (Region, Vec<_>)| (region, nodes.into_iter().map(plain).collect());
-        self.set_served(regions.into_iter().map(region).collect());
-    }
-
-    /// Sets the nodes of each Region, with their audit trails and faults.
+    /// Sets the nodes of each Region, with their audit trails and faults. The first Region serves unsigned requests.
+    /// Requests to a Region that has no nodes are rejected.
     pub fn set_served(&self, regions: Vec<(Region, Vec<ServedNode>)>) {
         let node = |node: ServedNode| Node {
             backend: Arc::new(node.service),

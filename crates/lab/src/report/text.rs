@@ -77,7 +77,7 @@ pub(super) fn number(value: u64) -> String {
 
 /// A number with the word for what it counts.
 pub(super) fn count(value: usize, one: &str, many: &str) -> String {
-    let word = if value == 1 { one } else { many };
+    let word = crate::wording::noun(value, one, many);
     format!("{} {word}", number(value as u64))
 }
 
