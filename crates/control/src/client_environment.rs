@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use keyrum_types::Region;
 use tokio::process::Command;
 
-/// Names the data folder of the cluster that commands are about, where `keyrum dev` started them.
+/// The variable that holds the data directory, so that `keyrum` commands find the cluster of their parent process.
 pub const DATA_VARIABLE: &str = "KEYRUM_DATA";
 
 /// What a command finds in its environment.

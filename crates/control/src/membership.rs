@@ -102,15 +102,14 @@ pub(crate) fn check_not_last(node: &NodeName, region_nodes: usize) -> Result<(),
     }
 }
 
-/// Whether a node is one that its group knows no more: its own log tells of the group, and a node that only joins
-/// hears of it as a member.
+/// Returns whether a node was removed from its group: its own log lists voters, but it is not a current member. A new
+/// node has no voters in its log until it becomes a member.
 pub fn has_left(node: &NodeStatus, group: &NodeStatus) -> bool {
     let mut members = group.voters.iter().chain(&group.learners);
     !members.any(|member| *member == node.node) && !node.voters.is_empty()
 }
 
-/// Whether a Region's nodes that answer, `statuses`, are a majority that follows a leader, with
-/// `leaving` and without.
+/// Fails unless the responding nodes form a quorum that follows a leader, both with and without `leaving`.
 fn majority(
     region: &Region,
     statuses: &[NodeStatus],

@@ -16,8 +16,8 @@ pub(crate) const LOCALSTACK_RESET: &str = "/_localstack/state/reset";
 /// Where Prometheus looks unless it is told otherwise. Source: its configuration, `metrics_path`.
 pub(crate) const METRICS: &str = "/metrics";
 
-/// Asks a node what a call is about, in place of carrying it out. Only whoever is believed as the cluster's endpoint
-/// may ask.
+/// Makes a node return the keys and caller of a request instead of executing it. Only the cluster's own endpoint may
+/// send this header.
 pub(crate) const ASKS_NAMES: HeaderName = HeaderName::from_static("x-keyrum-asks-names");
 
 /// Where the console is.

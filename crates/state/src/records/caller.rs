@@ -73,8 +73,8 @@ pub struct CallerDetails {
     pub audit: Option<Box<AuditDetails>>,
 }
 
-/// What an audit record tells of a request that neither the caller's name nor the command's events
-/// tell: so that the record can still be written after a crash.
+/// The request details that an audit record needs beyond the caller's name and the command's events. They let a node
+/// write the record after a crash.
 ///
 /// Stored in the log: the order and types of the fields are the format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

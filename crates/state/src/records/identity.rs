@@ -192,8 +192,8 @@ pub struct Role {
     pub tags: BTreeMap<String, String>,
     /// Who may assume it.
     ///
-    /// Deviation: the real service refuses one that names a user or role which does not exist, and
-    /// keeps whom it names by unique id. Here a name in it means whoever has the name.
+    /// Deviation: AWS rejects a trust policy that names a user or role which does not exist, and stores principals by
+    /// unique id. Here a name refers to the identity that currently has it.
     pub trust: StoredPolicy,
     /// Policies by name.
     pub policies: BTreeMap<String, StoredPolicy>,
