@@ -80,11 +80,14 @@ impl Run {
     }
 
     /// Checks that no node has written an audit record twice, although it resumes from its history after a crash.
+    /// Without any record that would hold trivially, so it is a finding too.
     fn check_audit_trails(&mut self) {
+        let mut total = 0;
         for machine in &self.machines {
             let (host, ids) = (machine.place.host(), machine.audit.borrow().event_ids());
             self.trace
                 .line(&host, format_args!("{} audit records", ids.len()));
+            total += ids.len();
             let repeated = ids.len() - BTreeSet::from_iter(&ids).len();
             if repeated > 0 {
                 let what = format!(
@@ -93,6 +96,11 @@ impl Run {
                 );
                 self.findings.push(Finding::new("audit", what));
             }
+        }
+        let mut books = self.books.iter();
+        if total == 0 && books.any(|book| book.borrow().calls > 0) {
+            let what = "clients sent requests, but no node wrote an audit record";
+            self.findings.push(Finding::new("audit", what));
         }
     }
 
