@@ -70,6 +70,19 @@ impl Agenda {
     pub(super) fn next_at(&self) -> Option<Duration> {
         self.turns.first().map(|(at, _)| *at)
     }
+
+    /// Returns whether a fault that is due must wait for one that the plan puts before it, which keeps the plan's
+    /// order on a slow machine. A fault that failed to begin and is being retried delays no other.
+    pub(super) fn must_wait(&self, number: usize, active: impl Iterator<Item = usize>) -> bool {
+        let at = self.plan[number].at;
+        let mut active = active.map(|other| &self.plan[other]);
+        let is_overrun = active.any(|other| other.lasts.is_some_and(|lasts| other.at + lasts <= at));
+        let is_overtaking = self.turns.iter().any(|(_, turn)| match turn {
+            Turn::Begin(other) => self.plan[*other].at < at && !self.tried.contains_key(other),
+            Turn::End(_) => false,
+        });
+        is_overrun || is_overtaking
+    }
 }
 
 fn by_chance(
@@ -124,4 +137,31 @@ fn by_chance(
         });
     }
     fault
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches an overdue fault that overtakes an earlier one, which was postponed behind it.
+    #[test]
+    fn overdue_faults_begin_in_the_planned_order() {
+        let seconds = Duration::from_secs;
+        let fault = |at| {
+            let mut fault = FaultPlan::new(FaultKind::Pause, seconds(at));
+            fault.lasts = Some(seconds(1));
+            fault
+        };
+        let mut agenda = Agenda {
+            plan: vec![fault(0), fault(2), fault(4)],
+            listed: 3,
+            turns: [(seconds(9), Turn::Begin(1))].into(),
+            tried: BTreeMap::new(),
+        };
+        assert!(agenda.must_wait(1, [0].into_iter()));
+        assert!(!agenda.must_wait(1, [].into_iter()));
+        assert!(agenda.must_wait(2, [].into_iter()));
+        agenda.tried.insert(1, seconds(8));
+        assert!(!agenda.must_wait(2, [].into_iter()));
+    }
 }

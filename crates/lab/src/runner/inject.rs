@@ -147,14 +147,7 @@ impl ScenarioInjector {
         match agenda.turns.pop_first() {
             Some((_, Turn::Begin(number))) => {
                 let fault = &agenda.plan[number];
-                // What comes after another in the file does so on a slow machine, too.
-                let goes_on = self.in_force.keys().any(|other| {
-                    let other = &agenda.plan[*other];
-                    other
-                        .lasts
-                        .is_some_and(|lasts| other.at + lasts <= fault.at)
-                });
-                if goes_on {
+                if agenda.must_wait(number, self.in_force.keys().copied()) {
                     agenda
                         .turns
                         .insert((now() + TRY_EVERY, Turn::Begin(number)));
