@@ -75,7 +75,7 @@ pub(crate) async fn try_out(desk: &Desk, key: &Key, spec: &str, algorithms: &[&s
     let message = b"attack at dawn";
     for algorithm in algorithms {
         let digest = digest_for(algorithm, message);
-        // What is signed, and as what: alone for Ed25519ph, which takes digests only.
+        // What is signed, and as what: Ed25519ph hashes a digest once more, so its two signatures differ.
         let of_digest = digest
             .as_ref()
             .map(|digest| (digest.as_ref(), MessageType::Digest));
@@ -224,7 +224,7 @@ async fn refusals_come_in_order() {
     // Types before lengths.
     let (ecdsa, plain) = ("ECDSA_SHA_256", "ED25519_SHA_512");
     let (ph, ml_dsa) = ("ED25519_PH_SHA_512", "ML_DSA_SHAKE_256");
-    use MessageType::{Digest, ExternalMu, Raw};
+    use MessageType::{Digest, ExternalMu};
     for (key, algorithm, message_type, text) in [
         (
             &key,
@@ -243,12 +243,6 @@ async fn refusals_come_in_order() {
             plain,
             Digest,
             "Message type DIGEST is incompatible with algorithm ED25519_SHA_512.",
-        ),
-        (
-            &ed,
-            ph,
-            Raw,
-            "Message type RAW is incompatible with algorithm ED25519_PH_SHA_512.",
         ),
         (
             &key,

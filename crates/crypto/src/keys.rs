@@ -237,11 +237,11 @@ impl UsableKey {
         }
     }
 
-    /// The private half as PKCS#8 in DER, for data key pairs: `None` for HMAC and ML-DSA keys,
-    /// which are never one.
+    /// The private half as PKCS#8 in DER, for data key pairs: `None` for HMAC keys.
     pub fn private_key_der(&self) -> Option<Zeroizing<Vec<u8>>> {
         match &self.inner {
-            Inner::Hmac(_) | Inner::MlDsa(_) => None,
+            Inner::Hmac(_) => None,
+            Inner::MlDsa(key) => Some(key.private_key_der()),
             Inner::Rsa(key) => Some(key.private_key_der()),
             Inner::Ecc(key) => Some(key.private_key_der()),
             Inner::Secp256k1(key) => Some(key.private_key_der()),
@@ -270,7 +270,7 @@ impl UsableKey {
         }
         let expected = match message_type {
             MessageType::Raw => None,
-            MessageType::Digest => algorithm.digest_bytes(),
+            MessageType::Digest | MessageType::PreHash => algorithm.digest_bytes(),
             MessageType::ExternalMu => Some(ml_dsa::MU_BYTES),
         };
         match expected {
@@ -286,7 +286,7 @@ impl UsableKey {
     /// Signs a message, or the digest or mu of one.
     ///
     /// ECDSA and SM2 signatures are DER, Ed25519's are 64 bytes, RSA's are as long as the modulus.
-    /// PSS uses a salt as long as the hash. Ed25519ph hashes the 64 bytes given once more, as the
+    /// PSS uses a salt as long as the hash. Ed25519ph hashes a `DIGEST` once more, as the
     /// real service does. A digest for SM2 is the one over the identity and the message
     /// (GB/T 32918.2, section 6.1, `e`); the identity is `1234567812345678`.
     pub fn sign(
@@ -301,7 +301,7 @@ impl UsableKey {
             Inner::Rsa(key) => key.sign(algorithm, message_type, message),
             Inner::Ecc(key) => key.sign(message_type, message),
             Inner::Secp256k1(key) => key.sign(message_type, message, entropy),
-            Inner::Ed25519(key) => key.sign(algorithm, message),
+            Inner::Ed25519(key) => key.sign(algorithm, message_type, message),
             Inner::MlDsa(key) => key.sign(message_type, message, entropy),
             Inner::Sm2(key) => key.sign(message_type, message),
             Inner::Hmac(_) | Inner::MlKem(_) => Err(self.other_algorithm()),
@@ -326,7 +326,7 @@ impl UsableKey {
                 let key = key.verifying();
                 Ok(secp256k1::verify(key, message_type, message, signature))
             }
-            Inner::Ed25519(key) => Ok(key.verify(algorithm, message, signature)),
+            Inner::Ed25519(key) => Ok(key.verify(algorithm, message_type, message, signature)),
             Inner::MlDsa(key) => Ok(key.verify(message_type, message, signature)),
             Inner::Sm2(key) => Ok(key.verify(message_type, message, signature)),
             Inner::Hmac(_) | Inner::MlKem(_) => Err(self.other_algorithm()),

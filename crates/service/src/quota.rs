@@ -136,8 +136,7 @@ impl Bucket {
 }
 
 /// Calls in a second on data key pairs of a spec.
-/// Deviation: the rate for ML-KEM is not published; it is taken to be that of elliptic curves, which
-/// are made as fast.
+/// Deviation: the rates for ML-KEM and ML-DSA are not published; they are taken to be that of elliptic curves.
 fn pair_rate(spec: DataKeyPairSpec) -> u32 {
     match spec.name() {
         "RSA_2048" => 20,

@@ -79,6 +79,8 @@ wire_names! {
         Digest = "DIGEST",
         /// The message representative of ML-DSA, 64 bytes (FIPS 204, section 6.2).
         ExternalMu = "EXTERNAL_MU",
+        /// The message's SHA-512 hash, which Ed25519ph signs without hashing it again.
+        PreHash = "PRE_HASH",
     }
 }
 
@@ -98,6 +100,9 @@ wire_names! {
         MlKem512 = "ML_KEM_512",
         MlKem768 = "ML_KEM_768",
         MlKem1024 = "ML_KEM_1024",
+        MlDsa44 = "ML_DSA_44",
+        MlDsa65 = "ML_DSA_65",
+        MlDsa87 = "ML_DSA_87",
     }
 }
 
@@ -410,13 +415,22 @@ impl SigningAlgorithm {
     /// Which message types it can be used with.
     pub fn takes(self, message_type: MessageType) -> bool {
         match message_type {
-            MessageType::Raw => self != Self::Ed25519PhSha512,
+            MessageType::Raw => true,
             MessageType::Digest => self.digest_bytes().is_some(),
             MessageType::ExternalMu => self == Self::MlDsaShake256,
+            MessageType::PreHash => self == Self::Ed25519PhSha512,
         }
     }
 
-    /// How many bytes a message of type DIGEST must have; `None` if it takes none.
+    /// Returns whether it can be used with a message type in a partition. In China, Ed25519ph accepts only `DIGEST`.
+    pub fn takes_in(self, message_type: MessageType, partition: &str) -> bool {
+        match (self, partition) {
+            (Self::Ed25519PhSha512, "aws-cn") => message_type == MessageType::Digest,
+            _ => self.takes(message_type),
+        }
+    }
+
+    /// How many bytes a message of type DIGEST or PRE_HASH must have; `None` if it takes none.
     pub fn digest_bytes(self) -> Option<usize> {
         match self {
             Self::RsassaPkcs1V15Sha256
@@ -437,6 +451,12 @@ impl DataKeyPairSpec {
     /// The key spec of the same name.
     pub fn key_spec(self) -> KeySpec {
         KeySpec::from_name(self.name()).expect("every data key pair spec is a key spec")
+    }
+
+    /// Returns whether the Regions of a partition generate such pairs. China has no ML-DSA pairs.
+    pub fn is_offered_in(self, partition: &str) -> bool {
+        let spec = self.key_spec();
+        spec.is_offered_in(partition) && (spec.family(), partition) != (KeyFamily::MlDsa, "aws-cn")
     }
 }
 

@@ -2,8 +2,10 @@
 
 use aws_lc_rs::encoding::{AsBigEndian, AsDer, Curve25519SeedBin, Pkcs8V1Der, PublicKeyX509Der};
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, ParsedPublicKey};
+use digest::consts::U64;
+use digest::{FixedOutput, HashMarker, Output, OutputSizeUser, Update};
 use ed25519_dalek::{Digest as _, Sha512, Signature, SigningKey};
-use keyrum_types::SigningAlgorithm;
+use keyrum_types::{MessageType, SigningAlgorithm};
 use zeroize::Zeroizing;
 
 use super::UseError;
@@ -16,6 +18,38 @@ pub(super) struct Ed25519Key {
     prehash: SigningKey,
     verifying: ParsedPublicKey,
     spki: Vec<u8>,
+}
+
+/// A finished SHA-512 hash. ed25519-dalek accepts a prehash only in the form of a hasher that it can finalize.
+#[derive(Default)]
+struct Prehash(Output<Sha512>);
+
+impl Prehash {
+    /// Hashes the message, unless it is the hash already. The caller has checked the length of a `PRE_HASH`.
+    fn of(message_type: MessageType, message: &[u8]) -> Self {
+        match message_type {
+            MessageType::PreHash => Self(message.try_into().expect("a prehash has 64 bytes")),
+            _ => Self(Sha512::digest(message)),
+        }
+    }
+}
+
+impl HashMarker for Prehash {}
+
+impl OutputSizeUser for Prehash {
+    type OutputSize = U64;
+}
+
+impl Update for Prehash {
+    fn update(&mut self, _: &[u8]) {
+        unreachable!("ed25519-dalek only finalizes the prehash");
+    }
+}
+
+impl FixedOutput for Prehash {
+    fn finalize_into(self, out: &mut Output<Self>) {
+        *out = self.0;
+    }
 }
 
 /// The seed of a PKCS#8 document.
@@ -59,10 +93,11 @@ impl Ed25519Key {
     pub(super) fn sign(
         &self,
         algorithm: SigningAlgorithm,
+        message_type: MessageType,
         message: &[u8],
     ) -> Result<Vec<u8>, UseError> {
         if algorithm == SigningAlgorithm::Ed25519PhSha512 {
-            let hash = Sha512::new_with_prefix(message);
+            let hash = Prehash::of(message_type, message);
             let signature = self.prehash.sign_prehashed(hash, None);
             let signature = signature.map_err(|_| UseError::Library("ed25519-dalek"))?;
             Ok(signature.to_bytes().to_vec())
@@ -76,11 +111,12 @@ impl Ed25519Key {
     pub(super) fn verify(
         &self,
         algorithm: SigningAlgorithm,
+        message_type: MessageType,
         message: &[u8],
         signature: &[u8],
     ) -> bool {
         if algorithm == SigningAlgorithm::Ed25519PhSha512 {
-            let hash = Sha512::new_with_prefix(message);
+            let hash = Prehash::of(message_type, message);
             Signature::from_slice(signature)
                 .and_then(|signature| self.prehash.verify_prehashed(hash, None, &signature))
                 .is_ok()

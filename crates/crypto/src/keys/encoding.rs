@@ -95,6 +95,31 @@ pub(super) fn plain_pkcs8(algorithm: ObjectIdentifier, key: &[u8]) -> Zeroizing<
     in_pkcs8(algorithm, key)
 }
 
+/// Context tag 0, primitive: a seed alone (RFC 9881, section 6; RFC 9935, section 6).
+pub(super) const SEED_TAG: u8 = 0x80;
+
+/// Returns the identifier of an algorithm whose private keys are seeds.
+/// Sources: RFC 9881, section 3; RFC 9935, section 3.
+pub(super) fn seed_algorithm(spec: KeySpec) -> Option<ObjectIdentifier> {
+    Some(ObjectIdentifier::new_unwrap(match spec {
+        KeySpec::MlDsa44 => "2.16.840.1.101.3.4.3.17",
+        KeySpec::MlDsa65 => "2.16.840.1.101.3.4.3.18",
+        KeySpec::MlDsa87 => "2.16.840.1.101.3.4.3.19",
+        KeySpec::MlKem512 => "2.16.840.1.101.3.4.4.1",
+        KeySpec::MlKem768 => "2.16.840.1.101.3.4.4.2",
+        KeySpec::MlKem1024 => "2.16.840.1.101.3.4.4.3",
+        _ => return None,
+    }))
+}
+
+/// Returns an ML-DSA or ML-KEM private key as PKCS#8 in seed form.
+pub(super) fn seed_pkcs8(spec: KeySpec, seed: &[u8]) -> Zeroizing<Vec<u8>> {
+    let algorithm = seed_algorithm(spec).expect("the key spec has seeds");
+    let length = u8::try_from(seed.len()).expect("a seed has 32 or 64 bytes");
+    let key = Zeroizing::new([&[SEED_TAG, length], seed].concat());
+    plain_pkcs8(algorithm, &key)
+}
+
 /// Whether this is PKCS#8 in DER, and nothing follows it.
 pub(super) fn is_strict_pkcs8(document: &[u8]) -> bool {
     PrivateKeyInfoRef::from_der(document).is_ok()

@@ -9,16 +9,13 @@ use pkcs8::{ObjectIdentifier, PrivateKeyInfoRef};
 use sec1::{EcParameters, EcPrivateKey};
 use zeroize::Zeroizing;
 
-use super::encoding::{curve_name, in_pkcs8, point_algorithm};
+use super::encoding::{SEED_TAG, curve_name, in_pkcs8, point_algorithm, seed_algorithm};
 use super::import::{InvalidMaterial, import_material};
 use super::{ml_dsa, ml_kem};
 use crate::material::MaterialSecret;
 
 /// rsaEncryption (RFC 8017, appendix A.1).
 const RSA: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
-
-/// Context tag 0, primitive: a seed alone (RFC 9881, section 6; RFC 9935, section 6).
-const SEED_TAG: u8 = 0x80;
 
 /// What [`import_material`] takes, and also: RSA keys as PKCS#1, keys on curves as the ECPrivateKey of
 /// SEC 1, and ML-DSA and ML-KEM keys as PKCS#8 that has their seed. All but PKCS#8 in strict DER.
@@ -56,24 +53,13 @@ fn wrapped(spec: KeySpec, bytes: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     }
 }
 
-/// The name of an algorithm whose keys have seeds, and the bytes of one.
-/// Sources: RFC 9881, section 3; RFC 9935, section 3.
-fn seeded(spec: KeySpec) -> Option<(ObjectIdentifier, usize)> {
-    let (name, length) = match spec {
-        KeySpec::MlDsa44 => ("2.16.840.1.101.3.4.3.17", ml_dsa::SEED_BYTES),
-        KeySpec::MlDsa65 => ("2.16.840.1.101.3.4.3.18", ml_dsa::SEED_BYTES),
-        KeySpec::MlDsa87 => ("2.16.840.1.101.3.4.3.19", ml_dsa::SEED_BYTES),
-        KeySpec::MlKem512 => ("2.16.840.1.101.3.4.4.1", ml_kem::SEED_BYTES),
-        KeySpec::MlKem768 => ("2.16.840.1.101.3.4.4.2", ml_kem::SEED_BYTES),
-        KeySpec::MlKem1024 => ("2.16.840.1.101.3.4.4.3", ml_kem::SEED_BYTES),
-        _ => return None,
-    };
-    Some((ObjectIdentifier::new_unwrap(name), length))
-}
-
 /// The seed in PKCS#8 of an ML-DSA or ML-KEM key: alone, or before the expanded key.
 fn seed(spec: KeySpec, bytes: &[u8]) -> Option<MaterialSecret> {
-    let (algorithm, length) = seeded(spec)?;
+    let algorithm = seed_algorithm(spec)?;
+    let length = match spec.family() {
+        KeyFamily::MlDsa => ml_dsa::SEED_BYTES,
+        _ => ml_kem::SEED_BYTES,
+    };
     let info = PrivateKeyInfoRef::from_der(bytes).ok()?;
     if info.algorithm.oid != algorithm {
         return None;
@@ -142,7 +128,7 @@ mod tests {
     fn seeds_stand_alone_or_before_the_expanded_key() {
         for (spec, length) in [(KeySpec::MlDsa65, 32_u8), (KeySpec::MlKem768, 64)] {
             let algorithm = AlgorithmIdentifierRef {
-                oid: seeded(spec).unwrap().0,
+                oid: seed_algorithm(spec).unwrap(),
                 parameters: None,
             };
             let of = |inner: &[u8]| given_material(spec, "aws", &in_pkcs8(algorithm, inner));

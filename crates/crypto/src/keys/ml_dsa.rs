@@ -14,6 +14,7 @@ use ml_dsa::{MlDsa44, MlDsa65, MlDsa87, MlDsaParams, Signature, SigningKey};
 use zeroize::Zeroizing;
 
 use super::UseError;
+use super::encoding::seed_pkcs8;
 use crate::draw::Draw;
 
 pub(super) const SEED_BYTES: usize = 32;
@@ -85,6 +86,10 @@ impl MlDsaKey {
 
     pub(super) fn public_key_der(&self) -> &[u8] {
         &self.spki
+    }
+
+    pub(super) fn private_key_der(&self) -> Zeroizing<Vec<u8>> {
+        seed_pkcs8(self.spec, &*self.seed)
     }
 
     fn mu(&self) -> &dyn SignsMu {

@@ -6,20 +6,16 @@ use aws_lc_rs::kem::{
 };
 use keyrum_types::KeySpec;
 use ml_kem::{KeyExport, MlKem512, MlKem768, MlKem1024};
-use pkcs8::ObjectIdentifier;
 use zeroize::Zeroizing;
 
-use super::encoding::{plain_pkcs8, plain_spki};
+use super::encoding::{plain_spki, seed_algorithm, seed_pkcs8};
 use super::{Encapsulated, UseError};
 
 /// d, then z.
 pub(super) const SEED_BYTES: usize = 64;
 
-/// The tag and length before the seed in a private key in seed form (RFC 9935, section 6).
-const SEED_HEADER: [u8; 2] = [0x80, 0x40];
-
 pub(super) struct MlKemKey {
-    name: ObjectIdentifier,
+    spec: KeySpec,
     seed: Zeroizing<[u8; SEED_BYTES]>,
     ciphertext_bytes: usize,
     decapsulating: DecapsulationKey,
@@ -54,23 +50,21 @@ fn expand(spec: KeySpec, seed: &[u8; SEED_BYTES]) -> Option<(Zeroizing<Vec<u8>>,
 
 impl MlKemKey {
     pub(super) fn new(spec: KeySpec, seed: &[u8]) -> Option<Self> {
-        // Source: RFC 9935, section 3.
-        let (algorithm, name): (&'static Algorithm, _) = match spec {
-            KeySpec::MlKem512 => (&ML_KEM_512, "2.16.840.1.101.3.4.4.1"),
-            KeySpec::MlKem768 => (&ML_KEM_768, "2.16.840.1.101.3.4.4.2"),
-            KeySpec::MlKem1024 => (&ML_KEM_1024, "2.16.840.1.101.3.4.4.3"),
+        let algorithm: &'static Algorithm = match spec {
+            KeySpec::MlKem512 => &ML_KEM_512,
+            KeySpec::MlKem768 => &ML_KEM_768,
+            KeySpec::MlKem1024 => &ML_KEM_1024,
             _ => return None,
         };
-        let name = ObjectIdentifier::new_unwrap(name);
         let seed: &[u8; SEED_BYTES] = seed.try_into().ok()?;
         let (private, public) = expand(spec, seed)?;
         Some(Self {
-            name,
+            spec,
             seed: Zeroizing::new(*seed),
             ciphertext_bytes: spec.encapsulation_bytes()?,
             decapsulating: DecapsulationKey::new(algorithm, &private).ok()?,
             encapsulating: EncapsulationKey::new(algorithm, &public).ok()?,
-            spki: plain_spki(name, &public),
+            spki: plain_spki(seed_algorithm(spec)?, &public),
         })
     }
 
@@ -79,8 +73,7 @@ impl MlKemKey {
     }
 
     pub(super) fn private_key_der(&self) -> Zeroizing<Vec<u8>> {
-        let seed = Zeroizing::new([&SEED_HEADER[..], &self.seed[..]].concat());
-        plain_pkcs8(self.name, &seed)
+        seed_pkcs8(self.spec, &*self.seed)
     }
 
     pub(super) fn encapsulate(&self) -> Result<Encapsulated, UseError> {

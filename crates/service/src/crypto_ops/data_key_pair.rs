@@ -7,7 +7,6 @@ use keyrum_types::{
 };
 
 use super::checks::Destination;
-use crate::error::spec_in_region;
 use crate::resolve::Asked;
 use crate::{RecipientInput, RequestContext, SecretOutput, Service, ServiceError};
 
@@ -91,7 +90,9 @@ impl Service {
         };
         let found = wanted.look_up(&state, &ctx.caller)?;
         let spec = input.spec.key_spec();
-        spec_in_region(spec, state.region())?;
+        if !input.spec.is_offered_in(state.region().partition()) {
+            return Err(ServiceError::SpecNotInRegion { spec });
+        }
         wanted.check_parameters(&state, found)?;
         // Never with such keys, also while their store is not connected.
         let shown = state.shown_state(found);

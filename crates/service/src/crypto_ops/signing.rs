@@ -80,7 +80,8 @@ impl SignInput {
             .map_or("SYMMETRIC_DEFAULT", SigningAlgorithm::name);
         check_algorithm(algorithm.is_some(), name, key)?;
         let algorithm = algorithm.ok_or(ServiceError::Internal)?;
-        check_message(key.spec, algorithm, self.message_type, self.message.len())?;
+        let (bytes, partition) = (self.message.len(), state.region().partition());
+        check_message(key.spec, algorithm, self.message_type, bytes, partition)?;
         Ok((key, material, algorithm))
     }
 }

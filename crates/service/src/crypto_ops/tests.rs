@@ -523,7 +523,7 @@ fn asymmetric_ciphertexts_name_no_key() {
 /// reason given.
 #[test]
 fn messages_have_types_and_lengths() {
-    use MessageType::{Digest, ExternalMu, Raw};
+    use MessageType::{Digest, ExternalMu, PreHash, Raw};
     use SigningAlgorithm as A;
     let for_spec =
         |spec, message_type| Err(ServiceError::MessageTypeNotForSpec { message_type, spec });
@@ -551,7 +551,11 @@ fn messages_have_types_and_lengths() {
         (ed, ph, Digest, 64, Ok(())),
         (ed, ph, Digest, 63, digest(ph)),
         (ed, plain, Digest, 1, for_algorithm(plain, Digest)),
-        (ed, ph, Raw, 1, for_algorithm(ph, Raw)),
+        (ed, ph, Raw, 1, Ok(())),
+        (ed, ph, PreHash, 64, Ok(())),
+        (ed, ph, PreHash, 63, digest(ph)),
+        (ed, plain, PreHash, 64, for_algorithm(plain, PreHash)),
+        (rsa, pss, PreHash, 64, for_spec(rsa, PreHash)),
         (ed, ph, ExternalMu, 64, for_spec(ed, ExternalMu)),
         (pq, mu, Raw, 1, Ok(())),
         (pq, mu, ExternalMu, 64, Ok(())),
@@ -564,9 +568,13 @@ fn messages_have_types_and_lengths() {
             Err(ServiceError::MuLength { algorithm: mu }),
         ),
     ] {
-        let found = check_message(spec, algorithm, message_type, bytes);
+        let found = check_message(spec, algorithm, message_type, bytes, "aws");
         assert_eq!(found, expected, "{spec} {algorithm} {message_type} {bytes}");
     }
+    let in_china = |message_type| check_message(ed, ph, message_type, 64, "aws-cn");
+    assert_eq!(in_china(Digest), Ok(()));
+    assert_eq!(in_china(Raw), for_algorithm(ph, Raw));
+    assert_eq!(in_china(PreHash), for_spec(ed, PreHash));
 }
 
 /// Catches a use for which the key is not, in a state it may not be in, or with another's grant, and

@@ -265,7 +265,22 @@ fn ed25519ph() {
         "31f85042463c2a355a2003d062adf5aaa10b8c61e636062aaad11c2a26083406",
     ));
     let algorithm = SigningAlgorithm::Ed25519PhSha512;
-    assert_eq!(key.sign(algorithm, b"abc").unwrap(), expected);
-    assert!(key.verify(algorithm, b"abc", &expected));
-    assert!(!key.verify(SigningAlgorithm::Ed25519Sha512, b"abc", &expected));
+    let hash = ring::digest::digest(&ring::digest::SHA512, b"abc");
+    for (message_type, message) in [
+        (MessageType::Raw, &b"abc"[..]),
+        (MessageType::PreHash, hash.as_ref()),
+    ] {
+        assert_eq!(
+            key.sign(algorithm, message_type, message).unwrap(),
+            expected
+        );
+        assert!(key.verify(algorithm, message_type, message, &expected));
+    }
+    assert!(!key.verify(algorithm, MessageType::Digest, hash.as_ref(), &expected));
+    assert!(!key.verify(
+        SigningAlgorithm::Ed25519Sha512,
+        MessageType::Raw,
+        b"abc",
+        &expected
+    ));
 }

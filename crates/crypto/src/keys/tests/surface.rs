@@ -79,7 +79,7 @@ fn signs(key: &UsableKey, entropy: &CountingEntropy) {
             let length = match message_type {
                 MessageType::Raw => 100,
                 MessageType::Digest => algorithm.digest_bytes().unwrap(),
-                MessageType::ExternalMu => 64,
+                MessageType::ExternalMu | MessageType::PreHash => 64,
             };
             let mut message = vec![7; length];
             let signature = key
