@@ -20,6 +20,7 @@ mod kdf;
 mod key_file;
 mod keyring;
 mod keys;
+mod local_kms;
 mod material;
 mod session_token;
 mod stored;
@@ -49,6 +50,7 @@ pub use keys::{
     Encapsulated, InvalidMaterial, PeerKeyError, UnusableMaterial, UsableKey, UseError,
     generate_material, given_material, import_material,
 };
+pub use local_kms::LocalKmsBlob;
 pub use material::{KeyName, MATERIAL_BYTES, MATERIAL_BYTES_MAX, MaterialSecret};
 pub use session_token::{SESSION_KEY_BYTES, SessionTokenKey, session_key_version};
 pub use stored::{OuterLayer, StoredBlob};

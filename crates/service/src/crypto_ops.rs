@@ -260,7 +260,7 @@ impl Service {
             },
             algorithm: input.algorithm,
             context: &input.context,
-            blob: blob.map(Blob::new),
+            blob: blob.map(|bytes| self.blob(ctx, bytes)),
         };
         let mut state = self.read_with(ctx, &input.grant_tokens).await?;
         let mut found = wanted.check(&state, &ctx.caller);
@@ -314,7 +314,7 @@ impl Service {
             },
             algorithm: input.source_algorithm,
             context: &input.source_context,
-            blob: blob.map(Blob::new),
+            blob: blob.map(|bytes| self.blob(ctx, bytes)),
         };
         let destination = Destination {
             operation: "ReEncrypt",
@@ -472,6 +472,11 @@ impl Service {
         self.hand_over(random, recipient.as_ref())
     }
 
+    fn blob<'b>(&self, ctx: &RequestContext, bytes: &'b [u8]) -> Blob<'b> {
+        let has_key = |key| self.inner.group.state().key(key).is_some();
+        Blob::new(bytes).or_local_kms(ctx.caller.account, has_key)
+    }
+
     /// Before a key's material is used, once all else is checked.
     fn begin_use(
         &self,
@@ -509,6 +514,9 @@ impl Service {
                     true => open_symmetric(&inner, secret, wanted.context),
                     false => Err(ServiceError::InvalidCiphertext),
                 }
+            }
+            (Ready::Secret(secret), Sealed::LocalKms(blob)) => {
+                Ok(blob.decrypt(secret, wanted.context)?)
             }
             (Ready::Key(key), Sealed::Asymmetric(bytes)) => {
                 self.in_turn(key, |key| key.decrypt(wanted.algorithm, bytes))

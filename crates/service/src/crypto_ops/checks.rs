@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use keyrum_authz::{Denied, DeniedReason, DeniedResource};
-use keyrum_crypto::{Attested, EncryptionContext, InvalidCiphertext, KeyName, Parsed, parse};
+use keyrum_crypto::{
+    Attested, EncryptionContext, InvalidCiphertext, KeyName, LocalKmsBlob, Parsed, parse,
+};
 use keyrum_state::{Caller, Key, KeyRef, NewMaterial, Refusal, State, permit_key};
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{
-    Arn, CryptographicOperation, EncryptionAlgorithm, KeySpec, KeyState, KeyUsage, MessageType,
-    Resource, SigningAlgorithm, key_arn,
+    AccountId, Arn, CryptographicOperation, EncryptionAlgorithm, KeySpec, KeyState, KeyUsage,
+    MessageType, Resource, SigningAlgorithm, key_arn,
 };
 
 use crate::resolve::{Asked, NONE, NamedFacts, unseen};
@@ -145,13 +147,47 @@ fn is_unseen(refusal: &Refusal) -> bool {
 #[derive(Clone, Copy)]
 pub(super) struct Blob<'a> {
     bytes: &'a [u8],
-    parsed: Result<Parsed<'a>, InvalidCiphertext>,
+    parsed: Result<Symmetric<'a>, InvalidCiphertext>,
 }
 
 impl<'a> Blob<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Self {
-        let parsed = parse(bytes);
+        let parsed = parse(bytes).map(Symmetric::Own);
         Self { bytes, parsed }
+    }
+
+    /// Also accepts the format of local-kms, whose account is often another than the one that the key was seeded
+    /// into. The caller's own key with that id therefore takes precedence.
+    pub(super) fn or_local_kms(
+        mut self,
+        caller: AccountId,
+        has_key: impl FnOnce(KeyRef) -> bool,
+    ) -> Self {
+        if self.parsed.is_err()
+            && let Some(blob) = LocalKmsBlob::parse(self.bytes)
+        {
+            let (account, id) = (caller, blob.key);
+            let other = blob.account.filter(|_| !has_key(KeyRef { account, id }));
+            self.parsed = Ok(Symmetric::LocalKms(blob, other.unwrap_or(caller)));
+        }
+        self
+    }
+}
+
+/// A symmetric key's ciphertext, in one of the formats that Keyrum reads.
+#[derive(Debug, Clone, Copy)]
+enum Symmetric<'a> {
+    Own(Parsed<'a>),
+    /// With the account of its key.
+    LocalKms(LocalKmsBlob<'a>, AccountId),
+}
+
+impl Symmetric<'_> {
+    fn name(&self) -> KeyName {
+        match *self {
+            Self::Own(parsed) => parsed.name(),
+            Self::LocalKms(LocalKmsBlob { key, .. }, account) => KeyName { account, key },
+        }
     }
 }
 
@@ -159,6 +195,7 @@ impl<'a> Blob<'a> {
 #[derive(Debug)]
 pub(super) enum Sealed<'a> {
     Symmetric(Parsed<'a>),
+    LocalKms(LocalKmsBlob<'a>),
     /// What anyone with the public key can make, so nothing in it names the key.
     Asymmetric(&'a [u8]),
 }
@@ -304,11 +341,15 @@ impl<'a> Source<'a> {
         let (material, sealed) = if self.names_its_key(key) {
             let parsed = blob.parsed?;
             check_encryption_algorithm(self.algorithm, key)?;
-            let material = state.material(key, &parsed.material());
-            (
-                material.ok_or(ServiceError::InvalidCiphertext)?,
-                Sealed::Symmetric(parsed),
-            )
+            let (material, sealed) = match parsed {
+                Symmetric::Own(own) => {
+                    (state.material(key, &own.material()), Sealed::Symmetric(own))
+                }
+                Symmetric::LocalKms(blob, _) => {
+                    (key.materials.get(blob.version), Sealed::LocalKms(blob))
+                }
+            };
+            (material.ok_or(ServiceError::InvalidCiphertext)?, sealed)
         } else {
             check_encryption_algorithm(self.algorithm, key)?;
             (current_material(key)?, Sealed::Asymmetric(blob.bytes))
@@ -492,23 +533,24 @@ pub(super) fn check_message(
     algorithm: SigningAlgorithm,
     message_type: MessageType,
     bytes: usize,
+    partition: &str,
 ) -> Result<(), ServiceError> {
-    let any = |algorithm: &SigningAlgorithm| algorithm.takes(message_type);
+    let any = |algorithm: &SigningAlgorithm| algorithm.takes_in(message_type, partition);
     if !spec.signing_algorithms().iter().any(any) {
         return Err(ServiceError::MessageTypeNotForSpec { message_type, spec });
     }
-    if !algorithm.takes(message_type) {
+    if !algorithm.takes_in(message_type, partition) {
         return Err(ServiceError::MessageTypeNotForAlgorithm {
             message_type,
             algorithm,
         });
     }
     match message_type {
-        MessageType::Digest if algorithm.digest_bytes() != Some(bytes) => {
+        MessageType::Digest | MessageType::PreHash if algorithm.digest_bytes() != Some(bytes) => {
             Err(ServiceError::DigestLength { algorithm })
         }
         MessageType::ExternalMu if bytes != MU_BYTES => Err(ServiceError::MuLength { algorithm }),
-        MessageType::Raw | MessageType::Digest | MessageType::ExternalMu => Ok(()),
+        _ => Ok(()),
     }
 }
 
