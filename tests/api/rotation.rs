@@ -265,12 +265,16 @@ async fn a_key_is_rotated_on_demand() {
     assert!(first.rotation_date().is_none() && first.rotation_type().is_none());
 
     for _ in 0..25 {
+        let asked = tokio::time::Instant::now();
         let call = kms.rotate_key_on_demand().key_id(&key.id);
         let answer = call.send().await.unwrap();
         assert_eq!(answer.key_id(), Some(key.arn.as_str()));
         let status = kms.get_key_rotation_status().key_id(&key.id).send().await;
         let began = status.unwrap().on_demand_rotation_start_date;
-        assert!(began.is_some(), "it is told to be under way for a while");
+        assert!(
+            began.is_some() || asked.elapsed().as_millis() > 1_900,
+            "it is in progress for 2 s"
+        );
         let material = current(&desk, &key).await;
         assert!(!materials.contains(&material), "{material} came again");
         materials.push(material.clone());

@@ -2,6 +2,7 @@
 //! has done. Carrying out what is due: see `clock`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use keyrum_state::{
     AutomaticRotation, Command, CompletedRotation, DueRotation, Key, KeyRef, NewMaterial, NoFacts,
@@ -20,10 +21,10 @@ use crate::{KeyInput, RequestContext, Service, ServiceError};
 /// applied, in each Region.
 pub(crate) const FAMILIES_AT_ONCE: usize = 6;
 
-/// For how long an on-demand rotation is told to be under way at least.
+/// How long an on-demand rotation is reported as in progress, unless transient states are held for longer.
 ///
 /// Deviation: it takes effect at once, where the real service needs some minutes.
-const ON_DEMAND_SHOWN_MS: u64 = 10_000;
+const ON_DEMAND_SHOWN: Duration = Duration::from_secs(2);
 
 /// What EnableKeyRotation is asked.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -162,7 +163,7 @@ impl Service {
         let state = self.read(ctx).await?;
         let key = permit_key(&state, &ctx.caller, key, "GetKeyRotationStatus", &NoFacts)?;
         let now = state.region_time(self.inner.world.clock.now());
-        rotation_status(&state, key.key(), now)
+        rotation_status(&state, key.key(), now, self.inner.hold.time)
     }
 
     /// A key's rotations, oldest first.
@@ -221,6 +222,7 @@ fn rotation_status(
     state: &State,
     key: &Key,
     now: UnixMillis,
+    hold: Duration,
 ) -> Result<GetKeyRotationStatusOutput, ServiceError> {
     not_in_custom_store(key)?;
     let rotation = state.rotation(key.reference());
@@ -232,19 +234,20 @@ fn rotation_status(
             .filter(|rotation| !reads_off(rotation, managed))
             .and_then(|rotation| rotation.automatic)
             .filter(|_| key.state != KeyState::PendingDeletion),
-        on_demand_started: rotation.and_then(|rotation| on_demand_started(rotation, now)),
+        on_demand_started: rotation.and_then(|rotation| on_demand_started(rotation, now, hold)),
     })
 }
 
 /// When the on-demand rotation began that is told to be under way.
-fn on_demand_started(rotation: &Rotation, now: UnixMillis) -> Option<UnixMillis> {
+fn on_demand_started(rotation: &Rotation, now: UnixMillis, hold: Duration) -> Option<UnixMillis> {
     let pending = rotation.pending.as_ref();
     let pending = pending.filter(|pending| pending.kind == RotationKind::OnDemand);
     let mut done = rotation.rotations.iter().rev();
     let done = done.find(|done| done.kind == RotationKind::OnDemand);
     let done = done.map(|done| done.at);
     // A replica's date is by its primary's clock, which may be far ahead.
-    let recent = done.filter(|at| now.0.abs_diff(at.0) < ON_DEMAND_SHOWN_MS);
+    let age = |at: &UnixMillis| Duration::from_millis(now.0.abs_diff(at.0));
+    let recent = done.filter(|at| age(at) < hold.max(ON_DEMAND_SHOWN));
     pending.map(|pending| pending.started).or(recent)
 }
 

@@ -52,7 +52,12 @@ fn a_status_follows_setting_and_state() {
     let key = region.key(1);
     let status = |region: &TestRegion| {
         let state = &region.state;
-        rotation_status(state, state.key(key).unwrap(), state.clock())
+        rotation_status(
+            state,
+            state.key(key).unwrap(),
+            state.clock(),
+            Duration::ZERO,
+        )
     };
     let shown = status(&region).unwrap();
     assert_eq!(
@@ -141,16 +146,26 @@ fn a_status_tells_of_an_on_demand_rotation_for_a_while() {
     let began = region.state.clock();
     let found = region.state.key(key).unwrap();
     let started = |after_ms| {
-        let status = rotation_status(&region.state, found, began.plus_ms(after_ms));
+        let status = rotation_status(
+            &region.state,
+            found,
+            began.plus_ms(after_ms),
+            Duration::ZERO,
+        );
         status.unwrap().on_demand_started
     };
     assert_eq!(started(0), Some(began));
-    assert_eq!(started(ON_DEMAND_SHOWN_MS - 1), Some(began));
-    assert_eq!(started(ON_DEMAND_SHOWN_MS), None);
+    assert_eq!(started(1_999), Some(began));
+    assert_eq!(started(2_000), None);
+    for (after_ms, shown) in [(29_999, Some(began)), (30_000, None)] {
+        let (now, hold) = (began.plus_ms(after_ms), Duration::from_secs(30));
+        let status = rotation_status(&region.state, found, now, hold);
+        assert_eq!(status.unwrap().on_demand_started, shown);
+    }
     // A replica's Region may have a clock that is far behind.
     let mut rotation = Rotation::clone(region.state.rotation(key).unwrap());
-    rotation.rotations.last_mut().unwrap().at = began.plus_ms(ON_DEMAND_SHOWN_MS);
-    assert_eq!(on_demand_started(&rotation, began), None);
+    rotation.rotations.last_mut().unwrap().at = began.plus_ms(2_000);
+    assert_eq!(on_demand_started(&rotation, began, Duration::ZERO), None);
 }
 
 /// Catches material that is not current yet being left out, or passed off as a rotation.
@@ -252,7 +267,7 @@ fn other_kinds_have_no_rotations() {
         key: key.reference(),
         origin: Origin::ExternalKeyStore,
     });
-    let status = rotation_status(&region.state, key, region.state.clock());
+    let status = rotation_status(&region.state, key, region.state.clock(), Duration::ZERO);
     assert_eq!(status, Err(refused.clone()));
     let all = Some(IncludeKeyMaterial::All);
     assert_eq!(list(&region, key.reference(), all, 100, None), Err(refused));
