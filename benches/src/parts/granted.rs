@@ -179,6 +179,7 @@ pub(crate) fn run(report: &mut Report) -> Result<(), Failure> {
         },
     )?;
     let account = Account {
+        organization: None,
         account: world.account,
         alias: None,
         access_keys: Vec::new(),

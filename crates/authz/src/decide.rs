@@ -15,7 +15,7 @@ use crate::question::{Asker, PrincipalKind, Question};
 /// What the identity's own side says.
 #[derive(Debug, Clone, Default)]
 pub struct IdentitySide<'a> {
-    /// An account's root user: on this side, all is allowed that no policy denies.
+    /// An account's root user, or a session of an undeclared role: on this side, all is allowed that no policy denies.
     pub root: bool,
     /// The policies of the user or role.
     pub policies: Vec<&'a Policy>,

@@ -95,6 +95,12 @@ pub enum MalformedPolicy {
         /// What is wrong there, in a few words.
         cause: String,
     },
+    /// A key policy with a condition key that only identity policies may use.
+    #[error(
+        "Policy contains a statement with one or more of the following invalid condition keys: aws:ResourceTag, \
+         kms:ResourceTag, kms:ResourceAliases. These condition keys can be used only in IAM policies."
+    )]
+    IdentityOnlyCondition,
 }
 
 impl MalformedPolicy {

@@ -121,6 +121,18 @@ impl Policy {
         (self.statements.iter()).flat_map(Statement::named_principals)
     }
 
+    /// Returns whether a condition tests the key's tags or aliases, which AWS allows only in identity policies.
+    pub fn has_identity_only_condition(&self) -> bool {
+        let mut keys = self.statements.iter().flat_map(Statement::condition_keys);
+        keys.any(|key| {
+            let name = key.split('/').next().unwrap_or_default();
+            matches!(
+                name,
+                "aws:resourcetag" | "kms:resourcetag" | "kms:resourcealiases"
+            )
+        })
+    }
+
     pub(crate) fn statements(&self) -> &[Statement] {
         &self.statements
     }

@@ -112,6 +112,11 @@ pub(crate) enum Miss<'s> {
 }
 
 impl Statement {
+    /// Returns the condition keys that it tests, in lower case.
+    pub(crate) fn condition_keys(&self) -> impl Iterator<Item = &str> {
+        self.conditions.iter().map(|condition| &*condition.key)
+    }
+
     /// As what it allows or denies the asker what is asked; `NamedAs::No` if it does not apply.
     pub(crate) fn applies(&self, view: &View<'_>) -> NamedAs {
         self.judge(view).unwrap_or(NamedAs::No)

@@ -179,10 +179,14 @@ fn table(accounts: &[Value]) -> String {
         keys.map(key).collect::<String>()
     };
     for account in accounts {
-        let alias = account["alias"].as_str();
-        let alias = alias.map_or_else(String::new, |alias| format!("  {alias}"));
+        let labels = ["alias", "organization"].map(|name| account[name].as_str());
+        let labels: String = labels
+            .into_iter()
+            .flatten()
+            .flat_map(|label| ["  ", label])
+            .collect();
         let id = account["id"].as_str().unwrap_or_default();
-        text += &format!("{id}{alias}{}\n", keys(account));
+        text += &format!("{id}{labels}{}\n", keys(account));
         for list in ["users", "roles"] {
             for one in account[list].as_array().into_iter().flatten() {
                 let arn = one["arn"].as_str().unwrap_or_default();

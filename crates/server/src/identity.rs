@@ -10,7 +10,7 @@ use keyrum_state::Caller;
 use keyrum_types::{AccountId, Region};
 
 use crate::error::ApiError;
-use crate::sigv4::{Claim, invalid};
+use crate::sigv4::{Claim, Credentials, invalid};
 
 /// The error for a Region the cluster does not have.
 pub(crate) fn wrong_region() -> ApiError {
@@ -21,11 +21,21 @@ pub(crate) fn wrong_region() -> ApiError {
 /// services, which use their managed key on a caller's behalf.
 const VIA: HeaderName = HeaderName::from_static("x-keyrum-via-service");
 
-/// The caller behind a claim that is not checked: the root of the account it selects.
-pub(crate) fn caller(claim: Option<&Claim<'_>>, default: AccountId, region: &Region) -> Caller {
+/// The caller behind a claim that is not checked: the session of an undeclared role if it has such a token, otherwise
+/// the root of the account it selects.
+pub(crate) fn caller(
+    claim: Option<&Claim<'_>>,
+    default: AccountId,
+    region: &Region,
+    credentials: &dyn Credentials,
+) -> Result<Caller, ApiError> {
+    if let Some(claim) = claim
+        && let Some(token) = claim.undeclared_token()
+    {
+        return Ok(credentials.undeclared_session(claim.access_key(), token)?);
+    }
     let selected = claim.and_then(|claim| claim.access_key().parse().ok());
-    let account = selected.unwrap_or(default);
-    Caller::root(region, account)
+    Ok(Caller::root(region, selected.unwrap_or(default)))
 }
 
 /// Refuses what only callers may say whose signatures are not checked: that they are a service.

@@ -33,6 +33,11 @@ pub(crate) trait Backend: Send + Sync + 'static {
         (0, 0)
     }
 
+    /// Returns whether LocalStack's tags choose a new key's id and material.
+    fn has_custom_tags(&self) -> bool {
+        false
+    }
+
     /// Whether this node can answer at all.
     fn runs(&self) -> bool;
 
@@ -199,7 +204,7 @@ impl Regions {
     }
 
     /// The Region called `name`, or the first one for an unsigned request.
-    pub(crate) fn named(&self, name: Option<&str>) -> Option<Region> {
+    pub fn named(&self, name: Option<&str>) -> Option<Region> {
         let entries = self.0.load();
         let mut regions = entries.iter().map(|entry| &entry.region);
         let found = regions.find(|region| name.is_none_or(|name| region.as_str() == name));

@@ -1,6 +1,6 @@
 //! The actions of STS that clients of KMS need, in STS's own protocol: a form in, XML or JSON out.
-//! Source: AWS STS API Reference (version 2011-06-15), GetCallerIdentity, AssumeRole, GetSessionToken
-//! and "Common errors".
+//! Source: AWS STS API Reference (version 2011-06-15), GetCallerIdentity, AssumeRole,
+//! AssumeRoleWithWebIdentity, GetSessionToken and "Common errors".
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -12,15 +12,17 @@ use hyper::http::request::Parts;
 use keyrum_service::{AssumeRoleInput, AssumeRoleOutput, StsError, TemporaryCredentials};
 
 mod format;
+mod web_identity;
 
 use crate::error::ApiError;
+use crate::form::form_pairs;
 use crate::http::RequestUid;
 use crate::json::ObjectWriter;
-use crate::route::form_pairs;
 use crate::sigv4::iso_date;
 
-pub(crate) use format::Format;
 use format::{ERROR, Member, written};
+pub(crate) use format::{Format, escape};
+pub(crate) use web_identity::WebIdentity;
 
 /// Errors that this service answers with 403 instead of 400.
 const FORBIDDEN: [&str; 6] = [
@@ -47,6 +49,7 @@ pub(crate) struct Identity {
 pub(crate) enum Action {
     GetCallerIdentity,
     AssumeRole(AssumeRoleInput),
+    AssumeRoleWithWebIdentity(AssumeRoleInput, WebIdentity),
     GetSessionToken { duration_seconds: Option<i64> },
 }
 
@@ -56,6 +59,7 @@ impl Action {
         match self {
             Self::GetCallerIdentity => "GetCallerIdentity",
             Self::AssumeRole(_) => "AssumeRole",
+            Self::AssumeRoleWithWebIdentity(..) => "AssumeRoleWithWebIdentity",
             Self::GetSessionToken { .. } => "GetSessionToken",
         }
     }
@@ -70,7 +74,7 @@ impl Action {
         };
         let parameters = match self {
             Self::GetCallerIdentity => Vec::new(),
-            Self::AssumeRole(input) => {
+            Self::AssumeRole(input) | Self::AssumeRoleWithWebIdentity(input, _) => {
                 object.text_if("roleArn", input.role_arn.as_deref());
                 object.text_if("roleSessionName", input.session_name.as_deref());
                 seconds(&mut object, input.duration_seconds);
@@ -99,6 +103,7 @@ fn unless_empty(object: ObjectWriter) -> Vec<u8> {
 pub(crate) enum Answer {
     Identity(Identity),
     Role(AssumeRoleOutput),
+    WebRole(AssumeRoleOutput, WebIdentity),
     Session(TemporaryCredentials),
 }
 
@@ -114,7 +119,7 @@ impl Answer {
         };
         match self {
             Self::Identity(_) => return Vec::new(),
-            Self::Role(role) => {
+            Self::Role(role) | Self::WebRole(role, _) => {
                 credentials(&mut object, &role.credentials);
                 object.object("assumedRoleUser", |object| {
                     object.text("assumedRoleId", &role.assumed_role_id);
@@ -127,19 +132,44 @@ impl Answer {
     }
 }
 
-/// Reads what a request asks for, from its body or, for signed URLs, its query.
-pub(crate) fn parse(parts: &Parts, body: &[u8]) -> Result<Action, ApiError> {
+/// Returns whether an unsigned request of the Query protocol is for STS, and not for another service.
+pub(crate) fn is_own(parts: &Parts, body: &[u8]) -> bool {
+    let form = form(parts, body);
+    match (form.get("Version"), form.get("Action")) {
+        (Some(version), _) => version == "2011-06-15",
+        (None, Some(action)) => {
+            action.starts_with("AssumeRole")
+                || ["GetCallerIdentity", "GetSessionToken"].contains(&&**action)
+        }
+        (None, None) => false,
+    }
+}
+
+/// Returns the parameters in a request's body or, for signed URLs, its query.
+fn form(parts: &Parts, body: &[u8]) -> Form {
     let form = if body.is_empty() {
         parts.uri.query().unwrap_or_default().as_bytes()
     } else {
         body
     };
-    let form = String::from_utf8_lossy(form);
-    let form: BTreeMap<String, String> = form_pairs(&form).collect();
+    form_pairs(&String::from_utf8_lossy(form)).collect()
+}
+
+/// Reads what a request asks for.
+pub(crate) fn parse(parts: &Parts, body: &[u8]) -> Result<Action, ApiError> {
+    let form = form(parts, body);
     let member = |name: &str| form.get(name).map_or("", String::as_str);
     match (member("Action"), member("Version")) {
         ("GetCallerIdentity", "" | "2011-06-15") => Ok(Action::GetCallerIdentity),
         ("AssumeRole", "" | "2011-06-15") => assume_role(&form).map(Action::AssumeRole),
+        ("AssumeRoleWithWebIdentity", "" | "2011-06-15") => {
+            let identity = WebIdentity::of(member("WebIdentityToken"))?;
+            let input = AssumeRoleInput {
+                by_web_identity: true,
+                ..assume_role(&form)?
+            };
+            Ok(Action::AssumeRoleWithWebIdentity(input, identity))
+        }
         ("GetSessionToken", "" | "2011-06-15") => {
             no_second_factor(&form)?;
             let duration_seconds = duration(&form)?;
@@ -183,6 +213,7 @@ fn assume_role(form: &Form) -> Result<AssumeRoleInput, ApiError> {
         policy: text("Policy"),
         tags: tags(form)?,
         external_id: text("ExternalId"),
+        by_web_identity: false,
     })
 }
 
@@ -240,17 +271,15 @@ pub(crate) fn answer(answer: &Answer, id: RequestUid, format: Format) -> Respons
                 ("Account", text(&identity.account)),
             ],
         ),
-        Answer::Role(role) => {
-            let user = vec![
-                ("AssumedRoleId", text(&role.assumed_role_id)),
-                ("Arn", text(&role.arn)),
+        Answer::Role(role) => (["AssumeRoleResponse", "AssumeRoleResult"], assumed(role)),
+        Answer::WebRole(role, identity) => {
+            let mut members = assumed(role);
+            members.extend(identity.members().map(|(name, value)| (name, text(value))));
+            let names = [
+                "AssumeRoleWithWebIdentityResponse",
+                "AssumeRoleWithWebIdentityResult",
             ];
-            let mut members = vec![("AssumedRoleUser", Member::Group(user))];
-            members.extend(credentials(&role.credentials));
-            if let Some(percent) = role.packed_policy_percent {
-                members.push(("PackedPolicySize", Member::Number(percent.into())));
-            }
-            (["AssumeRoleResponse", "AssumeRoleResult"], members)
+            (names, members)
         }
         Answer::Session(session) => (
             ["GetSessionTokenResponse", "GetSessionTokenResult"],
@@ -263,6 +292,20 @@ pub(crate) fn answer(answer: &Answer, id: RequestUid, format: Format) -> Respons
         ("ResponseMetadata", request_id(id)),
     ];
     written(200, format, response, members)
+}
+
+fn assumed(role: &AssumeRoleOutput) -> Vec<(&'static str, Member<'_>)> {
+    let text = |text| Member::Text(Cow::Borrowed(text));
+    let user = vec![
+        ("AssumedRoleId", text(&role.assumed_role_id)),
+        ("Arn", text(&role.arn)),
+    ];
+    let mut members = vec![("AssumedRoleUser", Member::Group(user))];
+    members.extend(credentials(&role.credentials));
+    if let Some(percent) = role.packed_policy_percent {
+        members.push(("PackedPolicySize", Member::Number(percent.into())));
+    }
+    members
 }
 
 fn request_id(id: RequestUid) -> Member<'static> {
@@ -296,6 +339,7 @@ pub(crate) fn refused(
         StsError::Validation(_) => ApiError::validation(text),
         StsError::MalformedPolicy(_) => ApiError::client("MalformedPolicyDocument", text),
         StsError::TooLarge(_) => ApiError::client("PackedPolicyTooLarge", text),
+        StsError::NoIdentityProvider => ApiError::client("InvalidIdentityToken", text),
         StsError::NoSessionKey => ApiError::fault("InternalFailure", text),
         StsError::Service(error) => other(error),
     }
@@ -397,6 +441,7 @@ mod tests {
                 .map(|(name, value)| (name.to_owned(), value.to_owned()))
                 .into(),
             external_id: Some("x".to_owned()),
+            by_web_identity: false,
         };
         assert_eq!(parsed("/", form), Ok(Action::AssumeRole(expected)));
         for (more, code) in [

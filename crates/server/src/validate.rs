@@ -21,6 +21,15 @@ const FINDINGS_MAX: usize = 100;
 
 /// Checks a request's body and turns it into the operation's fields.
 pub fn check<'a>(operation: &Operation, body: &'a [u8]) -> Result<Fields<'a>, ApiError> {
+    check_with_tags(operation, body, false)
+}
+
+/// Like [`check`]. With `custom_tags`, the tag that gives a new key its material may be as long as a private key.
+pub(crate) fn check_with_tags<'a>(
+    operation: &Operation,
+    body: &'a [u8],
+    custom_tags: bool,
+) -> Result<Fields<'a>, ApiError> {
     let Some(Value::Object(mut members)) = json::parse(body) else {
         return Err(ApiError::serialization(""));
     };
@@ -28,6 +37,7 @@ pub fn check<'a>(operation: &Operation, body: &'a [u8]) -> Result<Fields<'a>, Ap
         model: Model::get(),
         findings: Vec::new(),
         in_secret: false,
+        takes_material: custom_tags && operation.name == "CreateKey",
     };
     validator.structure(operation.input, &mut members, None)?;
     if validator.findings.is_empty() {
@@ -47,6 +57,8 @@ struct Validator {
     findings: Vec<String>,
     /// Whether the current value is key material that the service model does not mark as sensitive.
     in_secret: bool,
+    /// Whether such material is exempt from the length limit of tag values.
+    takes_material: bool,
 }
 
 /// Where a value is: the way back to the top, so that nothing is built unless it is shown.
@@ -222,6 +234,9 @@ impl Validator {
     }
 
     fn text(&mut self, shape: &Shape, text: &str, path: &Path<'_>) {
+        if self.in_secret && self.takes_material {
+            return;
+        }
         let is_secret = shape.sensitive || self.in_secret;
         let show = |out: &mut String| {
             if is_secret {

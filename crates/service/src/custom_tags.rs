@@ -6,7 +6,7 @@
 //!
 //! Deviation: what would not be a key here is refused: an id that is no key id, or one without `mrk-` for a multi-Region
 //! key; one that is taken; material that the key's spec does not have. There such
-//! material is not used, or is used in another way. Of an RSA key it is used here.
+//! material is not used, or is used in another way. A key of origin EXTERNAL with such material is Enabled.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -49,10 +49,12 @@ pub(crate) fn take(
     });
     let material = match &given[..] {
         [] => None,
-        [text] if origin == Origin::AwsKms => Some(secret(text, spec, partition)?),
+        [text] if matches!(origin, Origin::AwsKms | Origin::External) => {
+            Some(secret(text, spec, partition)?)
+        }
         [_] => {
             return Err(refused(format!(
-                "The tag {MATERIAL} is valid only for keys with origin AWS_KMS, not {origin}."
+                "The tag {MATERIAL} is valid only for keys with origin AWS_KMS or EXTERNAL, not {origin}."
             )));
         }
         _ => return Err(keyrum_state::Refusal::DuplicateTags.into()),
@@ -150,7 +152,7 @@ mod tests {
         let twice = [(MATERIAL, &*material), (MATERIAL, &material)];
         assert!(taken(&twice, false, aes).unwrap_err().contains("duplicate"));
         let mut tags = vec![(MATERIAL.to_owned(), material)];
-        let external = take(&mut tags, false, aes, Origin::External, "aws");
-        assert!(matches!(external, Err(ServiceError::CustomTag { .. })));
+        let in_hsm = take(&mut tags, false, aes, Origin::AwsCloudhsm, "aws");
+        assert!(matches!(in_hsm, Err(ServiceError::CustomTag { .. })));
     }
 }

@@ -29,6 +29,7 @@ impl Service {
                 self.read(ctx).await?;
                 caller.details.unique_id.clone()
             }
+            false if caller.undeclared_role().is_some() => caller.details.unique_id.clone(),
             false => caller.account.to_string(),
         };
         Ok(GetCallerIdentityOutput {

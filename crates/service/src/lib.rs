@@ -83,6 +83,7 @@ pub use grant::{
 pub use identities::{
     AccountPlan, CredentialError, Credentials, IdentityError, IdentityReport, KeyPlan,
     NewAccessKey, RolePlan, Secret, Spread, UserPlan, check_identities, is_drawn_access_key_id,
+    is_undeclared_token,
 };
 pub use identity::GetCallerIdentityOutput;
 pub use import::{
@@ -250,6 +251,11 @@ impl Service {
     /// The Region this node belongs to.
     pub fn region(&self) -> &Region {
         self.inner.group.region()
+    }
+
+    /// Returns whether LocalStack's tags choose a new key's id and material.
+    pub fn has_custom_tags(&self) -> bool {
+        self.inner.settings.custom_tags
     }
 
     /// The Region's group, for administration.

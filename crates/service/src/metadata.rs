@@ -175,6 +175,15 @@ impl KeyMetadata {
             Event::KeyCreated { key } => Some(Self::of(key, region)),
             _ => None,
         })?;
+        if let Some(Event::KeyMaterialImported {
+            material, state, ..
+        }) = events.last()
+        {
+            (made.state, made.enabled) = (*state, true);
+            made.current_material =
+                Some(material.id).filter(|_| made.spec == KeySpec::SymmetricDefault);
+            made.expiration = Some(Expiration::Never);
+        }
         made.stored = events.iter().find_map(|event| match event {
             Event::KeyStored {
                 stored, cluster, ..

@@ -16,11 +16,11 @@ use keyrum_authz::{
     Question, ResourceSide, Values, decide,
 };
 use keyrum_consensus::ReadMode;
-use keyrum_state::{Caller, Role, State, of_call};
+use keyrum_state::{Caller, ORGANIZATIONS_LEVEL, Role, State, of_call};
 use keyrum_types::{AccountId, UnixMillis};
 use zeroize::Zeroizing;
 
-use crate::identities::{Session, SessionOf, draw_access_key_id, new_secret};
+use crate::identities::{Session, SessionOf, draw_access_key_id, new_secret, undeclared};
 use crate::{RequestContext, Service, ServiceError};
 
 /// The shortest session, in seconds.
@@ -54,6 +54,8 @@ pub struct AssumeRoleInput {
     pub tags: Vec<(String, String)>,
     /// A word that the role's trust policy may ask for.
     pub external_id: Option<String>,
+    /// Whether the action is AssumeRoleWithWebIdentity. Keyrum has no identity providers, so it verifies no token.
+    pub by_web_identity: bool,
 }
 
 /// Temporary credentials.
@@ -66,6 +68,17 @@ pub struct TemporaryCredentials {
     pub token: String,
     /// Until when they are good, by the machine's clock.
     pub expires: UnixMillis,
+}
+
+impl TemporaryCredentials {
+    fn new(token: String, session: Session) -> Self {
+        Self {
+            access_key: session.access_key,
+            secret: session.secret,
+            token,
+            expires: session.expires,
+        }
+    }
 }
 
 /// What AssumeRole answers.
@@ -95,6 +108,12 @@ pub enum StsError {
     /// The session's policy and tags are too long. PackedPolicyTooLarge.
     #[error("{0}")]
     TooLarge(String),
+    /// No identity provider vouches for the token. InvalidIdentityToken.
+    #[error(
+        "No OpenIDConnect provider found in your account. Keyrum has no identity providers, so only an undeclared \
+         caller can use AssumeRoleWithWebIdentity, and only for an undeclared role."
+    )]
+    NoIdentityProvider,
     /// No session can be sealed here yet. InternalFailure, to be tried again.
     #[error(
         "the key that encrypts STS session tokens has not been replicated to this Region yet; try again"
@@ -125,8 +144,25 @@ impl Service {
         let (account, name) = role_name(role_arn, partition)
             .ok_or_else(|| StsError::Validation(format!("{role_arn} is invalid")))?;
 
-        let state = self.read_for_session(ctx).await?;
         let caller = &ctx.caller;
+        let state = self.read_for_session(ctx).await?;
+        if !caller.is_declared() && !state.role_is_declared(account, name) {
+            self.level_reached(ORGANIZATIONS_LEVEL).await;
+            let packed_policy_percent = packed_percent(policy, &tags)?;
+            let of = undeclared::session_of(role_arn, session);
+            let policies = policy.map(str::to_owned).into_iter().collect();
+            let session = self.new_session(account, of, seconds, policies, tags);
+            let assumed = undeclared::caller(&session).ok_or(ServiceError::Internal)?;
+            return Ok(AssumeRoleOutput {
+                credentials: TemporaryCredentials::new(undeclared::token(&session), session),
+                arn: assumed.arn,
+                assumed_role_id: assumed.details.unique_id,
+                packed_policy_percent,
+            });
+        }
+        if input.by_web_identity {
+            return Err(StsError::NoIdentityProvider);
+        }
         let denied = || denied(caller, "AssumeRole", role_arn);
         let resolved = state.resolve(caller).ok_or_else(denied)?;
         let asker = resolved.asker();
@@ -236,11 +272,24 @@ impl Service {
         let newest = newest.ok_or(StsError::NoSessionKey)?.version;
         let key = self.session_key(state, newest)?;
         let key = key.ok_or(StsError::NoSessionKey)?;
+        let session = self.new_session(account, of, seconds, policies, tags);
+        let token = key.seal(&session.to_bytes(), &*self.inner.world.entropy);
+        Ok(TemporaryCredentials::new(token, session))
+    }
+
+    fn new_session(
+        &self,
+        account: AccountId,
+        of: SessionOf,
+        seconds: u32,
+        policies: Vec<String>,
+        tags: Vec<(String, String)>,
+    ) -> Session {
         let entropy = &*self.inner.world.entropy;
         let issued = self.inner.world.clock.now();
         // Whole seconds, as the answer shows them.
         let expires = UnixMillis((issued.0 / 1000 + u64::from(seconds)) * 1000);
-        let session = Session {
+        Session {
             access_key: draw_access_key_id("ASIA", entropy),
             secret: new_secret(entropy),
             account,
@@ -249,13 +298,7 @@ impl Service {
             expires,
             policies,
             tags,
-        };
-        Ok(TemporaryCredentials {
-            token: key.seal(&session.to_bytes(), entropy),
-            access_key: session.access_key,
-            secret: session.secret,
-            expires,
-        })
+        }
     }
 }
 
@@ -298,6 +341,7 @@ fn allowed(
 struct Wish<'r> {
     state: &'r State,
     caller: &'r Caller,
+    owner: AccountId,
     own: BTreeMap<String, Values<'static>>,
 }
 
@@ -329,7 +373,12 @@ impl<'r> Wish<'r> {
             let names = tags.iter().map(|(name, _)| Cow::Owned(name.clone()));
             own.insert("aws:tagkeys".to_owned(), Values::Many(names.collect()));
         }
-        Self { state, caller, own }
+        Self {
+            state,
+            caller,
+            owner: role.account,
+            own,
+        }
     }
 }
 
@@ -338,7 +387,7 @@ impl Context for Wish<'_> {
         if let Some(own) = self.own.get(key) {
             return Some(own.clone());
         }
-        of_call(self.state, self.caller, key)
+        of_call(self.state, self.caller, self.owner, key)
     }
 }
 

@@ -152,6 +152,7 @@ fn role() -> RolePlan {
 
 fn plan() -> Vec<AccountPlan> {
     vec![AccountPlan {
+        organization: None,
         account: account(),
         alias: Some("acme".to_owned()),
         access_keys: Vec::new(),

@@ -16,7 +16,7 @@ use keyrum_authz::{
     locks_out, managed_key_allows,
 };
 use keyrum_types::planted::{self, Bug};
-use keyrum_types::{AccountId, AliasName, Region, UnixMillis, alias_arn, key_arn};
+use keyrum_types::{AccountId, AliasName, Region, UnixMillis};
 
 use crate::facts::{Facts, InRegion, Situation};
 use crate::grant_matching::applicable;
@@ -96,7 +96,7 @@ pub(crate) fn may_put_policy(
 ) -> bool {
     let standing = Standing::of(state, caller);
     let asking = Asking::new(state, standing, "PutKeyPolicy", facts);
-    let arn = key_arn(state.region(), key.account, key.id);
+    let arn = state.key_arn(key);
     let present = state.key(key).map(Arc::as_ref);
     asking.with_question(&arn, present, |question| !locks_out(policy, question))
 }
@@ -155,7 +155,7 @@ fn permit_key_by_account<'s>(
         let via = caller.conditions.get(VIA_SERVICE);
         let via = via.map_or(&[][..], Vec::as_slice);
         if !managed_key_allows(state.region(), alias, action, via) {
-            let arn = key_arn(state.region(), name.account, name.id);
+            let arn = state.key_arn(name);
             let resource = DeniedResource::Arn(arn);
             let reason = DeniedReason::NoResourceBasedPolicy;
             return Err(denied(caller, action, resource, reason));
@@ -257,7 +257,7 @@ impl<'a> Asking<'a> {
     }
 
     fn on_key(&self, key: &Key, grants: Grants) -> Result<Permit, Refusal> {
-        let arn = key_arn(self.state.region(), key.account, key.id);
+        let arn = self.state.key_arn(key.reference());
         let (asker, caller) = (self.standing.asker(), self.standing.caller);
         let grant = match grants {
             Grants::Count => {
@@ -283,7 +283,7 @@ impl<'a> Asking<'a> {
 
     /// Where something else than the key's policy is the resource's side.
     pub(crate) fn on_side(&self, key: KeyRef, side: &ResourceSide<'_>) -> Result<Permit, Refusal> {
-        let arn = key_arn(self.state.region(), key.account, key.id);
+        let arn = self.state.key_arn(key);
         self.ask(&arn, self.state.key(key).map(Arc::as_ref), side)
     }
 
@@ -401,7 +401,7 @@ impl<'s> Call<'s> {
     /// The right to act on a name of the caller's account, which need not exist.
     pub(crate) fn alias<'c>(&self, name: &'c AliasName) -> Result<PermittedAlias<'c>, Refusal> {
         let (state, caller) = (self.state, self.caller);
-        let arn = alias_arn(state.region(), caller.account, name);
+        let arn = state.alias_arn(caller.account, name);
         Ok(PermittedAlias {
             name,
             _permit: permit_account(state, caller, self.action(), &arn, self.command)?,

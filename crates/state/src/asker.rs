@@ -8,6 +8,7 @@ use keyrum_types::{AccountId, resource_of};
 use crate::contents::State;
 use crate::contents::identities::AccessKeyOwner;
 use crate::records::caller::Caller;
+use crate::records::feature::ORGANIZATIONS_LEVEL;
 use crate::stored_policy::StoredPolicy;
 
 /// A caller, found among the identities of a state.
@@ -38,7 +39,7 @@ impl ResolvedCaller<'_> {
     /// What its own policies are.
     pub fn side(&self) -> IdentitySide<'_> {
         IdentitySide {
-            root: self.kind == PrincipalKind::Root,
+            root: self.kind == PrincipalKind::Root || self.caller.undeclared_role().is_some(),
             policies: self.policies.clone(),
             boundary: self.boundary,
             session: self.session.iter().collect(),
@@ -86,7 +87,7 @@ impl State {
             boundary: None,
             session,
         };
-        let partition = self.region().partition();
+        let partition = self.partition();
         match resource.split_once('/') {
             None if resource == "root" => {
                 let unique_id = caller.account.to_string().into();
@@ -105,6 +106,13 @@ impl State {
             }
             Some(("assumed-role", rest)) => {
                 let (role, session) = rest.split_once('/')?;
+                if let Some(arn) = caller.undeclared_role() {
+                    // Once a role of that name is declared, only its own sessions count.
+                    let is_valid = self.feature_level() >= ORGANIZATIONS_LEVEL
+                        && !self.role_is_declared(caller.account, role);
+                    let (kind, arn) = (PrincipalKind::AssumedRole, Some(arn.to_owned()));
+                    return is_valid.then(|| resolved(kind, arn, known.into()));
+                }
                 let role = self.role(caller.account, role)?;
                 let of_role = known.strip_prefix(&*role.id)?;
                 if of_role.strip_prefix(':') != Some(session) {

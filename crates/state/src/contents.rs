@@ -26,7 +26,7 @@ use crate::digest::Share;
 use crate::records::channel::Channel;
 use crate::records::domain_key::DomainKeyVersion;
 use crate::records::family::{Awaited, Family, Message, Stamp, Subject};
-use crate::records::feature::REUNION_LEVEL;
+use crate::records::feature::ORGANIZATIONS_LEVEL;
 use crate::records::rotation::Rotation;
 use crate::records::row::{Registers, Row, RowName, Window};
 use crate::records::{import, rotation};
@@ -34,7 +34,7 @@ use crate::{Alias, Digest, Imports, Key, KeyRef, LastUse};
 
 /// The newest rules this build knows. A group whose feature level is higher must not be applied
 /// by this build: the node stops.
-pub const FEATURE_LEVEL_SUPPORTED: u32 = REUNION_LEVEL;
+pub const FEATURE_LEVEL_SUPPORTED: u32 = ORGANIZATIONS_LEVEL;
 
 /// The state of one Region: keys, aliases, clock and the memory of recent requests.
 ///

@@ -17,7 +17,7 @@ mod membership;
 use std::sync::Arc;
 
 use keyrum_types::planted::{self, Bug};
-use keyrum_types::{KeyState, MultiRegionRole, Region, UnixMillis, key_arn};
+use keyrum_types::{KeyState, MultiRegionRole, Region, UnixMillis};
 
 use crate::access::{Call, Permitted};
 use crate::event::FamilyChange;
@@ -258,7 +258,7 @@ pub(crate) fn replicate(call: &Call<'_>, key: KeyRef, new: &NewReplica<'_>) -> O
     // Identities and their policies are the same everywhere, so this is decided here.
     let _permit = call.in_region(new.region, "CreateKey", "*")?;
     if !new.tags.is_empty() {
-        let arn = key_arn(new.region, key.account, key.id);
+        let arn = call.state.key_arn_in(new.region, key);
         let _permit = call.in_region(new.region, "TagResource", &arn)?;
     }
     let present = target.key();

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 use keyrum_authz::{Context, VIA_SERVICE, Values};
 use keyrum_types::{
-    ExpirationModel, KeySpec, KeyUsage, MultiRegionRole, Origin, Region, RotationDays, UnixMillis,
+    AccountId, ExpirationModel, KeySpec, KeyUsage, MultiRegionRole, Origin, Region, RotationDays,
+    UnixMillis,
 };
 
 use crate::stored_policy::POLICY_NAME;
@@ -87,7 +88,10 @@ impl Situation<'_> {
             ("kms:grantisforawsresource", "CreateGrant" | "ListGrants" | "RevokeGrant") => {
                 Some(boolean(self.caller.conditions.contains_key(VIA_SERVICE)))
             }
-            _ => of_call(self.state, self.caller, name),
+            _ => {
+                let owner = self.key.map_or(self.caller.account, |key| key.account);
+                of_call(self.state, self.caller, owner, name)
+            }
         }
     }
 }
@@ -96,7 +100,13 @@ impl Situation<'_> {
 /// role. Those that follow from who asks, the engine knows; tags of who asks are among the conditions.
 ///
 /// Which keys there are, and why some never have a value: `tests/authorization/keys.tsv`.
-pub fn of_call<'a>(state: &'a State, caller: &'a Caller, name: &str) -> Option<Values<'a>> {
+/// `owner` is the account of the resource.
+pub fn of_call<'a>(
+    state: &'a State,
+    caller: &'a Caller,
+    owner: AccountId,
+    name: &str,
+) -> Option<Values<'a>> {
     if name == "aws:requestedregion" {
         return Some(text(state.region().as_str()));
     }
@@ -115,6 +125,10 @@ pub fn of_call<'a>(state: &'a State, caller: &'a Caller, name: &str) -> Option<V
             let seconds = state.region_time(details.at?).0 / 1000;
             Some(owned(seconds.to_string()))
         }
+        "aws:principalorgid" => organization_id(state, caller.account),
+        "aws:principalorgpaths" => organization_paths(state, caller.account),
+        "aws:resourceorgid" => organization_id(state, owner),
+        "aws:resourceorgpaths" => organization_paths(state, owner),
         _ if !state.is_revised() => None,
         "aws:viaawsservice" => Some(boolean(caller.conditions.contains_key(VIA_SERVICE))),
         "aws:viaawsmcpservice" | "aws:ismcpserviceaction" => Some(boolean(false)),
@@ -122,6 +136,19 @@ pub fn of_call<'a>(state: &'a State, caller: &'a Caller, name: &str) -> Option<V
         "aws:calledvia" => called_via(caller).map(|service| Values::Many(vec![service.into()])),
         _ => None,
     }
+}
+
+fn organization_id(state: &State, account: AccountId) -> Option<Values<'_>> {
+    let path = state.account(account)?.organization.as_deref()?;
+    path.split('/').next().map(text)
+}
+
+/// Returns the account's path with a final slash, if the account was declared with more than its organization's id.
+fn organization_paths(state: &State, account: AccountId) -> Option<Values<'_>> {
+    let path = state.account(account)?.organization.as_deref()?;
+    let path = path.trim_end_matches('/');
+    path.contains('/')
+        .then(|| Values::Many(vec![format!("{path}/").into()]))
 }
 
 /// The services that tell whom they call that they do. Source: IAM User Guide, "AWS global condition

@@ -9,12 +9,13 @@
 //! | 6 | rules that were wrong before: [`REVISED_LEVEL`](crate::REVISED_LEVEL) is asked wherever one of them is |
 //! | 7 | there are custom key stores |
 //! | 8 | Regions can go on with each other after one has lost a part of its log |
+//! | 9 | the rules that [`ORGANIZATIONS_LEVEL`] lists |
 //!
 //! Whether every member supports a level is for the proposer to know. `decide` takes any higher
 //! level, since a build that refused what it does not know would differ from one that does; a
 //! node whose build supports less than the level the state then has must stop.
 
-use crate::{Event, Outcome, Refusal, State};
+use crate::{Event, ORGANIZATIONS_LEVEL, Outcome, Refusal, State, partition};
 
 /// How many keys another Region is told of again by one command: each is a record with its material.
 pub const TOLD_AGAIN_MAX: usize = 64;
@@ -28,5 +29,8 @@ pub(crate) fn raise(state: &State, level: u32) -> Outcome {
 }
 
 pub(crate) fn raised(state: &mut State, level: u32) {
+    if state.feature_level() < ORGANIZATIONS_LEVEL && level >= ORGANIZATIONS_LEVEL {
+        partition::migrate(state);
+    }
     state.edit_registers(|registers| registers.feature_level = level);
 }

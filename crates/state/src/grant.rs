@@ -9,7 +9,7 @@ use std::sync::Arc;
 use keyrum_authz::{
     Denied, DeniedReason, DeniedResource, NamedAs, ResourceSide, grant_names, may_grant_on,
 };
-use keyrum_types::{GrantId, GrantOperation, KeySpec, KeyState, KeyUsage, key_arn};
+use keyrum_types::{GrantId, GrantOperation, KeySpec, KeyState, KeyUsage};
 
 use crate::access::{Asking, Call, Permitted, Standing, not_visible};
 use crate::facts::{NoFacts, OfGrant};
@@ -235,7 +235,10 @@ fn retire_by_account(call: &Call<'_>, grant: &Grant) -> Result<(), Refusal> {
         principal: caller.arn.clone(),
         action: call.action().to_owned(),
         resource: match key.account == caller.account {
-            true => DeniedResource::Arn(key_arn(call.state.region(), key.account, key.id)),
+            true => DeniedResource::Arn(call.state.key_arn(KeyRef {
+                account: key.account,
+                id: key.id,
+            })),
             false => DeniedResource::OtherAccount,
         },
         reason: DeniedReason::NoResourceBasedPolicy,

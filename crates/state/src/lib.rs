@@ -44,6 +44,7 @@ mod lifecycle;
 mod managed;
 mod metadata;
 mod outbox;
+mod partition;
 mod policy;
 mod records;
 mod refusal;
@@ -85,7 +86,7 @@ pub use last_use::KEY_USES_MAX;
 pub use life::KeyLife;
 pub use lifecycle::{KEYS_PER_ACCOUNT_MAX, TICK_ALIASES_MAX, TICK_GRANTS_MAX, TICK_KEYS_MAX};
 pub use policy::POLICY_BYTES_MAX;
-pub use records::caller::{AuditDetails, Caller, CallerDetails};
+pub use records::caller::{AuditDetails, Caller, CallerDetails, UNDECLARED_ROLE};
 pub use records::channel::Channel;
 pub use records::domain_key::{
     DomainKeyConfirmation, DomainKeyStage, DomainKeyVersion, Place, Resealed,
@@ -94,7 +95,9 @@ pub use records::family::{
     Awaited, Entry, Family, FamilyRecord, Initial, Message, SharedImports, SharedRotation, Stamp,
     Transit,
 };
-pub use records::feature::{AUTHORIZATION_LEVEL, REUNION_LEVEL, REVISED_LEVEL};
+pub use records::feature::{
+    AUTHORIZATION_LEVEL, ORGANIZATIONS_LEVEL, REUNION_LEVEL, REVISED_LEVEL,
+};
 pub use records::grant::{Grant, GrantConstraints, GrantPrincipal, GrantTerms};
 pub use records::identity::{
     AccessKey, Account, Identity, IdentityBook, IdentityName, IdentityNews, IdentityRecord, Role,

@@ -11,15 +11,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use keyrum_types::{
-    AliasName, KeyId, KeySpec, KeyState, KeyUsage, MultiRegionRole, Origin, UnixMillis,
-    WaitingDays, key_arn,
+    AliasName, KeyId, KeySpec, KeyState, KeyUsage, MultiRegionRole, Origin, UnixMillis, WaitingDays,
 };
 
 use crate::access::{Call, Permitted};
 use crate::records::row::{Row, RowName};
 use crate::{
-    Deletion, Event, Key, KeyRef, NewMaterial, Outcome, Refusal, State, StoredPolicy, conversation,
-    grant, import, key_state, key_store, policy, tag,
+    Deletion, Event, Key, KeyRef, NewMaterial, ORGANIZATIONS_LEVEL, Outcome, Refusal, State,
+    StoredPolicy, conversation, grant, import, key_state, key_store, policy, tag,
 };
 
 /// How many keys an account may have in a Region; every state counts.
@@ -58,7 +57,7 @@ pub(crate) fn create(call: Call<'_>, new: NewKey<'_>) -> Outcome {
         id: new.id,
     };
     if !new.tags.is_empty() {
-        let arn = key_arn(call.state.region(), account, new.id);
+        let arn = call.state.key_arn(key);
         let _permit = call.including("TagResource", &arn)?;
     }
     // Ids are random, so this is a second command for the same key rather than chance.
@@ -75,14 +74,20 @@ pub(crate) fn create(call: Call<'_>, new: NewKey<'_>) -> Outcome {
             limit: KEYS_PER_ACCOUNT_MAX,
         });
     }
-    Ok(vec![Event::KeyCreated {
+    let is_import =
+        new.origin == Origin::External && call.state.feature_level() >= ORGANIZATIONS_LEVEL;
+    let (own, imported) = match is_import {
+        true => (None, new.material),
+        false => (new.material, None),
+    };
+    let created = Event::KeyCreated {
         key: Key {
             account,
             id: new.id,
             spec: new.spec,
             usage: new.usage,
             origin: new.origin,
-            state: match new.material {
+            state: match own {
                 Some(_) => KeyState::Enabled,
                 None => KeyState::PendingImport,
             },
@@ -92,9 +97,23 @@ pub(crate) fn create(call: Call<'_>, new: NewKey<'_>) -> Outcome {
             description: new.description.into(),
             policy: new.policy.map(StoredPolicy::from),
             tags,
-            materials: new.material.cloned().into_iter().collect(),
+            materials: own.cloned().into_iter().collect(),
         },
-    }])
+    };
+    let imported = imported.map(|material| first_import(key, material));
+    Ok([created].into_iter().chain(imported).collect())
+}
+
+/// Returns the event that gives a new key of origin `EXTERNAL` material that does not expire.
+pub(crate) fn first_import(key: KeyRef, material: &NewMaterial) -> Event {
+    Event::KeyMaterialImported {
+        key,
+        material: material.clone(),
+        pending: false,
+        expires: None,
+        description: None,
+        state: KeyState::Enabled,
+    }
 }
 
 pub(crate) fn enable(target: &Permitted<'_>) -> Outcome {

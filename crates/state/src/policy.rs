@@ -3,10 +3,11 @@
 //! A policy is text here; what makes a text one, `keyrum-authz` knows.
 
 use keyrum_authz::{MalformedPolicy, NamedPrincipal, Policy, PolicyKind};
-use keyrum_types::key_arn;
 
 use crate::access::{self, Call};
-use crate::{AUTHORIZATION_LEVEL, Event, KeyRef, Outcome, Refusal, State, StoredPolicy};
+use crate::{
+    AUTHORIZATION_LEVEL, Event, KeyRef, ORGANIZATIONS_LEVEL, Outcome, Refusal, State, StoredPolicy,
+};
 
 /// How long a policy may be, in bytes. The wire allows 131,072 characters.
 /// Source: AWS KMS Developer Guide, "Resource quotas".
@@ -42,6 +43,11 @@ fn parse(state: &State, text: &str) -> Result<Policy, Refusal> {
             false => malformed.without_cause(),
         })
     })?;
+    if state.feature_level() >= ORGANIZATIONS_LEVEL && policy.has_identity_only_condition() {
+        return Err(Refusal::MalformedPolicy(
+            MalformedPolicy::IdentityOnlyCondition,
+        ));
+    }
     let exists = |principal: &NamedPrincipal| match principal {
         NamedPrincipal::Arn(name) | NamedPrincipal::UniqueId(name) => state.principal_exists(name),
         NamedPrincipal::Root { partition, .. } => state.has_partition(partition),
@@ -72,7 +78,7 @@ fn check_for(
     bypass: bool,
 ) -> Result<(), Refusal> {
     check_length(text)?;
-    let arn = key_arn(state.region(), key.account, key.id);
+    let arn = state.key_arn(key);
     keyrum_authz::check_policy(text, caller, key.account, &arn, bypass)
         .map_err(Refusal::MalformedPolicy)
 }

@@ -7,7 +7,7 @@ use keyrum_types::{
     KeySpec, KeyState, KeyUsage, MultiRegionRole, Origin, RotationKind, UnixMillis,
 };
 
-use crate::lifecycle::KEYS_PER_ACCOUNT_MAX;
+use crate::lifecycle::{KEYS_PER_ACCOUNT_MAX, first_import};
 use crate::{
     AutomaticRotation, Event, Key, KeyRef, NewMaterial, Outcome, Refusal, State, StoredPolicy,
     policy, tag,
@@ -73,18 +73,8 @@ pub(crate) fn create(state: &State, seed: &Seed<'_>, at: UnixMillis) -> Outcome 
             materials: first.filter(|_| !external).cloned().into_iter().collect(),
         },
     }];
-    events.extend(
-        first
-            .filter(|_| external)
-            .map(|material| Event::KeyMaterialImported {
-                key,
-                material: material.clone(),
-                pending: false,
-                expires: None,
-                description: None,
-                state: KeyState::Enabled,
-            }),
-    );
+    let imported = first.filter(|_| external);
+    events.extend(imported.map(|material| first_import(key, material)));
     events.extend(seed.materials.windows(2).map(|pair| Event::KeyRotated {
         key,
         origin,

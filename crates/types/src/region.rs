@@ -6,6 +6,58 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+/// The Regions of all AWS partitions. Source: botocore's `partitions.json`; `make model-drift` compares the two.
+const AWS_REGIONS: &[&str] = &[
+    "af-south-1",
+    "ap-east-1",
+    "ap-east-2",
+    "ap-northeast-1",
+    "ap-northeast-2",
+    "ap-northeast-3",
+    "ap-south-1",
+    "ap-south-2",
+    "ap-southeast-1",
+    "ap-southeast-2",
+    "ap-southeast-3",
+    "ap-southeast-4",
+    "ap-southeast-5",
+    "ap-southeast-6",
+    "ap-southeast-7",
+    "ca-central-1",
+    "ca-west-1",
+    "cn-north-1",
+    "cn-northwest-1",
+    "eu-central-1",
+    "eu-central-2",
+    "eu-isoe-west-1",
+    "eu-north-1",
+    "eu-south-1",
+    "eu-south-2",
+    "eu-west-1",
+    "eu-west-2",
+    "eu-west-3",
+    "eusc-de-east-1",
+    "il-central-1",
+    "me-central-1",
+    "me-south-1",
+    "me-west-1",
+    "mx-central-1",
+    "sa-east-1",
+    "sa-west-1",
+    "us-east-1",
+    "us-east-2",
+    "us-gov-east-1",
+    "us-gov-west-1",
+    "us-iso-east-1",
+    "us-iso-west-1",
+    "us-isob-east-1",
+    "us-isob-west-1",
+    "us-isof-east-1",
+    "us-isof-south-1",
+    "us-west-1",
+    "us-west-2",
+];
+
 /// A Region's name, such as `us-east-1`: lower-case words joined by hyphens, then a number.
 ///
 /// Any name of that form is taken, so that a test may use Regions the real service lacks.
@@ -26,14 +78,20 @@ impl Region {
         &self.0
     }
 
-    /// The partition that ARNs of this Region carry: `aws`, `aws-cn`, `aws-us-gov`,
-    /// `aws-iso`, `aws-iso-b` or `aws-eusc`.
+    /// Returns the AWS Region with this name, or `None` if AWS has no such Region.
+    pub fn of_aws(name: &str) -> Option<Self> {
+        AWS_REGIONS.contains(&name).then(|| Self(name.into()))
+    }
+
+    /// The partition that ARNs of this Region carry, such as `aws` or `aws-cn`.
     pub fn partition(&self) -> &'static str {
-        const BEGINNINGS: [(&str, &str); 5] = [
+        const BEGINNINGS: [(&str, &str); 7] = [
             ("cn-", "aws-cn"),
             ("us-gov-", "aws-us-gov"),
             ("us-isob-", "aws-iso-b"),
             ("us-iso-", "aws-iso"),
+            ("eu-isoe-", "aws-iso-e"),
+            ("us-isof-", "aws-iso-f"),
             ("eusc-", "aws-eusc"),
         ];
         let mut known = BEGINNINGS.iter();
@@ -84,6 +142,8 @@ mod tests {
             ("cn-north-1", "aws-cn"),
             ("us-iso-east-1", "aws-iso"),
             ("us-isob-east-1", "aws-iso-b"),
+            ("eu-isoe-west-1", "aws-iso-e"),
+            ("us-isof-east-1", "aws-iso-f"),
             ("eusc-de-east-1", "aws-eusc"),
         ] {
             assert_eq!(name.parse::<Region>().unwrap().partition(), partition);

@@ -53,6 +53,11 @@ struct AccountForm {
     /// The account alias: 3 to 63 lowercase letters, digits and hyphens.
     #[serde(default)]
     alias: Option<String>,
+    /// The organization that the account belongs to. An id such as `"o-a1b2c3d4e5"` sets `aws:PrincipalOrgID` and
+    /// `aws:ResourceOrgID`. A path such as `"o-a1b2c3d4e5/r-ab12/ou-ab12-11111111/"` also sets `aws:PrincipalOrgPaths`
+    /// and `aws:ResourceOrgPaths`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    organization: Option<String>,
     /// The access keys of the account's root user, at most two.
     #[serde(default)]
     access_keys: Vec<KeyForm>,
@@ -225,6 +230,7 @@ impl AccountForm {
         Ok(AccountPlan {
             account,
             alias: self.alias.clone(),
+            organization: self.organization.clone(),
             access_keys: keys(&self.access_keys),
             users: self.users.iter().map(UserForm::plan).collect(),
             roles: self.roles.iter().map(RoleForm::plan).collect(),
@@ -457,6 +463,7 @@ pub(super) async fn list(service: &Service) -> Result<Value, Refused> {
         json!({
             "id": account.account.to_string(),
             "alias": account.alias,
+            "organization": account.organization,
             "created_ms": account.created.0,
             "access_keys": show_keys(&account.access_keys),
             "users": users.collect::<Vec<_>>(),

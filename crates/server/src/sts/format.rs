@@ -108,7 +108,7 @@ fn write_json(to: &mut ObjectWriter, members: &[(&'static str, Member<'_>)]) {
 }
 
 /// Text as XML may hold it: five characters escaped, those XML lacks replaced.
-fn escape(text: &str) -> String {
+pub(crate) fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         match c {

@@ -434,6 +434,7 @@ fn malformed_policy(malformed: &MalformedPolicy) -> ApiError {
         | MalformedPolicy::DuplicateSid
         | MalformedPolicy::NotAnAssumeRoleAction
         | MalformedPolicy::ResourceProhibited
+        | MalformedPolicy::IdentityOnlyCondition
         | MalformedPolicy::OverlyPermissiveCondition { .. } => "MalformedPolicyDocumentException",
     };
     // `authz` words these as the API does.

@@ -31,7 +31,7 @@ use keyrum_service::{
     Algorithms, AssumeRoleInput, AssumeRoleOutput, KeyInput, Page, PageRequest, RecipientInput,
     RequestContext, SecretOutput, Service, ServiceError, TemporaryCredentials,
 };
-use keyrum_state::KeyRef;
+use keyrum_state::{Caller, KeyRef};
 use keyrum_types::EncryptionAlgorithm;
 use serde_json::Value;
 
@@ -64,6 +64,10 @@ impl Credentials for Service {
             found.map(Found::from).map_err(CredentialError::from)
         })
     }
+
+    fn undeclared_session(&self, access_key: &str, token: &str) -> Result<Caller, CredentialError> {
+        Ok(Self::undeclared_session(self, access_key, token)?)
+    }
 }
 
 impl From<keyrum_service::Credentials> for Found {
@@ -90,6 +94,10 @@ pub use lifecycle::metadata;
 impl Backend for Service {
     fn credentials(&self) -> &dyn Credentials {
         self
+    }
+
+    fn has_custom_tags(&self) -> bool {
+        Self::has_custom_tags(self)
     }
 
     fn leads(&self) -> bool {

@@ -273,7 +273,7 @@ pub(crate) fn caller_of_user(state: &State, user: &User) -> Caller {
 /// Whom a session speaks for; `None` if that is nobody any more.
 pub(crate) fn caller_of_session(state: &State, session: &Session) -> Option<Caller> {
     let account = session.account;
-    let mut caller = match &session.of {
+    let caller = match &session.of {
         SessionOf::Root => {
             state.account(account)?;
             caller_of_root(state, account)
@@ -288,20 +288,38 @@ pub(crate) fn caller_of_session(state: &State, session: &Session) -> Option<Call
             session: own,
         } => {
             let role = state.role(account, name).filter(|role| role.id == *id)?;
-            let arn = role.session_arn(state.region().partition(), own);
-            let mut caller = caller(account, arn, format!("{id}:{own}"));
-            caller.conditions = tag_conditions(role.tags.iter());
+            let partition = state.region().partition();
+            let (arn, role_arn) = (role.session_arn(partition, own), role.arn(partition));
+            let mut caller = caller_of_role(session, arn, role_arn, format!("{id}:{own}"));
             // A session's tag goes before its role's of the same name.
-            let tags = session.tags.iter().map(|(name, value)| (name, value));
-            caller.conditions.extend(tag_conditions(tags));
-            caller.details.audit = Some(Box::new(AuditDetails {
-                session_role: role.arn(state.region().partition()),
-                session_began: Some(session.issued),
-                ..AuditDetails::default()
-            }));
+            for (key, values) in tag_conditions(role.tags.iter()) {
+                caller.conditions.entry(key).or_insert(values);
+            }
             caller
         }
     };
+    Some(with_session(caller, session))
+}
+
+/// Returns the caller of a role's session, with the session's tags.
+pub(super) fn caller_of_role(
+    session: &Session,
+    arn: String,
+    role_arn: String,
+    unique_id: String,
+) -> Caller {
+    let mut caller = caller(session.account, arn, unique_id);
+    caller.conditions = tag_conditions(session.tags.iter().map(|(name, value)| (name, value)));
+    caller.details.audit = Some(Box::new(AuditDetails {
+        session_role: role_arn,
+        session_began: Some(session.issued),
+        ..AuditDetails::default()
+    }));
+    caller
+}
+
+/// Adds what all temporary credentials say about their caller.
+pub(super) fn with_session(mut caller: Caller, session: &Session) -> Caller {
     let one = |value: String| vec![value];
     // Temporary credentials say whether a second factor was shown; there is none here.
     let known = [
@@ -315,7 +333,7 @@ pub(crate) fn caller_of_session(state: &State, session: &Session) -> Option<Call
         .details
         .session_policies
         .clone_from(&session.policies);
-    Some(caller)
+    caller
 }
 
 /// As dates of condition keys are written: seconds since 1970 are a date too.

@@ -47,7 +47,7 @@ fn draw(prefix: &str, drawn: usize, entropy: &dyn Entropy) -> String {
 }
 
 /// Five bits of each byte as a character of `A-Z2-7`.
-fn characters(bytes: &[u8]) -> impl Iterator<Item = char> {
+pub(super) fn characters(bytes: &[u8]) -> impl Iterator<Item = char> {
     let character = |byte: &u8| char::from(ALPHABET[usize::from(byte % 32)]);
     bytes.iter().map(character)
 }

@@ -8,6 +8,7 @@ mod ids;
 mod opened;
 mod plan;
 mod session;
+pub(crate) mod undeclared;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,6 +35,7 @@ pub use ids::is_drawn_access_key_id;
 pub(crate) use opened::Opened;
 pub use plan::{AccountPlan, IdentityReport, KeyPlan, RolePlan, UserPlan, check_identities};
 pub(crate) use session::{Session, SessionOf};
+pub use undeclared::is_undeclared_token;
 
 /// How often a change is tried again that somebody else's came between.
 const ATTEMPTS: usize = 8;
@@ -338,6 +340,20 @@ impl Service {
                 return Ok(spread);
             }
         }
+    }
+
+    /// Waits until another Region has all identities of this one.
+    pub async fn identities_reached(&self, region: &Region) {
+        let state = self.inner.group.state();
+        let names: Vec<_> = state
+            .identities()
+            .map(|record| record.identity.name())
+            .collect();
+        drop(state);
+        let mut applied = self.inner.group.applied();
+        let _ = applied
+            .wait_for(|_| self.spread_now(&names).has.contains(region))
+            .await;
     }
 
     fn spread_now(&self, names: &[IdentityName]) -> Spread {

@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
 use keyrum_state::{
-    AccessKey, Account, Command, Identity, IdentityName, Refusal, Role, SESSION_SECONDS_MIN, State,
-    StoredPolicy, User, access_key_secret_name, try_out,
+    AccessKey, Account, Command, Identity, IdentityName, ORGANIZATIONS_LEVEL, Refusal, Role,
+    SESSION_SECONDS_MIN, State, StoredPolicy, User, access_key_secret_name, try_out,
 };
 use keyrum_types::{AccountId, SealedMaterial, UnixMillis};
 use zeroize::Zeroizing;
@@ -25,6 +25,8 @@ pub struct AccountPlan {
     pub account: AccountId,
     /// What people call it.
     pub alias: Option<String>,
+    /// Its organization's id, or its path in the organization.
+    pub organization: Option<String>,
     /// The root's.
     pub access_keys: Vec<KeyPlan>,
     /// Its users.
@@ -172,6 +174,7 @@ impl Planned<'_> {
             Planned::Account(plan) => Identity::Account(Account {
                 account: plan.account,
                 alias: plan.alias.clone(),
+                organization: plan.organization.clone(),
                 access_keys,
                 created,
             }),
@@ -290,6 +293,9 @@ impl Service {
         replace: bool,
     ) -> Result<IdentityReport, IdentityError> {
         self.identities_possible().await?;
+        if plan.iter().any(|account| account.organization.is_some()) {
+            self.level_reached(ORGANIZATIONS_LEVEL).await;
+        }
         let all = in_order(plan);
         let state = self.identities().await?;
         let tried = try_plan(&state, &all, replace);
@@ -439,6 +445,7 @@ impl Service {
         match (planned, present) {
             (Planned::Account(plan), Identity::Account(there)) => {
                 compare("alias", plan.alias == there.alias);
+                compare("organization", plan.organization == there.organization);
             }
             (Planned::User(_, plan), Identity::User(there)) => {
                 compare("name", plan.name == there.name);

@@ -216,6 +216,12 @@ impl State {
         }
     }
 
+    /// Returns whether an account has a role of this name, ignoring case.
+    pub fn role_is_declared(&self, account: AccountId, name: &str) -> bool {
+        let name = IdentityName::Role(account, name.to_owned());
+        self.identity(&name).is_some()
+    }
+
     /// A user or role by its unique id.
     pub fn identity_with_id(&self, unique_id: &str) -> Option<&Identity> {
         let record = self.all_identities().by_unique_id(unique_id)?;
@@ -331,7 +337,7 @@ impl State {
     /// Whether a policy or a grant may name principals of a partition, such as `aws`: of the Region's
     /// own. Below [`crate::REVISED_LEVEL`], of any.
     pub(crate) fn has_partition(&self, partition: &str) -> bool {
-        partition == self.region().partition() || !self.is_revised()
+        partition == self.partition() || !self.is_revised()
     }
 
     /// Whether a policy or a grant may name `principal`: an account's number, an ARN of an account's

@@ -75,6 +75,10 @@ pub(crate) fn put(
     at: UnixMillis,
 ) -> Outcome {
     leads(state)?;
+    let needed = identity.level();
+    if state.feature_level() < needed {
+        return Err(Refusal::FeatureLevelTooLow { needed });
+    }
     let name = identity.name();
     expected_is_there(state, &name, expected)?;
     form::check(identity, state.is_revised())?;

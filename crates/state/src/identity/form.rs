@@ -59,7 +59,27 @@ fn check_account(account: &Account) -> Checked {
             || format!("the alias {alias:?} is not 3 to 63 of a-z, 0-9 and -"),
         )?;
     }
+    if let Some(path) = &account.organization {
+        require(is_organization(path), || {
+            format!(
+                "the organization {path:?} is neither an id such as o-a1b2c3d4e5 nor a path such as \
+                 o-a1b2c3d4e5/r-ab12/ou-ab12-11111111/"
+            )
+        })?;
+    }
     check_access_keys(&account.access_keys)
+}
+
+/// Returns whether a text is an organization's id, or that id followed by a root and up to five organizational units.
+fn is_organization(path: &str) -> bool {
+    let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    let prefixes = ["o-", "r-", "ou-", "ou-", "ou-", "ou-", "ou-"];
+    let parts = path.split_terminator('/');
+    (1..=prefixes.len()).contains(&parts.clone().count())
+        && parts.zip(prefixes).all(|(part, prefix)| {
+            let id = part.strip_prefix(prefix).unwrap_or_default();
+            (1..=NAME_CHARS_MAX).contains(&id.len()) && id.bytes().all(plain)
+        })
 }
 
 fn check_user(user: &User, revised: bool) -> Checked {

@@ -6,6 +6,9 @@ use std::net::IpAddr;
 use keyrum_types::{AccountId, Region, UnixMillis};
 use serde::{Deserialize, Serialize};
 
+/// The entry of [`Caller::conditions`] that marks a session of an undeclared role. Its value is the role's ARN.
+pub const UNDECLARED_ROLE: &str = "keyrum:undeclaredrole";
+
 /// On whose behalf a command is decided: everything authorization may look at.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Caller {
@@ -41,7 +44,12 @@ impl Caller {
 
     /// Whether this is a declared identity, whose signature was checked.
     pub fn is_declared(&self) -> bool {
-        !self.details.unique_id.is_empty()
+        !self.details.unique_id.is_empty() && self.undeclared_role().is_none()
+    }
+
+    /// Returns the role's ARN if this is a session of an undeclared role.
+    pub fn undeclared_role(&self) -> Option<&str> {
+        Some(self.conditions.get(UNDECLARED_ROLE)?.first()?)
     }
 }
 

@@ -336,7 +336,10 @@ impl Message {
     /// The feature level from which on every member of the receiving Region can read it.
     pub fn level(&self) -> u32 {
         match self {
-            Self::Identity(_) => AUTHORIZATION_LEVEL,
+            Self::Identity(news) => match &news.identity {
+                Some(identity) => identity.level(),
+                None => AUTHORIZATION_LEVEL,
+            },
             Self::Ended { .. } | Self::FirstRecord { .. } => REVISED_LEVEL,
             Self::Record { .. }
             | Self::Confirmation { .. }

@@ -9,3 +9,7 @@ pub const REVISED_LEVEL: u32 = 6;
 
 /// From which level on a Region can go on with another one that knows more of it than it does itself.
 pub const REUNION_LEVEL: u32 = 8;
+
+/// The level that adds organizations, sessions of undeclared roles and keys that are created with imported material.
+/// It also rejects key policies that test the key's tags or aliases, and corrects two partitions.
+pub const ORGANIZATIONS_LEVEL: u32 = 9;

@@ -1,12 +1,14 @@
 //! Accounts, users, roles and session keys, as they are stored and replicated.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
 use keyrum_types::{AccountId, Region, SealedMaterial, UnixMillis};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
+use crate::records::feature::{AUTHORIZATION_LEVEL, ORGANIZATIONS_LEVEL};
 use crate::stored_policy::StoredPolicy;
 
 /// What an identity is called. Two users, or two roles, of an account whose names differ in the case
@@ -55,10 +57,9 @@ impl fmt::Display for IdentityName {
     }
 }
 
-/// One identity, whole.
-///
-/// Stored in logs and snapshots: variants keep their meaning and their place for good.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// One identity, whole. It is stored as a `StoredIdentity`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(from = "StoredIdentity<'static>")]
 pub enum Identity {
     /// A declared account.
     Account(Account),
@@ -70,7 +71,56 @@ pub enum Identity {
     SessionKey(SessionKey),
 }
 
+/// The encoding of an [`Identity`] in logs and snapshots: variants keep their meaning and their place for good.
+#[derive(Serialize, Deserialize)]
+enum StoredIdentity<'i> {
+    Account(Cow<'i, Account>),
+    User(Cow<'i, User>),
+    Role(Cow<'i, Role>),
+    SessionKey(Cow<'i, SessionKey>),
+    /// An account, and the organization that it belongs to.
+    MemberAccount(Cow<'i, Account>, Cow<'i, str>),
+}
+
+impl Serialize for Identity {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let stored = match self {
+            Self::Account(account) => match &account.organization {
+                None => StoredIdentity::Account(Cow::Borrowed(account)),
+                Some(path) => StoredIdentity::MemberAccount(Cow::Borrowed(account), path.into()),
+            },
+            Self::User(user) => StoredIdentity::User(Cow::Borrowed(user)),
+            Self::Role(role) => StoredIdentity::Role(Cow::Borrowed(role)),
+            Self::SessionKey(key) => StoredIdentity::SessionKey(Cow::Borrowed(key)),
+        };
+        stored.serialize(serializer)
+    }
+}
+
+impl From<StoredIdentity<'_>> for Identity {
+    fn from(stored: StoredIdentity<'_>) -> Self {
+        match stored {
+            StoredIdentity::Account(account) => Self::Account(account.into_owned()),
+            StoredIdentity::User(user) => Self::User(user.into_owned()),
+            StoredIdentity::Role(role) => Self::Role(role.into_owned()),
+            StoredIdentity::SessionKey(key) => Self::SessionKey(key.into_owned()),
+            StoredIdentity::MemberAccount(account, path) => Self::Account(Account {
+                organization: Some(path.into_owned()),
+                ..account.into_owned()
+            }),
+        }
+    }
+}
+
 impl Identity {
+    /// Returns the feature level from which every node of a Region can decode it.
+    pub fn level(&self) -> u32 {
+        match self {
+            Self::Account(account) if account.organization.is_some() => ORGANIZATIONS_LEVEL,
+            _ => AUTHORIZATION_LEVEL,
+        }
+    }
+
     /// What it is called.
     pub fn name(&self) -> IdentityName {
         match self {
@@ -146,6 +196,9 @@ pub struct Account {
     pub access_keys: Vec<AccessKey>,
     /// When it was declared, by the Region's clock. Filled in when it is put.
     pub created: UnixMillis,
+    /// Its organization's id, or its path in the organization, which starts with that id. `StoredIdentity` encodes it.
+    #[serde(skip)]
+    pub organization: Option<String>,
 }
 
 /// A user.

@@ -443,6 +443,7 @@ fn put_identity(a: u8, b: u8) -> Command {
     let policies = [("p".to_owned(), POLICY.into())].into();
     let identity = match put_name(a, b) {
         IdentityName::Account(account) => Identity::Account(Account {
+            organization: None,
             account,
             alias: (a.is_multiple_of(3)).then(|| format!("acme-{b}")),
             access_keys,

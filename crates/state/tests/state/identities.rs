@@ -84,6 +84,7 @@ pub(crate) fn identity(
     let created = UnixMillis(0);
     match name(words) {
         IdentityName::Account(account) => Identity::Account(Account {
+            organization: None,
             account,
             alias: option("alias"),
             access_keys: keys,

@@ -6,6 +6,7 @@ mod generate;
 mod golden_log;
 mod identities;
 mod key_stores;
+mod level_nine;
 mod limits;
 mod properties;
 mod script;

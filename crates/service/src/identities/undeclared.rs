@@ -1,0 +1,90 @@
+//! Sessions of roles that nobody declared, on an endpoint that accepts any credentials.
+//!
+//! There, every caller can already act as any account's root user, so such a session needs no protection: its token is
+//! not encrypted, and its signatures are not verified. The token holds no secret.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use keyrum_crypto::fingerprint;
+use keyrum_state::{Caller, ORGANIZATIONS_LEVEL, UNDECLARED_ROLE};
+use zeroize::Zeroizing;
+
+use super::credentials::{CredentialError, caller_of_role, with_session};
+use super::ids::characters;
+use super::session::{Session, SessionOf};
+use crate::Service;
+
+/// Starts every such token. A declared identity's token starts with its format byte in base64, `AQ`.
+const PREFIX: &str = "Undeclared";
+
+/// Returns whether a session token belongs to a session of an undeclared role.
+pub fn is_undeclared_token(token: &str) -> bool {
+    token.starts_with(PREFIX)
+}
+
+/// Returns the owner of a new session. Nothing else records the role, so its name is its whole ARN.
+pub(crate) fn session_of(role_arn: &str, session: &str) -> SessionOf {
+    let hash = fingerprint("undeclared role", [role_arn.as_bytes()].into_iter());
+    SessionOf::Role {
+        name: role_arn.to_owned(),
+        id: "AROA".chars().chain(characters(&hash[..17])).collect(),
+        session: session.to_owned(),
+    }
+}
+
+/// Returns a session's token.
+pub(crate) fn token(session: &Session) -> String {
+    let public = Session {
+        access_key: session.access_key.clone(),
+        secret: Zeroizing::default(),
+        of: session.of.clone(),
+        policies: session.policies.clone(),
+        tags: session.tags.clone(),
+        ..*session
+    };
+    format!("{PREFIX}{}", STANDARD.encode(public.to_bytes()))
+}
+
+/// Returns the caller that a session speaks for, or `None` if it is no session of a role.
+pub(crate) fn caller(session: &Session) -> Option<Caller> {
+    let SessionOf::Role {
+        name: role_arn,
+        id,
+        session: own,
+    } = &session.of
+    else {
+        return None;
+    };
+    let partition = role_arn.split(':').nth(1)?;
+    let (account, name) = (session.account, role_arn.rsplit('/').next()?);
+    let arn = format!("arn:{partition}:sts::{account}:assumed-role/{name}/{own}");
+    let mut caller = caller_of_role(session, arn, role_arn.clone(), format!("{id}:{own}"));
+    caller
+        .conditions
+        .insert(UNDECLARED_ROLE.to_owned(), vec![role_arn.clone()]);
+    Some(with_session(caller, session))
+}
+
+impl Service {
+    /// Returns the caller behind the token of an undeclared role's session.
+    pub fn undeclared_session(
+        &self,
+        access_key: &str,
+        token: &str,
+    ) -> Result<Caller, CredentialError> {
+        // Nodes with an older binary would decide such a caller's commands differently.
+        if self.inner.group.state().feature_level() < ORGANIZATIONS_LEVEL {
+            return Err(CredentialError::Unknown);
+        }
+        let bytes = token
+            .strip_prefix(PREFIX)
+            .and_then(|text| STANDARD.decode(text).ok());
+        let session = bytes.and_then(|bytes| Session::from_bytes(&bytes));
+        let session = session.filter(|session| session.access_key == access_key);
+        let session = session.ok_or(CredentialError::Unknown)?;
+        if self.inner.world.clock.now() >= session.expires {
+            return Err(CredentialError::Expired);
+        }
+        caller(&session).ok_or(CredentialError::Unknown)
+    }
+}

@@ -1,0 +1,151 @@
+//! What feature level 9 changes, and that older logs replay as before.
+
+use keyrum_authz::MalformedPolicy;
+use keyrum_state::codec::{decode_proposal, encode_proposal};
+use keyrum_state::{
+    Account, Caller, Command, GrantPrincipal, GrantTerms, Identity, KeyRef, NoFacts,
+    ORGANIZATIONS_LEVEL, Outcome, Proposal, REUNION_LEVEL, Refusal, RequestId, State, permit_key,
+    try_out,
+};
+use keyrum_types::{GrantOperation, KeySpec, KeyUsage, Origin, UnixMillis};
+
+use crate::script::{account, caller, grant_id, key_id, material};
+
+fn raise(state: &mut State, level: u32) {
+    run(state, None, &Command::RaiseFeatureLevel { level }).unwrap();
+}
+
+fn released(region: &str) -> State {
+    let mut state = State::new(region.parse().unwrap());
+    raise(&mut state, REUNION_LEVEL);
+    state
+}
+
+fn run(state: &mut State, caller: Option<&Caller>, command: &Command) -> Outcome {
+    try_out(state, caller, UnixMillis(0), command)
+}
+
+fn key(number: u64) -> KeyRef {
+    KeyRef {
+        account: account(1),
+        id: key_id(number, false),
+    }
+}
+
+/// Returns a CreateKey whose policy has these statements, after one that allows the root user everything.
+fn create(number: u64, resource: &str, statements: &str) -> Command {
+    let root = format!(
+        r#"{{"Effect":"Allow","Principal":{{"AWS":"{}"}},"Action":"kms:*","Resource":"{resource}"}}"#,
+        caller(1).arn
+    );
+    Command::CreateKey {
+        key: key(number).id,
+        spec: KeySpec::SymmetricDefault,
+        usage: KeyUsage::EncryptDecrypt,
+        origin: Origin::AwsKms,
+        description: String::new(),
+        policy: Some(format!(
+            r#"{{"Version":"2012-10-17","Statement":[{root}{statements}]}}"#
+        )),
+        bypass_lockout_check: false,
+        tags: Vec::new(),
+        material: Some(material(number)),
+    }
+}
+
+/// Catches a logged CreateKey that no longer replays, a stored policy that stops working, and a new policy whose Deny
+/// would never apply.
+#[test]
+fn key_policies_cannot_test_tags_or_aliases_from_level_nine() {
+    for name in [
+        "aws:ResourceTag/env",
+        "KMS:ResourceTag/env",
+        "kms:ResourceAliases",
+    ] {
+        let deny = format!(
+            r#",{{"Effect":"Deny","Principal":"*","Action":"kms:Encrypt","Resource":"*",
+                 "Condition":{{"StringLike":{{"{name}":"prod"}}}}}}"#
+        );
+        let (mut state, root) = (released("us-east-1"), caller(1));
+        run(&mut state, Some(&root), &create(1, "*", &deny)).unwrap();
+        raise(&mut state, ORGANIZATIONS_LEVEL);
+        permit_key(&state, &root, key(1), "Encrypt", &NoFacts).unwrap();
+        let rejected = Err(Refusal::MalformedPolicy(
+            MalformedPolicy::IdentityOnlyCondition,
+        ));
+        assert_eq!(
+            run(&mut state, Some(&root), &create(2, "*", &deny)),
+            rejected,
+            "{name}"
+        );
+    }
+}
+
+/// Catches a key of a corrected partition that is lost in a replay, or locked out by the upgrade.
+#[test]
+fn policies_and_grants_move_to_the_correct_partition() {
+    let (mut state, before) = (released("eu-isoe-west-1"), caller(1));
+    let arns = "arn:aws:kms:eu-isoe-west-1:*:key/*";
+    run(&mut state, Some(&before), &create(1, arns, "")).unwrap();
+    let terms = GrantTerms {
+        name: None,
+        grantee: GrantPrincipal::Aws(caller(2).arn),
+        retiring: None,
+        operations: vec![GrantOperation::Decrypt],
+        constraints: Default::default(),
+    };
+    let grant = Command::CreateGrant {
+        key: key(1),
+        grant: grant_id(1),
+        terms,
+    };
+    run(&mut state, Some(&before), &grant).unwrap();
+    raise(&mut state, ORGANIZATIONS_LEVEL);
+    assert_eq!(state.digest(), state.recompute_digest());
+    for (number, action) in [(1, "PutKeyPolicy"), (2, "Decrypt")] {
+        let root = Caller::root(state.region(), account(number));
+        assert!(root.arn.starts_with("arn:aws-iso-e:"));
+        permit_key(&state, &root, key(1), action, &NoFacts).unwrap();
+    }
+}
+
+/// Catches an organization that is lost in the log, or logged before every node can decode it.
+#[test]
+fn an_organization_needs_level_nine_and_survives_encoding() {
+    let put = |organization: &str| Command::PutIdentity {
+        identity: Identity::Account(Account {
+            account: account(1),
+            alias: None,
+            access_keys: Vec::new(),
+            created: UnixMillis(0),
+            organization: Some(organization.to_owned()),
+        }),
+        expected: None,
+    };
+    let mut state = released("us-east-1");
+    let too_low = Err(Refusal::FeatureLevelTooLow {
+        needed: ORGANIZATIONS_LEVEL,
+    });
+    assert_eq!(run(&mut state, None, &put("o-a1b2c3d4e5")), too_low);
+    raise(&mut state, ORGANIZATIONS_LEVEL);
+    for path in ["o-a1b2c3d4e5", "o-a1b2c3d4e5/r-ab12/ou-ab12-11111111/"] {
+        let proposal = Proposal {
+            request: RequestId {
+                node: 1,
+                boot: 1,
+                sequence: 1,
+            },
+            caller: None,
+            now: UnixMillis(0),
+            command: put(path),
+        };
+        assert_eq!(
+            decode_proposal(&encode_proposal(&proposal)).unwrap(),
+            proposal
+        );
+        run(&mut state, None, &proposal.command).unwrap();
+    }
+    for path in ["", "acme", "o-", "o-a1/ou-b2", "o-a1//"] {
+        assert!(run(&mut state, None, &put(path)).is_err(), "{path}");
+    }
+}
