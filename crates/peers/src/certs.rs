@@ -10,10 +10,12 @@
 //! REGION-node-ID.pem, .key  a node's own
 //! operator.pem, .key        by which operators are known to nodes on other machines
 //! REGION-node-ID.next.key   between two renames: the key of the certificate beside it
+//! endpoint.pem, .key        self-signed, for clients of `keyrum dev` that use HTTPS
 //! lock                      held by whoever changes any of these
 //! ```
 
 mod changes;
+mod endpoint;
 mod error;
 pub(crate) mod facts;
 mod make;
@@ -23,6 +25,7 @@ mod remote;
 pub use facts::Certificate;
 
 pub use changes::{Changes, authorities, is_replacing_authority, node_certificate};
+pub use endpoint::ensure_endpoint;
 pub use error::CertsError;
 pub use make::{
     Validity, are_lost, can_sign, ensure, ensure_operator, files_for, has_node, remove_node,

@@ -9,11 +9,11 @@ use std::time::Duration;
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{HeaderName, HeaderValue};
-use hyper::{HeaderMap, Method, Response};
+use hyper::{HeaderMap, Response};
 use keyrum_consensus::ReadMode;
 use keyrum_runtime::{BoxFuture, Span, answer_by};
 use keyrum_service::{RequestContext, Trace};
-use keyrum_types::AccountId;
+use keyrum_types::{AccountId, Region};
 use tokio::time::Instant;
 
 use crate::answers::{self, Answers, Names};
@@ -22,14 +22,17 @@ use crate::console::{self, ConsoleHandler, ConsoleOutcome};
 use crate::error::ApiError;
 use crate::feed::Feed;
 use crate::health;
-use crate::http::{Handler, Incoming, Live, RequestFacts, error_answer, json_answer, plain_answer};
+use crate::hooks::{self, ControlApi, Hooks, RegionGate, hook_answer, no_hooks};
+use crate::http::{Handler, Incoming, Live, RequestFacts, error_answer, json_answer};
 use crate::identity;
+use crate::json::Value;
+use crate::local_kms::Scope;
 use crate::metrics::{self, Call, Calls, Measured};
 use crate::model::Operation;
 use crate::other_services;
 use crate::paths::ASKS_NAMES;
 use crate::regions::{Chosen, Regions, any_node};
-use crate::route::{LocalStackPage, Route};
+use crate::route::Route;
 use crate::sigv4::{AcceptedCredentials, Claim, Verifier};
 use crate::sts::{self, Action};
 use crate::validate;
@@ -54,55 +57,12 @@ pub struct EndpointSettings {
     pub credentials: AcceptedCredentials,
 }
 
-/// An answer of a hook: a status and a JSON document.
-pub struct HookAnswer {
-    /// HTTP status.
-    pub status: u16,
-    /// The body.
-    pub json: String,
-}
-
-/// What an endpoint offers beside the APIs, under `/_keyrum/`. Without hooks there is only the health page.
-pub trait Hooks: Send + Sync + 'static {
-    /// `GET /_keyrum/health`.
-    fn health(&self) -> BoxFuture<'_, HookAnswer>;
-
-    /// A page that LocalStack has too, under `/_localstack/`.
-    fn localstack(&self, page: LocalStackPage) -> BoxFuture<'_, HookAnswer>;
-}
-
-/// Serves the paths below `/_keyrum/` other than health, liveness and the console.
-pub trait ControlApi: Send + Sync + 'static {
-    /// Responds to one request. `path` is the part after `/_keyrum/`.
-    fn handle(
-        self: Arc<Self>,
-        method: Method,
-        path: String,
-        body: Bytes,
-    ) -> BoxFuture<'static, HookAnswer>;
-}
-
-/// Passes a request to the control API, if the listener has one.
-pub(crate) async fn control(
-    api: Option<&Arc<dyn ControlApi>>,
-    path: String,
-    request: Incoming,
-) -> Response<Full<Bytes>> {
-    match api {
-        Some(api) => hook_answer(
-            api.clone()
-                .handle(request.parts.method, path, request.body)
-                .await,
-        ),
-        None => error_answer(&no_hooks()),
-    }
-}
-
 /// Answers the KMS API and a part of STS's for the nodes of this process.
 pub struct Endpoint {
     regions: Regions,
     settings: EndpointSettings,
     hooks: Option<Arc<dyn Hooks>>,
+    gate: Option<Arc<dyn RegionGate>>,
     control: Option<Arc<dyn ControlApi>>,
     console: Option<Arc<dyn ConsoleHandler>>,
     signatures: Verifier,
@@ -125,6 +85,7 @@ impl Endpoint {
             regions,
             settings,
             hooks,
+            gate: None,
             control: None,
             console: None,
             signatures: Verifier::default(),
@@ -139,6 +100,12 @@ impl Endpoint {
     /// Tells of these nodes at `/metrics`, beside the calls that the endpoint answers.
     pub fn measuring(mut self, nodes: Arc<dyn Measured>) -> Self {
         self.measured = Some(nodes);
+        self
+    }
+
+    /// Lets a gate start the Regions that requests name.
+    pub fn with_gate(mut self, gate: Arc<dyn RegionGate>) -> Self {
+        self.gate = Some(gate);
         self
     }
 
@@ -187,7 +154,9 @@ impl Endpoint {
     ) -> Result<Vec<u8>, ApiError> {
         let claim = Claim::of(&request.parts)?;
         let mode = consistency(&request.parts.headers, &self.settings)?;
-        let chosen = self.choose(claim.as_ref(), "kms", any_node(operation, mode))?;
+        let chosen = self
+            .choose(request, claim.as_ref(), "kms", any_node(operation, mode))
+            .await?;
         counted.is_for(&chosen.region);
         span.note("cloud.region", chosen.region.as_str());
         if let Some(watched) = watched {
@@ -200,7 +169,18 @@ impl Endpoint {
         let mut record = audit
             .map(|audit| audit.begin(operation, request))
             .transpose()?;
-        let result = match validate::check(operation, &request.body) {
+        let custom_tags = chosen.node.has_custom_tags();
+        let mut input = validate::check_with_tags(operation, &request.body, custom_tags);
+        if let ("ReplicateKey", Ok(fields)) = (operation.name, &input)
+            && let Some(Value::Text(name)) = fields.look("ReplicaRegion")
+            && name
+                .parse()
+                .is_ok_and(|to: Region| to.partition() == chosen.region.partition())
+            && let Err(error) = self.prepare(Some(name)).await
+        {
+            input = Err(error);
+        }
+        let result = match input {
             Ok(input) => {
                 if let Some(record) = &mut record {
                     record.validated(&input, &mut context);
@@ -267,9 +247,10 @@ impl Endpoint {
     ) -> Result<Names, ApiError> {
         let claim = Claim::of(&request.parts)?;
         let mode = ReadMode::Local;
-        let chosen = self.choose(claim.as_ref(), "kms", true)?;
+        let chosen = self.choose(request, claim.as_ref(), "kms", true).await?;
         let context = self.context(request, claim.as_ref(), &chosen, mode).await?;
-        let input = validate::check(operation, &request.body)?;
+        let input =
+            validate::check_with_tags(operation, &request.body, chosen.node.has_custom_tags())?;
         Ok(Names::of(&*chosen.node, &context, &input))
     }
 
@@ -278,14 +259,18 @@ impl Endpoint {
         counted.is(action.name());
         let claim = Claim::of(&request.parts)?;
         let mode = self.settings.consistency;
-        let chosen = self.choose(claim.as_ref(), "sts", mode > ReadMode::Lease)?;
+        let chosen = self
+            .choose(request, claim.as_ref(), "sts", mode > ReadMode::Lease)
+            .await?;
         counted.is_for(&chosen.region);
         chosen.receive(request).await?;
         let context = self.context(request, claim.as_ref(), &chosen, mode).await?;
         let node = &chosen.node;
         let asked = action.told();
         let role = match &action {
-            Action::AssumeRole(input) => input.role_arn.clone(),
+            Action::AssumeRole(input) | Action::AssumeRoleWithWebIdentity(input, _) => {
+                input.role_arn.clone()
+            }
             Action::GetCallerIdentity | Action::GetSessionToken { .. } => None,
         };
         let result = match action {
@@ -296,6 +281,10 @@ impl Endpoint {
             Action::AssumeRole(input) => {
                 let assumed = node.assume_role(&context, input).await;
                 assumed.map(sts::Answer::Role)
+            }
+            Action::AssumeRoleWithWebIdentity(input, identity) => {
+                let assumed = node.assume_role(&context, input).await;
+                assumed.map(|role| sts::Answer::WebRole(role, identity))
             }
             Action::GetSessionToken { duration_seconds } => {
                 let session = node.get_session_token(&context, duration_seconds).await;
@@ -320,15 +309,28 @@ impl Endpoint {
         result
     }
 
-    fn choose(
+    /// Waits until the gate lets requests use a Region.
+    async fn prepare(&self, region: Option<&str>) -> Result<(), ApiError> {
+        match self.gate.clone().and_then(|gate| gate.prepare(region)) {
+            Some(work) => work.await.map_err(ApiError::dependency_timeout),
+            None => Ok(()),
+        }
+    }
+
+    async fn choose(
         &self,
+        request: &Incoming,
         claim: Option<&Claim<'_>>,
         service: &str,
         any_node: bool,
     ) -> Result<Chosen, ApiError> {
+        let region = region_named(request, claim);
+        if claim.is_none_or(|claim| claim.service() == service) {
+            self.prepare(region).await?;
+        }
         let chosen = self
             .regions
-            .choose(claim.map(Claim::region), any_node && !self.leaders_only)
+            .choose(region, any_node && !self.leaders_only)
             .ok_or_else(identity::wrong_region)?;
         if let Some(claim) = claim {
             claim.check_service(service)?;
@@ -355,9 +357,13 @@ impl Endpoint {
                 signer
             }
             None => {
-                let default = self.settings.default_account;
-                let mut caller = identity::caller(claim, default, &chosen.region);
-                caller.conditions = identity::conditions(headers, &chosen.region)?;
+                let scope = request.parts.extensions.get::<Scope>();
+                let default = scope.map_or(self.settings.default_account, |scope| scope.account);
+                let credentials = chosen.node.credentials();
+                let mut caller = identity::caller(claim, default, &chosen.region, credentials)?;
+                caller
+                    .conditions
+                    .extend(identity::conditions(headers, &chosen.region)?);
                 caller
             }
         };
@@ -411,7 +417,10 @@ impl Handler for Endpoint {
                         return self.kms_answer(operation, &request).await;
                     };
                     let claim = Claim::of(&request.parts).ok().flatten();
-                    let region = self.regions.named(claim.as_ref().map(Claim::region));
+                    let region = region_named(&request, claim.as_ref());
+                    // The request itself reports a Region that fails to start.
+                    let _ = self.prepare(region).await;
+                    let region = self.regions.named(region);
                     let names = async { self.names(operation, &request).await.unwrap_or_default() };
                     let pass = self.kms_answer(operation, &request);
                     answers::meet(answers, (operation, region), &self.calls, names, pass).await
@@ -448,10 +457,10 @@ impl Handler for Endpoint {
                 (Ok(Route::Liveness), _) => hook_answer(health::liveness()),
                 (Ok(Route::Health), Some(hooks)) => hook_answer(hooks.health().await),
                 (Ok(Route::Control(path)), _) => {
-                    control(self.control.as_ref(), path, request).await
+                    hooks::control(self.control.as_ref(), path, request).await
                 }
-                (Ok(Route::LocalStack(page)), Some(hooks)) => {
-                    hook_answer(hooks.localstack(page).await)
+                (Ok(Route::LocalStack(page)), hooks) => {
+                    hooks::localstack(hooks.as_ref(), page, request).await
                 }
                 (Ok(Route::Health), None) => {
                     match self.measured.as_ref().and_then(|node| node.own()) {
@@ -459,7 +468,6 @@ impl Handler for Endpoint {
                         None => error_answer(&no_hooks()),
                     }
                 }
-                (Ok(Route::LocalStack(_)), None) => error_answer(&no_hooks()),
                 (Err(error), _) => {
                     self.calls.end(&Call::unknown(), Some(error.code));
                     other_services::answer(&request, &error)
@@ -470,6 +478,14 @@ impl Handler for Endpoint {
 
     fn follow<'a>(&'a self, request: &'a Incoming) -> BoxFuture<'a, Option<Live>> {
         Box::pin(async move { self.console.clone()?.follow(request).await })
+    }
+}
+
+/// Returns the Region that a request's port or signature names.
+fn region_named<'r>(request: &'r Incoming, claim: Option<&'r Claim<'_>>) -> Option<&'r str> {
+    match request.parts.extensions.get::<Scope>() {
+        Some(scope) => Some(scope.region.as_str()),
+        None => claim.map(Claim::region),
     }
 }
 
@@ -488,27 +504,6 @@ pub(crate) fn span_of(name: &'static str, operation: &Operation, request: &Incom
     span.note("rpc.service", "KMS");
     span.note("rpc.method", operation.name);
     span
-}
-
-/// Answers what a hook says.
-pub fn hook_answer(answer: HookAnswer) -> Response<Full<Bytes>> {
-    plain_answer(
-        answer.status,
-        HeaderValue::from_static("application/json"),
-        answer.json.into_bytes(),
-    )
-}
-
-/// What `/_keyrum/` answers where nobody listens to it.
-pub(crate) fn no_hooks() -> ApiError {
-    ApiError {
-        status: 404,
-        ..ApiError::client(
-            "UnknownOperationException",
-            "This path is not served on this port. A node's own port serves only /_keyrum/health and /_keyrum/live. \
-             The control API is at the cluster's endpoint, and /_localstack/ is at the endpoint of `keyrum dev`.",
-        )
-    }
 }
 
 /// What [`TIME_LEFT`] says, if it is there.

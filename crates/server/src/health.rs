@@ -11,7 +11,7 @@ use keyrum_consensus::NodeStatus;
 use keyrum_types::{NodeId, Region};
 use serde_json::{Map, Value, json};
 
-use crate::endpoint::HookAnswer;
+use crate::hooks::HookAnswer;
 
 /// Returns the liveness response. It ignores quorum, disk and clock, because a restart repairs none of them.
 pub(crate) fn liveness() -> HookAnswer {

@@ -83,7 +83,11 @@ impl Hooks for Well {
         })
     }
 
-    fn localstack(&self, page: LocalStackPage) -> BoxFuture<'_, HookAnswer> {
+    fn localstack(
+        self: Arc<Self>,
+        page: LocalStackPage,
+        _: Vec<u8>,
+    ) -> BoxFuture<'static, HookAnswer> {
         Box::pin(async move {
             HookAnswer {
                 status: 200,

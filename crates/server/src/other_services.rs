@@ -10,8 +10,8 @@ use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 
 use crate::error::ApiError;
-use crate::http::{Incoming, error_answer, plain_answer};
-use crate::route::TARGET;
+use crate::http::{Incoming, RequestUid, error_answer, plain_answer};
+use crate::route::{TARGET, is_form};
 use crate::sigv4::Claim;
 use crate::sts;
 
@@ -22,7 +22,7 @@ pub const SERVICES: [&str; 2] = ["kms", "sts"];
 const NAME_MAX: usize = 64;
 
 /// The service that a request is for, if it is none of [`SERVICES`].
-fn named(parts: &Parts) -> Option<String> {
+pub(crate) fn named(parts: &Parts) -> Option<String> {
     let claim = Claim::of(parts).ok().flatten();
     let name = match &claim {
         Some(claim) => Cow::Borrowed(claim.service()),
@@ -45,7 +45,7 @@ fn told(name: &str) -> String {
     let own = SERVICES.join(" and ");
     format!(
         "This endpoint is Keyrum, which provides {own} but not {name}. Configure a different endpoint for {name} \
-         clients."
+         clients, or pass their requests to another emulator with `keyrum dev --forward URL` (KEYRUM_FORWARD)."
     )
 }
 
@@ -65,22 +65,36 @@ pub(crate) fn answer(request: &Incoming, error: &ApiError) -> Response<Full<Byte
     let Some(name) = named(&request.parts) else {
         return error_answer(error);
     };
-    let message = told(&name);
-    match &*name {
-        "s3" => {
-            // Nothing in it needs an escape.
+    let code = match &*name {
+        "s3" => "NotImplemented",
+        "route53" | "cloudfront" => sts::INVALID_ACTION,
+        _ => "UnknownOperationException",
+    };
+    let error = ApiError::client(code, told(&name));
+    error_for(Some(&name), &request.parts, request.id, &error)
+}
+
+/// Returns an error in the format that a service's clients parse. Most requests that name no service are for S3.
+pub(crate) fn error_for(
+    service: Option<&str>,
+    parts: &Parts,
+    id: RequestUid,
+    error: &ApiError,
+) -> Response<Full<Bytes>> {
+    match service {
+        Some("route53" | "cloudfront") => sts::error(error, id, sts::Format::Xml),
+        _ if service != Some("s3") && is_form(&parts.headers) => {
+            sts::error(error, id, sts::Format::Xml)
+        }
+        Some("s3") | None => {
+            let (code, message) = (error.code, sts::escape(&error.message));
             let body = format!(
-                "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>NotImplemented</Code>\
-                 <Message>{message}</Message><RequestId>{}</RequestId></Error>",
-                request.id
+                "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>{code}</Code>\
+                 <Message>{message}</Message><RequestId>{id}</RequestId></Error>"
             );
             let kind = HeaderValue::from_static("application/xml");
-            plain_answer(400, kind, body.into_bytes())
+            plain_answer(error.status, kind, body.into_bytes())
         }
-        "route53" | "cloudfront" => {
-            let error = ApiError::client(sts::INVALID_ACTION, message);
-            sts::error(&error, request.id, sts::Format::Xml)
-        }
-        _ => error_answer(&ApiError::client("UnknownOperationException", message)),
+        Some(_) => error_answer(error),
     }
 }

@@ -10,6 +10,9 @@ pub const READINESS_PATH: &str = "/_keyrum/health";
 /// The liveness endpoint: 200 whenever the process responds.
 pub const LIVENESS_PATH: &str = "/_keyrum/live";
 
+/// LocalStack's health document. A POST to it can restart the cluster.
+pub const LOCALSTACK_HEALTH: &str = "/_localstack/health";
+
 /// What LocalStack calls a reset.
 pub(crate) const LOCALSTACK_RESET: &str = "/_localstack/state/reset";
 

@@ -6,8 +6,10 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, header::HeaderName};
 
 use crate::error::ApiError;
+pub use crate::form::form_pairs;
 use crate::model::{Model, Operation};
-use crate::paths::{LIVENESS_PATH, LOCALSTACK_RESET, METRICS, READINESS_PATH};
+use crate::paths::{LIVENESS_PATH, LOCALSTACK_HEALTH, LOCALSTACK_RESET, METRICS, READINESS_PATH};
+use crate::sigv4::Claim;
 
 /// Names the operation, in most services.
 pub(crate) const TARGET: HeaderName = HeaderName::from_static("x-amz-target");
@@ -44,15 +46,24 @@ pub enum LocalStackPage {
     Init,
     /// `init/ready`: the same of those that run once all is there.
     InitReady,
+    /// `GET /`, which programs poll until the emulator is up.
+    Root,
+    /// A POST to `health`, whose body names an action such as `restart`.
+    Action,
 }
 
 impl LocalStackPage {
-    fn at(path: &str) -> Option<Self> {
-        match path.strip_prefix("/_localstack/")? {
-            "health" => Some(Self::Health),
-            "info" => Some(Self::Info),
-            "init" => Some(Self::Init),
-            "init/ready" => Some(Self::InitReady),
+    fn of(method: &Method, path: &str) -> Option<Self> {
+        match (method, path) {
+            (&Method::POST, LOCALSTACK_HEALTH) => Some(Self::Action),
+            (&Method::GET | &Method::HEAD, _) => match path {
+                // Versions before 1.3 have only the short path.
+                LOCALSTACK_HEALTH | "/health" => Some(Self::Health),
+                "/_localstack/info" => Some(Self::Info),
+                "/_localstack/init" => Some(Self::Init),
+                "/_localstack/init/ready" => Some(Self::InitReady),
+                _ => None,
+            },
             _ => None,
         }
     }
@@ -69,14 +80,19 @@ impl Route {
             (path, _) if let Some(below) = path.strip_prefix("/_keyrum/") => {
                 return Ok(Self::Control(below.to_owned()));
             }
-            (path, &Method::GET | &Method::HEAD) if let Some(page) = LocalStackPage::at(path) => {
+            (path, method) if let Some(page) = LocalStackPage::of(method, path) => {
                 return Ok(Self::LocalStack(page));
             }
             // A signed URL of GetCallerIdentity, as some programs use for logging in. SDKs sign it for
             // POST unless told otherwise.
             ("/", &Method::GET | &Method::POST) if asks_action(parts) => return Ok(Self::Sts),
             ("/", &Method::POST) => {}
-            ("/", _) => return Err(wrong(405, "Operations must be sent with POST.")),
+            ("/", &Method::GET | &Method::HEAD) if !parts.headers.contains_key(TARGET) => {
+                return Ok(Self::LocalStack(LocalStackPage::Root));
+            }
+            ("/", _) => return Err(post_only()),
+            // Some clients' endpoint URLs have a path.
+            (_, &Method::POST) if names_operation(parts) || is_signed_for_sts(parts) => {}
             _ => {
                 return Err(wrong(
                     404,
@@ -106,6 +122,21 @@ impl Route {
     }
 }
 
+/// Returns whether the target header is that of KMS.
+pub(crate) fn names_operation(parts: &Parts) -> bool {
+    let target = parts.headers.get(TARGET);
+    target.is_some_and(|target| target.as_bytes().starts_with(TARGET_PREFIX.as_bytes()))
+}
+
+fn is_signed_for_sts(parts: &Parts) -> bool {
+    matches!(Claim::of(parts), Ok(Some(claim)) if claim.service() == "sts")
+}
+
+/// Returns the error for another method than POST at `/`.
+pub(crate) fn post_only() -> ApiError {
+    wrong(405, "Operations must be sent with POST.")
+}
+
 /// Whether the query names an action of STS, and no header an operation of KMS.
 fn asks_action(parts: &Parts) -> bool {
     let query = parts.uri.query().unwrap_or_default();
@@ -113,7 +144,7 @@ fn asks_action(parts: &Parts) -> bool {
 }
 
 /// Whether the body is a form, as the Query protocol sends it.
-fn is_form(headers: &HeaderMap) -> bool {
+pub(crate) fn is_form(headers: &HeaderMap) -> bool {
     let kind = headers
         .get(header::CONTENT_TYPE)
         .and_then(|kind| kind.to_str().ok());
@@ -128,18 +159,6 @@ fn wrong(status: u16, message: &'static str) -> ApiError {
         status,
         ..ApiError::client("UnknownOperationException", message)
     }
-}
-
-/// The pairs of a form or a query, decoded; bytes that are not UTF-8 become replacement characters.
-pub fn form_pairs(form: &str) -> impl Iterator<Item = (String, String)> {
-    form.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        (decode(name), decode(value))
-    })
-}
-
-fn decode(text: &str) -> String {
-    String::from_utf8_lossy(&keyrum_sigv4::decoded(text)).into_owned()
 }
 
 /// Returns whether a request is for a KMS operation that can write.
@@ -201,7 +220,14 @@ mod tests {
             let path = format!("/_localstack/{path}");
             assert_eq!(route("GET", &path, &[]), Ok("localstack"), "{path}");
             assert_eq!(route("HEAD", &path, &[]), Ok("localstack"), "{path}");
-            assert_eq!(route("POST", &path, &[]), unknown(404), "{path}");
+            assert_eq!(route("PUT", &path, &[]), unknown(404), "{path}");
+        }
+        for (method, path) in [
+            ("POST", LOCALSTACK_HEALTH),
+            ("GET", "/health"),
+            ("GET", "/"),
+        ] {
+            assert_eq!(route(method, path, &[]), Ok("localstack"), "{path}");
         }
         assert_eq!(route("GET", "/_localstack/plugins", &[]), unknown(404));
         assert_eq!(route("POST", "/", &[]), unknown(400));
@@ -219,7 +245,8 @@ mod tests {
             );
         }
         assert_eq!(route("GET", "/", &[encrypt]), unknown(405));
-        assert_eq!(route("POST", "/x", &[encrypt]), unknown(404));
+        assert_eq!(route("POST", "/x", &[encrypt]), Ok("Encrypt"));
+        assert_eq!(route("POST", "/x", &[form]), unknown(404));
     }
 
     /// Catches a form whose escapes are not undone, or that makes decoding fail.

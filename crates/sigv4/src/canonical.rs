@@ -1,6 +1,8 @@
 //! The canonical request: what a signature is over.
 //! Source: AWS IAM User Guide, "Create a signed AWS API request", step 1.
 
+use std::borrow::Cow;
+
 use hyper::HeaderMap;
 use hyper::header::{self, HeaderName, HeaderValue};
 
@@ -203,9 +205,13 @@ fn canonical_query(query: &str, in_query: bool, to: &mut Vec<u8>) {
 }
 
 fn encoded_again(text: &str) -> Vec<u8> {
+    encoded(&decoded(text))
+}
+
+fn encoded(bytes: &[u8]) -> Vec<u8> {
     const HEX: &[u8; 16] = b"0123456789ABCDEF";
-    let mut out = Vec::with_capacity(text.len());
-    for byte in decoded(text) {
+    let mut out = Vec::with_capacity(bytes.len());
+    for &byte in bytes {
         match byte {
             b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => out.push(byte),
             _ => out.extend_from_slice(&[
@@ -216,6 +222,25 @@ fn encoded_again(text: &str) -> Vec<u8> {
         }
     }
     out
+}
+
+/// Returns a request's path as every service except S3 signs it: normalized, with each segment encoded once more.
+pub fn canonical_path(path: &str) -> Cow<'static, str> {
+    if path == "/" {
+        return Cow::Borrowed("/");
+    }
+    let mut segments = Vec::new();
+    for segment in path.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => _ = segments.pop(),
+            _ => segments.push(encoded(segment.as_bytes())),
+        }
+    }
+    if path.ends_with('/') {
+        segments.push(Vec::new());
+    }
+    format!("/{}", String::from_utf8_lossy(&segments.join(&b'/'))).into()
 }
 
 /// The bytes that a form's name or value stands for. What is no escape stands for itself.

@@ -5,7 +5,7 @@ mod canonical;
 pub mod date;
 mod keys;
 
-pub use canonical::{Names, NotSigned, SIGNATURE, Signed, decoded};
+pub use canonical::{Names, NotSigned, SIGNATURE, Signed, canonical_path, decoded};
 pub use keys::{SigningKey, SigningKeys, derive};
 use ring::digest;
 

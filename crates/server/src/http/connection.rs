@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use http_body_util::Either;
+use http_body_util::{Either, Full};
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::service::service_fn;
@@ -27,8 +27,9 @@ use tokio_rustls::LazyConfigAcceptor;
 
 use super::body::{self, Lacking};
 use super::facts::{self, Origin, TlsFacts};
-use super::request_uid::{RequestUid, UidSource};
-use super::{Incoming, Shared, Stage, error_answer, live, web};
+use super::forwarding::{self, Destination};
+use super::request_uid::UidSource;
+use super::{Incoming, Shared, Stage, Tls, error_answer, header_case, live, web};
 use crate::error::ApiError;
 use crate::paths::{ASKS_NAMES, LIVENESS_PATH, READINESS_PATH};
 
@@ -71,8 +72,13 @@ pub(super) async fn serve(
     mut stages: watch::Receiver<Stage>,
 ) {
     let limits = &shared.limits;
+    // Where TLS is optional, a client that has sent nothing yet is idle, and not in a handshake.
+    let wait = match shared.tls.as_ref().is_some_and(Tls::is_optional) {
+        true => limits.idle_wait,
+        false => limits.head_wait,
+    };
     let opened = tokio::select! {
-        opened = timeout(limits.head_wait, open(shared, stream, from)) => opened,
+        opened = timeout(wait, open(shared, stream, from)) => opened,
         _ = stages.changed() => return,
     };
     let (stream, door) = match opened {
@@ -103,6 +109,7 @@ pub(super) async fn serve(
         .http1()
         .auto_date_header(false)
         .header_read_timeout(None)
+        .preserve_header_case(shared.forwarder.is_some())
         .max_buf_size(limits.head_bytes_max)
         // Who stops sending after a request still gets the answer, and what was begun is finished.
         .half_close(!shared.drops_abandoned);
@@ -193,7 +200,10 @@ async fn open(shared: &Shared, mut stream: BoxStream, from: &str) -> io::Result<
         return Err(io::Error::other("the client did not start a TLS handshake"));
     }
     if first != TLS_HANDSHAKE {
-        return Ok((Box::new(stream), plain(tls.is_some())));
+        return Ok((
+            Box::new(stream),
+            plain(tls.is_some_and(|tls| !tls.is_optional())),
+        ));
     }
     let begun = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
     // Who calls a node by the name that it has in the cluster is none of its clients.
@@ -243,7 +253,7 @@ async fn answer(
 ) -> Response<live::Body> {
     let id = activity.uids.next();
     let running = Running::begin(activity, request.version());
-    let (mut parts, body) = request.into_parts();
+    let (mut parts, mut body) = request.into_parts();
     let told = facts::told(&mut parts.headers, shared.proxy.as_ref(), door.is_endpoint);
     if told.is_none() {
         parts.headers.remove(ASKS_NAMES);
@@ -253,22 +263,52 @@ async fn answer(
         Some(_) => Ok(None),
         None => shared.pages.admit(&parts, door.origin.is_here()),
     };
-    let mut response = if door.shut && told.is_none() && !asks_health(&door.origin, &parts) {
-        let mut response = error_answer(&https_only());
-        if parts.version < Version::HTTP_2 {
-            let headers = response.headers_mut();
-            headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
-        }
-        response.map(Either::Left)
-    } else {
-        let from = told.unwrap_or(door.origin);
-        match &page {
-            Ok(Some(_)) if web::is_preflight(&parts) => web::preflight(&parts).map(Either::Left),
-            Ok(_) => handle(shared, running, id, from, parts, body).await,
-            Err(error) => {
-                body::throw_away(body, &parts.headers, &shared.limits, running);
-                error_answer(error).map(Either::Left)
+    let is_shut = door.shut && told.is_none() && !asks_health(&door.origin, &parts);
+    let is_own_preflight = matches!(page, Ok(Some(_))) && web::is_preflight(&parts);
+    let is_http1 = parts.version < Version::HTTP_2;
+    // The upstream applies its own rules for web pages.
+    let forwarder = shared.forwarder.as_deref();
+    let forwarder = forwarder.filter(|_| !(is_shut || is_own_preflight && parts.uri.path() == "/"));
+    let destination = forwarder.map_or(Destination::Own, |to| to.destination(&parts));
+    if let (Some(forwarder), Destination::Upstream) = (forwarder, destination) {
+        return forwarding::relay(forwarder, parts, Either::Left(body), id, running).await;
+    }
+    let mut response = match &page {
+        _ if is_shut => {
+            let mut response = error_answer(&https_only());
+            if is_http1 {
+                let headers = response.headers_mut();
+                headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
+            response.map(Either::Left)
+        }
+        Ok(_) if is_own_preflight => web::preflight(&parts).map(Either::Left),
+        Ok(_) => match body::read(&shared.room, &shared.limits, &mut body).await {
+            Ok((body, _held)) => {
+                if let (Some(forwarder), Destination::DependsOnBody) = (forwarder, destination)
+                    && !forwarder.is_own(&parts, &body)
+                {
+                    let body = Either::Right(Full::new(body));
+                    return forwarding::relay(forwarder, parts, body, id, running).await;
+                }
+                let incoming = Incoming {
+                    parts,
+                    body,
+                    id,
+                    at: shared.clock.now(),
+                    from: told.unwrap_or(door.origin),
+                };
+                handle(shared, incoming, running).await
+            }
+            Err(Lacking::TooLong) => {
+                body::throw_away(body, &parts.headers, &shared.limits, running);
+                error_answer(&body::too_long(&shared.limits)).map(Either::Left)
+            }
+            Err(Lacking::Error(error)) => error_answer(&error).map(Either::Left),
+        },
+        Err(error) => {
+            body::throw_away(body, &parts.headers, &shared.limits, running);
+            error_answer(error).map(Either::Left)
         }
     };
     let headers = response.headers_mut();
@@ -279,41 +319,20 @@ async fn answer(
         headers.insert(REQUEST_ID, id.header());
     }
     headers.insert(header::DATE, shared.dates.header());
+    if is_http1 {
+        header_case::apply(&mut response);
+    }
     response
 }
 
-/// Reads the rest of a request and has it answered.
-async fn handle(
-    shared: &Shared,
-    running: Running,
-    id: RequestUid,
-    from: Origin,
-    parts: Parts,
-    mut body: hyper::body::Incoming,
-) -> Response<live::Body> {
-    let answer = match body::read(&shared.room, &shared.limits, &mut body).await {
-        Ok((body, _held)) => {
-            let incoming = Incoming {
-                parts,
-                body,
-                id,
-                at: shared.clock.now(),
-                from,
-            };
-            if live::is_wanted(&incoming.parts)
-                && let Some(events) = shared.handler.follow(&incoming).await
-            {
-                return live::answer(events, running);
-            }
-            shared.handler.handle(incoming).await
-        }
-        Err(Lacking::TooLong) => {
-            body::throw_away(body, &parts.headers, &shared.limits, running);
-            error_answer(&body::too_long(&shared.limits))
-        }
-        Err(Lacking::Error(error)) => error_answer(&error),
-    };
-    answer.map(Either::Left)
+/// Has the handler respond to a whole request.
+async fn handle(shared: &Shared, request: Incoming, running: Running) -> Response<live::Body> {
+    if live::is_wanted(&request.parts)
+        && let Some(events) = shared.handler.follow(&request).await
+    {
+        return live::answer(events, running);
+    }
+    shared.handler.handle(request).await.map(Either::Left)
 }
 
 /// Notes that a request is being answered, for as long as it lives.

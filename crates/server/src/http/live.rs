@@ -1,7 +1,5 @@
 //! Answers that go on: server-sent events, for as long as the client listens and the server runs.
 
-use std::convert::Infallible;
-
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use http_body_util::{Either, Full, StreamBody};
@@ -19,7 +17,7 @@ pub type Live = BoxStream<'static, String>;
 /// A body that is there, or one that goes on.
 pub(super) type Body = Either<Full<Bytes>, StreamBody<BoxStream<'static, Item>>>;
 
-type Item = Result<Frame<Bytes>, Infallible>;
+type Item = Result<Frame<Bytes>, hyper::Error>;
 
 const EVENTS: &str = "text/event-stream";
 

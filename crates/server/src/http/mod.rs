@@ -7,6 +7,8 @@
 mod body;
 mod connection;
 mod facts;
+mod forwarding;
+mod header_case;
 mod live;
 mod request_uid;
 mod response;
@@ -35,6 +37,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 pub use facts::{Origin, ProxyToken, RequestFacts, TlsFacts};
+pub use forwarding::{Destination, Forwarder, RequestBody};
 pub use live::Live;
 pub use request_uid::RequestUid;
 pub use response::plain_answer;
@@ -67,7 +70,7 @@ pub trait Handler: Send + Sync + 'static {
     }
 }
 
-impl<H: Handler> Handler for Arc<H> {
+impl<H: Handler + ?Sized> Handler for Arc<H> {
     fn handle(&self, request: Incoming) -> BoxFuture<'_, Response<Full<Bytes>>> {
         H::handle(self, request)
     }
@@ -128,7 +131,7 @@ impl Default for Limits {
 pub struct Options {
     /// What a client may cost.
     pub limits: Limits,
-    /// With it, connections are protected, and what comes unprotected is told so.
+    /// With it, connections may use TLS. Unless it is optional, a request without TLS gets an error that says so.
     pub tls: Option<Tls>,
     /// With it, a proxy that shows this token is believed what it says of the client, and need not
     /// use TLS itself.
@@ -142,6 +145,8 @@ pub struct Options {
     pub for_operators: bool,
     /// Whether a request is dropped when its client hangs up; else it is finished, and nobody reads the answer.
     pub drops_abandoned: bool,
+    /// With it, requests for other services go to another server.
+    pub forwarder: Option<Arc<dyn Forwarder>>,
 }
 
 impl From<Limits> for Options {
@@ -169,6 +174,7 @@ struct Shared {
     proxy: Option<ProxyToken>,
     endpoints: Option<Arc<TlsCredentials>>,
     drops_abandoned: bool,
+    forwarder: Option<Arc<dyn Forwarder>>,
     pages: web::Pages,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
@@ -222,6 +228,7 @@ impl Server {
             origins,
             for_operators,
             drops_abandoned,
+            forwarder,
         } = options;
         let listener = world.network.listen(addr).await?;
         let local = listener.local_addr()?;
@@ -234,6 +241,7 @@ impl Server {
             proxy,
             endpoints,
             drops_abandoned,
+            forwarder,
             pages: web::Pages::new(origins, for_operators),
             clock: world.clock.clone(),
             entropy: world.entropy.clone(),

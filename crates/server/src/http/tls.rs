@@ -50,7 +50,10 @@ pub enum TlsError {
 
 /// What connections are protected with. Cheap to clone; all clones change together.
 #[derive(Clone)]
-pub struct Tls(Kind);
+pub struct Tls {
+    kind: Kind,
+    is_optional: bool,
+}
 
 #[derive(Clone)]
 enum Kind {
@@ -86,7 +89,7 @@ impl Tls {
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
         let seen = Seen::of(certificate, key);
         let (config, ends) = read(certificate, key)?;
-        Ok(Self(Kind::Files(Arc::new(Shared {
+        Ok(Self::required(Kind::Files(Arc::new(Shared {
             certificate: certificate.to_owned(),
             key: key.to_owned(),
             config: ArcSwap::from_pointee(config),
@@ -101,18 +104,38 @@ impl Tls {
 
     /// For a node's listener that nobody but its cluster's operators may use, from any machine.
     pub fn for_operators(credentials: Arc<TlsCredentials>) -> Self {
-        Self(Kind::Operators(credentials))
+        Self::required(Kind::Operators(credentials))
+    }
+
+    fn required(kind: Kind) -> Self {
+        Self {
+            kind,
+            is_optional: false,
+        }
+    }
+
+    /// Makes a listener serve plain HTTP too, on the same port.
+    pub fn optional(self) -> Self {
+        Self {
+            is_optional: true,
+            ..self
+        }
+    }
+
+    /// Returns whether a listener serves plain HTTP too.
+    pub(super) fn is_optional(&self) -> bool {
+        self.is_optional
     }
 
     /// Whether who comes without TLS is told what the port speaks.
     pub(super) fn tells_strangers(&self) -> bool {
-        matches!(self.0, Kind::Files(_))
+        matches!(self.kind, Kind::Files(_))
     }
 
     /// What the next connection is served with. Looks at the files first, at most once a second; as
     /// long as what they hold cannot be used, the former pair serves on.
     pub(super) fn current(&self) -> io::Result<Arc<ServerConfig>> {
-        let shared = match &self.0 {
+        let shared = match &self.kind {
             Kind::Files(shared) => shared,
             Kind::Operators(credentials) => return credentials.for_operators(),
         };
@@ -128,7 +151,7 @@ impl Tls {
 
     /// When the certificate that callers are shown ends, in seconds since 1970.
     pub fn ends(&self) -> Option<u64> {
-        match &self.0 {
+        match &self.kind {
             Kind::Files(shared) => match shared.ends.load(Ordering::Relaxed) {
                 0 => None,
                 ends => Some(ends),
@@ -139,7 +162,7 @@ impl Tls {
 
     /// Why the files that are there now are not the ones in use.
     pub fn failed(&self) -> Option<TlsError> {
-        match &self.0 {
+        match &self.kind {
             Kind::Files(shared) => lock(&shared.look).failed.clone(),
             Kind::Operators(_) => None,
         }

@@ -20,7 +20,7 @@ use hyper::http::uri::Authority;
 use hyper::{Method, Response, StatusCode, Uri};
 
 use crate::error::ApiError;
-use crate::paths::{self, LOCALSTACK_RESET, METRICS};
+use crate::paths::{self, LOCALSTACK_HEALTH, LOCALSTACK_RESET, METRICS};
 
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
@@ -125,7 +125,8 @@ impl Pages {
             return Ok(None);
         }
         let mut operators = FOR_OPERATORS.into_iter();
-        if self.for_operators || operators.any(|at| parts.uri.path().starts_with(at)) {
+        let restarts = parts.uri.path() == LOCALSTACK_HEALTH && parts.method == Method::POST;
+        if self.for_operators || restarts || operators.any(|at| parts.uri.path().starts_with(at)) {
             // `none` is a person who typed the address.
             if origin.is_some() || site.is_some_and(|site| site != b"none") {
                 return Err(refused(format!(

@@ -33,11 +33,10 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::answers::{self, Answers, Names};
 use crate::console::{self, ConsoleHandler, ConsoleOutcome};
-use crate::endpoint::{
-    ControlApi, HookAnswer, Hooks, control, hook_answer, no_hooks, span_of, time_left,
-};
+use crate::endpoint::{span_of, time_left};
 use crate::error::ApiError;
 use crate::health;
+use crate::hooks::{self, ControlApi, HookAnswer, Hooks, hook_answer};
 use crate::http::{Handler, Incoming, Live, Origin, ProxyToken, Tls, error_answer};
 use crate::identity;
 use crate::metrics::{self, Call, Calls};
@@ -532,13 +531,12 @@ impl Handler for Proxy {
                 (Ok(Route::Liveness), _) => hook_answer(health::liveness()),
                 (Ok(Route::Health), Some(hooks)) => hook_answer(hooks.health().await),
                 (Ok(Route::Control(path)), _) => {
-                    control(self.control.as_ref(), path, request).await
+                    hooks::control(self.control.as_ref(), path, request).await
                 }
-                (Ok(Route::LocalStack(page)), Some(hooks)) => {
-                    hook_answer(hooks.localstack(page).await)
+                (Ok(Route::LocalStack(page)), hooks) => {
+                    hooks::localstack(hooks.as_ref(), page, request).await
                 }
                 (Ok(Route::Health), None) => hook_answer(self.health().await),
-                (Ok(Route::LocalStack(_)), None) => error_answer(&no_hooks()),
                 (Err(error), _) => {
                     self.calls.end(&Call::unknown(), Some(error.code));
                     other_services::answer(&request, &error)

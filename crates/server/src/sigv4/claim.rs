@@ -12,7 +12,7 @@ use keyrum_sigv4::{ALGORITHM, SIGNATURE};
 
 use super::{incomplete, invalid};
 use crate::error::ApiError;
-use crate::route::form_pairs;
+use crate::form::form_pairs;
 
 /// When the request was signed.
 const AMZ_DATE: HeaderName = HeaderName::from_static("x-amz-date");

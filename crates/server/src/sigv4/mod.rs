@@ -20,15 +20,18 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 
 use keyrum_runtime::BoxFuture;
-use keyrum_service::{Secret, is_drawn_access_key_id};
+use keyrum_service::{Secret, is_drawn_access_key_id, is_undeclared_token};
 use keyrum_sigv4::date::{self, text};
-use keyrum_sigv4::{Names, Signed, SigningKeys, hex, sha256, string_to_sign, unhex};
+use keyrum_sigv4::{
+    Names, Signed, SigningKeys, canonical_path, hex, sha256, string_to_sign, unhex,
+};
 use keyrum_state::Caller;
 use keyrum_types::UnixMillis;
 use ring::hmac;
 
 use crate::error::ApiError;
 use crate::http::Incoming;
+use crate::paths::is_console_path;
 
 pub(crate) use claim::Claim;
 pub(crate) use keyrum_sigv4::date::iso as iso_date;
@@ -83,6 +86,15 @@ pub(crate) trait Credentials: Send + Sync {
         let _ = (access_key, session_token, thorough);
         Box::pin(std::future::ready(Err(CredentialError::Unknown)))
     }
+
+    /// Returns the caller behind the token of an undeclared role's session.
+    fn undeclared_session(
+        &self,
+        _access_key: &str,
+        _token: &str,
+    ) -> Result<Caller, CredentialError> {
+        Err(CredentialError::Unknown)
+    }
 }
 
 /// An access key.
@@ -106,6 +118,16 @@ pub(crate) enum CredentialError {
     Unavailable,
 }
 
+impl From<CredentialError> for ApiError {
+    fn from(error: CredentialError) -> Self {
+        match error {
+            CredentialError::Unknown | CredentialError::Inactive => unrecognized(),
+            CredentialError::Unavailable => unavailable(),
+            CredentialError::Expired => expired_token(),
+        }
+    }
+}
+
 /// Checks signatures.
 #[derive(Default)]
 pub(crate) struct Verifier {
@@ -123,6 +145,9 @@ impl Verifier {
     ) -> Result<Option<Caller>, ApiError> {
         match (accepted, claim) {
             (AcceptedCredentials::Any, None) => Ok(None),
+            (AcceptedCredentials::Any, Some(claim)) if claim.undeclared_token().is_some() => {
+                Ok(None)
+            }
             (AcceptedCredentials::Any, Some(_)) if !credentials.any_declared() => Ok(None),
             (AcceptedCredentials::Any, Some(claim)) => {
                 match credentials
@@ -173,7 +198,12 @@ impl Verifier {
         };
         let key = self.keys.of(name, claim.scope(), secret);
         let body_hash = sha256(&request.body);
-        let signed = claim.signed(request, &checked.names, body_hash);
+        // The console's page signs as if it called `/`.
+        let path = canonical_path(match is_console_path(&request.parts) {
+            true => "/",
+            false => request.parts.uri.path(),
+        });
+        let signed = claim.signed(request, &path, &checked.names, body_hash);
         let given = unhex(claim.signature.as_bytes());
         let key = hmac::Key::new(hmac::HMAC_SHA256, &*key);
         thread_local! {
@@ -191,9 +221,7 @@ impl Verifier {
         });
         let right = same && given.is_some() && whole.is_ok() && body_matches(request, &body_hash);
         match found {
-            Err(CredentialError::Unknown | CredentialError::Inactive) => Err(unrecognized()),
-            Err(CredentialError::Unavailable) => Err(unavailable()),
-            Err(CredentialError::Expired) => Err(expired_token()),
+            Err(error) => Err(error.into()),
             Ok(found) if right => Ok(found.caller),
             Ok(_) => Err(mismatch()),
         }
@@ -208,6 +236,11 @@ struct Checked<'a> {
 }
 
 impl Claim<'_> {
+    /// Returns the session token, if it belongs to a session of an undeclared role.
+    pub(crate) fn undeclared_token(&self) -> Option<&str> {
+        self.token().filter(|token| is_undeclared_token(token))
+    }
+
     /// Checks what the request alone shows: that the claim is whole, that it is of this time, and
     /// that the signature covers what it must.
     fn check(&self, request: &Incoming) -> Result<Checked<'_>, ApiError> {
@@ -244,14 +277,14 @@ impl Claim<'_> {
     fn signed<'a>(
         &self,
         request: &'a Incoming,
+        path: &'a str,
         names: &'a Names<'a>,
         body_hash: [u8; 32],
     ) -> Signed<'a> {
         let parts = &request.parts;
         Signed {
             method: parts.method.as_str(),
-            // The APIs are there alone (see `Route`); the console's page signs as if it called there.
-            path: "/",
+            path,
             query: parts.uri.query().unwrap_or_default(),
             in_query: self.in_url(),
             headers: &parts.headers,

@@ -1,0 +1,81 @@
+//! The self-signed certificate with which `keyrum dev` serves HTTPS unless it is given another.
+
+use std::path::{Path, PathBuf};
+
+use keyrum_types::UnixMillis;
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair, PublicKeyData};
+
+use super::error::CertsError;
+use super::facts::Certificate;
+use super::make::{Validity, leaf, read_key, write_file};
+
+/// The names under which clients usually reach an emulator.
+const NAMES: [&str; 10] = [
+    "localhost",
+    "127.0.0.1",
+    "::1",
+    "keyrum",
+    "kms",
+    "localstack",
+    "host.docker.internal",
+    "localhost.localstack.cloud",
+    "*.localhost.localstack.cloud",
+    "*.s3.localhost.localstack.cloud",
+];
+
+const DAY: u64 = 86_400;
+
+/// Apple's platforms reject server certificates that are valid for more than 825 days.
+const VALID_DAYS: u64 = 820;
+
+/// A start replaces a certificate that expires within this many days.
+const RENEW_DAYS: u64 = 30;
+
+/// Returns the paths of the certificate and its key, after creating both unless a usable pair exists.
+pub fn ensure_endpoint(folder: &Path, now: UnixMillis) -> Result<(PathBuf, PathBuf), CertsError> {
+    let (cert_path, key_path) = (folder.join("endpoint.pem"), folder.join("endpoint.key"));
+    let now = now.0 / 1000;
+    if let (Ok(chain), Ok(key)) = (Certificate::read_all(&cert_path), read_key(&key_path))
+        && let Some(cert) = chain.first()
+        && cert.public_key == key.subject_public_key_info()
+        && cert.not_after > now + RENEW_DAYS * DAY
+    {
+        return Ok((cert_path, key_path));
+    }
+    let make = |error: rcgen::Error| CertsError::Make(error.to_string());
+    let validity = Validity {
+        from: now.saturating_sub(DAY),
+        until: now + VALID_DAYS * DAY,
+    };
+    let usages = [ExtendedKeyUsagePurpose::ServerAuth];
+    let mut params = leaf("keyrum".to_owned(), &usages, Some(validity))?;
+    let named = CertificateParams::new(NAMES.map(str::to_owned)).map_err(make)?;
+    params.subject_alt_names = named.subject_alt_names;
+    params.is_ca = rcgen::IsCa::ExplicitNoCa;
+    let key = KeyPair::generate().map_err(make)?;
+    let cert = params.self_signed(&key).map_err(make)?;
+    write_file(&key_path, &key.serialize_pem(), 0o600)?;
+    write_file(&cert_path, &cert.pem(), 0o644)?;
+    Ok((cert_path, key_path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a certificate that changes although clients trust it, or that stays when it expires or loses its key.
+    #[test]
+    fn the_certificate_stays_while_it_is_usable() {
+        let folder = tempfile::tempdir().unwrap();
+        let on_day = |day: u64| {
+            let now = UnixMillis((20_000 + day) * DAY * 1000);
+            std::fs::read(ensure_endpoint(folder.path(), now).unwrap().0).unwrap()
+        };
+        let first = on_day(0);
+        assert_eq!(on_day(700), first);
+        let second = on_day(800);
+        assert_ne!(second, first);
+        std::fs::write(folder.path().join("endpoint.key"), "damaged").unwrap();
+        assert_ne!(on_day(800), second);
+    }
+}

@@ -1,0 +1,13 @@
+//! Decodes forms and query strings.
+
+/// The pairs of a form or a query, decoded; bytes that are not UTF-8 become replacement characters.
+pub fn form_pairs(form: &str) -> impl Iterator<Item = (String, String)> {
+    form.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        (decode(name), decode(value))
+    })
+}
+
+fn decode(text: &str) -> String {
+    String::from_utf8_lossy(&keyrum_sigv4::decoded(text)).into_owned()
+}

@@ -1,0 +1,50 @@
+//! Spells the names of HTTP/1 response headers as AWS does. Some clients, such as libmongocrypt, compare them exactly.
+//!
+//! hyper writes a name in the case that a private extension of the response records. It creates that extension only
+//! when it parses a message, so this module has it parse one that contains every name.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::{LazyLock, OnceLock};
+
+use futures_util::FutureExt as _;
+use http_body_util::Empty;
+use hyper::body::{Bytes, Incoming};
+use hyper::http::Extensions;
+use hyper::server::conn::http1::Builder;
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+
+const SAMPLE: &[u8] = b"POST / HTTP/1.1\r\n\
+    x-amzn-RequestId: 0\r\n\
+    Cache-Control: 0\r\n\
+    Connection: keep-alive\r\n\
+    Content-Length: 0\r\n\
+    Content-Type: 0\r\n\
+    Date: 0\r\n\
+    Expires: 0\r\n\
+    Pragma: 0\r\n\r\n";
+
+static SPELLING: LazyLock<Extensions> = LazyLock::new(|| {
+    let parsed = OnceLock::new();
+    let service = service_fn(|request: Request<Incoming>| {
+        parsed.get_or_init(|| request.extensions().clone());
+        pending::<Result<Response<Empty<Bytes>>, Infallible>>()
+    });
+    let stream = TokioIo::new(tokio::io::join(SAMPLE, Vec::new()));
+    let mut builder = Builder::new();
+    builder
+        .preserve_header_case(true)
+        .half_close(true)
+        .auto_date_header(false);
+    builder.serve_connection(stream, service).now_or_never();
+    parsed
+        .into_inner()
+        .expect("hyper parses the sample in one poll")
+});
+
+/// Makes hyper write a response's header names in the case that AWS uses.
+pub(super) fn apply<B>(response: &mut Response<B>) {
+    *response.extensions_mut() = SPELLING.clone();
+}
