@@ -1,17 +1,28 @@
-//! The health endpoint of `keyrum dev`, and the pages that LocalStack has.
+//! The health endpoint of `keyrum dev`, and LocalStack's pages and restart action.
 
 use std::future::ready;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use keyrum_control::host::in_process::InProcessHost;
 use keyrum_control::supervisor::Supervisor;
-use keyrum_runtime::BoxFuture;
+use keyrum_node::output;
+use keyrum_runtime::{BoxFuture, spawn};
+use keyrum_server::forward::Upstream;
 use keyrum_server::{HookAnswer, Hooks, LocalStackPage};
 use serde_json::{Value, json};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::init_scripts::InitScripts;
 use crate::localstack;
+
+/// The line that programs which start LocalStack wait for.
+pub const READY: &str = "Ready.\n";
+
+/// How long the init scripts wait for the upstream, which usually starts at the same time, and how often it is polled.
+const UPSTREAM_WAIT: Duration = Duration::from_secs(30);
+const UPSTREAM_POLL: Duration = Duration::from_millis(200);
 
 /// Serves those endpoints.
 pub struct DevHooks {
@@ -20,38 +31,148 @@ pub struct DevHooks {
     /// The host of its nodes.
     pub host: Arc<InProcessHost>,
     /// The init scripts, whose progress is reported.
-    pub scripts: Arc<InitScripts>,
+    pub scripts: InitScripts,
+    /// The endpoint's URL and the first Region, for the init scripts. Set when they first run.
+    pub scripts_target: OnceLock<(String, String)>,
+    /// The emulator of the other services.
+    pub upstream: Option<Arc<Upstream>>,
+    /// Whether a restart erases the data.
+    pub is_disposable: bool,
+    /// Whether the init scripts ran on data from an earlier start, where what they create may already exist.
+    pub had_data: AtomicBool,
+    /// Whether standard output belongs to a command.
+    pub runs_command: bool,
     /// When the process started.
     pub started: Instant,
 }
 
 impl DevHooks {
+    /// Runs the init scripts, once the upstream responds.
+    pub async fn run_scripts(&self, endpoint: &str, region: &str) {
+        self.scripts_target
+            .get_or_init(|| (endpoint.to_owned(), region.to_owned()));
+        if let Some(upstream) = self
+            .upstream
+            .as_deref()
+            .filter(|_| !self.scripts.is_empty())
+        {
+            wait_for(upstream).await;
+        }
+        self.scripts.run(endpoint, region).await;
+    }
+
     fn readiness(&self) -> (u16, Value) {
         if !self.supervisor.is_ready() {
             return (503, json!({ "status": "starting" }));
         }
-        match self.host.health() {
+        let (status, mut body) = match self.host.health() {
             (true, regions) => (200, json!({ "status": "ok", "regions": regions })),
             (false, regions) => (503, json!({ "status": "degraded", "regions": regions })),
+        };
+        if !self.scripts.is_empty() {
+            body["init_scripts"] = json!({
+                "completed": self.scripts.told().0,
+                "failed": self.scripts.failed(),
+                "on_existing_data": self.had_data.load(Ordering::SeqCst),
+            });
         }
+        (status, body)
+    }
+
+    /// Executes the action in the body of a POST to LocalStack's health path.
+    async fn act(self: Arc<Self>, body: &[u8]) -> (u16, Value) {
+        let request: Value = serde_json::from_slice(body).unwrap_or_default();
+        if request["action"] != "restart" {
+            return (
+                400,
+                json!({ "error": r#"the body must be {"action": "restart"}"# }),
+            );
+        }
+        // In a task of its own, so that a client that disconnects does not interrupt it.
+        match spawn(self.restart())
+            .await
+            .unwrap_or_else(|error| Err(error.to_string()))
+        {
+            Ok(()) => (200, json!({ "status": "OK" })),
+            Err(error) => (503, json!({ "error": error })),
+        }
+    }
+
+    async fn restart(self: Arc<Self>) -> Result<(), String> {
+        let target = self.scripts_target.get().filter(|_| self.scripts.told().0);
+        let (endpoint, region) = target.ok_or("the cluster is starting; retry after `Ready.`")?;
+        let restarted = self.supervisor.restart(self.is_disposable).await;
+        restarted.map_err(|error| error.to_string())?;
+        self.scripts.rewind();
+        self.had_data.store(!self.is_disposable, Ordering::SeqCst);
+        output::remark(match self.is_disposable {
+            true => "keyrum: restarted on request, without any keys",
+            false => {
+                "keyrum: restarted on request; the data directory is persistent, so all keys were kept"
+            }
+        });
+        self.run_scripts(endpoint, region).await;
+        if !self.runs_command {
+            output::say(READY);
+        }
+        Ok(())
     }
 }
 
 impl Hooks for DevHooks {
     fn health(&self) -> BoxFuture<'_, HookAnswer> {
-        let (status, body) = self.readiness();
-        respond(status, &body)
+        Box::pin(ready(respond(self.readiness())))
     }
 
-    fn localstack(&self, page: LocalStackPage) -> BoxFuture<'_, HookAnswer> {
-        let (health, _) = self.readiness();
-        let body = localstack::page(page, health == 200, self.started, &self.scripts);
-        let is_health = page == LocalStackPage::Health;
-        respond(if is_health { health } else { 200 }, &body)
+    fn localstack(
+        self: Arc<Self>,
+        page: LocalStackPage,
+        body: Vec<u8>,
+    ) -> BoxFuture<'static, HookAnswer> {
+        Box::pin(async move {
+            let (completed, scripts) = self.scripts.told();
+            respond(match page {
+                LocalStackPage::Health => {
+                    let (status, _) = self.readiness();
+                    (
+                        status,
+                        localstack::health(status == 200, self.upstream.as_deref()).await,
+                    )
+                }
+                LocalStackPage::Root => (self.readiness().0, localstack::info(self.started)),
+                LocalStackPage::Info => (200, localstack::info(self.started)),
+                LocalStackPage::Init => (
+                    200,
+                    json!({ "completed": { "READY": completed }, "scripts": scripts }),
+                ),
+                LocalStackPage::InitReady => {
+                    (200, json!({ "completed": completed, "scripts": scripts }))
+                }
+                LocalStackPage::Action => self.act(&body).await,
+            })
+        })
     }
 }
 
-fn respond(status: u16, body: &Value) -> BoxFuture<'static, HookAnswer> {
+async fn wait_for(upstream: &Upstream) {
+    let (url, deadline) = (upstream.url(), Instant::now() + UPSTREAM_WAIT);
+    let mut is_first = true;
+    while let Err(cause) = upstream.health().await {
+        if Instant::now() > deadline {
+            return output::remark(&format!(
+                "keyrum: {url} (--forward) does not respond ({cause}); running the init scripts anyway"
+            ));
+        }
+        if std::mem::take(&mut is_first) {
+            output::remark(&format!(
+                "keyrum: waiting up to {UPSTREAM_WAIT:?} for {url} (--forward) before running the init scripts"
+            ));
+        }
+        sleep(UPSTREAM_POLL).await;
+    }
+}
+
+fn respond((status, body): (u16, Value)) -> HookAnswer {
     let json = format!("{body}\n");
-    Box::pin(ready(HookAnswer { status, json }))
+    HookAnswer { status, json }
 }

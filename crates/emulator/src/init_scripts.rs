@@ -15,6 +15,9 @@ use tokio::process::{Child, Command};
 /// How deep folders are looked through.
 const DEPTH_MAX: usize = 8;
 
+/// The exit status with which shells report an unknown command.
+const COMMAND_NOT_FOUND: i32 = 127;
+
 /// The scripts of a folder, and how they fare.
 #[derive(Debug, Default)]
 pub struct InitScripts {
@@ -44,10 +47,10 @@ impl Drop for Group {
 }
 
 impl InitScripts {
-    /// Those in this folder.
-    pub fn find(folder: Option<&Path>) -> Result<Self, String> {
+    /// Those in these folders.
+    pub fn find(folders: &[PathBuf]) -> Result<Self, String> {
         let mut found = Vec::new();
-        if let Some(folder) = folder {
+        for folder in folders {
             find(folder, 0, &mut found).map_err(|error| {
                 format!(
                     "--init {}: {error}; pass a directory that contains scripts",
@@ -64,10 +67,15 @@ impl InitScripts {
     /// Runs them, with what AWS clients need to find this endpoint.
     pub async fn run(&self, endpoint: &str, region: &str) {
         let scripts: Vec<_> = self.look(|scripts| scripts.iter().map(|s| s.0.clone()).collect());
+        let mut failures = Vec::new();
         for (at, script) in scripts.iter().enumerate() {
             self.look(|scripts| scripts[at].1 = Fate::Running);
             let trouble = match run(script, endpoint, region).await {
                 Ok(status) if status.success() => None,
+                Ok(status) if status.code() == Some(COMMAND_NOT_FOUND) => Some(format!(
+                    "{status}, which means that a command was not found (the slim image has no aws, awslocal, curl, \
+                     jq or python3)"
+                )),
                 Ok(status) => Some(status.to_string()),
                 Err(error) => Some(error.to_string()),
             };
@@ -76,13 +84,40 @@ impl InitScripts {
                 Some(_) => Fate::Error,
             };
             self.look(|scripts| scripts[at].1 = fate);
-            if let Some(trouble) = trouble {
-                output::remark(&format!(
-                    "keyrum: the script {} failed: {trouble}",
-                    script.display()
-                ));
-            }
+            failures.extend(trouble.map(|trouble| format!("{}: {trouble}", script.display())));
         }
+        if !failures.is_empty() {
+            let rule = "!".repeat(80);
+            let failures = failures
+                .iter()
+                .map(|failure| format!("keyrum: init script failed: {failure}\n"));
+            output::remark(&format!(
+                "{rule}\n{}keyrum: resources that a failed script creates may be missing; its output is above\n{rule}",
+                failures.collect::<String>()
+            ));
+        }
+    }
+
+    /// Marks all scripts as not yet run.
+    pub(crate) fn rewind(&self) {
+        self.look(|scripts| {
+            scripts
+                .iter_mut()
+                .for_each(|script| script.1 = Fate::Unknown)
+        });
+    }
+
+    /// Returns whether there are no scripts.
+    pub fn is_empty(&self) -> bool {
+        self.look(|scripts| scripts.is_empty())
+    }
+
+    /// Returns the paths of the scripts that failed.
+    pub(crate) fn failed(&self) -> Vec<String> {
+        self.look(|scripts| {
+            let failed = scripts.iter().filter(|(_, fate)| *fate == Fate::Error);
+            failed.map(|(path, _)| path.display().to_string()).collect()
+        })
     }
 
     /// Each with its name and state, and whether all are done.
@@ -212,7 +247,7 @@ mod tests {
             fs::write(at(name), text).unwrap();
             fs::set_permissions(at(name), fs::Permissions::from_mode(mode)).unwrap();
         }
-        let scripts = InitScripts::find(Some(folder.path())).unwrap();
+        let scripts = InitScripts::find(&[folder.path().to_owned()]).unwrap();
         assert!(!scripts.told().0);
         scripts.run("http://127.0.0.1:1", "us-east-1").await;
         let out = fs::read_to_string(at("out")).unwrap();
@@ -226,9 +261,13 @@ mod tests {
             .collect();
         let (good, bad) = ("SUCCESSFUL", "ERROR");
         assert_eq!((done, states), (true, vec![good, bad, good, bad, good]));
+        assert_eq!(
+            scripts.failed(),
+            ["2.sh", "4.sh"].map(|name| at(name).display().to_string())
+        );
 
-        assert!(InitScripts::find(None).unwrap().told().0);
-        let error = InitScripts::find(Some(&at("absent"))).unwrap_err();
+        assert!(InitScripts::find(&[]).unwrap().told().0);
+        let error = InitScripts::find(&[at("absent")]).unwrap_err();
         assert!(error.contains("--init"), "{error}");
     }
 }

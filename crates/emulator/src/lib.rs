@@ -4,5 +4,7 @@
 
 pub mod hooks;
 pub mod init_scripts;
+pub mod local_kms;
 mod localstack;
+pub mod regions;
 pub mod seed;

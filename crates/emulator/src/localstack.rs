@@ -1,38 +1,69 @@
-//! What programs ask that expect LocalStack: whether it is there, what it is, and whether the scripts have run.
-//! Source of the members: LocalStack's `services/internal.py`.
+//! The documents in which LocalStack describes itself. Source of the members: LocalStack's `services/internal.py`.
 
-use keyrum_server::{LocalStackPage, SERVICES};
+use keyrum_server::SERVICES;
+use keyrum_server::forward::Upstream;
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
-
-use crate::init_scripts::InitScripts;
 
 const EDITION: &str = "keyrum";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// A page; `well` says whether every Region can be called.
-pub(crate) fn page(
-    page: LocalStackPage,
-    well: bool,
-    started: Instant,
-    scripts: &InitScripts,
-) -> Value {
-    let (completed, told) = scripts.told();
-    match page {
-        LocalStackPage::Health => {
-            let state = if well { "running" } else { "starting" };
-            let services = SERVICES.map(|name| (name.to_owned(), state.into()));
-            let services: Map<_, _> = services.into_iter().collect();
-            json!({ "services": services, "edition": EDITION, "version": VERSION })
+/// The services that scripts wait for. They are reported for an upstream that responds but lists none, such as moto.
+const COMMON_SERVICES: [&str; 20] = [
+    "acm",
+    "apigateway",
+    "cloudformation",
+    "cloudwatch",
+    "dynamodb",
+    "dynamodbstreams",
+    "ec2",
+    "events",
+    "firehose",
+    "iam",
+    "kinesis",
+    "lambda",
+    "logs",
+    "route53",
+    "s3",
+    "secretsmanager",
+    "ses",
+    "sns",
+    "sqs",
+    "ssm",
+];
+
+/// Returns the health document, with the upstream's services. `is_ready` is whether every Region can serve requests.
+pub(crate) async fn health(is_ready: bool, upstream: Option<&Upstream>) -> Value {
+    let mut document = json!({ "services": {}, "edition": EDITION, "version": VERSION });
+    if let Some(upstream) = upstream {
+        document["forward"] = json!({ "url": upstream.url().to_string() });
+        match upstream.health().await {
+            Ok(health) => document["services"] = services_of(&health).into(),
+            Err(cause) => document["forward"]["error"] = cause.into(),
         }
-        LocalStackPage::Info => json!({
-            "version": VERSION,
-            "edition": EDITION,
-            "is_license_activated": false,
-            "system": std::env::consts::OS,
-            "uptime": started.elapsed().as_secs(),
-        }),
-        LocalStackPage::Init => json!({ "completed": { "READY": completed }, "scripts": told }),
-        LocalStackPage::InitReady => json!({ "completed": completed, "scripts": told }),
     }
+    for name in SERVICES {
+        document["services"][name] = if is_ready { "running" } else { "starting" }.into();
+    }
+    document
+}
+
+fn services_of(health: &Value) -> Map<String, Value> {
+    let running = |name: &str| (name.to_owned(), "running".into());
+    let common = || COMMON_SERVICES.into_iter().map(running).collect();
+    health["services"]
+        .as_object()
+        .cloned()
+        .unwrap_or_else(common)
+}
+
+/// Returns the program's name, version and uptime.
+pub(crate) fn info(started: Instant) -> Value {
+    json!({
+        "version": VERSION,
+        "edition": EDITION,
+        "is_license_activated": false,
+        "system": std::env::consts::OS,
+        "uptime": started.elapsed().as_secs(),
+    })
 }

@@ -16,6 +16,7 @@ use keyrum_types::{
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 
+use crate::regions::Policy;
 use plant::parts;
 
 mod local_kms;
@@ -27,6 +28,8 @@ mod plant;
 pub struct Seeds {
     file: PathBuf,
     keys: Vec<Seeded>,
+    /// What was skipped, each with its line.
+    skipped: Vec<Problem>,
 }
 
 /// One key of it.
@@ -37,8 +40,12 @@ struct Seeded {
 
 /// Where a fixture's keys go unless it says otherwise.
 pub struct Place<'a> {
-    /// The cluster's Regions; the first is the usual one.
+    /// The usual Region.
+    pub region: &'a Region,
+    /// The cluster's Regions.
     pub regions: &'a [Region],
+    /// Which other Regions the file may name.
+    pub policy: &'a Policy,
     /// The usual account.
     pub account: AccountId,
 }
@@ -104,6 +111,8 @@ struct Problem(u64, String);
 /// A key as either form has it.
 struct Entry {
     line: u64,
+    /// Translates a field's name in Keyrum's format to the file's.
+    field_name: fn(&'static str) -> &'static str,
     id: String,
     region: Option<String>,
     account: Option<String>,
@@ -131,7 +140,36 @@ struct Outline {
     foreign_aliases: Option<IgnoredAny>,
 }
 
+impl Outline {
+    fn is_local_kms(&self) -> bool {
+        self.foreign_keys.is_some() || self.foreign_aliases.is_some()
+    }
+}
+
+/// Returns whether a file is a seed file in the format of local-kms.
+pub(crate) fn is_local_kms(file: &Path) -> bool {
+    // A pipe could be read only once.
+    let bytes = file.is_file().then(|| std::fs::read(file).ok()).flatten();
+    let outline = bytes.and_then(|bytes| yaml::<Outline>(&text::decode(&bytes).ok()?).ok());
+    outline.is_some_and(|outline| outline.is_local_kms())
+}
+
 impl Seeds {
+    /// Returns the Regions that the keys and their replicas are in.
+    pub fn regions(&self) -> impl Iterator<Item = &Region> {
+        let seeds = self.keys.iter().map(|key| &key.seed);
+        seeds.flat_map(|seed| [&seed.region].into_iter().chain(&seed.replicas))
+    }
+
+    /// Returns a warning for each entry that was skipped.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        let file = self.file.display();
+        let skipped = self.skipped.iter();
+        skipped.map(move |Problem(line, problem)| {
+            format!("the seed file {file}, {}: {problem}", At(*line))
+        })
+    }
+
     /// Reads and checks a file.
     pub fn read(file: &Path, place: &Place<'_>) -> Result<Self, SeedsError> {
         let bytes = std::fs::read(file).map_err(|cause| SeedsError::Unreadable {
@@ -140,10 +178,12 @@ impl Seeds {
         })?;
         let text = text::decode(&bytes)
             .map_err(|error| Problem(error.line as u64, error.problem.to_owned()));
-        match text.and_then(|text| parse(&text, place)) {
+        let mut skipped = Vec::new();
+        match text.and_then(|text| parse(&text, place, &mut skipped)) {
             Ok(keys) => Ok(Self {
                 file: file.to_owned(),
                 keys,
+                skipped,
             }),
             Err(Problem(line, problem)) => Err(SeedsError::Wrong {
                 file: file.to_owned(),
@@ -177,12 +217,23 @@ fn yaml<T: DeserializeOwned>(text: &str) -> Result<T, Problem> {
     })
 }
 
-fn parse(text: &str, place: &Place<'_>) -> Result<Vec<Seeded>, Problem> {
+fn parse(
+    text: &str,
+    place: &Place<'_>,
+    skipped: &mut Vec<Problem>,
+) -> Result<Vec<Seeded>, Problem> {
+    let is_blank = |line: &str| matches!(line.trim().split('#').next(), Some("" | "---"));
+    if text.lines().all(is_blank) {
+        skipped.push(Problem(
+            1,
+            "the file is empty, so no keys are seeded".to_owned(),
+        ));
+        return Ok(Vec::new());
+    }
     let outline: Outline = yaml(text)?;
-    let foreign = outline.foreign_keys.is_some() || outline.foreign_aliases.is_some();
-    let entries = match (outline.keys.is_some(), foreign) {
+    let entries = match (outline.keys.is_some(), outline.is_local_kms()) {
         (_, false) => own::entries(text)?,
-        (false, true) => local_kms::entries(text)?,
+        (false, true) => local_kms::entries(text, skipped)?,
         (true, true) => {
             return Err(Problem(
                 1,
@@ -226,16 +277,17 @@ fn parse(text: &str, place: &Place<'_>) -> Result<Vec<Seeded>, Problem> {
 fn seeded(entry: Entry, place: &Place<'_>) -> Result<Seeded, Problem> {
     let line = entry.line;
     let id = &entry.id;
-    let wrong = |field: &str, problem: &str| {
+    let wrong = |field: &'static str, problem: &str| {
+        let field = (entry.field_name)(field);
         Problem(line, format!("key {id}: the field `{field}` {problem}"))
     };
-    let known = |field: &str, text: &str| {
+    let known = |field: &'static str, text: &str| {
         let found = place.regions.iter().find(|region| region.as_str() == text);
-        let problem = format!("names {text}, which is not listed in --regions");
-        found.cloned().ok_or_else(|| wrong(field, &problem))
+        let region = found.cloned().map_or_else(|| place.policy.admit(text), Ok);
+        region.map_err(|reason| wrong(field, &format!("names {text}, which {reason}")))
     };
     let region = match &entry.region {
-        None => place.regions[0].clone(),
+        None => place.region.clone(),
         Some(text) => known("region", text)?,
     };
     let account = match &entry.account {

@@ -232,6 +232,9 @@ pub(crate) struct Health {
     /// Check only that the process responds (liveness), whether or not it is ready
     #[arg(long)]
     pub(crate) live: bool,
+    /// Also fail until the init scripts of `keyrum dev` have finished, and if one of them failed on a new cluster
+    #[arg(long, conflicts_with = "live")]
+    pub(crate) init_scripts: bool,
     /// URL of the endpoint or node, such as http://127.0.0.1:4599 [default: $KEYRUM_ENDPOINT, or the address that
     /// `keyrum dev` would listen on in this environment]
     pub(crate) url: Option<String>,

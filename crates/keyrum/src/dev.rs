@@ -3,13 +3,14 @@
 //! Each node has its own store and listeners and uses mutual TLS over loopback, as under `cluster up`.
 
 mod command;
+mod layout;
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::process::ExitCode;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use keyrum_console::Access;
 use keyrum_control::api::ControlServer;
@@ -21,9 +22,10 @@ use keyrum_control::protocol::Socket;
 use keyrum_control::run_file::{Addresses, remove_ready_file};
 use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_control::supervisor::{Listeners, Provision, Settings, Supervisor};
-use keyrum_emulator::hooks::DevHooks;
+use keyrum_emulator::hooks::{DevHooks, READY};
 use keyrum_emulator::init_scripts::InitScripts;
-use keyrum_emulator::seed::{Place, Seeds};
+use keyrum_emulator::regions::FirstUse;
+use keyrum_emulator::seed::Seeds;
 use keyrum_node::assembly::{
     NodeError, api_options, api_tls, attestation_roots, check_data, endpoint_settings,
 };
@@ -37,51 +39,16 @@ use keyrum_operator::identities::IdentitiesFile;
 use keyrum_operator::key_files;
 use keyrum_operator::unlock;
 use keyrum_runtime::{Tasks, World};
-use keyrum_server::Endpoint;
 use keyrum_server::answers::Answers;
-use keyrum_types::{NodeId, Region};
+use keyrum_server::forward::Upstream;
+use keyrum_server::{Endpoint, LocalKmsPort};
 use tokio::time::Instant;
 
-use crate::listen::EndpointListeners;
+use self::layout::Layout;
+use crate::listen::{self, EndpointListeners};
 use crate::node::orphaned;
 use crate::xks::no_stand_ins;
 use crate::{Failure, banner, cli, console};
-
-/// Without a word about it: what there is, or these in an empty folder.
-const DEFAULT_REGIONS: [&str; 2] = ["us-east-1", "eu-west-1"];
-
-const DEFAULT_NODES: u64 = 3;
-
-/// The Regions and their nodes: what is asked for, and for the rest what the data folder holds.
-fn regions(args: &cli::Dev) -> Result<Vec<(Region, Vec<NodeId>)>, Failure> {
-    let folder = match args.is_ephemeral() {
-        true => None,
-        false => DataFolder::look(&args.data()).ok(),
-    };
-    let held = folder.iter().flat_map(|folder| &folder.record().regions);
-    let held: Vec<_> = held
-        .map(|region| (region.name.clone(), region.founders.clone()))
-        .collect();
-    let names = match &args.regions[..] {
-        [] if held.is_empty() => {
-            let names = DEFAULT_REGIONS.map(|name| name.parse());
-            names.into_iter().collect::<Result<_, _>>()?
-        }
-        [] => held.iter().map(|(name, _)| name.clone()).collect(),
-        named => named.to_vec(),
-    };
-    let nodes = |name: Region| {
-        let own = held.iter().find(|(held, _)| *held == name);
-        // One that joins has as many as the first.
-        let like = held.first().map(|(_, nodes)| nodes.len() as u64);
-        let nodes = match (args.nodes, own) {
-            (None, Some((_, nodes))) => nodes.clone(),
-            (asked, _) => (1..=asked.or(like).unwrap_or(DEFAULT_NODES)).collect(),
-        };
-        (name, nodes)
-    };
-    Ok(names.into_iter().map(nodes).collect())
-}
 
 /// Runs the cluster until it is told to stop.
 pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failure> {
@@ -96,11 +63,13 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
                 .into(),
         );
     }
-    let regions = regions(&args)?;
-    let scripts = Arc::new(InitScripts::find(args.init.as_deref())?);
+    let layout = Layout::of(&args)?;
+    let scripts = InitScripts::find(&args.init)?;
     let (ports, data, ephemeral) = (args.ports(), args.data(), args.is_ephemeral());
-    let mut topology = Topology::plain(&regions, ports[0], args.bind, args.account)?;
-    let regions: Vec<_> = regions.into_iter().map(|(name, _)| name).collect();
+    if let Some(url) = &args.forward {
+        listen::check_upstream(url, &ports)?;
+    }
+    let mut topology = Topology::plain(&layout.regions, ports[0], args.bind, layout.account)?;
     topology.propagation_delay = args.propagation_delay;
     topology.hold_transient = args.hold_transient;
     topology.set_timing(keyrum_consensus::Timing::new(
@@ -127,14 +96,6 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
         file_mib: None,
         files: None,
     });
-    let place = Place {
-        regions: &regions,
-        account: args.account,
-    };
-    let seeds = args
-        .seed
-        .map(|file| Seeds::read(&file, &place))
-        .transpose()?;
     let identities = args.identities.as_deref().map(IdentitiesFile::read);
     let identities = identities.transpose()?;
     let temporary = if ephemeral {
@@ -173,7 +134,7 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
     let contents = Contents {
         host: host.clone(),
         identities,
-        seeds,
+        seeds: layout.seeds,
         // A user who holds replicas in the state Creating wants to see it.
         waits_for_replicas: topology.hold_transient.is_zero(),
         runs_command,
@@ -193,9 +154,17 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
     let hooks = Arc::new(DevHooks {
         supervisor: supervisor.clone(),
         host: host.clone(),
-        scripts: scripts.clone(),
+        scripts,
+        scripts_target: OnceLock::new(),
+        upstream: args
+            .forward
+            .map(|url| Arc::new(Upstream::new(url, world.network.clone()))),
+        is_disposable: ephemeral || args.disposable,
+        had_data: layout.has_data.into(),
+        runs_command,
         started: Instant::now(),
     });
+    let gate = FirstUse::new(supervisor.clone(), host.clone(), layout.policy);
     let console = (!args.console.no_console).then(|| {
         let access = Access {
             shared: args.console.share_console,
@@ -204,24 +173,39 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
         console::create(&world, &topology, &cluster, access)
     });
     let settings = endpoint_settings(&topology, topology.reads());
-    let endpoint = Endpoint::new(host.routes(), settings, Some(hooks))
+    let endpoint = Endpoint::new(host.routes(), settings, Some(hooks.clone()))
+        .with_gate(gate.clone())
         .measuring(host)
         .with_answers(api_faults)
         .with_control(ControlServer::open(cluster))
         .with_console(console);
-    let endpoint = match topology.request_quotas {
+    let endpoint = Arc::new(match topology.request_quotas {
         true => endpoint.counting(),
         false => endpoint,
-    };
-    let options = api_options(&topology, tls);
+    });
+    let certs = supervisor.folder().certs();
+    let tls = tls.or_else(|| listen::optional_tls(&world, &certs));
+    let mut options = api_options(&topology, tls);
+    options.forwarder = hooks.upstream.clone().map(|upstream| upstream as _);
     let addrs = ports.iter().map(|&port| SocketAddr::new(args.bind, port));
-    let front = match EndpointListeners::open(&world, addrs, endpoint, &options).await {
+    let mut front = match EndpointListeners::open(&world, addrs, &endpoint, &options).await {
         Ok(front) => front,
         Err(error) => {
             supervisor.folder().discard();
             return Err(error.into());
         }
     };
+    let mut local_kms_addr = None;
+    if let Some((port, scope)) = layout.local_kms {
+        let gate = gate.clone();
+        let handler = LocalKmsPort {
+            endpoint,
+            gate,
+            scope,
+        };
+        let addr = SocketAddr::new(args.bind, port);
+        local_kms_addr = front.add_local_kms(&world, addr, handler, options).await;
+    }
 
     let exposure = Exposure {
         credentials: topology.credentials,
@@ -241,7 +225,9 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
         addrs: front.addrs(),
         ephemeral,
         has_console: !args.console.no_console,
-        scripts,
+        hooks,
+        gate,
+        local_kms_addr,
         command: args.command,
         until_stdin_closes: args.until_stdin_closes,
     };
@@ -315,17 +301,16 @@ impl Contents {
     }
 }
 
-/// The line that whoever starts LocalStack waits for.
-const READY: &str = "Ready.\n";
-
 /// What happens between the start of the nodes and their stop.
 struct Session<'s> {
     supervisor: &'s Arc<Supervisor>,
     addrs: Vec<SocketAddr>,
     ephemeral: bool,
     has_console: bool,
-    /// Run once the cluster is up, before it is announced.
-    scripts: Arc<InitScripts>,
+    /// Its init scripts run once the cluster is up, before it is announced.
+    hooks: Arc<DevHooks>,
+    gate: Arc<FirstUse>,
+    local_kms_addr: Option<SocketAddr>,
     /// Runs beside the cluster, and owns standard output.
     command: Vec<OsString>,
     until_stdin_closes: bool,
@@ -381,7 +366,8 @@ impl Session<'_> {
     async fn start(&self, listeners: Listeners) -> Result<Addresses, Failure> {
         let addresses = self.supervisor.start(listeners).await?;
         let region = addresses.first_region();
-        self.scripts.run(&addresses.endpoint, region).await;
+        self.gate.open();
+        self.hooks.run_scripts(&addresses.endpoint, region).await;
         let addresses = self.supervisor.announce()?;
         if self.command.is_empty() {
             let folder = self.supervisor.folder();
@@ -392,6 +378,10 @@ impl Session<'_> {
                 self.ephemeral,
                 self.has_console,
             );
+            if let Some(addr) = self.local_kms_addr {
+                // Programs that start local-kms wait for this line.
+                output::say(&format!("Local KMS started on {addr}\n"));
+            }
             output::say(READY);
         }
         Ok(addresses)

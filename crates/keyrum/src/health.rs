@@ -45,6 +45,10 @@ pub(crate) async fn run(args: cli::Health) -> Result<ExitCode, Failure> {
             Ok(ExitCode::SUCCESS)
         }
         (StatusCode::OK, Some(regions)) => {
+            if args.init_scripts {
+                check_scripts(&told["init_scripts"])
+                    .map_err(|why| format!("{url} is not ready: {why}"))?;
+            }
             let names: Vec<_> = regions.keys().map(String::as_str).collect();
             output::print(&format!("{url} is ready: {}\n", names.join(", ")))?;
             Ok(ExitCode::SUCCESS)
@@ -53,6 +57,22 @@ pub(crate) async fn run(args: cli::Health) -> Result<ExitCode, Failure> {
             let body = String::from_utf8_lossy(&body);
             Err(format!("{url} is not ready ({status}): {}", body.trim()).into())
         }
+    }
+}
+
+/// On existing data, a script may fail only because what it creates exists, so that failure does not count.
+fn check_scripts(scripts: &Value) -> Result<(), String> {
+    if scripts["completed"] == false {
+        return Err("its init scripts are still running".to_owned());
+    }
+    let failed = scripts["failed"].as_array().into_iter().flatten();
+    let failed: Vec<_> = failed.filter_map(Value::as_str).collect();
+    match failed.is_empty() || scripts["on_existing_data"] == true {
+        true => Ok(()),
+        false => Err(format!(
+            "init script failed: {}; see the cluster's log",
+            failed.join(", ")
+        )),
     }
 }
 

@@ -2,12 +2,18 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use keyrum_node::output;
+use keyrum_peers::certs;
 use keyrum_runtime::World;
-use keyrum_server::Endpoint;
-use keyrum_server::http::{Options, Server};
+use keyrum_server::forward::UpstreamUrl;
+use keyrum_server::http::{Options, Server, Tls};
+use keyrum_server::{Endpoint, LocalKmsPort};
+
+use crate::Failure;
 
 /// A port of the endpoint cannot be had.
 #[derive(Debug, thiserror::Error)]
@@ -30,6 +36,31 @@ pub(crate) fn callable(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, addr.port())
 }
 
+/// Returns TLS with the generated certificate, for ports that serve plain HTTP too. The cluster is useful without it.
+pub(crate) fn optional_tls(world: &World, certs: &Path) -> Option<Tls> {
+    let load = || -> Result<Tls, Failure> {
+        let (certificate, key) = certs::ensure_endpoint(certs, world.clock.now())?;
+        Ok(Tls::load(&certificate, &key)?.optional())
+    };
+    let warn = |error: &Failure| {
+        output::remark(&format!(
+            "keyrum: warning: the endpoint serves only HTTP, because it has no certificate: {error}"
+        ));
+    };
+    load().inspect_err(warn).ok()
+}
+
+/// Rejects an upstream that is the endpoint itself.
+pub(crate) fn check_upstream(url: &UpstreamUrl, ports: &[u16]) -> Result<(), String> {
+    let is_here = ["localhost", "127.0.0.1", "0.0.0.0", "[::1]"].contains(&url.host.as_str());
+    match is_here && ports.contains(&url.port) {
+        true => Err(format!(
+            "--forward {url} is Keyrum's own endpoint; pass the URL of the emulator that serves the other services"
+        )),
+        false => Ok(()),
+    }
+}
+
 /// One server for each port.
 pub(crate) struct EndpointListeners(Vec<Server>);
 
@@ -38,10 +69,9 @@ impl EndpointListeners {
     pub(crate) async fn open(
         world: &World,
         addrs: impl Iterator<Item = SocketAddr>,
-        endpoint: Endpoint,
+        endpoint: &Arc<Endpoint>,
         options: &Options,
     ) -> Result<Self, CannotListen> {
-        let endpoint = Arc::new(endpoint);
         let mut servers = Vec::new();
         for addr in addrs {
             let at = addr.to_string();
@@ -49,6 +79,30 @@ impl EndpointListeners {
             servers.push(server.map_err(|cause| CannotListen { addr, cause })?);
         }
         Ok(Self(servers))
+    }
+
+    /// Adds the local-kms port and returns its address. The image always asks for this port, so a conflict with
+    /// another program is only a warning.
+    pub(crate) async fn add_local_kms(
+        &mut self,
+        world: &World,
+        addr: SocketAddr,
+        handler: LocalKmsPort,
+        options: Options,
+    ) -> Option<SocketAddr> {
+        let options = Options {
+            forwarder: None,
+            ..options
+        };
+        let server = Server::start(world, &addr.to_string(), handler, options).await;
+        let server = server.inspect_err(|cause| {
+            output::remark(&format!(
+                "keyrum: warning: cannot listen on {addr} ({cause}), so there is no local-kms port; choose another \
+                 with --local-kms-port"
+            ));
+        });
+        self.0.push(server.ok()?);
+        self.0.last().map(Server::local_addr)
     }
 
     /// Returns the bound addresses.

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use keyrum_emulator::regions::Policy;
 use keyrum_emulator::seed::{Place, Seeds};
 use keyrum_node::topology::Topology;
 use keyrum_operator::identities::IdentitiesFile;
@@ -19,7 +20,13 @@ fn files_are_read_however_they_were_saved() {
     let file = folder.path().join("file");
     let regions = ["us-east-1".parse().unwrap()];
     let place = Place {
+        region: &regions[0],
         regions: &regions,
+        policy: &Policy {
+            is_open: false,
+            configured: None,
+            nodes: 1,
+        },
         account: "000000000000".parse().unwrap(),
     };
     type Read<'r> = &'r dyn Fn() -> Result<(), String>;

@@ -48,18 +48,31 @@ impl Supervisor {
         let _ = remove_ready_file(self.settings.ready_file.as_deref());
     }
 
+    /// Clears all faults and starts every node again, without its data if `erase` is set.
+    pub async fn restart(self: &Arc<Self>, erase: bool) -> Result<(), Failure> {
+        if !erase {
+            self.check_keys(None, "stop the cluster with Ctrl-C, pressed twice")
+                .await?;
+        }
+        Ok(self.start_again(erase).await?)
+    }
+
     /// Erases all keys and history, clears all faults, and starts the cluster again.
     pub(super) async fn reset(self: &Arc<Self>) -> Result<(), SupervisorError> {
+        self.start_again(true).await
+    }
+
+    async fn start_again(self: &Arc<Self>, erase: bool) -> Result<(), SupervisorError> {
         if !self.ready.swap(false, Ordering::SeqCst) {
             return Err(SupervisorError::Busy);
         }
-        let outcome = self.erase_and_start().await;
+        let outcome = self.stop_and_start(erase).await;
         // A failed reset can be retried.
         self.ready.store(true, Ordering::SeqCst);
         outcome.map_err(SupervisorError::Reset)
     }
 
-    async fn erase_and_start(self: &Arc<Self>) -> Result<(), Failure> {
+    async fn stop_and_start(self: &Arc<Self>, erase: bool) -> Result<(), Failure> {
         // A slow disk or a partition would hold up the running requests, and then the stop.
         self.unless_closing(self.clear_node_faults()).await?;
         let _exclusive = self.unless_closing(self.resetting.write()).await?;
@@ -72,8 +85,10 @@ impl Supervisor {
         }
         let nodes = {
             let mut folder = self.folder();
-            folder.reset(&*self.world.entropy)?;
-            StandIns::furnish(&self.world, folder.root())?;
+            if erase {
+                folder.reset(&*self.world.entropy)?;
+                StandIns::furnish(&self.world, folder.root())?;
+            }
             folder.nodes()
         };
         self.start_nodes(&nodes).await?;

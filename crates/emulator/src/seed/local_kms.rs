@@ -3,9 +3,9 @@
 //!
 //! Fields that it does not know it ignores, and so does this. Its files name no account and no Region.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use keyrum_types::KeySpec;
+use keyrum_types::{AliasName, KeySpec, visible};
 use serde::Deserialize;
 use serde_saphyr::Spanned;
 
@@ -119,7 +119,7 @@ struct Material {
     private_key_pem: Option<String>,
 }
 
-/// An alias in a local-kms seed file.
+/// An alias in a local-kms seed file. An invalid alias is skipped with a warning.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Alias {
@@ -159,7 +159,7 @@ struct Outline {
     keys: Option<Shape>,
 }
 
-pub(super) fn entries(text: &str) -> Result<Vec<Entry>, Problem> {
+pub(super) fn entries(text: &str, skipped: &mut Vec<Problem>) -> Result<Vec<Entry>, Problem> {
     let outline: Outline = yaml(text)?;
     let (groups, aliases) = match outline.keys {
         Some(Shape::List(_)) => {
@@ -187,20 +187,50 @@ pub(super) fn entries(text: &str) -> Result<Vec<Entry>, Problem> {
     let places = entries.iter().zip(0..);
     let places: BTreeMap<String, usize> =
         places.map(|(entry, at)| (entry.id.clone(), at)).collect();
+    let mut taken = BTreeSet::new();
     for alias in aliases {
         let line = alias.referenced.line();
         let Alias {
             alias_name,
             target_key_id,
         } = alias.value;
-        let Some(&at) = places.get(&target_key_id) else {
-            let problem =
-                format!("{alias_name}: the target key {target_key_id} is not in the file");
-            return Err(Problem(line, problem));
+        let problem = match (AliasName::new(&alias_name), places.get(&target_key_id)) {
+            (Err(error), _) => format!("its `AliasName` is invalid: {error}"),
+            (Ok(name), _) if name.is_aws_reserved() => {
+                "its `AliasName` is reserved for AWS managed keys".to_owned()
+            }
+            (_, None) => format!(
+                "its `TargetKeyId` {} is not a key in the file",
+                visible(&target_key_id)
+            ),
+            (Ok(name), Some(&at)) => {
+                if taken.insert(name) {
+                    entries[at].aliases.push(alias_name);
+                    continue;
+                }
+                "an earlier alias has the same `AliasName`".to_owned()
+            }
         };
-        entries[at].aliases.push(alias_name);
+        let name = visible(&alias_name);
+        skipped.push(Problem(
+            line,
+            format!("skipped the alias {name}, because {problem}"),
+        ));
     }
     Ok(entries)
+}
+
+/// Translates a field's name from Keyrum's format. `material` is the field that holds this key's material.
+fn field_name(name: &'static str, material: &'static str) -> &'static str {
+    match name {
+        "id" => "KeyId",
+        "spec" => "KeySpec",
+        "usage" => "KeyUsage",
+        "origin" => "Origin",
+        "rotation" => "NextKeyRotation",
+        "material" => material,
+        other => other,
+    }
 }
 
 fn entry(key: Spanned<Key>, kinds: &'static [KeySpec]) -> Result<Entry, Problem> {
@@ -212,6 +242,10 @@ fn entry(key: Spanned<Key>, kinds: &'static [KeySpec]) -> Result<Entry, Problem>
         backing_keys: key.backing_keys,
         private_key_pem: key.private_key_pem,
     });
+    let field_name = match material.private_key_pem {
+        Some(_) => |name| field_name(name, "PrivateKeyPem"),
+        None => |name| field_name(name, "BackingKeys"),
+    };
     let versions = material.backing_keys.into_iter().map(Given::Hex);
     let material: Vec<_> = versions
         .chain(material.private_key_pem.map(Given::Pem))
@@ -227,6 +261,7 @@ fn entry(key: Spanned<Key>, kinds: &'static [KeySpec]) -> Result<Entry, Problem>
     }
     Ok(Entry {
         line,
+        field_name,
         id,
         region: None,
         account: None,

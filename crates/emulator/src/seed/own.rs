@@ -24,7 +24,7 @@ struct File {
 struct Key {
     /// The key id: a lowercase UUID, or `mrk-` and 32 hexadecimal digits for a multi-Region key.
     id: String,
-    /// The key's Region, which must be one of the cluster's Regions. Default: the first Region.
+    /// The key's Region. An AWS Region starts if necessary, unless `--regions` omits it. Default: the first Region.
     region: Option<String>,
     /// The 12-digit id of the account that owns the key, in quotes. Default: the value of `--account`.
     account: Option<String>,
@@ -103,6 +103,7 @@ fn entry(key: Spanned<Key>) -> Result<Entry, Problem> {
     };
     Ok(Entry {
         line,
+        field_name: |name| name,
         material: key
             .material
             .into_iter()

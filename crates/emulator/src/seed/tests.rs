@@ -23,7 +23,13 @@ fn indented(by: usize, text: &str) -> String {
 fn read(text: &str) -> Result<Vec<String>, String> {
     let regions = ["us-east-1", "eu-west-1"].map(|name| name.parse().unwrap());
     let place = Place {
+        region: &regions[0],
         regions: &regions,
+        policy: &Policy {
+            is_open: false,
+            configured: None,
+            nodes: 1,
+        },
         account: "000000000000".parse().unwrap(),
     };
     let shown = |key: &Seeded| {
@@ -45,7 +51,7 @@ fn read(text: &str) -> Result<Vec<String>, String> {
         }
         text
     };
-    match parse(text, &place) {
+    match parse(text, &place, &mut Vec::new()) {
         Ok(keys) => Ok(keys.iter().map(shown).collect()),
         Err(Problem(line, problem)) => Err(format!("{line}: {problem}")),
     }

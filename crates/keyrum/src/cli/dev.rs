@@ -9,6 +9,7 @@ use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use keyrum_consensus::ReadMode;
 use keyrum_node::topology::{DEFAULT_PORT, short_wait};
+use keyrum_server::forward::UpstreamUrl;
 use keyrum_server::http::WebOrigin;
 use keyrum_types::{AccountId, Region};
 
@@ -17,16 +18,27 @@ use super::{Console, DEFAULT_DATA, Opener};
 
 #[derive(Debug, Args)]
 pub(crate) struct Dev {
-    /// Regions to run. The first Region receives unsigned requests [default: the Regions in the data directory, or
-    /// us-east-1,eu-west-1 for a new cluster]
+    /// Run only these Regions. The first Region receives unsigned requests. Without this flag, a new cluster starts
+    /// with us-east-1 and eu-west-1, and any other AWS Region starts on first use
     #[arg(long, value_delimiter = ',', value_name = "NAME,...")]
     pub(crate) regions: Vec<Region>,
+    /// First Region of a new cluster, which receives unsigned requests. Other Regions still start on first use. Ignored
+    /// with --regions [default: us-east-1]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) default_region: Option<Region>,
     /// Number of nodes in each Region. Without this flag, an existing data directory keeps its nodes [default: 3]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=9))]
     pub(crate) nodes: Option<u64>,
     /// Ports that the endpoint listens on. 0 picks a free port, and is the default with a COMMAND [default: 4599]
     #[arg(long, value_delimiter = ',', value_name = "PORT,...")]
     port: Vec<u16>,
+    /// Also listen on this port as local-kms does: ignore signatures, and serve one account in one Region. Keyrum then
+    /// reads the environment variables of local-kms and its seed file
+    #[arg(long, value_name = "PORT")]
+    pub(crate) local_kms_port: Option<u16>,
+    /// Forward the requests of all services except KMS and STS to the emulator at this URL, such as http://moto:5000
+    #[arg(long, value_name = "URL")]
+    pub(crate) forward: Option<UpstreamUrl>,
     /// Address that the endpoint listens on
     #[arg(long, default_value = "127.0.0.1")]
     pub(crate) bind: IpAddr,
@@ -36,10 +48,13 @@ pub(crate) struct Dev {
     /// Store the data in a temporary directory that is removed on exit. This is the default with a COMMAND
     #[arg(long, conflicts_with = "data")]
     ephemeral: bool,
+    /// Let LocalStack's restart action erase the data directory, as it always does with --ephemeral
+    #[arg(long)]
+    pub(crate) disposable: bool,
     /// AWS account of callers with an undeclared access key. A 12-digit access key ID selects the account with that
-    /// number instead
-    #[arg(long, default_value = "000000000000", value_name = "12 DIGITS")]
-    pub(crate) account: AccountId,
+    /// number instead [default: 000000000000]
+    #[arg(long, value_name = "12 DIGITS")]
+    pub(crate) account: Option<AccountId>,
     /// Emulate the eventual consistency of AWS KMS: reads lag behind writes by up to this duration (0 to 5m), with a
     /// different lag on each node. Requests with the header `x-keyrum-consistency: linearizable` do not lag
     #[arg(long, default_value = "0s", value_parser = short_wait, value_name = "DURATION")]
@@ -60,8 +75,8 @@ pub(crate) struct Dev {
     pub(crate) allow_origin: Vec<WebOrigin>,
     #[command(flatten)]
     pub(crate) console: Console,
-    /// Minimum time (0 to 5m) that keys stay in the Creating and Updating states, and that custom key stores stay in
-    /// the CONNECTING and DISCONNECTING states
+    /// Minimum time (0 to 5m) that keys stay in the Creating and Updating states, that custom key stores stay in
+    /// the CONNECTING and DISCONNECTING states, and that an on-demand rotation is reported as in progress
     #[arg(long, default_value = "0s", value_parser = short_wait, value_name = "DURATION")]
     pub(crate) hold_transient: Duration,
     /// PEM file with the root certificates to trust for attestation documents in the Recipient parameter. It replaces
@@ -70,8 +85,9 @@ pub(crate) struct Dev {
     pub(crate) attestation_root: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) key_stores: KeyStores,
-    /// Serve HTTPS with the certificate chain in this PEM file, server certificate first. Keyrum reloads the
-    /// certificate and its key when the files change
+    /// Serve only HTTPS, with the certificate chain in this PEM file, server certificate first. Keyrum reloads the
+    /// certificate and its key when the files change. Without this flag, each port serves both HTTP and HTTPS, with the
+    /// self-signed certificate certs/endpoint.pem in the data directory
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     pub(crate) tls_cert: Option<PathBuf>,
     /// PEM file with the private key for --tls-cert
@@ -101,9 +117,9 @@ pub(crate) struct Dev {
     #[command(flatten)]
     pub(crate) opener: Opener,
     /// Run the *.sh and *.py scripts in this directory in name order, once every Region has a leader. Keyrum writes the
-    /// ready file and prints `Ready.` after the scripts have finished
+    /// ready file and prints `Ready.` after the scripts have finished. May be repeated
     #[arg(long, value_name = "DIR")]
-    pub(crate) init: Option<PathBuf>,
+    pub(crate) init: Vec<PathBuf>,
     /// Write the cluster's addresses to this file as one line of JSON, once every Region has a leader
     #[arg(long, value_name = "FILE")]
     pub(crate) ready_file: Option<PathBuf>,

@@ -76,7 +76,8 @@ impl Agenda {
     pub(super) fn must_wait(&self, number: usize, active: impl Iterator<Item = usize>) -> bool {
         let at = self.plan[number].at;
         let mut active = active.map(|other| &self.plan[other]);
-        let is_overrun = active.any(|other| other.lasts.is_some_and(|lasts| other.at + lasts <= at));
+        let is_overrun =
+            active.any(|other| other.lasts.is_some_and(|lasts| other.at + lasts <= at));
         let is_overtaking = self.turns.iter().any(|(_, turn)| match turn {
             Turn::Begin(other) => self.plan[*other].at < at && !self.tried.contains_key(other),
             Turn::End(_) => false,

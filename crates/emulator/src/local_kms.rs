@@ -1,0 +1,225 @@
+//! Reads the environment variables of local-kms. Keyrum's own settings take precedence.
+//!
+//! With a local-kms port, as in the container image, the variables and their defaults describe that port and its seed
+//! file, and leave the other ports alone. Without one, only the `KMS_*` names count, and only together with a seed file
+//! in the format of local-kms.
+
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+use keyrum_server::Scope;
+use keyrum_types::{AccountId, Region};
+
+use crate::seed;
+
+const DEFAULT_REGION: &str = "eu-west-2";
+const DEFAULT_ACCOUNT: &str = "111122223333";
+const DEFAULT_SEED: &str = "/init/seed.yaml";
+
+/// The settings of `keyrum dev` that the variables can fill in.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Settings {
+    /// The closed list of Regions, or nothing.
+    pub regions: Vec<Region>,
+    /// The first Region of a new cluster.
+    pub default_region: Option<Region>,
+    /// The account of undeclared callers.
+    pub account: Option<AccountId>,
+    /// The seed file.
+    pub seed: Option<PathBuf>,
+    /// The Region of the seed file's keys, if it is not the first Region.
+    pub seed_region: Option<Region>,
+    /// The account of the seed file's keys, if it is not that of undeclared callers.
+    pub seed_account: Option<AccountId>,
+    /// The scope of the local-kms port.
+    pub port_scope: Option<Scope>,
+    /// Messages about variables that were ignored.
+    pub warnings: Vec<String>,
+}
+
+/// Returns the value of an environment variable.
+pub type Environment<'e> = &'e dyn Fn(&str) -> Option<String>;
+
+struct Variables<'e> {
+    environment: Environment<'e>,
+    /// Whether the names without `KMS_` count.
+    has_short_names: bool,
+}
+
+impl Variables<'_> {
+    /// Returns a variable's full name and its value. Compose passes quotation marks in a list's entries through.
+    fn get(&self, short: &str) -> Option<(String, String)> {
+        let short_name = self.has_short_names.then(|| short.to_owned());
+        let mut names = [format!("KMS_{short}")].into_iter().chain(short_name);
+        names.find_map(|name| {
+            let value = (self.environment)(&name)?;
+            let value = value.trim().trim_matches(['"', '\'']).to_owned();
+            (!value.is_empty()).then_some((name, value))
+        })
+    }
+
+    /// An invalid value is only a warning, because a name such as `REGION` may be meant for another program.
+    fn parse<T: FromStr>(
+        &self,
+        short: &str,
+        expected: &str,
+        warnings: &mut Vec<String>,
+    ) -> Option<T> {
+        let (name, value) = self.get(short)?;
+        let parsed = value.parse().ok();
+        if parsed.is_none() {
+            warnings.push(format!(
+                "ignoring {name}={value:?}, which is not {expected}"
+            ));
+        }
+        parsed
+    }
+}
+
+impl Settings {
+    /// Fills in what the variables say. `has_port` is whether there is a local-kms port.
+    pub fn with_variables(mut self, has_port: bool, environment: Environment<'_>) -> Self {
+        let variables = Variables {
+            environment,
+            has_short_names: has_port,
+        };
+        let named_seed = variables.get("SEED_PATH");
+        if !has_port && self.seed.is_none() {
+            let path = named_seed.as_ref().map(|(_, path)| PathBuf::from(path));
+            self.seed = path.filter(|path| seed::is_local_kms(path));
+        }
+        let has_local_kms_seed = self.seed.as_deref().is_some_and(seed::is_local_kms);
+        if !has_port && !has_local_kms_seed {
+            return self;
+        }
+        let region = variables.parse(
+            "REGION",
+            "a Region name such as eu-west-2",
+            &mut self.warnings,
+        );
+        let region =
+            region.filter(|region| self.regions.is_empty() || self.regions.contains(region));
+        let account = variables.parse(
+            "ACCOUNT_ID",
+            "an account id of 12 digits",
+            &mut self.warnings,
+        );
+        let account = self.account.or(account);
+        if has_local_kms_seed {
+            if self.regions.is_empty()
+                && self.default_region.is_none()
+                && variables.get("REGION").is_some_and(is_own)
+            {
+                (self.default_region, self.seed_region) = (region.clone(), region.clone());
+            }
+            if variables.get("ACCOUNT_ID").is_some_and(is_own) {
+                self.account = account;
+            }
+        }
+        if has_port {
+            let region = region.or(self.regions.first().cloned());
+            let scope = Scope {
+                region: region.unwrap_or_else(|| DEFAULT_REGION.parse().expect("a Region name")),
+                account: account.unwrap_or_else(|| DEFAULT_ACCOUNT.parse().expect("an account id")),
+            };
+            if self.seed.is_none() {
+                self.seed_port(&scope, named_seed);
+            }
+            self.port_scope = Some(scope);
+        }
+        self
+    }
+
+    /// Uses the seed file of the local-kms port, which need not exist.
+    fn seed_port(&mut self, scope: &Scope, named: Option<(String, String)>) {
+        let path = Path::new(named.as_ref().map_or(DEFAULT_SEED, |(_, path)| path));
+        if path.is_file() {
+            self.seed = Some(path.to_owned());
+            (self.seed_region, self.seed_account) =
+                (Some(scope.region.clone()), Some(scope.account));
+        } else if named.is_some() || path.exists() {
+            let warning = format!(
+                "no keys are seeded, because {} is not a file",
+                path.display()
+            );
+            self.warnings.push(warning);
+        }
+    }
+}
+
+/// Returns whether a variable has a name that only local-kms uses.
+fn is_own((name, _): (String, String)) -> bool {
+    name.starts_with("KMS_")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn settings(own: &Settings, has_port: bool, variables: &[(&str, &str)]) -> Settings {
+        let get = |name: &str| {
+            let found = variables.iter().find(|(own, _)| *own == name);
+            found.map(|(_, value)| (*value).to_owned())
+        };
+        own.clone().with_variables(has_port, &get)
+    }
+
+    fn scope(region: &str, account: &str) -> Option<Scope> {
+        let (region, account) = (region.parse().unwrap(), account.parse().unwrap());
+        Some(Scope { region, account })
+    }
+
+    /// Catches a variable in a developer's shell that changes a cluster which has nothing to do with local-kms.
+    #[test]
+    fn without_a_port_variables_need_a_local_kms_seed_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("seed.yaml");
+        let path = file.to_str().unwrap();
+        let set = [
+            ("KMS_REGION", "ca-central-1"),
+            ("ACCOUNT_ID", "777788889999"),
+            ("KMS_SEED_PATH", path),
+        ];
+        let none = Settings::default();
+        assert_eq!(settings(&none, false, &set), none);
+        std::fs::write(&file, "keys: []\n").unwrap();
+        assert_eq!(settings(&none, false, &set), none);
+        std::fs::write(&file, "Keys: []\n").unwrap();
+        let expected = Settings {
+            default_region: "ca-central-1".parse().ok(),
+            seed_region: "ca-central-1".parse().ok(),
+            seed: Some(file.clone()),
+            ..Settings::default()
+        };
+        assert_eq!(settings(&none, false, &set), expected);
+    }
+
+    /// Catches a variable that changes the other ports, or overrides one of Keyrum's settings.
+    #[test]
+    fn variables_describe_the_port_unless_keyrum_is_configured() {
+        let none = Settings::default();
+        let port_scope = scope(DEFAULT_REGION, DEFAULT_ACCOUNT);
+        assert_eq!(settings(&none, true, &[]).port_scope, port_scope);
+        let set = [
+            ("REGION", "ca-central-1"),
+            ("KMS_ACCOUNT_ID", "'777788889999'"),
+        ];
+        let found = settings(&none, true, &set);
+        assert_eq!(found.port_scope, scope("ca-central-1", "777788889999"));
+        assert_eq!((found.default_region, found.account), (None, None));
+        let own = Settings {
+            regions: vec!["us-west-1".parse().unwrap()],
+            account: "444455556666".parse().ok(),
+            ..Settings::default()
+        };
+        assert_eq!(
+            settings(&own, true, &set).port_scope,
+            scope("us-west-1", "444455556666")
+        );
+        let invalid = settings(&none, true, &[("REGION", "local")]);
+        assert_eq!(
+            (invalid.port_scope, invalid.warnings.len()),
+            (port_scope, 1)
+        );
+    }
+}

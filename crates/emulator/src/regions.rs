@@ -1,0 +1,197 @@
+//! Starts an AWS Region when a request first names it, and holds requests until their Region runs.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use keyrum_control::host::in_process::InProcessHost;
+use keyrum_control::protocol::{Request, RequestHandler as _};
+use keyrum_control::supervisor::Supervisor;
+use keyrum_node::data::Stop;
+use keyrum_node::output;
+use keyrum_runtime::{BoxFuture, lock, spawn};
+use keyrum_server::{RegionGate, Regions};
+use keyrum_service::Service;
+use keyrum_types::{Region, visible};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+/// How long a request waits for the cluster's first start. Programs that wait only for the port send theirs at once.
+const START_WAIT: Duration = Duration::from_secs(10);
+
+/// How long a new Region waits for the declared identities.
+const IDENTITIES_WAIT: Duration = Duration::from_secs(3);
+
+/// How many rejected Region names are logged. Clients choose them, so there may be any number.
+const REPORTS_MAX: usize = 64;
+
+/// Which Regions may start on first use.
+#[derive(Debug, Clone)]
+pub struct Policy {
+    /// False if `--regions` lists all Regions.
+    pub is_open: bool,
+    /// A Region from the user's settings that may start even if AWS does not have it.
+    pub configured: Option<Region>,
+    /// The number of nodes in a new Region.
+    pub nodes: u64,
+}
+
+impl Policy {
+    /// Returns the Region of this name if it may start, or the reason why not.
+    pub fn admit(&self, name: &str) -> Result<Region, &'static str> {
+        if !self.is_open {
+            return Err(
+                "is not listed in --regions (KEYRUM_REGIONS); add it there, or omit that setting so that \
+                        every AWS Region starts on first use",
+            );
+        }
+        let configured = self.configured.clone().filter(|own| own.as_str() == name);
+        configured.or_else(|| Region::of_aws(name)).ok_or(
+            "is not an AWS Region; correct the name, or list it in --regions (KEYRUM_REGIONS)",
+        )
+    }
+}
+
+/// The gate of the endpoint of `keyrum dev`.
+pub struct FirstUse {
+    supervisor: Arc<Supervisor>,
+    host: Arc<InProcessHost>,
+    routes: Regions,
+    policy: Policy,
+    has_started: watch::Sender<bool>,
+    /// The number of starts in progress, including the cluster's own. While it is 0, no request takes a lock.
+    pending: AtomicUsize,
+    /// The Regions that are starting. The endpoint may route to one before it is ready.
+    starting: Mutex<BTreeSet<Region>>,
+    /// Held while a Region starts.
+    turn: tokio::sync::Mutex<()>,
+    reported: Mutex<BTreeSet<String>>,
+}
+
+impl FirstUse {
+    /// Creates the gate. It holds all requests until [`open`](Self::open).
+    pub fn new(supervisor: Arc<Supervisor>, host: Arc<InProcessHost>, policy: Policy) -> Arc<Self> {
+        Arc::new(Self {
+            supervisor,
+            routes: host.routes(),
+            host,
+            policy,
+            has_started: watch::Sender::new(false),
+            pending: AtomicUsize::new(1),
+            starting: Mutex::default(),
+            turn: tokio::sync::Mutex::default(),
+            reported: Mutex::default(),
+        })
+    }
+
+    /// Lets requests pass, because the cluster has started.
+    pub fn open(&self) {
+        if !self.has_started.send_replace(true) {
+            self.pending.fetch_sub(1, Ordering::SeqCst);
+        }
+    }
+
+    async fn wait_for(self: Arc<Self>, name: Option<String>) -> Result<(), String> {
+        let mut has_started = self.has_started.subscribe();
+        let _ = timeout(START_WAIT, has_started.wait_for(|started| *started)).await;
+        let Some(name) = name else { return Ok(()) };
+        if (self.routes.named(Some(&name)))
+            .is_some_and(|region| !lock(&self.starting).contains(&region))
+        {
+            return Ok(());
+        }
+        match self.policy.admit(&name) {
+            // In a task of its own, so that a client that disconnects does not interrupt it.
+            Ok(region) => spawn(self.start(region))
+                .await
+                .map_err(|error| error.to_string())?,
+            Err(reason) => {
+                self.report(&name, reason);
+                Ok(())
+            }
+        }
+    }
+
+    fn report(&self, name: &str, reason: &str) {
+        let name: String = name.chars().take(40).collect();
+        let mut reported = lock(&self.reported);
+        if reported.len() < REPORTS_MAX && reported.insert(name.clone()) {
+            let name = visible(&name);
+            output::remark(&format!(
+                "keyrum: rejected a request that names the Region {name}, which {reason}"
+            ));
+        }
+    }
+
+    async fn start(self: Arc<Self>, region: Region) -> Result<(), String> {
+        let _turn = self.turn.lock().await;
+        if self.routes.named(Some(region.as_str())).is_some() {
+            return Ok(());
+        }
+        self.pending.fetch_add(1, Ordering::SeqCst);
+        lock(&self.starting).insert(region.clone());
+        let began = Instant::now();
+        let outcome = self.add(&region).await;
+        lock(&self.starting).remove(&region);
+        self.pending.fetch_sub(1, Ordering::SeqCst);
+        let outcome = outcome.map_err(|cause| format!("cannot start the Region {region}: {cause}"));
+        output::remark(&match &outcome {
+            Ok(()) => format!(
+                "keyrum: started the Region {region} on first use ({} ms)",
+                began.elapsed().as_millis()
+            ),
+            Err(error) => format!("keyrum: {error}"),
+        });
+        outcome
+    }
+
+    async fn add(&self, region: &Region) -> Result<(), String> {
+        let request = Request::AddRegion {
+            region: region.to_string(),
+            nodes: self.policy.nodes,
+        };
+        let reply = self
+            .supervisor
+            .clone()
+            .handle(request, Stop::default())
+            .await;
+        reply.into_message()?;
+        let nodes = self.nodes_of(region);
+        join_all(nodes.iter().map(Service::rules_are_new)).await;
+        // Until the Region has the identities, it would take a declared user for an account's root user.
+        let homes = nodes
+            .first()
+            .map(|node| self.nodes_of(&node.identity_home()));
+        let homes = homes.unwrap_or_default();
+        let leader = homes.iter().find(|home| home.group().is_leader());
+        if let Some(home) = leader.filter(|home| home.has_identities()) {
+            let arrived = async {
+                home.identities_reached(region).await;
+                join_all(nodes.iter().map(Service::identities)).await;
+            };
+            let _ = timeout(IDENTITIES_WAIT, arrived).await;
+        }
+        Ok(())
+    }
+
+    fn nodes_of(&self, region: &Region) -> Vec<Service> {
+        let all = self.host.services().into_iter();
+        all.filter_map(|(own, node)| (own == *region).then_some(node))
+            .collect()
+    }
+}
+
+impl RegionGate for FirstUse {
+    fn prepare(
+        self: Arc<Self>,
+        region: Option<&str>,
+    ) -> Option<BoxFuture<'static, Result<(), String>>> {
+        // In this order: a start is counted before the endpoint routes to its Region.
+        if self.routes.named(region).is_some() && self.pending.load(Ordering::SeqCst) == 0 {
+            return None;
+        }
+        Some(Box::pin(self.wait_for(region.map(str::to_owned))))
+    }
+}
