@@ -8,6 +8,7 @@ mod cluster;
 mod conformance;
 mod console;
 mod control;
+mod drop_in;
 mod fault;
 mod hosts;
 mod lab;

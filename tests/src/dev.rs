@@ -34,6 +34,11 @@ impl Dev {
         Self::launch(command, args).await
     }
 
+    /// Starts `keyrum dev` of another binary, such as a released one.
+    pub async fn start_binary(binary: &Path, args: &[&str]) -> Self {
+        Self::launch(Command::new(binary), args).await
+    }
+
     /// Starts it where no file may become larger than that, in units of 512 bytes: what is written
     /// beyond fails.
     pub async fn start_with_small_files(limit: u32, args: &[&str]) -> Self {

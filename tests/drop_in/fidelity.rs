@@ -1,0 +1,171 @@
+//! Material in tags, recent additions to the KMS API, and corrected results on released data.
+
+use std::path::PathBuf;
+
+use aws_lc_rs::encoding::{AsDer as _, Pkcs8V1Der};
+use aws_lc_rs::rsa::{KeyPair, KeySize};
+use aws_lc_rs::signature::{ECDSA_P521_SHA512_ASN1_SIGNING, EcdsaKeyPair, KeyPair as _};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use keyrum_prerequisites::Prerequisite;
+use keyrum_tests::Dev;
+use serde_json::{Value, json};
+
+use super::{HOME, call, ok, small};
+
+fn bytes(value: &Value) -> Vec<u8> {
+    STANDARD.decode(value.as_str().unwrap()).unwrap()
+}
+
+/// Catches a private key in the tag that is too long for a tag, is not used, or appears in an error.
+#[tokio::test]
+async fn the_material_tag_takes_long_keys_and_origin_external() {
+    let dev = small(&[]).await;
+    let rsa = KeyPair::generate(KeySize::Rsa2048).unwrap();
+    let rsa_der: Pkcs8V1Der<'_> = rsa.as_der().unwrap();
+    let p521 = EcdsaKeyPair::generate(&ECDSA_P521_SHA512_ASN1_SIGNING).unwrap();
+    let p521_der = p521.to_pkcs8v1().unwrap();
+    for (spec, algorithm, private, public) in [
+        (
+            "RSA_2048",
+            "RSASSA_PSS_SHA_256",
+            rsa_der.as_ref(),
+            rsa.public_key().as_ref(),
+        ),
+        (
+            "ECC_NIST_P521",
+            "ECDSA_SHA_512",
+            p521_der.as_ref(),
+            p521.public_key().as_ref(),
+        ),
+    ] {
+        let private = STANDARD.encode(private);
+        let tags = json!([{ "TagKey": "_custom_key_material_", "TagValue": private }]);
+        let create = |spec, origin| json!({ "KeySpec": spec, "KeyUsage": "SIGN_VERIFY", "Origin": origin, "Tags": tags });
+        for origin in ["AWS_KMS", "EXTERNAL"] {
+            let made = ok(&dev, HOME, "CreateKey", create(spec, origin)).await;
+            let key = json!({ "KeyId": made["KeyMetadata"]["KeyId"] });
+            assert_eq!(ok(&dev, HOME, "DescribeKey", key.clone()).await, made);
+            assert!(
+                bytes(&ok(&dev, HOME, "GetPublicKey", key.clone()).await["PublicKey"])
+                    .ends_with(public)
+            );
+            let sign =
+                json!({ "KeyId": key["KeyId"], "Message": "eA==", "SigningAlgorithm": algorithm });
+            ok(&dev, HOME, "Sign", sign).await;
+            for (operation, body) in [
+                ("CreateKey", create("RSA_4096", origin)),
+                (
+                    "TagResource",
+                    json!({ "KeyId": key["KeyId"], "Tags": tags }),
+                ),
+            ] {
+                let error = call(&dev, HOME, operation, body).await;
+                assert!(
+                    error.status == 400 && !error.text().contains(&private[..20]),
+                    "{}",
+                    error.text()
+                );
+            }
+        }
+    }
+}
+
+/// Catches a message type or a data key pair of the current model that is rejected, or is offered in China.
+#[tokio::test]
+async fn prehashes_are_signed_and_ml_dsa_pairs_are_generated() {
+    let dev = small(&[]).await;
+    let create = json!({ "KeySpec": "ECC_NIST_EDWARDS25519", "KeyUsage": "SIGN_VERIFY" });
+    let key = ok(&dev, HOME, "CreateKey", create).await["KeyMetadata"]["KeyId"].clone();
+    let hash = ring::digest::digest(&ring::digest::SHA512, b"message");
+    let mut signatures = Vec::new();
+    for (kind, message) in [("RAW", &b"message"[..]), ("PRE_HASH", hash.as_ref())] {
+        let sign = json!({
+            "KeyId": key, "Message": STANDARD.encode(message), "MessageType": kind,
+            "SigningAlgorithm": "ED25519_PH_SHA_512",
+        });
+        signatures.push(ok(&dev, HOME, "Sign", sign).await["Signature"].clone());
+    }
+    assert_eq!(signatures[0], signatures[1]);
+
+    for spec in ["ML_DSA_44", "ML_DSA_65", "ML_DSA_87"] {
+        let generate = async |region| {
+            let key = ok(&dev, region, "CreateKey", json!({})).await;
+            let body = json!({ "KeyId": key["KeyMetadata"]["KeyId"], "KeyPairSpec": spec });
+            call(&dev, region, "GenerateDataKeyPair", body).await.json()
+        };
+        assert_eq!(
+            generate("cn-north-1").await["__type"],
+            "UnsupportedOperationException"
+        );
+        let pair = generate(HOME).await;
+        assert_eq!(bytes(&pair["PrivateKeyPlaintext"]).len(), 54);
+        let tags =
+            json!([{ "TagKey": "_custom_key_material_", "TagValue": pair["PrivateKeyPlaintext"] }]);
+        let key = ok(
+            &dev,
+            HOME,
+            "CreateKey",
+            json!({ "KeySpec": spec, "KeyUsage": "SIGN_VERIFY", "Tags": tags }),
+        )
+        .await;
+        let public = ok(
+            &dev,
+            HOME,
+            "GetPublicKey",
+            json!({ "KeyId": key["KeyMetadata"]["KeyId"] }),
+        )
+        .await;
+        assert_eq!(public["PublicKey"], pair["PublicKey"]);
+    }
+}
+
+/// Catches a key that is lost or locked out because the released binary logged it under rules that were wrong.
+#[tokio::test]
+async fn a_released_log_replays_under_its_own_rules() {
+    let Some(released) = std::env::var_os("KEYRUM_FORMER_BIN").map(PathBuf::from) else {
+        return Prerequisite::Released.skip();
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let regions = [(HOME, "arn:aws:"), ("us-isof-east-1", "arn:aws-iso-f:")];
+    let args = [
+        "--data",
+        folder.path().to_str().unwrap(),
+        "--regions",
+        "us-east-1,us-isof-east-1",
+    ];
+    let root = json!({ "AWS": "arn:aws:iam::000000000000:root" });
+    let policy = json!({ "Version": "2012-10-17", "Statement": [
+        { "Effect": "Allow", "Principal": root, "Action": "kms:*", "Resource": "*" },
+        { "Effect": "Deny", "Principal": root, "Action": "kms:Encrypt", "Resource": "*",
+          "Condition": { "StringEquals": { "aws:ResourceTag/env": "prod" } } },
+    ] });
+    let create = json!({ "Policy": policy.to_string() });
+    let dev = Dev::start_binary(&released, &args).await;
+    let mut ciphertexts = Vec::new();
+    for (region, _) in regions {
+        let key = ok(&dev, region, "CreateKey", create.clone()).await;
+        let encrypt = json!({ "KeyId": key["KeyMetadata"]["KeyId"], "Plaintext": "eA==" });
+        ciphertexts.push(ok(&dev, region, "Encrypt", encrypt).await["CiphertextBlob"].clone());
+    }
+    drop(dev);
+
+    let dev = Dev::start(&args).await;
+    for ((region, prefix), ciphertext) in regions.into_iter().zip(ciphertexts) {
+        let opened = ok(
+            &dev,
+            region,
+            "Decrypt",
+            json!({ "CiphertextBlob": ciphertext }),
+        )
+        .await;
+        assert!(
+            opened["KeyId"].as_str().unwrap().starts_with(prefix),
+            "{opened}"
+        );
+    }
+    assert_eq!(
+        call(&dev, HOME, "CreateKey", create).await.json()["__type"],
+        "MalformedPolicyDocumentException"
+    );
+}

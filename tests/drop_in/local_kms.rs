@@ -1,0 +1,123 @@
+//! The port, variables, seed files and ciphertexts of local-kms.
+
+use keyrum_tests::http::Raw;
+use keyrum_tests::{Dev, wait};
+use serde_json::json;
+
+use super::{HOME, call, ok, plain, small, write};
+
+const ID: &str = "11111111-2222-4333-8444-555555555555";
+
+/// `hello` with the context team=red, under the first backing key, in account 111122223333.
+const CIPHERTEXT: &str = "S2Fybjphd3M6a21zOnVzLWVhc3QtMToxMTExMjIyMjMzMzM6a2V5LzExMTExMTExLTIyMjItNDMzMy04NDQ0LTU1\
+                          NTU1NTU1NTU1NQAAAAAAAAAAAAAAAAAAAABm2dmy2rgKeUqcJAsyHmbcWaJn5yQ=";
+
+const SEED: &str = "\
+Keys:
+  Symmetric:
+    Aes:
+      - Metadata:
+          KeyId: 11111111-2222-4333-8444-555555555555
+        BackingKeys:
+          - 000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f
+          - ff0102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f
+Aliases:
+  - AliasName: shop/dev
+    TargetKeyId: 11111111-2222-4333-8444-555555555555
+  - AliasName: alias/shop
+    TargetKeyId: 11111111-2222-4333-8444-555555555555
+";
+
+/// Catches a local-kms port that looks at signatures, and variables that change the other port.
+#[tokio::test]
+async fn the_port_serves_one_region_and_account() {
+    let folder = tempfile::tempdir().unwrap();
+    let variables = [
+        ("SEED_PATH", write(&folder, "seed.yaml", SEED)),
+        ("KMS_REGION", "ca-central-1".to_owned()),
+    ];
+    let variables = variables.map(|(name, value)| (name.to_owned(), value));
+    let dev = Dev::start_with(
+        &variables,
+        &["--ephemeral", "--nodes", "1", "--local-kms-port", "0"],
+    )
+    .await;
+    let url = wait::until("the log line", wait::LONG, async || {
+        let output = dev.output();
+        let (addr, _) = output
+            .split_once("Local KMS started on ")?
+            .1
+            .split_once('\n')?;
+        Some(format!("http://{addr}"))
+    });
+    let url = url.await;
+    assert!(
+        dev.output().contains("line 10: skipped the alias shop/dev"),
+        "{}",
+        dev.output()
+    );
+    assert_eq!(plain("GET", "/", "").send(&url).await.unwrap().status, 405);
+    let describe = Raw::kms("DescribeKey", r#"{"KeyId":"alias/shop"}"#);
+    for request in [
+        describe.clone(),
+        describe.clone().signed("444455556666", "us-west-2"),
+        describe.clone().signed("test", "None"),
+        describe.header("authorization", "nonsense"),
+    ] {
+        let arn = format!("arn:aws:kms:ca-central-1:111122223333:key/{ID}");
+        assert_eq!(
+            request.send(&url).await.unwrap().json()["KeyMetadata"]["Arn"],
+            arn
+        );
+    }
+    let made = Raw::kms("CreateKey", "{}")
+        .send(&dev.ready.endpoint)
+        .await
+        .unwrap()
+        .text();
+    assert!(
+        made.contains("arn:aws:kms:us-east-1:000000000000:key/"),
+        "{made}"
+    );
+}
+
+/// Catches a committed ciphertext that does not open, one that ignores the context or the key's state, and a new
+/// ciphertext in that format.
+#[tokio::test]
+async fn its_ciphertexts_are_read_but_never_written() {
+    let folder = tempfile::tempdir().unwrap();
+    let dev = small(&["--seed", &write(&folder, "seed.yaml", SEED)]).await;
+    let decrypt =
+        |team: &str| json!({ "CiphertextBlob": CIPHERTEXT, "EncryptionContext": { "team": team } });
+    assert_eq!(
+        ok(&dev, HOME, "Decrypt", decrypt("red")).await["Plaintext"],
+        "aGVsbG8="
+    );
+    call(&dev, HOME, "Decrypt", decrypt("blue")).await.is_error(
+        400,
+        "InvalidCiphertextException",
+        "",
+    );
+    let again = json!({
+        "CiphertextBlob": CIPHERTEXT, "SourceEncryptionContext": { "team": "red" }, "DestinationKeyId": ID,
+    });
+    let again = ok(&dev, HOME, "ReEncrypt", again).await;
+    assert!(
+        again["CiphertextBlob"]
+            .as_str()
+            .unwrap()
+            .starts_with("AQICAH")
+    );
+    ok(&dev, HOME, "DisableKey", json!({ "KeyId": ID })).await;
+    assert_eq!(
+        call(&dev, HOME, "Decrypt", decrypt("red")).await.json()["__type"],
+        "DisabledException"
+    );
+
+    // The same id with generated material.
+    let tags = json!([{ "TagKey": "_custom_id_", "TagValue": ID }]);
+    ok(&dev, "eu-west-1", "CreateKey", json!({ "Tags": tags })).await;
+    call(&dev, "eu-west-1", "Decrypt", decrypt("red"))
+        .await
+        .is_error(400, "InvalidCiphertextException", "");
+}

@@ -1,0 +1,49 @@
+//! `keyrum dev` in the place of LocalStack and local-kms.
+
+mod fidelity;
+mod forward;
+mod local_kms;
+mod localstack;
+mod regions;
+mod roles;
+
+use keyrum_tests::Dev;
+use keyrum_tests::http::{Answer, Raw};
+use serde_json::Value;
+
+const ACCOUNT: &str = "000000000000";
+const HOME: &str = "us-east-1";
+
+/// Starts an ephemeral cluster with one node in each Region.
+async fn small(args: &[&str]) -> Dev {
+    Dev::start(&[&["--ephemeral", "--nodes", "1"], args].concat()).await
+}
+
+/// Sends a KMS request that is signed for a Region.
+async fn call(dev: &Dev, region: &str, operation: &str, body: Value) -> Answer {
+    let request = Raw::kms(operation, body.to_string()).signed(ACCOUNT, region);
+    request.send(&dev.ready.endpoint).await.unwrap()
+}
+
+/// Like [`call`], for a request that must succeed.
+async fn ok(dev: &Dev, region: &str, operation: &str, body: Value) -> Value {
+    let response = call(dev, region, operation, body).await;
+    assert_eq!(response.status, 200, "{operation}: {}", response.text());
+    serde_json::from_slice(&response.body).unwrap_or_default()
+}
+
+/// Returns an unsigned request without headers.
+fn plain(method: &'static str, path: &str, body: &str) -> Raw {
+    Raw {
+        path: path.to_owned(),
+        body: body.into(),
+        ..Raw::beside(method, "")
+    }
+}
+
+/// Returns the path of a file in a directory, after writing it.
+fn write(folder: &tempfile::TempDir, name: &str, text: &str) -> String {
+    let path = folder.path().join(name);
+    std::fs::write(&path, text).unwrap();
+    path.to_str().unwrap().to_owned()
+}

@@ -1,0 +1,108 @@
+//! Regions that start on first use.
+
+use futures_util::future::join_all;
+use keyrum_tests::Dev;
+use keyrum_tests::http::Raw;
+use serde_json::json;
+
+use super::{HOME, call, ok, plain, small, write};
+
+async fn regions(dev: &Dev) -> Vec<String> {
+    let health = dev.health().await;
+    health["regions"]
+        .as_object()
+        .unwrap()
+        .keys()
+        .cloned()
+        .collect()
+}
+
+/// Catches concurrent first requests that fail or found two groups, a Region that a kill loses, and a new Region whose
+/// clock is behind.
+#[tokio::test]
+async fn a_region_starts_once_and_stays() {
+    let folder = tempfile::tempdir().unwrap();
+    let args = ["--data", folder.path().to_str().unwrap()];
+    let dev = Dev::start(&args).await;
+    let advance = plain("POST", "/_keyrum/clock/advance", r#"{"by_ms":8640000000}"#);
+    let advanced = advance.send(&dev.ready.endpoint).await.unwrap();
+    assert_eq!(advanced.status, 200, "{}", advanced.text());
+    let home = ok(&dev, HOME, "CreateKey", json!({})).await;
+    let names = ["us-west-2", "cn-north-1"].into_iter().cycle().take(12);
+    let keys = join_all(names.map(|region| ok(&dev, region, "CreateKey", json!({})))).await;
+    let created = |key: &serde_json::Value| key["KeyMetadata"]["CreationDate"].as_f64().unwrap();
+    assert!(
+        keys.iter().all(|key| created(key) >= created(&home)),
+        "{keys:?}"
+    );
+    assert_eq!(dev.output().matches("started the Region").count(), 2);
+    drop(dev);
+
+    let dev = Dev::start(&args).await;
+    assert_eq!(
+        regions(&dev).await,
+        ["cn-north-1", "eu-west-1", HOME, "us-west-2"]
+    );
+    let listed = ok(&dev, "us-west-2", "ListKeys", json!({})).await;
+    assert_eq!(listed["Keys"].as_array().unwrap().len(), 6);
+}
+
+/// Catches a replica or a seed that cannot name a new Region, and a default Region that closes the list.
+#[tokio::test]
+async fn replicas_and_seeds_start_regions() {
+    let folder = tempfile::tempdir().unwrap();
+    let id = "bc436485-5092-42b8-92a3-0aa8b93536dc";
+    let seed = write(
+        &folder,
+        "seed.yaml",
+        &format!("keys:\n  - id: {id}\n    region: sa-east-1\n"),
+    );
+    let dev = small(&["--seed", &seed, "--default-region", "ap-south-1"]).await;
+    ok(&dev, "sa-east-1", "DescribeKey", json!({ "KeyId": id })).await;
+    let made = Raw::kms("CreateKey", r#"{"MultiRegion":true}"#);
+    let key = made.send(&dev.ready.endpoint).await.unwrap().json()["KeyMetadata"]["Arn"].clone();
+    assert!(key.as_str().unwrap().contains(":ap-south-1:"), "{key}");
+    let replicate = |to: &str| json!({ "KeyId": key, "ReplicaRegion": to });
+    let replica = ok(&dev, "ap-south-1", "ReplicateKey", replicate("eu-north-1")).await;
+    let replica = json!({ "KeyId": replica["ReplicaKeyMetadata"]["Arn"] });
+    ok(&dev, "eu-north-1", "DescribeKey", replica).await;
+    for never in ["cn-north-1", "us-moon-1"] {
+        assert_eq!(
+            call(&dev, "ap-south-1", "ReplicateKey", replicate(never))
+                .await
+                .status,
+            400
+        );
+    }
+    assert_eq!(
+        regions(&dev).await,
+        ["ap-south-1", "eu-north-1", "eu-west-1", "sa-east-1", HOME]
+    );
+}
+
+/// Catches an invented or unlisted Region that starts, and a rejection that the log does not explain.
+#[tokio::test]
+async fn other_regions_are_rejected_with_a_log_line() {
+    for (args, region, reason) in [
+        (&[][..], "us-moon-1", "is not an AWS Region"),
+        (
+            &["--regions", HOME],
+            "us-west-2",
+            "is not listed in --regions",
+        ),
+    ] {
+        let dev = small(args).await;
+        for _ in 0..2 {
+            let message = "Credential should be scoped to a valid region. ";
+            let response = call(&dev, region, "ListKeys", json!({})).await;
+            response.is_error(400, "InvalidSignatureException", message);
+        }
+        assert_eq!(
+            dev.output()
+                .matches(&format!("{region}, which {reason}"))
+                .count(),
+            1
+        );
+        assert!(!regions(&dev).await.contains(&region.to_owned()));
+    }
+}
