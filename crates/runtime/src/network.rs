@@ -105,7 +105,13 @@ impl Listener for TcpAcceptor {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxStream, String)>> {
         Box::pin(async move {
             let (stream, from) = self.0.accept().await?;
-            stream.set_nodelay(true)?;
+            match stream.set_nodelay(true) {
+                // macOS returns EINVAL if the client has already reset the connection. The listener is healthy, and
+                // the first read reports the reset. Source: its setsockopt(2).
+                #[cfg(target_os = "macos")]
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
+                outcome => outcome?,
+            }
             Ok((Box::new(stream) as BoxStream, from.to_string()))
         })
     }
