@@ -141,13 +141,14 @@ cp LICENSE "$work/node/"
 )
 mv "$work/keyrum-$version.tgz" "$out/keyrum-$version-npm-$os-$machine.tgz"
 
-if [[ $os == linux && -x /bin/busybox && -x /bin/bash ]]; then
-  echo 'make dist: building the container image'
+if [[ $os == linux && -e /usr/share/keyrings/debian-archive-keyring.gpg ]] && command -v apt-get >/dev/null; then
+  echo 'make dist: building the container images'
+  packages/image/build.sh --slim "$binary" "$out/keyrum-$version-slim-$os-$machine.tar"
   packages/image/build.sh "$binary" "$out/keyrum-$version-image-$os-$machine.tar"
 fi
 
 echo "make dist: wrote these files to $out:"
 (cd "$out" && du -h keyrum[-_][0-9]*)
 if [[ $os == linux && ! -e $out/keyrum-$version-image-$os-$machine.tar ]]; then
-  echo 'make dist: skipped the container image; to build it, first run: apt-get install busybox bash' >&2
+  echo 'make dist: skipped the container images, which need Debian, or Ubuntu with debian-archive-keyring' >&2
 fi
