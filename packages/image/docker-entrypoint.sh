@@ -1,27 +1,99 @@
 #!/bin/sh
-# Starts `keyrum dev` in a container. Translates LocalStack's settings to Keyrum's, and warns about unsupported ones.
-set -eu
+# Starts `keyrum dev` in a container. Translates the settings of LocalStack and local-kms to Keyrum's, and warns about
+# unsupported ones. Keyrum's own variables and flags always take precedence.
+set -euf
 
 say() {
   echo "keyrum: $*" >&2
 }
 
 # LocalStack also accepts each of its variables with the prefix LOCALSTACK_.
-for name in AWS_DEFAULT_REGION DEBUG DEFAULT_REGION GATEWAY_LISTEN PERSISTENCE SERVICES; do
+for name in AWS_DEFAULT_REGION DEBUG DEFAULT_REGION EDGE_PORT EXTRA_CORS_ALLOWED_ORIGINS GATEWAY_LISTEN PERSISTENCE \
+  SERVICES; do
   eval "value=\${LOCALSTACK_$name-}"
-  [ -z "$value" ] || eval "$name=\$value"
+  [ -z "${value-}" ] || eval "$name=\$value"
 done
 
 case ${1-} in
-  '' | -*) set -- keyrum dev "$@" ;;
+  '' | -*) ;;
   *) exec "$@" ;;
 esac
 
-# Succeeds if a volume is mounted at the given path or at one of its parents.
-mounted() {
-  awk -v path="$1/" '$5 != "/" && index(path, $5 "/") == 1 { found = 1 } END { exit !found }' /proc/self/mountinfo
+# Succeeds if the arguments for `keyrum dev` contain a flag. Arguments: FLAG [ARGUMENT]...
+has_flag() {
+  flag=$1
+  shift
+  for argument; do
+    case $argument in
+      --) break ;;
+      "$flag" | "$flag"=*) return 0 ;;
+    esac
+  done
+  return 1
 }
 
+# Succeeds if a path, which need not exist yet, is on a volume.
+mounted() {
+  path=$1
+  until [ -e "$path" ]; do
+    path=$(dirname -- "$path")
+  done
+  awk -v path="$(readlink -f -- "$path")/" \
+    '$5 != "/" && index(path, $5 "/") == 1 { found = 1 } END { exit !found }' /proc/self/mountinfo
+}
+
+is_port() {
+  case $1 in
+    '' | *[!0-9]* | 0* | ??????*) return 1 ;;
+  esac
+  [ "$1" -le 65535 ]
+}
+
+# Prints the items of a comma-separated list, separated by spaces.
+items() {
+  echo "$1" | tr , ' '
+}
+
+# Ports. If a Service is named keyrum, Kubernetes sets KEYRUM_PORT to a tcp:// URL. Use the default ports in that case.
+case ${KEYRUM_PORT-} in
+  '' | tcp://*) export KEYRUM_PORT=4566,4599 ;;
+esac
+is_port "${EDGE_PORT-}" || EDGE_PORT=
+# GATEWAY_LISTEN entries are HOST:PORT or :PORT. Use only the port, because KEYRUM_BIND sets the address.
+for listen in $(items "${GATEWAY_LISTEN-}") $EDGE_PORT; do
+  case ,$KEYRUM_PORT, in
+    *,"${listen##*:}",*) ;;
+    *) export KEYRUM_PORT="$KEYRUM_PORT,${listen##*:}" ;;
+  esac
+done
+
+case ${KEYRUM_LOCAL_KMS_PORT-} in
+  off) unset KEYRUM_LOCAL_KMS_PORT ;;
+  '' | tcp://*)
+    export KEYRUM_LOCAL_KMS_PORT=8080
+    ! is_port "${PORT-}" || KEYRUM_LOCAL_KMS_PORT=$PORT
+    ;;
+esac
+
+# Prints the volume in which local-kms would keep its data, or fails if there is none. The arguments are those for
+# `keyrum dev`.
+local_kms_volume() {
+  [ -n "${KEYRUM_LOCAL_KMS_PORT-}" ] || return 1
+  volume=${KMS_DATA_PATH:-${DATA_PATH-}}
+  if [ -z "$volume" ]; then
+    volume=/data
+    # A volume that Keyrum's own settings refer to has another purpose, such as holding a seed file.
+    ! { env | grep ^KEYRUM_; printf '%s\n' "$@"; } | grep -Eq '(^|=)/?data(/|$)' || return 1
+  fi
+  mounted "$volume" || return 1
+  if ! (umask 077 && mkdir -p -- "$volume/keyrum" && touch -- "$volume/keyrum") 2>/dev/null; then
+    say "cannot write to $volume/keyrum, so keys are not kept in that volume"
+    return 1
+  fi
+  echo "$volume"
+}
+
+# The data directory.
 own=/var/lib/keyrum
 case ${KEYRUM_EPHEMERAL-} in
   0 | false | no | off) unset KEYRUM_EPHEMERAL ;;
@@ -31,52 +103,71 @@ if [ -n "${KEYRUM_EPHEMERAL-}" ]; then
 elif [ "${KEYRUM_DATA:=$own}" = $own ] && ! mounted $own; then
   if [ "${PERSISTENCE:-0}" != 0 ] && mounted /var/lib/localstack; then
     KEYRUM_DATA=/var/lib/localstack/keyrum
+  elif volume=$(local_kms_volume "$@"); then
+    KEYRUM_DATA=$volume/keyrum
   else
     # Without a volume, a restarted container starts with no data, as LocalStack does.
-    rm -rf ${own:?}/*
+    [ ! -d $own ] || find $own -mindepth 1 -maxdepth 1 -exec rm -rf {} +
     [ "${PERSISTENCE:-0}" = 0 ] || say "PERSISTENCE has no effect without a volume; mount one at $own to keep data"
   fi
   export KEYRUM_DATA
 fi
 
-# Choose the Regions only on the first start. Later starts use the Regions in the existing data directory.
-region=${AWS_DEFAULT_REGION:-${DEFAULT_REGION:-${AWS_REGION-}}}
-if [ -n "$region" ] && [ -z "${KEYRUM_REGIONS-}" ] && [ ! -e "${KEYRUM_DATA-}/cluster.json" ]; then
-  KEYRUM_REGIONS=$region
-  for other in us-east-1 eu-west-1; do
-    [ "$other" = "$region" ] || KEYRUM_REGIONS=$KEYRUM_REGIONS,$other
+# Prints the path of the data directory. The arguments are those for `keyrum dev`.
+data_directory() {
+  directory=${KEYRUM_DATA:-$own} previous=
+  for argument; do
+    case $previous,$argument in
+      *,--) break ;;
+      --data,*) directory=$argument ;;
+      *,--data=*) directory=${argument#--data=} ;;
+    esac
+    previous=$argument
   done
-  export KEYRUM_REGIONS
-fi
+  echo "$directory"
+}
 
-# If a Service is named keyrum, Kubernetes sets KEYRUM_PORT to a tcp:// URL. Use the default ports in that case.
-case ${KEYRUM_PORT-} in
-  '' | tcp://*) export KEYRUM_PORT=4566,4599 ;;
-esac
-# GATEWAY_LISTEN entries are HOST:PORT or :PORT. Use only the port, because KEYRUM_BIND sets the address.
-for listen in $(echo "${GATEWAY_LISTEN-}" | tr , ' '); do
-  case ,$KEYRUM_PORT, in
-    *,"${listen##*:}",*) ;;
-    *) export KEYRUM_PORT="$KEYRUM_PORT,${listen##*:}" ;;
-  esac
-done
+# LocalStack's restart action may delete only data that is not on a volume.
+mounted "$(data_directory "$@")" || export KEYRUM_DISPOSABLE="${KEYRUM_DISPOSABLE:-1}"
+
+region=${AWS_DEFAULT_REGION:-${DEFAULT_REGION:-${AWS_REGION-}}}
+[ -z "$region" ] || export KEYRUM_DEFAULT_REGION="${KEYRUM_DEFAULT_REGION:-$region}"
 
 case ${DEBUG-0} in
   0 | '' | false) ;;
   *) export KEYRUM_LOG="${KEYRUM_LOG:-info}" ;;
 esac
 
-for service in $(echo "${SERVICES-}" | tr , ' '); do
-  case ${service%%:*} in
-    kms | sts) ;;
-    *) say "ignoring ${service%%:*} in SERVICES; Keyrum provides only kms and sts" ;;
-  esac
-done
+# Accept only exact origins. With a wildcard, any web page that the user opens could use and delete every key.
+if [ -z "${KEYRUM_ALLOW_ORIGIN-}" ]; then
+  for origin in $(items "${EXTRA_CORS_ALLOWED_ORIGINS-}"); do
+    if echo "$origin" | grep -Eqx 'https?://[a-z0-9.-]+(:[0-9]+)?/?'; then
+      export KEYRUM_ALLOW_ORIGIN="${KEYRUM_ALLOW_ORIGIN:+$KEYRUM_ALLOW_ORIGIN,}${origin%/}"
+    else
+      say "ignoring $origin in EXTRA_CORS_ALLOWED_ORIGINS; name each origin, such as http://localhost:3000"
+    fi
+  done
+fi
+
+if [ -z "${KEYRUM_FORWARD-}" ] && ! has_flag --forward "$@"; then
+  for service in $(items "${SERVICES-}"); do
+    case ${service%%:*} in
+      kms | sts) ;;
+      *) say "ignoring ${service%%:*} in SERVICES; Keyrum provides only kms and sts." \
+        'To send other services to another emulator, set KEYRUM_FORWARD to its URL' ;;
+    esac
+  done
+fi
 
 scripts=/etc/localstack/init
-[ -n "${KEYRUM_INIT-}" ] || [ ! -d $scripts/ready.d ] || export KEYRUM_INIT=$scripts/ready.d
+if [ -z "${KEYRUM_INIT-}" ] && ! has_flag --init "$@"; then
+  # Each directory is prepended, so the scripts in ready.d run first.
+  for directory in /docker-entrypoint-initaws.d $scripts/ready.d; do
+    [ ! -d "$directory" ] || set -- --init "$directory" "$@"
+  done
+fi
 for stage in boot start shutdown; do
   [ -z "$(ls $scripts/$stage.d 2>/dev/null)" ] || say "ignoring $scripts/$stage.d; Keyrum runs only scripts in ready.d"
 done
 
-exec "$@"
+exec keyrum dev "$@"
