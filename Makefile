@@ -35,7 +35,7 @@ test: tools
 	CARGO=$(CARGO) tests/run.sh
 
 # Runs the long fault-injection tests. Also tests `cargo install` from a git URL, which rebuilds everything, and the
-# optimized packages, including the container image's size limit.
+# optimized packages, including the size limits of the container images.
 test-long: tools
 	$(CARGO) build --workspace
 	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored cluster:: power::nodes:: regions::
@@ -45,6 +45,7 @@ test-long: tools
 	packages/dist.sh
 	PYTHONPATH=$(TARGET)/boto3 python3 packages/try.py
 	packages/image/try.sh $(TARGET)/dist/keyrum-*-image-*.tar
+	packages/image/try.sh $(TARGET)/dist/keyrum-*-slim-*.tar
 
 # Checks formatting, runs clippy with warnings denied, and runs the repository checks in tests/tidy. Modifies no files.
 verify: tools

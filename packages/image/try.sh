@@ -1,25 +1,26 @@
 #!/usr/bin/env bash
-# Tests that the container image works as a LocalStack replacement, including for Testcontainers' LocalStack modules.
+# Tests that a container image, default or slim, can replace LocalStack and local-kms.
 #
-# Usage: packages/image/try.sh IMAGE.tar
+# Usage: packages/image/try.sh IMAGE.tar [TEST]...
 #
-# Needs Docker or podman. Exits with status 77 (skipped) if this machine cannot start any container.
+# A TEST is the name of one of the test_* functions below, without that prefix. By default, all tests run.
+# Needs curl, and Docker or podman. Exits with status 77 (skipped) if this machine cannot start any container.
 set -euo pipefail
 shopt -s inherit_errexit
 
-archive=$1
-work=$(mktemp -d)
-names=()
-
-step() {
-  printf '== %s\n' "$1"
-}
-
 fail() {
   printf 'try.sh: %s\n' "$1" >&2
-  [[ ! -s $work/log ]] || cat "$work/log" >&2
+  [[ ! -s ${work-}/log ]] || cat "$work/log" >&2
   exit 1
 }
+
+[[ -f ${1-} ]] || fail 'usage: packages/image/try.sh IMAGE.tar [TEST]...'
+archive=$1
+shift
+work=$(mktemp -d)
+prefix=keyrum-try-$$
+containers=()
+volumes=()
 
 if docker info >/dev/null 2>&1; then
   engine=(docker)
@@ -35,158 +36,407 @@ engine() {
   "${engine[@]}" "$@" 2> >(grep -v 'systemd' >&2 || true)
 }
 
+remove_containers() {
+  if ((${#containers[@]})); then
+    engine kill "${containers[@]}" >/dev/null 2>&1 || true
+    engine rm --force --volumes "${containers[@]}" >/dev/null 2>&1 || true
+  fi
+  ((${#volumes[@]} == 0)) || engine volume rm "${volumes[@]}" >/dev/null 2>&1 || true
+  containers=() volumes=()
+}
+
 cleanup() {
-  ((${#names[@]} == 0)) || engine rm --force --volumes "${names[@]}" >/dev/null 2>&1 || true
-  engine volume rm keyrum-try >/dev/null 2>&1 || true
-  engine image rm keyrum-try-any >/dev/null 2>&1 || true
+  remove_containers
+  engine image rm "$prefix" >/dev/null 2>&1 || true
   rm -rf "$work"
 }
 trap cleanup EXIT
 
 # Creates a container from the image. Arguments: NAME [OPTION]... [-- ARGUMENT...]
+#
+# The container publishes its ports, unless the first option is --network=none.
 create() {
-  local name=keyrum-try-$1 options=() image
+  local name=$prefix-$1 options=()
   shift
+  [[ ${1-} == --network=none ]] || options=(-p 127.0.0.1::4566 -p 127.0.0.1::4599 -p 127.0.0.1::8080)
   while (($#)) && [[ $1 != -- ]]; do
     options+=("$1")
     shift
   done
   (($# == 0)) || shift
-  image=$(<"$work/image")
-  names+=("$name")
-  engine create --name "$name" "${limits[@]}" -p 127.0.0.1::4566 -p 127.0.0.1::4599 "${options[@]}" "$image" "$@" >/dev/null
+  containers+=("$name")
+  engine create --name "$name" "${limits[@]}" "${options[@]}" "$image" "$@" >/dev/null
 }
 
-logs() {
-  engine logs "keyrum-try-$1" >"$work/log" 2>&1 || true
+# Sets $volume to the name of a new volume.
+new_volume() {
+  volume=$(engine volume create "$prefix-${#volumes[@]}")
+  volumes+=("$volume")
 }
 
-# Waits for the log line `Ready.`, as the Testcontainers modules do.
-ready() {
-  for _ in $(seq 300); do
-    logs "$1"
-    ! grep -qx 'Ready\.' "$work/log" || return 0
-    [[ $(engine inspect --format '{{.State.Running}}' "keyrum-try-$1") == true ]] || fail "container $1 exited early"
+# Writes standard input to an executable file under $work.
+write_file() {
+  install -D -m 755 /dev/stdin "$work/$1"
+}
+
+# Repeats a command until it succeeds. Arguments: DESCRIPTION COMMAND...
+wait_for() {
+  local deadline=$((SECONDS + 120))
+  until "${@:2}"; do
+    ((SECONDS < deadline)) || fail "timed out waiting for $1"
     sleep 0.1
   done
-  fail "container $1 did not log \`Ready.\` within 30 seconds"
+}
+
+# Prints a container's log, and saves it for `fail`.
+logs() {
+  "${engine[@]}" logs "$prefix-$1" 2>&1 | tee "$work/log"
+}
+
+has_logged() {
+  grep -q -- "$2" <<<"$(logs "$1")"
+}
+
+is_running() {
+  [[ $(engine inspect --format '{{.State.Running}}' "$prefix-$1") == true ]]
+}
+
+has_exited() {
+  ! is_running "$1"
+}
+
+# Checks for the log line `Ready.`, as the Testcontainers modules do.
+is_ready() {
+  ! has_logged "$1" '^Ready\.$' || return 0
+  is_running "$1" || fail "container $1 exited early"
+  return 1
 }
 
 start() {
   create "$@"
-  engine start "keyrum-try-$1" >/dev/null
-  ready "$1"
+  engine start "$prefix-$1" >/dev/null
+  wait_for "container $1 to log \`Ready.\`" is_ready "$1"
 }
 
-# Sends an HTTP request to a container. Arguments: NAME PORT PATH [CURL_OPTION]...
-ask() {
-  local at
-  at=$(engine port "keyrum-try-$1" "$2/tcp" | head -1)
-  curl --silent --show-error --max-time 10 "${@:4}" "http://$at$3"
+stop() {
+  engine stop --time 10 "$prefix-$1" >/dev/null
 }
 
+# Runs a command in a container. Arguments: NAME COMMAND...
+inside() {
+  engine exec "$prefix-$1" "${@:2}"
+}
+
+# Runs the command of the image's HEALTHCHECK in a container.
+health_check() {
+  local command
+  read -ra command <<<"$(engine inspect --format '{{range .Config.Healthcheck.Test}}{{.}} {{end}}' "$prefix-$1")"
+  "${engine[@]}" exec "$prefix-$1" "${command[@]:1}" 2>&1
+}
+
+# Sends a request to a published port, with the URL scheme in $scheme. Arguments: NAME PORT PATH [CURL_OPTION]...
+request() {
+  local address
+  address=$(engine port "$prefix-$1" "$2/tcp" | head -1)
+  curl --silent --show-error --noproxy '*' --max-time 30 "${@:4}" "${scheme:-http}://$address$3"
+}
+
+status() {
+  request "$@" --output /dev/null --write-out '%{http_code}' 2>/dev/null
+}
+
+is_healthy() {
+  [[ $(status "$1" 4566 /_localstack/health) == 200 ]]
+}
+
+# Calls a KMS operation without parameters. Arguments: NAME PORT OPERATION [REGION]
+#
+# With a REGION, the request is signed for that Region.
 kms() {
-  ask "$1" 4566 / --header "X-Amz-Target: TrentService.$2" --data "${3:-{\}}"
+  local signature=()
+  (($# < 4)) || signature=(--aws-sigv4 "aws:amz:$4:kms" --user test:test)
+  request "$1" "$2" / --header "X-Amz-Target: TrentService.$3" --data '{}' "${signature[@]}"
+}
+
+# Creates a key, and prints its ID as a JSON field.
+create_key() {
+  kms "$1" 4566 CreateKey | grep -o '"KeyId":"[^"]*"'
 }
 
 expect() {
   grep -q -- "$1" <<<"$2" || fail "expected output that matches $1, but got: $2"
 }
 
-step 'this machine can start containers'
-parts() {
-  echo /bin/busybox
-  ldd /bin/busybox 2>/dev/null | grep -o '/[^ ]*' || true
+expect_no() {
+  ! grep -q -- "$1" <<<"$2" || fail "expected no output that matches $1, but got: $2"
 }
-if ! parts | cut -c2- | tar --create --dereference --directory=/ --files-from=- | engine import - keyrum-try-any >/dev/null ||
-  ! engine run --rm "${limits[@]}" -p 127.0.0.1::4566 keyrum-try-any /bin/busybox true; then
+
+test_size() {
+  local size most_mb=200
+  [[ $variant == default ]] || most_mb=50
+  size=$(engine image inspect --format '{{.Size}}' "$image")
+  # The limits allow 40 MB for the binary. An unoptimized binary is larger.
+  ((size <= (most_mb - 40 + ${BINARY_MB:-40}) * 1000000)) || fail "the image is too large: $((size / 1000000)) MB"
+}
+
+test_localstack_endpoints() {
+  start plain
+  for port in 4566 4599; do
+    expect '"kms": "running", "sts": "running"' "$(request plain $port /_localstack/health --fail)"
+    expect '"kms": "running"' "$(scheme=https request plain $port /_localstack/health --fail --insecure)"
+  done
+  expect 200 "$(status plain 4566 /)"
+  expect '"version"' "$(request plain 4566 /_localstack/info --fail)"
+  expect '"completed": true' "$(request plain 4566 /_localstack/init/ready --fail)"
+  expect 'provides kms and sts but not DynamoDB' \
+    "$(request plain 4566 / --header 'X-Amz-Target: DynamoDB_20120810.ListTables' --data '{}')"
+  health_check plain >/dev/null || fail 'the health check failed'
+  expect_no 'has no effect' "$(logs plain)"
+}
+
+test_stop_and_start_without_a_volume() {
+  local before took
+  start plain
+  expect '"KeyState":"Enabled"' "$(kms plain 4566 CreateKey)"
+  inside plain keyrum clock advance 1d >/dev/null || fail 'keyrum clock advance failed'
+  before=$(date +%s%N)
+  stop plain
+  took=$((($(date +%s%N) - before) / 1000000))
+  # The limit includes the container engine's own overhead.
+  ((took < 3000)) || fail "stopping the container took $took ms, over the limit of 3000 ms"
+  [[ $(engine inspect --format '{{.State.ExitCode}}' "$prefix-plain") == 0 ]] || fail 'exit status is not 0'
+  engine start "$prefix-plain" >/dev/null
+  wait_for 'the restarted container' is_healthy plain
+  expect '"Keys":\[\]' "$(kms plain 4566 ListKeys)"
+}
+
+test_testcontainers_for_java() {
+  create java --network=none --entrypoint sh -- \
+    -c 'while [ ! -f /testcontainers_start.sh ]; do sleep 0.1; done; /testcontainers_start.sh'
+  engine start "$prefix-java" >/dev/null
+  write_file start.sh <<'END'
+#!/bin/bash
+export LAMBDA_DOCKER_FLAGS="-l x=y"
+/usr/local/bin/docker-entrypoint.sh
+END
+  engine cp "$work/start.sh" "$prefix-java:/testcontainers_start.sh"
+  wait_for 'the container to log that it is ready' is_ready java
+}
+
+test_localstack_variables() {
+  local log
+  start variables --env SERVICES='kms, s3' --env GATEWAY_LISTEN=0.0.0.0:4566,0.0.0.0:4570 --env EDGE_PORT=4571 \
+    --env EXTRA_CORS_ALLOWED_ORIGINS='http://localhost:3000,*' --env KEYRUM_PROT=1
+  log=$(logs variables)
+  expect 'ignoring s3 in SERVICES.*KEYRUM_FORWARD' "$log"
+  expect 'ignoring \* in EXTRA_CORS_ALLOWED_ORIGINS' "$log"
+  expect 'KEYRUM_PROT has no effect' "$log"
+  for port in 4570 4571; do
+    expect 'is ready' "$(inside variables keyrum health http://127.0.0.1:$port)"
+  done
+  local call=(variables 4566 / --header 'X-Amz-Target: TrentService.ListKeys' --data '{}')
+  expect 200 "$(status "${call[@]}" --header 'Origin: http://localhost:3000')"
+  expect 403 "$(status "${call[@]}" --header 'Origin: http://localhost:3001')"
+
+  start forward --network=none --env SERVICES=kms,s3 --env KEYRUM_FORWARD=http://127.0.0.1:5000
+  expect_no 'in SERVICES' "$(logs forward)"
+}
+
+test_regions() {
+  start open --env AWS_DEFAULT_REGION=ap-south-1
+  expect 'arn:aws:kms:ap-south-1:' "$(kms open 4566 CreateKey)"
+  expect 'arn:aws:kms:us-west-2:' "$(kms open 4566 CreateKey us-west-2)"
+
+  start closed --env AWS_DEFAULT_REGION=ap-south-1 --env KEYRUM_REGIONS=eu-north-1
+  expect 'arn:aws:kms:eu-north-1:' "$(kms closed 4566 CreateKey)"
+  expect 'scoped to a valid region' "$(kms closed 4566 CreateKey us-west-2)"
+}
+
+test_init_directories() {
+  local mounts=(--volume "$work/ready:/etc/localstack/init/ready.d" --volume "$work/old:/docker-entrypoint-initaws.d")
+  write_file ready/1.sh <<'END'
+#!/usr/bin/env bash
+wget -qO- --header 'X-Amz-Target: TrentService.CreateKey' --post-data '{}' "$AWS_ENDPOINT_URL" | grep -q Enabled &&
+  echo ready >>/tmp/ran
+END
+  write_file ready/more/2.sh <<<'echo subdirectory >>/tmp/ran'
+  write_file old/3.sh <<<'echo initaws >>/tmp/ran'
+  start both --network=none "${mounts[@]}"
+  expect '^ready subdirectory initaws$' "$(inside both cat /tmp/ran | xargs)"
+
+  start flag --network=none "${mounts[@]}" -- --init /docker-entrypoint-initaws.d
+  expect '^initaws$' "$(inside flag cat /tmp/ran | xargs)"
+}
+
+test_failed_init_script() {
+  local output
+  write_file failing/broken.sh <<<'exit 3'
+  start failing --network=none --volume "$work/failing:/etc/localstack/init/ready.d"
+  expect 'init script failed' "$(logs failing)"
+  ! output=$(health_check failing) || fail 'the health check passed although an init script failed'
+  expect 'broken\.sh' "$output"
+  expect 'is ready' "$(inside failing keyrum health)"
+}
+
+# The container has no network, so a client that ignores the endpoint fails instead of calling AWS.
+test_tools() {
+  if [[ $variant == slim ]]; then
+    start slim --network=none
+    expect_no / "$(inside slim bash -c 'type -P aws awslocal python3 || true')"
+    return
+  fi
+  write_file tools/1.sh <<'END'
+#!/usr/bin/env bash
+set -euo pipefail
+key=$(awslocal kms create-key --output text --query KeyMetadata.KeyId)
+aws kms create-alias --target-key-id "$key" --alias-name alias/shell
+aws --endpoint-url http://localstack:4566 kms describe-key --key-id alias/shell | jq -e .KeyMetadata.Enabled
+curl -sf http://localhost:4566/_localstack/health | python3 -m json.tool
+openssl crl2pkcs7 -nocrl -certfile /etc/ssl/certs/ca-certificates.crt -out /dev/null
+echo 'tools: shell script finished'
+END
+  write_file tools/2.py <<'END'
+#!/usr/bin/env python3
+import boto3
+
+kms = boto3.client("kms", endpoint_url="http://localhost:4566")
+kms.create_alias(AliasName="alias/python", TargetKeyId=kms.describe_key(KeyId="alias/shell")["KeyMetadata"]["KeyId"])
+END
+  start tools --network=none --add-host localstack:127.0.0.1 --env DEFAULT_REGION=eu-west-1 \
+    --volume "$work/tools:/etc/localstack/init/ready.d"
+  expect 'tools: shell script finished' "$(logs tools)"
+  expect_no deprecated "$(logs tools)"
+  expect 'arn:aws:kms:eu-west-1:.*:alias/python' "$(inside tools awslocal kms list-aliases)"
+
+  # The clients follow the port, work for any user, and prefer the user's variables.
+  start port --network=none --env KEYRUM_PORT=5000 --user 1234
+  expect 'arn:aws:kms:us-east-1:000000000000:' "$(inside port aws kms create-key)"
+  expect 'arn:aws:kms:eu-west-1:444455556666:' "$(inside port env AWS_DEFAULT_REGION=eu-west-1 \
+    AWS_ACCESS_KEY_ID=444455556666 AWS_SECRET_ACCESS_KEY=test aws kms create-key)"
+}
+
+has_run_twice() {
+  [[ $(inside "$1" cat /tmp/runs | wc -l) == 2 ]] && is_healthy "$1"
+}
+
+test_restart_action() {
+  local key restart=(4566 /_localstack/health --header 'Content-Type: application/json' --data '{"action":"restart"}')
+  write_file count/count.sh <<<'echo >>/tmp/runs'
+  start disposable --volume "$work/count:/etc/localstack/init/ready.d"
+  create_key disposable >/dev/null
+  expect 200 "$(status disposable "${restart[@]}")"
+  wait_for 'the init script to run again' has_run_twice disposable
+  expect '"Keys":\[\]' "$(kms disposable 4566 ListKeys)"
+
+  new_volume
+  start default --volume "$volume:/var/lib/keyrum"
+  new_volume
+  start flag --volume "$volume:/keys" -- --data /keys/new
+  for name in default flag; do
+    key=$(create_key $name)
+    expect 200 "$(status $name "${restart[@]}")"
+    wait_for "container $name to be healthy" is_healthy $name
+    expect "$key" "$(kms $name 4566 ListKeys)"
+  done
+}
+
+test_local_kms() {
+  local id=5be2a410-77c3-4f09-9d2e-c41b60f8a3d7
+  start defaults --env PORT=http
+  expect 'Local KMS started on 0.0.0.0:8080' "$(logs defaults)"
+  expect 405 "$(status defaults 8080 /)"
+  expect 'arn:aws:kms:eu-west-2:111122223333:' "$(kms defaults 8080 CreateKey us-west-2)"
+  expect 'arn:aws:kms:us-east-1:000000000000:' "$(kms defaults 4566 CreateKey)"
+
+  write_file seed.yaml <<END
+Keys:
+  Symmetric:
+    Aes:
+      - Metadata:
+          KeyId: $id
+        BackingKeys:
+          - 000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f
+END
+  start seeded --volume "$work/seed.yaml:/init/seed.yaml:ro" -p 127.0.0.1::8081 --env PORT=8081 \
+    --env KMS_REGION=ca-central-1 --env KMS_ACCOUNT_ID=777788889999
+  expect "arn:aws:kms:ca-central-1:777788889999:key/$id" "$(kms seeded 8081 ListKeys)"
+
+  start off --network=none --env KEYRUM_LOCAL_KMS_PORT=off
+  expect_no 'Local KMS started' "$(logs off)"
+
+  start own --env KEYRUM_PORT=4566,8080
+  expect 'arn:aws:kms:us-east-1:000000000000:' "$(kms own 8080 CreateKey)"
+}
+
+# Checks that a key outlives its container. Arguments: MOUNT_POINT [OPTION]...
+keeps_keys() {
+  local key
+  new_volume
+  start "first${#volumes[@]}" --volume "$volume:$1" "${@:2}"
+  key=$(create_key "first${#volumes[@]}")
+  stop "first${#volumes[@]}"
+  start "second${#volumes[@]}" --volume "$volume:$1" "${@:2}"
+  expect "$key" "$(kms "second${#volumes[@]}" 4566 ListKeys)"
+  stop "second${#volumes[@]}"
+}
+
+test_volumes() {
+  keeps_keys /var/lib/keyrum --env KEYRUM_PORT=tcp://10.0.0.1:4566
+  keeps_keys /data
+
+  # A volume at /data that Keyrum's own settings use does not become the data directory.
+  new_volume
+  start audit --network=none --volume "$volume:/data" --env KEYRUM_AUDIT=/data/audit
+  expect_no keyrum "$(inside audit ls /data)"
+}
+
+# Checks that a container fails to start and logs the expected error. Arguments: NAME PATTERN [OPTION]...
+fails_to_start() {
+  create "$1" --network=none "${@:3}"
+  engine start "$prefix-$1" >/dev/null
+  wait_for "container $1 to exit" has_exited "$1"
+  [[ $(engine inspect --format '{{.State.ExitCode}}' "$prefix-$1") != 0 ]] || fail "container $1 exited with status 0"
+  # The container engine may write the last log lines after the container has exited.
+  wait_for "container $1 to log: $2" has_logged "$1" "$2"
+}
+
+test_startup_errors() {
+  new_volume
+  start owner --network=none --volume "$volume:/var/lib/keyrum"
+  stop owner
+  fails_to_start stranger 'it is owned by user 0, and this process runs as user 1234' \
+    --user 1234 --volume "$volume:/var/lib/keyrum"
+  fails_to_start variable 'port was set by KEYRUM_PORT' --env KEYRUM_PORT=x
+  fails_to_start taken 'cannot listen on 0.0.0.0:4566' --env KEYRUM_PORT=4566,4566
+}
+
+# Prints the files that a container needs to run /bin/true.
+probe_files() {
+  echo /bin/true
+  ldd /bin/true | grep -o '/[^ ]*'
+}
+
+tests=("$@")
+(($#)) || mapfile -t tests < <(compgen -A function test_ | cut -c6-)
+for name in "${tests[@]}"; do
+  declare -F "test_$name" >/dev/null || fail "there is no test named $name"
+done
+
+if ! probe_files | cut -c2- | tar --create --dereference --directory=/ --files-from=- | engine import - "$prefix" >/dev/null ||
+  ! engine run --rm "${limits[@]}" -p 127.0.0.1::4566 "$prefix" /bin/true; then
   echo 'try.sh: skipping the image tests, because this machine cannot start containers' >&2
   exit 77
 fi
 
-step 'the image loads and is within the size limit'
-engine load --quiet --input "$archive" | sed -n 's/^Loaded image[^:]*: *//p' | head -1 | cut -d, -f1 >"$work/image"
-size=$(engine image inspect --format '{{.Size}}' "$(<"$work/image")")
-((size <= ${MOST_MB:-50} * 1000000)) || fail "the image is too large: $((size / 1000000)) MB"
+tag=$(engine load --quiet --input "$archive" | sed -n 's/^Loaded image[^:]*: *//p' | head -1 | cut -d, -f1)
+image=$(engine image inspect --format '{{.Id}}' "$tag")
+variant=default
+[[ $tag != *slim ]] || variant=slim
 
-step 'both ports respond'
-start plain
-for port in 4566 4599; do
-  expect '"kms":"running","sts":"running"' "$(ask plain $port /_localstack/health --fail)"
+for name in "${tests[@]}"; do
+  printf '== %s image: %s (after %d s)\n' "$variant" "$name" "$SECONDS"
+  "test_$name"
+  remove_containers
+  rm -f "$work/log"
 done
-expect '"version"' "$(ask plain 4566 /_localstack/info --fail)"
-expect '"completed":true' "$(ask plain 4566 /_localstack/init/ready --fail)"
-expect '"KeyState":"Enabled"' "$(kms plain CreateKey)"
-expect 'provides kms and sts but not DynamoDB' "$(ask plain 4566 / --header 'X-Amz-Target: DynamoDB_20120810.ListTables' --data '{}')"
-expect 'is ready' "$(engine exec keyrum-try-plain keyrum health)"
-engine exec keyrum-try-plain keyrum clock advance 1d >/dev/null || fail 'keyrum clock advance failed'
-
-step 'the container stops quickly, and restarts empty if it has no volume'
-before=$(date +%s%N)
-engine stop --time 10 keyrum-try-plain >/dev/null
-took=$((($(date +%s%N) - before) / 1000000))
-# The limit includes the container engine's own overhead.
-((took < 3000)) || fail "stopping the container took $took ms, over the limit of 3000 ms"
-[[ $(engine inspect --format '{{.State.ExitCode}}' keyrum-try-plain) == 0 ]] || fail 'exit status is not 0'
-engine start keyrum-try-plain >/dev/null
-for _ in $(seq 100); do
-  [[ $(ask plain 4566 /_localstack/health --output "$work/answer" --write-out '%{http_code}' 2>/dev/null) != 200 ]] || break
-  sleep 0.1
-done
-expect '"Keys":\[\]' "$(kms plain ListKeys)"
-
-step "the container starts with the command that Testcontainers for Java uses"
-# shellcheck disable=SC2016
-create java --entrypoint sh -- -c 'while [ ! -f /testcontainers_start.sh ]; do sleep 0.1; done; /testcontainers_start.sh'
-engine start keyrum-try-java >/dev/null
-printf '#!/bin/bash\nexport LAMBDA_DOCKER_FLAGS="-l x=y"\n/usr/local/bin/docker-entrypoint.sh\n' >"$work/start.sh"
-chmod 777 "$work/start.sh"
-engine cp "$work/start.sh" keyrum-try-java:/testcontainers_start.sh
-ready java
-
-step "ready.d scripts run, and LocalStack's environment variables take effect"
-mkdir "$work/ready.d"
-cat >"$work/ready.d/key.sh" <<'END'
-#!/bin/bash
-set -e
-wget -qO- --header 'X-Amz-Target: TrentService.CreateKey' --post-data '{"Description":"from a script"}' "$AWS_ENDPOINT_URL"
-awslocal kms list-keys || echo "awslocal gave $?"
-END
-start scripts --volume "$work/ready.d:/etc/localstack/init/ready.d" --env AWS_DEFAULT_REGION=ap-south-1 \
-  --env SERVICES=kms,s3 --env GATEWAY_LISTEN=0.0.0.0:4566,0.0.0.0:4570 --env KEYRUM_PROT=1
-log=$(<"$work/log")
-expect 'arn:aws:kms:ap-south-1:.*from a script' "$log"
-expect 'awslocal gave 127' "$log"
-expect 'ignoring s3 in SERVICES' "$log"
-expect 'KEYRUM_PROT has no effect' "$log"
-expect 'is ready' "$(engine exec keyrum-try-scripts keyrum health http://127.0.0.1:4570)"
-
-step 'keys persist in a volume'
-start first --volume keyrum-try:/var/lib/keyrum --env KEYRUM_PORT=tcp://10.0.0.1:4566
-key=$(kms first CreateKey | grep -o '"KeyId":"[^"]*"')
-engine stop --time 10 keyrum-try-first >/dev/null
-start second --volume keyrum-try:/var/lib/keyrum
-expect "$key" "$(kms second ListKeys)"
-engine stop --time 10 keyrum-try-second >/dev/null
-
-# Checks that a container fails to start and logs the expected error. Arguments: NAME PATTERN [OPTION]...
-refused() {
-  create "$1" "${@:3}"
-  engine start "keyrum-try-$1" >/dev/null
-  timeout 30 "${engine[@]}" wait "keyrum-try-$1" >"$work/status" 2>/dev/null || fail "container $1 did not exit"
-  # The container engine may write the last log lines after the container has exited.
-  for _ in $(seq 50); do
-    logs "$1"
-    ! grep -q -- "$2" "$work/log" || break
-    sleep 0.1
-  done
-  [[ $(<"$work/status") != 0 ]] || fail "container $1 exited with status 0, but should have failed"
-  expect "$2" "$(<"$work/log")"
-}
-
-step 'startup errors state their cause'
-refused stranger "it is owned by user 0, and this process runs as user 1234" --user 1234 --volume keyrum-try:/var/lib/keyrum
-refused variable 'port was set by KEYRUM_PORT' --env KEYRUM_PORT=x
-refused taken 'cannot listen on 0.0.0.0:4566' --env KEYRUM_PORT=4566,4566
-
-echo 'try.sh: all image tests passed'
+echo "try.sh: the $variant image passed all tests in $SECONDS s"
