@@ -1,6 +1,12 @@
-# Makes the packages for a tag such as v1.0.0, and a release that has them.
+# For a tag such as v1.0.0, builds the packages, creates a release with them, and publishes the container images for
+# amd64 and arm64 to ghcr.io. GitHub makes a new container package private; make it public once, in its settings.
 #
-# Not tried yet: only Linux on x86-64 was built, by `make dist` on a machine of its own.
+# This workflow has never run. It passes actionlint, and its scripts were run on Debian 12 on x86-64 with podman.
+# These parts are untested:
+# - Every step on GitHub's runners, including the image build on Ubuntu and the image tests with Docker.
+# - Building and running the arm64 images, and `make dist` on ARM64 and on macOS.
+# - Logging in and pushing to ghcr.io. publish.sh was run only against a local registry, with amd64 archives and
+#   copies of them that were labelled arm64.
 name: release
 
 on:
@@ -8,7 +14,7 @@ on:
     tags: ['v*']
 
 permissions:
-  contents: write
+  contents: read
 
 jobs:
   packages:
@@ -18,20 +24,21 @@ jobs:
     runs-on: ${{ matrix.machine }}
     steps:
       - uses: actions/checkout@v4
-      - name: The tag names the version that is built
+      - name: Check that the tag matches the version
         run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: rustup update stable && rustup default stable
-      - name: What the container image is made of
+      - name: Install the keys that verify the images' Debian packages
         if: runner.os == 'Linux'
-        run: sudo apt-get update -q && sudo apt-get install -qy busybox
+        run: sudo apt-get update -q && sudo apt-get install -qy debian-archive-keyring
       - run: make dist
-      - name: Each package works where it is installed
+      - name: Install and test each package
         if: runner.os == 'Linux'
         run: |
           python3 -m venv "$RUNNER_TEMP/python"
           "$RUNNER_TEMP/python/bin/pip" install boto3
           sudo "$RUNNER_TEMP/python/bin/python" packages/try.py
           packages/image/try.sh target/dist/keyrum-*-image-*.tar
+          packages/image/try.sh target/dist/keyrum-*-slim-*.tar
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.machine }}
@@ -41,12 +48,34 @@ jobs:
   release:
     needs: packages
     runs-on: ubuntu-24.04
+    permissions:
+      contents: write
     steps:
       - uses: actions/download-artifact@v4
         with:
           path: packages
           merge-multiple: true
-      - name: The release, with the packages of all platforms
+      - name: Create the release with the packages of all platforms
         env:
           GH_TOKEN: ${{ github.token }}
         run: gh release create "$GITHUB_REF_NAME" packages/* --repo "$GITHUB_REPOSITORY" --generate-notes
+
+  images:
+    needs: packages
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: read
+      packages: write
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: ubuntu-*
+          path: target/dist
+          merge-multiple: true
+      - name: Publish the default and slim images
+        env:
+          TOKEN: ${{ github.token }}
+        run: |
+          podman login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          packages/image/publish.sh "ghcr.io/$GITHUB_REPOSITORY" "${GITHUB_REF_NAME#v}" target/dist
