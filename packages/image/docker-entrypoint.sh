@@ -58,6 +58,8 @@ items() {
 case ${KEYRUM_PORT-} in
   '' | tcp://*) export KEYRUM_PORT=4566,4599 ;;
 esac
+# local-kms is often run with PORT=4599, which then belongs to it.
+[ "$KEYRUM_PORT,${PORT-},${KEYRUM_LOCAL_KMS_PORT-}" != 4566,4599,4599, ] || KEYRUM_PORT=4566
 is_port "${EDGE_PORT-}" || EDGE_PORT=
 # GATEWAY_LISTEN entries are HOST:PORT or :PORT. Use only the port, because KEYRUM_BIND sets the address.
 for listen in $(items "${GATEWAY_LISTEN-}") $EDGE_PORT; do
@@ -84,6 +86,11 @@ local_kms_volume() {
     volume=/data
     # A volume that Keyrum's own settings refer to has another purpose, such as holding a seed file.
     ! { env | grep ^KEYRUM_; printf '%s\n' "$@"; } | grep -Eq '(^|=)/?data(/|$)' || return 1
+    # /data is a common mount point, so it counts only together with another setting of local-kms.
+    if [ ! -e /init/seed.yaml ] && ! env | grep -Eq '^KMS_(REGION|ACCOUNT_ID|SEED_PATH)='; then
+      ! mounted $volume || say "keys are not kept in the volume at $volume; set KMS_DATA_PATH=$volume to keep them there"
+      return 1
+    fi
   fi
   mounted "$volume" || return 1
   if ! (umask 077 && mkdir -p -- "$volume/keyrum" && touch -- "$volume/keyrum") 2>/dev/null; then
@@ -132,6 +139,11 @@ mounted "$(data_directory "$@")" || export KEYRUM_DISPOSABLE="${KEYRUM_DISPOSABL
 
 region=${AWS_DEFAULT_REGION:-${DEFAULT_REGION:-${AWS_REGION-}}}
 [ -z "$region" ] || export KEYRUM_DEFAULT_REGION="${KEYRUM_DEFAULT_REGION:-$region}"
+
+# Old versions of LocalStack can run local-kms behind their own port, and then load its seed file.
+if [ "${KMS_PROVIDER-}" = local-kms ] && [ -f /init/seed.yaml ]; then
+  export KEYRUM_SEED="${KEYRUM_SEED:-/init/seed.yaml}"
+fi
 
 case ${DEBUG-0} in
   0 | '' | false) ;;
