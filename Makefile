@@ -8,6 +8,8 @@ KEYRUM ?=
 TARGET = $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)
 BUILT = KEYRUM_BIN=$(TARGET)/debug/keyrum \
   KEYRUM_POWERLOSS_LIBRARY=$(TARGET)/debug/libkeyrum_powerloss.so
+# Installs Python packages into a directory below the target directory.
+PIP = python3 -m pip install --quiet --disable-pip-version-check --upgrade --target $(TARGET)/$(1)
 # Flags for `make bench`, such as BENCH_ARGS=--write.
 BENCH_ARGS ?=
 # A command that succeeds if a browser that the tests support is installed.
@@ -19,7 +21,7 @@ REGIONS ?= 3
 # The scenario file that `make lab-night` runs.
 SCENARIO ?= cluster-config/experiments/all-faults.toml
 
-.PHONY: run dist test test-long verify verify-model fix bench lab lab-night bugs pages reference browser tools
+.PHONY: run dist test test-long test-forward model-drift verify verify-model fix bench lab lab-night bugs pages reference browser tools
 
 # Builds Keyrum and starts two Regions of three nodes each in one process.
 run: tools
@@ -40,12 +42,23 @@ test-long: tools
 	$(CARGO) build --workspace
 	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored cluster:: power::nodes:: regions::
 	$(CARGO) test --workspace --test sim -- --ignored many_
-	python3 -m pip install --quiet --disable-pip-version-check --upgrade --target $(TARGET)/boto3 boto3
+	$(call PIP,boto3) boto3
 	PYTHONPATH=$(TARGET)/boto3 python3 packages/try.py source
 	packages/dist.sh
 	PYTHONPATH=$(TARGET)/boto3 python3 packages/try.py
 	packages/image/try.sh $(TARGET)/dist/keyrum-*-image-*.tar
 	packages/image/try.sh $(TARGET)/dist/keyrum-*-slim-*.tar
+
+# Tests `keyrum dev --forward` against moto's server, which it installs with pip.
+test-forward: tools
+	$(if $(KEYRUM),,$(CARGO) build --workspace)
+	$(call PIP,moto) 'moto[s3,dynamodb,sqs]==5.2.7' flask flask-cors
+	PYTHONPATH=$(TARGET)/moto python3 tests/other_services.py $(or $(KEYRUM),$(TARGET)/debug/keyrum)
+
+# Reports how the KMS service model and the list of AWS Regions differ from those of the newest botocore.
+model-drift:
+	$(call PIP,botocore) botocore
+	PYTHONPATH=$(TARGET)/botocore python3 tests/model_drift.py
 
 # Checks formatting, runs clippy with warnings denied, and runs the repository checks in tests/tidy. Modifies no files.
 verify: tools

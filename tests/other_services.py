@@ -1,0 +1,124 @@
+#!/usr/bin/env python3
+"""Tests `keyrum dev --forward` with boto3 against moto's server: `make test-forward`.
+
+Usage: tests/other_services.py KEYRUM
+"""
+
+import json
+import logging
+import os
+import subprocess
+import sys
+import tempfile
+import time
+import unittest
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import boto3
+from botocore.config import Config
+from moto.server import ThreadedMotoServer
+
+KEYRUM = sys.argv.pop(1)
+logging.getLogger("werkzeug").setLevel(logging.ERROR)
+
+
+class Forwarding(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        moto = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
+        moto.start()
+        cls.addClassCleanup(moto.stop)
+        folder = tempfile.TemporaryDirectory()
+        cls.addClassCleanup(folder.cleanup)
+        cls.data, ready = Path(folder.name, "data"), Path(folder.name, "ready.json")
+        upstream = f"http://127.0.0.1:{moto.get_host_and_port()[1]}"
+        flags = ["--nodes", "1", "--port", "0", "--data", cls.data, "--ready-file", ready, "--forward", upstream]
+        keyrum = subprocess.Popen([KEYRUM, "dev", *flags], stdout=subprocess.DEVNULL)
+        cls.addClassCleanup(keyrum.wait)
+        cls.addClassCleanup(keyrum.terminate)
+        while not ready.exists():
+            assert keyrum.poll() is None, "keyrum exited"
+            time.sleep(0.05)
+        cls.endpoint = json.loads(ready.read_text())["endpoint"]
+
+    def client(self, service, scheme="http", **config):
+        return boto3.client(
+            service,
+            "us-east-1",
+            endpoint_url=self.endpoint.replace("http", scheme),
+            verify=str(self.data / "certs/endpoint.pem"),
+            aws_access_key_id="test",
+            aws_secret_access_key="test",
+            config=Config(retries={"total_max_attempts": 1}, **config),
+        )
+
+    def test_s3_multipart_uploads_and_metadata(self):
+        # Over HTTPS, boto3 sends aws-chunked bodies.
+        for scheme in ("http", "https"):
+            s3, parts = self.client("s3", scheme), [os.urandom(6 << 20), b"end"]
+            s3.create_bucket(Bucket=scheme)
+            where = {"Bucket": scheme, "Key": "a b//c+%"}
+            upload = s3.create_multipart_upload(**where, Metadata={"owner": "ada"})["UploadId"]
+            done = [
+                {"PartNumber": n, "ETag": s3.upload_part(**where, UploadId=upload, PartNumber=n, Body=part)["ETag"]}
+                for n, part in enumerate(parts, 1)
+            ]
+            s3.complete_multipart_upload(**where, UploadId=upload, MultipartUpload={"Parts": done})
+            head = s3.head_object(**where)
+            self.assertEqual((head["ContentLength"], head["Metadata"]), ((6 << 20) + 3, {"owner": "ada"}))
+            self.assertTrue(s3.get_object(**where)["Body"].read() == b"".join(parts))
+
+    def test_s3_presigned_urls(self):
+        self.client("s3").create_bucket(Bucket="metrics")
+        for version in ("s3", "s3v4"):
+            s3, where = self.client("s3", signature_version=version), {"Bucket": "metrics", "Key": version}
+            url = s3.generate_presigned_url("put_object", {**where, "ContentType": "text/plain"})
+            urllib.request.urlopen(urllib.request.Request(url, b"text", {"Content-Type": "text/plain"}, method="PUT"))
+            self.assertEqual(urllib.request.urlopen(s3.generate_presigned_url("get_object", where)).read(), b"text")
+
+    def test_dynamodb(self):
+        dynamodb = self.client("dynamodb")
+        dynamodb.create_table(
+            TableName="orders",
+            KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}],
+            AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
+            BillingMode="PAY_PER_REQUEST",
+        )
+        item = {"id": {"S": "1"}}
+        dynamodb.put_item(TableName="orders", Item=item)
+        self.assertEqual(dynamodb.get_item(TableName="orders", Key=item)["Item"], item)
+
+    def test_kms_responds_during_an_sqs_long_poll(self):
+        sqs = self.client("sqs")
+        queue = sqs.create_queue(QueueName="jobs")["QueueUrl"]
+        with ThreadPoolExecutor() as pool:
+            poll = pool.submit(sqs.receive_message, QueueUrl=queue, WaitTimeSeconds=20)
+            self.client("kms").create_key()
+            self.assertFalse(poll.done())
+            sqs.send_message(QueueUrl=queue, MessageBody="work")
+            self.assertEqual(poll.result()["Messages"][0]["Body"], "work")
+
+    def test_a_secret_may_name_a_key_of_keyrum(self):
+        key, secrets = self.client("kms").create_key()["KeyMetadata"]["Arn"], self.client("secretsmanager")
+        secrets.create_secret(Name="db", SecretString="password", KmsKeyId=key)
+        self.assertEqual(secrets.get_secret_value(SecretId="db")["SecretString"], "password")
+
+    def test_a_role_of_the_upstream_can_be_assumed(self):
+        role = self.client("iam").create_role(RoleName="app", AssumeRolePolicyDocument="{}")["Role"]["Arn"]
+        sts = self.client("sts")
+        for session in (
+            sts.assume_role(RoleArn=role, RoleSessionName="test"),
+            sts.assume_role_with_web_identity(RoleArn=role, RoleSessionName="test", WebIdentityToken="token"),
+        ):
+            self.assertTrue(session["Credentials"]["SessionToken"].startswith("Undeclared"))
+
+    def test_the_health_document_lists_both_sides(self):
+        health = urllib.request.urlopen(self.endpoint + "/_localstack/health").read().decode()
+        for service in ("kms", "s3", "sqs"):
+            self.assertIn(f'"{service}": "running"', health)
+
+
+if __name__ == "__main__":
+    unittest.main()
