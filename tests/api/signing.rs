@@ -303,6 +303,6 @@ async fn refusals_come_in_order() {
     );
     let call = sign(&desk, &key, ecdsa, b"m").message_type("HASH".into());
     let enumeration = "1 validation error detected: Value 'HASH' at 'messageType' failed to \
-        satisfy constraint: Member must satisfy enum value set: [RAW, DIGEST, EXTERNAL_MU]";
+        satisfy constraint: Member must satisfy enum value set: [RAW, DIGEST, EXTERNAL_MU, PRE_HASH]";
     refused(call.send().await, validation, enumeration);
 }

@@ -13,7 +13,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1::Builder;
 use hyper::header::{self, HeaderMap};
 use hyper::http::request::Parts;
-use hyper::{Method, Request, Response, Uri, Version};
+use hyper::{Request, Response, Uri, Version};
 use hyper_util::rt::TokioIo;
 use keyrum_runtime::{BoxFuture, Network, spawn};
 use tokio::sync::Semaphore;
@@ -23,7 +23,7 @@ use crate::error::ApiError;
 use crate::http::{Destination, Forwarder, RequestBody, RequestUid};
 use crate::other_services::{self, SERVICES};
 use crate::paths::{LOCALSTACK_HEALTH, is_console_path};
-use crate::route::{LocalStackPage, Route, TARGET, names_operation};
+use crate::route::{Route, TARGET, names_operation};
 use crate::sigv4::Claim;
 use crate::sts;
 
@@ -150,20 +150,13 @@ impl Forwarder for Upstream {
                 false => Destination::Upstream,
             };
         }
-        // S3 also accepts older signatures, and a bucket's name in the host.
+        // An unsigned S3 request may name its bucket in the host.
         let host = parts.headers.get(header::HOST);
         let names_bucket =
             host.is_some_and(|host| host.to_str().is_ok_and(|host| host.contains(".s3")));
-        let has_s3_signature =
-            parts.method != Method::POST && parts.headers.contains_key(header::AUTHORIZATION);
         match Route::of(parts) {
             _ if parts.headers.contains_key(TARGET) || names_bucket => Destination::Upstream,
             Ok(Route::Sts) => Destination::DependsOnBody,
-            Ok(Route::LocalStack(LocalStackPage::Root))
-                if has_s3_signature || parts.uri.query().is_some() =>
-            {
-                Destination::Upstream
-            }
             Ok(_) => Destination::Own,
             Err(_) => Destination::Upstream,
         }

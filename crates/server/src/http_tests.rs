@@ -416,7 +416,7 @@ async fn hooks_answer() {
     let answer = ask("GET", "/_keyrum/health").await;
     assert_eq!((answer.status, &*answer.body), (200, "{\"status\":\"ok\"}"));
     let answer = ask("GET", "/_localstack/init/ready").await;
-    assert_eq!((answer.status, &*answer.body), (200, "\"InitReady\""));
+    assert_eq!((answer.status, &*answer.body), (200, "\"InitReady\"\n"));
     assert_eq!(ask("POST", "/_keyrum/reset").await.status, 409);
     assert_eq!(ask("GET", "/nothing").await.status, 404);
     assert_eq!(ask("PUT", "/").await.status, 405);

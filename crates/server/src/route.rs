@@ -87,7 +87,7 @@ impl Route {
             // POST unless told otherwise.
             ("/", &Method::GET | &Method::POST) if asks_action(parts) => return Ok(Self::Sts),
             ("/", &Method::POST) => {}
-            ("/", &Method::GET | &Method::HEAD) if !parts.headers.contains_key(TARGET) => {
+            ("/", &Method::GET | &Method::HEAD) if is_bare(parts) => {
                 return Ok(Self::LocalStack(LocalStackPage::Root));
             }
             ("/", _) => return Err(post_only()),
@@ -126,6 +126,12 @@ impl Route {
 pub(crate) fn names_operation(parts: &Parts) -> bool {
     let target = parts.headers.get(TARGET);
     target.is_some_and(|target| target.as_bytes().starts_with(TARGET_PREFIX.as_bytes()))
+}
+
+/// Returns whether nothing marks a request as an API call, such as S3's ListBuckets.
+fn is_bare(parts: &Parts) -> bool {
+    let has = |name| parts.headers.contains_key(name);
+    !has(TARGET) && !has(header::AUTHORIZATION) && parts.uri.query().is_none()
 }
 
 fn is_signed_for_sts(parts: &Parts) -> bool {

@@ -296,11 +296,6 @@ fn wrong_files_are_told_apart() {
             "mixes Keyrum's format",
         ),
         (
-            "Aliases:\n  - AliasName: alias/x\n    TargetKeyId: y\n".to_owned(),
-            2,
-            "the target key y is not in the file",
-        ),
-        (
             format!("Keys:\n  - KeyId: {AES}\n    Metadata:\n      KeySpec: HMAC_256\n"),
             2,
             "lacks the field `BackingKeys`",
@@ -310,7 +305,7 @@ fn wrong_files_are_told_apart() {
                 "Keys:\n  Symmetric:\n    Aes:\n      - Metadata:\n          KeyId: {AES}\n        BackingKeys: [{secret}]\n"
             ),
             4,
-            "not valid material for a SYMMETRIC_DEFAULT key",
+            "`BackingKeys` is not valid material for a SYMMETRIC_DEFAULT key",
         ),
         (
             format!("Keys:\n  Symmetric:\n    Aes:\n      - BackingKeys: [{secret}]\n"),
@@ -323,7 +318,27 @@ fn wrong_files_are_told_apart() {
         assert!(error.contains(says), "{text}: {error}");
         assert!(!error.contains(secret), "{error}");
     }
-    assert!(read("").is_err());
+}
+
+/// Catches an alias that local-kms ignores and that stops the start, or is dropped without a warning.
+#[test]
+fn invalid_aliases_of_local_kms_are_skipped() {
+    let key = format!("Keys:\n  - KeyId: {AES}\n    Metadata: {{ Origin: EXTERNAL }}\nAliases:\n");
+    let aliases = [
+        ("alias/a", AES),
+        ("a", AES),
+        ("alias/aws/s3", AES),
+        ("alias/b", ECC),
+        ("alias/a", AES),
+    ];
+    let aliases =
+        aliases.map(|(name, key)| format!("  - {{ AliasName: {name}, TargetKeyId: {key} }}\n"));
+    let mut skipped = Vec::new();
+    let entries = local_kms::entries(&(key + &aliases.concat()), &mut skipped);
+    assert_eq!(entries.ok().unwrap()[0].aliases, ["alias/a"]);
+    let lines: Vec<_> = skipped.iter().map(|problem| problem.0).collect();
+    assert_eq!(lines, [6, 7, 8, 9]);
+    assert!(read("# no keys yet\n").unwrap().is_empty());
 }
 
 /// Catches a date in a form that YAML files have and that is taken for another.

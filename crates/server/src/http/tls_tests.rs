@@ -167,7 +167,7 @@ async fn plain_requests_are_told_so() {
     for head in ["", "x-keyrum-forwarded: abc - - - -\r\n"] {
         let answer = exchange(head).await;
         assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
-        assert!(answer.contains("connection: close"), "{answer}");
+        assert!(answer.contains("Connection: close"), "{answer}");
         assert!(answer.contains("This port requires HTTPS"), "{answer}");
     }
     let mut headers = hyper::HeaderMap::new();

@@ -83,7 +83,7 @@ async fn strangers_pages_are_refused_and_programs_are_not() {
             403,
         ),
         // Whoever waits for it may know this machine by any name.
-        ("/_localstack/health", &[("host", "ci.example.com")], 200),
+        ("/_localstack/info", &[("host", "ci.example.com")], 200),
         ("/_keyrum/reset", &[("origin", OURS)], 403),
         (
             "/_keyrum/reset",
