@@ -366,6 +366,13 @@ END
 
   start own --env KEYRUM_PORT=4566,8080
   expect 'arn:aws:kms:us-east-1:000000000000:' "$(kms own 8080 CreateKey)"
+
+  start shared --env PORT=4599
+  expect 'arn:aws:kms:eu-west-2:111122223333:' "$(kms shared 4599 CreateKey us-west-2)"
+  health_check shared >/dev/null || fail 'the health check failed'
+
+  start provider --volume "$work/seed.yaml:/init/seed.yaml:ro" --env KMS_PROVIDER=local-kms --env DEFAULT_REGION=eu-west-1
+  expect "arn:aws:kms:eu-west-1:000000000000:key/$id" "$(kms provider 4566 ListKeys eu-west-1)"
 }
 
 # Checks that a key outlives its container. Arguments: MOUNT_POINT [OPTION]...
@@ -382,11 +389,17 @@ keeps_keys() {
 
 test_volumes() {
   keeps_keys /var/lib/keyrum --env KEYRUM_PORT=tcp://10.0.0.1:4566
-  keeps_keys /data
+  keeps_keys /data --env KMS_REGION=eu-west-2
+
+  # Without a setting of local-kms, a volume at /data stays untouched.
+  new_volume
+  start unrelated --network=none --volume "$volume:/data"
+  expect 'set KMS_DATA_PATH=/data' "$(logs unrelated)"
+  expect_no keyrum "$(inside unrelated ls /data)"
 
   # A volume at /data that Keyrum's own settings use does not become the data directory.
   new_volume
-  start audit --network=none --volume "$volume:/data" --env KEYRUM_AUDIT=/data/audit
+  start audit --network=none --volume "$volume:/data" --env KEYRUM_AUDIT=/data/audit --env KMS_REGION=eu-west-2
   expect_no keyrum "$(inside audit ls /data)"
 }
 
