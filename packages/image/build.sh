@@ -3,7 +3,7 @@
 #
 # Usage: packages/image/build.sh [--slim] KEYRUM OUT.tar
 #
-# The slim image has Keyrum, BusyBox and bash. The default image adds the tools that init scripts use.
+# The slim image has Keyrum, BusyBox, bash and nc. The default image adds the tools that init scripts use.
 #
 # The script downloads Debian packages and Python wheels and unpacks them, so it needs neither root nor a container
 # engine. It runs on Debian or Ubuntu. It copies THIRD-PARTY-LICENSES from the binary's directory, where `make dist`
@@ -32,10 +32,12 @@ keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 command -v apt-get >/dev/null || fail 'apt-get was not found; build the image on Debian or Ubuntu'
 [[ -e $keyring ]] || fail "$keyring is missing; install it with: apt-get install debian-archive-keyring"
 
-packages=(bash busybox libgcc-s1)
+# Health checks use `nc -z` and `wget -T`. Debian's BusyBox lacks the first and crashes on the second.
+packages=(bash busybox libgcc-s1 netcat-openbsd)
 if [[ $variant == default ]]; then
   python3 -m pip --version >/dev/null 2>&1 || fail 'pip was not found; install it with: apt-get install python3-pip'
-  packages+=(ca-certificates coreutils curl diffutils findutils grep gzip jq mawk openssl python3 python3-yaml sed tar)
+  packages+=(coreutils diffutils findutils grep gzip mawk sed tar)
+  packages+=(ca-certificates curl jq openssl python3 python3-yaml wget)
 fi
 
 case $(uname -m) in
@@ -163,7 +165,8 @@ else
   tags="\"keyrum:$version-slim\", \"keyrum:slim\""
 fi
 
-# BusyBox provides the commands that no other package does, such as sh and wget.
+ln -s nc.openbsd "$root/usr/bin/nc"
+# BusyBox provides the commands that no other package does, such as sh and netstat.
 for applet in $(with_image_libraries "$root/usr/bin/busybox" --list); do
   [[ -e $root/usr/bin/$applet || -L $root/usr/bin/$applet ]] || ln -s busybox "$root/usr/bin/$applet"
 done

@@ -280,11 +280,16 @@ test_failed_init_script() {
 
 # The container has no network, so a client that ignores the endpoint fails instead of calling AWS.
 test_tools() {
+  start checks --network=none
+  inside checks nc -z localhost 8080 2>/dev/null || fail 'nc -z failed'
+  inside checks wget -q --spider http://localhost:4566/_localstack/health || fail 'wget --spider failed'
   if [[ $variant == slim ]]; then
-    start slim --network=none
-    expect_no / "$(inside slim bash -c 'type -P aws awslocal python3 || true')"
+    expect_no / "$(inside checks bash -c 'type -P aws awslocal python3 || true')"
     return
   fi
+  inside checks wget -q -T 60 -O /dev/null http://localhost:4566/_localstack/health || fail 'wget -T failed'
+  stop checks
+
   write_file tools/1.sh <<'END'
 #!/usr/bin/env bash
 set -euo pipefail
