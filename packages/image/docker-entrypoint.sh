@@ -137,6 +137,14 @@ data_directory() {
 # LocalStack's restart action may delete only data that is not on a volume.
 mounted "$(data_directory "$@")" || export KEYRUM_DISPOSABLE="${KEYRUM_DISPOSABLE:-1}"
 
+# LocalStack starts with any name as its Region. Unset an invalid one, so that init scripts do not sign for it.
+for name in AWS_DEFAULT_REGION DEFAULT_REGION AWS_REGION; do
+  eval "value=\${$name-}"
+  if [ -n "$value" ] && ! echo "$value" | grep -Eqx '([a-z0-9]+-){2,}[0-9]{1,2}'; then
+    say "ignoring $name=$value, which is not a Region name such as us-east-1"
+    unset $name
+  fi
+done
 region=${AWS_DEFAULT_REGION:-${DEFAULT_REGION:-${AWS_REGION-}}}
 [ -z "$region" ] || export KEYRUM_DEFAULT_REGION="${KEYRUM_DEFAULT_REGION:-$region}"
 

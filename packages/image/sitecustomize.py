@@ -5,6 +5,7 @@ and fixed values in the image's configuration could not follow KEYRUM_PORT or DE
 """
 
 import os
+import re
 
 # The variables that name the first Region, in the order of precedence that docker-entrypoint.sh gives them.
 REGION_VARIABLES = (
@@ -35,8 +36,9 @@ def endpoint() -> str:
 
 
 def region() -> str:
-    """Return the Region that the container's variables name."""
-    return next(filter(None, map(first, REGION_VARIABLES)), "us-east-1")
+    """Return the Region that the container's variables name. Like the entrypoint, ignore invalid names."""
+    is_region = re.compile(r"([a-z0-9]+-){2,}[0-9]{1,2}").fullmatch
+    return next(filter(is_region, map(first, REGION_VARIABLES)), "us-east-1")
 
 
 set_default("AWS_ENDPOINT_URL", endpoint())

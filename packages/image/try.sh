@@ -246,6 +246,11 @@ test_regions() {
   start closed --env AWS_DEFAULT_REGION=ap-south-1 --env KEYRUM_REGIONS=eu-north-1
   expect 'arn:aws:kms:eu-north-1:' "$(kms closed 4566 CreateKey)"
   expect 'scoped to a valid region' "$(kms closed 4566 CreateKey us-west-2)"
+
+  start invalid --env DEFAULT_REGION=local
+  expect 'ignoring DEFAULT_REGION=local' "$(logs invalid)"
+  expect 'arn:aws:kms:us-east-1:' "$(kms invalid 4566 CreateKey)"
+  [[ $variant == slim ]] || expect 'arn:aws:kms:us-east-1:' "$(inside invalid awslocal kms list-keys)"
 }
 
 test_init_directories() {
