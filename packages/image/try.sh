@@ -377,7 +377,8 @@ END
   expect 'arn:aws:kms:eu-west-2:111122223333:' "$(kms shared 4599 CreateKey us-west-2)"
   health_check shared >/dev/null || fail 'the health check failed'
 
-  start provider --volume "$work/seed.yaml:/init/seed.yaml:ro" --env KMS_PROVIDER=local-kms --env DEFAULT_REGION=eu-west-1
+  start provider --volume "$work/seed.yaml:/init/seed.yaml:ro" --env KMS_PROVIDER=local-kms \
+    --env DEFAULT_REGION=eu-west-1
   expect "arn:aws:kms:eu-west-1:000000000000:key/$id" "$(kms provider 4566 ListKeys eu-west-1)"
 }
 
