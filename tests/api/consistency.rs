@@ -112,7 +112,7 @@ async fn regions_are_separate() {
         "AccessDeniedException",
         &keyrum_tests::sdk::unseen_ciphertext(&desk.principal("root")),
     );
-    let absent = desk.client_in("ap-south-1");
+    let absent = desk.client_in("ap-nowhere-1");
     let answer = absent.list_keys().send().await;
     let message = "Credential should be scoped to a valid region. ";
     keyrum_tests::sdk::refused(answer, "InvalidSignatureException", message);

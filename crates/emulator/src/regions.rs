@@ -16,13 +16,16 @@ use keyrum_server::{RegionGate, Regions};
 use keyrum_service::Service;
 use keyrum_types::{Region, visible};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How long a request waits for the cluster's first start. Programs that wait only for the port send theirs at once.
 const START_WAIT: Duration = Duration::from_secs(10);
 
 /// How long a new Region waits for the declared identities.
 const IDENTITIES_WAIT: Duration = Duration::from_secs(3);
+
+/// How often a new Region looks for a leader of the Region that has the identities.
+const LEADER_POLL: Duration = Duration::from_millis(50);
 
 /// How many rejected Region names are logged. Clients choose them, so there may be any number.
 const REPORTS_MAX: usize = 64;
@@ -34,6 +37,8 @@ pub struct Policy {
     pub is_open: bool,
     /// A Region from the user's settings that may start even if AWS does not have it.
     pub configured: Option<Region>,
+    /// Whether a domain key of the cluster is locked. A new Region would hold secrets under an unlocked one.
+    pub has_locked_keys: bool,
     /// The number of nodes in a new Region.
     pub nodes: u64,
 }
@@ -45,6 +50,11 @@ impl Policy {
             return Err(
                 "is not listed in --regions (KEYRUM_REGIONS); add it there, or omit that setting so that \
                         every AWS Region starts on first use",
+            );
+        }
+        if self.has_locked_keys {
+            return Err(
+                "does not start on first use, because this cluster's domain keys are locked; add it with `keyrum cluster add-region`, and lock its key with `keyrum domain-key lock`",
             );
         }
         let configured = self.configured.clone().filter(|own| own.as_str() == name);
@@ -60,6 +70,8 @@ pub struct FirstUse {
     host: Arc<InProcessHost>,
     routes: Regions,
     policy: Policy,
+    /// Whether the cluster was started with an identity file.
+    declares_identities: bool,
     has_started: watch::Sender<bool>,
     /// The number of starts in progress, including the cluster's own. While it is 0, no request takes a lock.
     pending: AtomicUsize,
@@ -72,12 +84,18 @@ pub struct FirstUse {
 
 impl FirstUse {
     /// Creates the gate. It holds all requests until [`open`](Self::open).
-    pub fn new(supervisor: Arc<Supervisor>, host: Arc<InProcessHost>, policy: Policy) -> Arc<Self> {
+    pub fn new(
+        supervisor: Arc<Supervisor>,
+        host: Arc<InProcessHost>,
+        policy: Policy,
+        declares_identities: bool,
+    ) -> Arc<Self> {
         Arc::new(Self {
             supervisor,
             routes: host.routes(),
             host,
             policy,
+            declares_identities,
             has_started: watch::Sender::new(false),
             pending: AtomicUsize::new(1),
             starting: Mutex::default(),
@@ -127,15 +145,28 @@ impl FirstUse {
 
     async fn start(self: Arc<Self>, region: Region) -> Result<(), String> {
         let _turn = self.turn.lock().await;
-        if self.routes.named(Some(region.as_str())).is_some() {
+        let exists = || self.routes.named(Some(region.as_str())).is_some();
+        if exists() && !lock(&self.starting).contains(&region) {
             return Ok(());
         }
-        self.pending.fetch_add(1, Ordering::SeqCst);
-        lock(&self.starting).insert(region.clone());
+        if lock(&self.starting).insert(region.clone()) {
+            self.pending.fetch_add(1, Ordering::SeqCst);
+        }
         let began = Instant::now();
-        let outcome = self.add(&region).await;
-        lock(&self.starting).remove(&region);
-        self.pending.fetch_sub(1, Ordering::SeqCst);
+        let added = match exists() {
+            true => Ok(()),
+            false => self.add(&region).await,
+        };
+        // A concurrent `cluster add-region` may have added it.
+        let outcome = match exists() {
+            true => self.await_identities(&region).await,
+            false => added,
+        };
+        // A Region without its identities stays gated, and the next request waits for them again.
+        if outcome.is_ok() || !exists() {
+            lock(&self.starting).remove(&region);
+            self.pending.fetch_sub(1, Ordering::SeqCst);
+        }
         let outcome = outcome.map_err(|cause| format!("cannot start the Region {region}: {cause}"));
         output::remark(&match &outcome {
             Ok(()) => format!(
@@ -158,22 +189,41 @@ impl FirstUse {
             .handle(request, Stop::default())
             .await;
         reply.into_message()?;
+        Ok(())
+    }
+
+    /// Until a Region has the identities, it would take a declared user for an account's root user.
+    async fn await_identities(&self, region: &Region) -> Result<(), String> {
         let nodes = self.nodes_of(region);
         join_all(nodes.iter().map(Service::rules_are_new)).await;
-        // Until the Region has the identities, it would take a declared user for an account's root user.
-        let homes = nodes
+        let mut all = self.host.services().into_iter();
+        let is_needed = self.declares_identities || all.any(|(_, node)| node.has_identities());
+        let Some(home) = nodes
             .first()
-            .map(|node| self.nodes_of(&node.identity_home()));
-        let homes = homes.unwrap_or_default();
-        let leader = homes.iter().find(|home| home.group().is_leader());
-        if let Some(home) = leader.filter(|home| home.has_identities()) {
-            let arrived = async {
-                home.identities_reached(region).await;
-                join_all(nodes.iter().map(Service::identities)).await;
-            };
-            let _ = timeout(IDENTITIES_WAIT, arrived).await;
-        }
-        Ok(())
+            .map(Service::identity_home)
+            .filter(|_| is_needed)
+        else {
+            return Ok(());
+        };
+        let arrived = async {
+            loop {
+                let homes = self.nodes_of(&home);
+                if let Some(leader) = homes.iter().find(|node| node.group().is_leader()) {
+                    leader.identities_reached(region).await;
+                    break join_all(nodes.iter().map(Service::identities)).await;
+                }
+                sleep(LEADER_POLL).await;
+            }
+        };
+        let late = |_| {
+            format!(
+                "the declared identities have not arrived from {home}; try again when that Region is reachable"
+            )
+        };
+        timeout(IDENTITIES_WAIT, arrived)
+            .await
+            .map(drop)
+            .map_err(late)
     }
 
     fn nodes_of(&self, region: &Region) -> Vec<Service> {

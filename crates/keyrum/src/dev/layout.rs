@@ -1,5 +1,6 @@
 //! Decides the Regions, nodes, account and seed keys of `keyrum dev` from its flags, variables and data directory.
 
+use keyrum_crypto::{DomainKeyFile, OpenedBy};
 use keyrum_emulator::local_kms;
 use keyrum_emulator::regions::Policy;
 use keyrum_emulator::seed::{Place, Seeds};
@@ -65,6 +66,12 @@ impl Layout {
         let like_first = held.first().map(|first| first.founders.len() as u64);
         let policy = Policy {
             is_open: settings.regions.is_empty(),
+            has_locked_keys: folder.iter().any(|folder| {
+                let mut files = held.iter().map(|region| folder.domain_key(&region.name));
+                files.any(|file| {
+                    DomainKeyFile::opened_by(&file).is_ok_and(|by| by != OpenedBy::Anyone)
+                })
+            }),
             configured: settings
                 .port_scope
                 .as_ref()
@@ -74,6 +81,11 @@ impl Layout {
         let account = settings
             .account
             .map_or_else(|| DEFAULT_ACCOUNT.parse(), Ok)?;
+        if folder.is_some() && args.account.is_none() && settings.account.is_some() {
+            output::remark(&format!(
+                "keyrum: the default account is {account}, as KMS_ACCOUNT_ID says; use --account to reach keys in another one"
+            ));
+        }
         let place = Place {
             region: settings.seed_region.as_ref().unwrap_or(&names[0]),
             regions: &names,
