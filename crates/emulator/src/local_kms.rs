@@ -117,7 +117,16 @@ impl Settings {
             }
         }
         if has_port {
-            let region = region.or(self.regions.first().cloned());
+            let (mut region, mut account) = (region.or(self.regions.first().cloned()), account);
+            // The port must see the keys of a seed file that `--seed` names.
+            if has_local_kms_seed {
+                self.seed_region = region
+                    .clone()
+                    .or(self.default_region.clone())
+                    .or_else(|| "us-east-1".parse().ok());
+                self.seed_account = account.or_else(|| "000000000000".parse().ok());
+                (region, account) = (self.seed_region.clone(), self.seed_account);
+            }
             let scope = Scope {
                 region: region.unwrap_or_else(|| DEFAULT_REGION.parse().expect("a Region name")),
                 account: account.unwrap_or_else(|| DEFAULT_ACCOUNT.parse().expect("an account id")),

@@ -134,16 +134,21 @@ struct Entry {
 #[derive(Deserialize)]
 struct Outline {
     keys: Option<IgnoredAny>,
-    #[serde(rename = "Keys")]
-    foreign_keys: Option<IgnoredAny>,
-    #[serde(rename = "Aliases")]
-    foreign_aliases: Option<IgnoredAny>,
+    #[serde(rename = "Keys", default, deserialize_with = "is_present")]
+    has_foreign_keys: bool,
+    #[serde(rename = "Aliases", default, deserialize_with = "is_present")]
+    has_foreign_aliases: bool,
 }
 
 impl Outline {
     fn is_local_kms(&self) -> bool {
-        self.foreign_keys.is_some() || self.foreign_aliases.is_some()
+        self.has_foreign_keys || self.has_foreign_aliases
     }
+}
+
+/// A field counts even if it has no value.
+fn is_present<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
+    Option::<IgnoredAny>::deserialize(from).map(|_| true)
 }
 
 /// Returns whether a file is a seed file in the format of local-kms.

@@ -124,8 +124,10 @@ struct Material {
 #[serde(rename_all = "PascalCase")]
 struct Alias {
     /// The alias name, such as `alias/app`.
+    #[serde(default, deserialize_with = "or_default")]
     alias_name: String,
     /// The id of the key that the alias points to. The key must be in the same file.
+    #[serde(default, deserialize_with = "or_default")]
     target_key_id: String,
 }
 
@@ -199,6 +201,7 @@ pub(super) fn entries(text: &str, skipped: &mut Vec<Problem>) -> Result<Vec<Entr
             (Ok(name), _) if name.is_aws_reserved() => {
                 "its `AliasName` is reserved for AWS managed keys".to_owned()
             }
+            (_, None) if target_key_id.is_empty() => "it has no `TargetKeyId`".to_owned(),
             (_, None) => format!(
                 "its `TargetKeyId` {} is not a key in the file",
                 visible(&target_key_id)
