@@ -27,8 +27,12 @@ use crate::route::{Route, TARGET, names_operation};
 use crate::sigv4::Claim;
 use crate::sts;
 
-/// How long connecting to the upstream may take. Responses have no limit, since long polls take 20 s or more.
+/// How long connecting to the upstream may take.
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
+
+/// How long the upstream may take to begin its response. Long polls take 20 s or more, but a request that its client
+/// has abandoned must not stay in flight forever.
+const RESPONSE_LIMIT: Duration = Duration::from_secs(300);
 
 /// How long the upstream's health document may take, and how many bytes it may have.
 const HEALTH_LIMIT: Duration = Duration::from_secs(1);
@@ -117,7 +121,7 @@ impl Upstream {
     async fn send(&self, request: Request<RequestBody>) -> Result<Response<Incoming>, String> {
         let permit = self.in_flight.clone().try_acquire_owned().map_err(|_| {
             format!(
-                "{IN_FLIGHT_MAX} forwarded requests are in flight; the URL may lead back to Keyrum"
+                "{IN_FLIGHT_MAX} forwarded requests are already in flight: the emulator has stopped responding, or the URL leads back to Keyrum"
             )
         })?;
         let address = self.address();
@@ -134,7 +138,10 @@ impl Upstream {
             let _ = connection.await;
             drop(permit);
         });
-        let response = sender.send_request(request).await;
+        let response = match timeout(RESPONSE_LIMIT, sender.send_request(request)).await {
+            Ok(response) => response.map_err(|error| error.to_string()),
+            Err(_) => Err(format!("no response within {RESPONSE_LIMIT:?}")),
+        };
         response.map_err(|error| format!("{error}; the request may have taken effect"))
     }
 }
@@ -184,7 +191,7 @@ impl Forwarder for Upstream {
                 }
                 Err(cause) => {
                     let message = format!(
-                        "Keyrum cannot forward this request to {} ({cause}). Start that emulator, or correct \
+                        "Keyrum cannot forward this request to {} ({cause}). Check that emulator, or correct \
                          --forward (KEYRUM_FORWARD).",
                         self.url
                     );

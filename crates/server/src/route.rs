@@ -92,7 +92,7 @@ impl Route {
             }
             ("/", _) => return Err(post_only()),
             // Some clients' endpoint URLs have a path.
-            (_, &Method::POST) if names_operation(parts) || is_signed_for_sts(parts) => {}
+            (_, &Method::POST) if names_operation(parts) || may_be_for_sts(parts) => {}
             _ => {
                 return Err(wrong(
                     404,
@@ -134,8 +134,13 @@ fn is_bare(parts: &Parts) -> bool {
     !has(TARGET) && !has(header::AUTHORIZATION) && parts.uri.query().is_none()
 }
 
-fn is_signed_for_sts(parts: &Parts) -> bool {
-    matches!(Claim::of(parts), Ok(Some(claim)) if claim.service() == "sts")
+/// Returns whether a request is signed for STS, or is an unsigned form as AssumeRoleWithWebIdentity is.
+fn may_be_for_sts(parts: &Parts) -> bool {
+    match Claim::of(parts) {
+        Ok(Some(claim)) => claim.service() == "sts",
+        Ok(None) => is_form(&parts.headers),
+        Err(_) => false,
+    }
 }
 
 /// Returns the error for another method than POST at `/`.
