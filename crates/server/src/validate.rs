@@ -37,6 +37,7 @@ pub(crate) fn check_with_tags<'a>(
         model: Model::get(),
         findings: Vec::new(),
         in_secret: false,
+        in_material: false,
         takes_material: custom_tags && operation.name == "CreateKey",
     };
     validator.structure(operation.input, &mut members, None)?;
@@ -57,6 +58,8 @@ struct Validator {
     findings: Vec<String>,
     /// Whether the current value is key material that the service model does not mark as sensitive.
     in_secret: bool,
+    /// Whether the current value is that of the material tag.
+    in_material: bool,
     /// Whether such material is exempt from the length limit of tag values.
     takes_material: bool,
 }
@@ -118,8 +121,11 @@ impl Validator {
         let tag_key = json::find(members, "TagKey");
         let holds_material =
             matches!(tag_key, Some(Value::Text(key)) if key == CUSTOM_MATERIAL_TAG);
+        // An error must not repeat the material under a misspelled tag name either.
+        let is_secret =
+            matches!(tag_key, Some(Value::Text(key)) if key.to_lowercase().contains("custom_key"));
         for member in self.model.members(id) {
-            self.in_secret = holds_material;
+            (self.in_secret, self.in_material) = (is_secret, holds_material);
             let path = Path {
                 parent,
                 step: Step::Member(member.name),
@@ -137,7 +143,7 @@ impl Validator {
                 _ => {}
             }
         }
-        self.in_secret = false;
+        (self.in_secret, self.in_material) = (false, false);
         Ok(())
     }
 
@@ -234,7 +240,7 @@ impl Validator {
     }
 
     fn text(&mut self, shape: &Shape, text: &str, path: &Path<'_>) {
-        if self.in_secret && self.takes_material {
+        if self.in_material && self.takes_material {
             return;
         }
         let is_secret = shape.sensitive || self.in_secret;
