@@ -10,6 +10,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use keyrum_authz::{
     Asker, Context, IdentitySide, KeyPolicy, MalformedPolicy, Policy, PolicyKind, PrincipalKind,
@@ -124,7 +125,22 @@ pub enum StsError {
     Service(#[from] ServiceError),
 }
 
+fn chained_too_long() -> StsError {
+    StsError::Validation(
+        "The requested DurationSeconds exceeds the 1 hour session limit for roles assumed by role chaining.".to_owned(),
+    )
+}
+
 impl Service {
+    /// Returns whether all nodes of the Region know undeclared roles, which they do not during an upgrade. A new Region
+    /// learns this within moments.
+    async fn has_undeclared_roles(&self) -> bool {
+        let reached = self.level_reached(ORGANIZATIONS_LEVEL);
+        tokio::time::timeout(Duration::from_secs(3), reached)
+            .await
+            .is_ok()
+    }
+
     /// Lets the caller act as a role.
     pub async fn assume_role(
         &self,
@@ -146,8 +162,13 @@ impl Service {
 
         let caller = &ctx.caller;
         let state = self.read_for_session(ctx).await?;
-        if !caller.is_declared() && !state.role_is_declared(account, name) {
-            self.level_reached(ORGANIZATIONS_LEVEL).await;
+        if !caller.is_declared()
+            && !state.role_is_declared(account, name)
+            && self.has_undeclared_roles().await
+        {
+            if caller.undeclared_role().is_some() && seconds > HOUR {
+                return Err(chained_too_long());
+            }
             let packed_policy_percent = packed_percent(policy, &tags)?;
             let of = undeclared::session_of(role_arn, session);
             let policies = policy.map(str::to_owned).into_iter().collect();
@@ -190,11 +211,7 @@ impl Service {
             ));
         }
         if asker.kind == PrincipalKind::AssumedRole && seconds > HOUR {
-            return Err(StsError::Validation(
-                "The requested DurationSeconds exceeds the 1 hour session limit for roles assumed \
-                 by role chaining."
-                    .to_owned(),
-            ));
+            return Err(chained_too_long());
         }
         let packed = packed_percent(policy, &tags)?;
         let assumed_role_id = format!("{}:{session}", role.id);
