@@ -257,6 +257,9 @@ async fn data_keys(kms: &Kms) {
         "ML_KEM_512",
         "ML_KEM_768",
         "ML_KEM_1024",
+        "ML_DSA_44",
+        "ML_DSA_65",
+        "ML_DSA_87",
     ]
     .map(Value::from)
     .into();

@@ -30,7 +30,7 @@ const ALGORITHMS: [(&str, &[&str]); 8] = [
 /// Which ways of reading a 64-byte message a signature holds for.
 async fn holds(kms: &Kms, request: &Value, answer: &Value) -> Value {
     let mut seen = vec![answer["SigningAlgorithm"].clone()];
-    for how in ["RAW", "DIGEST", "EXTERNAL_MU"] {
+    for how in ["RAW", "DIGEST", "EXTERNAL_MU", "PRE_HASH"] {
         let mut body = request.clone();
         body["MessageType"] = how.into();
         body["Signature"] = answer["Signature"].clone();
@@ -115,6 +115,11 @@ pub(super) async fn walk(kms: &Kms) {
     for (spec, algorithm, how) in [
         ("ECC_NIST_P521", "ECDSA_SHA_512", ["RAW", "DIGEST"]),
         ("ML_DSA_65", "ML_DSA_SHAKE_256", ["RAW", "EXTERNAL_MU"]),
+        (
+            "ECC_NIST_EDWARDS25519",
+            "ED25519_PH_SHA_512",
+            ["RAW", "PRE_HASH"],
+        ),
     ] {
         let kind = Kind {
             spec,
