@@ -23,7 +23,7 @@ use toml::Spanned;
 
 mod address;
 mod history;
-mod link;
+pub mod link;
 mod places;
 
 use crate::complaint;
@@ -137,6 +137,9 @@ pub struct Topology {
     /// The Regions, each in a `[[region]]` table. The first Region serves unsigned requests.
     #[serde(rename = "region")]
     pub regions: Vec<RegionPlan>,
+    /// A simulated round-trip time between the nodes of each Region, from 0 to 400 milliseconds.
+    #[serde(default, deserialize_with = "link::round_trip_ms")]
+    node_round_trip_ms: u32,
     /// Simulated latency and packet loss between pairs of Regions, each in a `[[link]]` table.
     #[serde(default, rename = "link")]
     links: Vec<Spanned<LinkPlan>>,
@@ -354,6 +357,7 @@ impl Topology {
             election_timeout: None,
             data: None,
             regions: regions.iter().map(plan).collect(),
+            node_round_trip_ms: 0,
             links: Vec::new(),
         };
         topology
@@ -405,9 +409,9 @@ impl Topology {
         }
     }
 
-    /// How far other Regions are made to be from this one.
+    /// Returns the simulated distances from a node of this Region to the nodes of each Region.
     pub fn distances(&self, from: &Region) -> BTreeMap<Region, SimulatedLink> {
-        link::distances(&self.links, from)
+        link::distances(&self.links, self.node_round_trip_ms, from)
     }
 
     /// Refuses reads that are weaker than those that may be chosen.
@@ -606,7 +610,8 @@ pub fn short_wait(text: &str) -> Result<Duration, String> {
     Ok(wait)
 }
 
-fn wait<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
+/// Reads a duration from 0 to 5 minutes.
+pub fn wait<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
     short_wait(&String::deserialize(from)?).map_err(de::Error::custom)
 }
 

@@ -1,4 +1,4 @@
-//! Distance between Regions, simulated: what a courier's connection carries takes its time.
+//! Simulated distance between Regions, or between the nodes of one Region.
 //!
 //! All of it happens at the end that connects, between the socket and TLS, for both directions. So
 //! TCP's and TLS's handshakes pay their round trips, and the other end need not know.

@@ -114,7 +114,7 @@ impl Links {
         self
     }
 
-    /// These links, with other Regions as far away as this says.
+    /// These links, with the nodes of each Region as far away as this says.
     pub fn over_distances(
         mut self,
         links: BTreeMap<Region, SimulatedLink>,
@@ -168,10 +168,8 @@ impl Links {
     ) -> io::Result<BoxStream> {
         let greet = async {
             let stream = match &self.distances {
-                Some(distances) if purpose == Purpose::Courier => {
-                    distances.cross(&target.region, stream).await
-                }
-                Some(_) | None => stream,
+                Some(distances) => distances.cross(&target.region, stream).await,
+                None => stream,
             };
             let mut stream = match &self.credentials {
                 None => stream,

@@ -18,25 +18,25 @@ const LOSS_MAX: f64 = 0.5;
 
 /// The simulated network between two Regions, which applies in both directions. Regions without a link have no added
 /// latency.
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct LinkPlan {
+pub struct LinkPlan {
     /// The names of the two Regions. Each pair of Regions may have one link.
     #[serde(deserialize_with = "two_regions")]
-    between: [Region; 2],
+    pub between: [Region; 2],
     /// The minimum round-trip time, in milliseconds. The sum of this and `jitter_ms` must be at most 400.
-    round_trip_ms: u32,
+    pub round_trip_ms: u32,
     /// The maximum random time that is added to a round trip, in milliseconds.
     #[serde(default)]
-    jitter_ms: u32,
+    pub jitter_ms: u32,
     /// The probability that a TCP segment is lost, from 0 to 0.5. Later data waits for the retransmission.
     #[serde(default)]
-    loss: f64,
+    pub loss: f64,
 }
 
 /// What is wrong with the links of a cluster of these Regions, and how many bytes from the file's
 /// beginning.
-pub(crate) fn check(
+pub fn check(
     links: &[Spanned<LinkPlan>],
     regions: &BTreeSet<&Region>,
 ) -> Result<(), (usize, String)> {
@@ -77,9 +77,20 @@ pub(crate) fn check(
     Ok(())
 }
 
-/// How far the other Regions are from this one; those that no link names are near.
-pub(crate) fn distances(
+/// Reads a round-trip time in milliseconds.
+pub fn round_trip_ms<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
+    match u32::deserialize(from)? {
+        ms @ ..=ROUND_TRIP_MS_MAX => Ok(ms),
+        _ => Err(de::Error::custom(format!(
+            "a round-trip time must be at most {ROUND_TRIP_MS_MAX} ms"
+        ))),
+    }
+}
+
+/// Returns how far the nodes of each Region are from a node of this one. Those that are missing are near.
+pub fn distances(
     links: &[Spanned<LinkPlan>],
+    node_round_trip_ms: u32,
     from: &Region,
 ) -> BTreeMap<Region, SimulatedLink> {
     let far = links.iter().filter_map(|link| {
@@ -95,7 +106,13 @@ pub(crate) fn distances(
         };
         Some((to, simulated))
     });
-    far.collect()
+    let own = SimulatedLink {
+        round_trip: Duration::from_millis(node_round_trip_ms.into()),
+        jitter: Duration::ZERO,
+        loss: 0.0,
+    };
+    far.chain((node_round_trip_ms > 0).then(|| (from.clone(), own)))
+        .collect()
 }
 
 fn two_regions<'de, D: Deserializer<'de>>(from: D) -> Result<[Region; 2], D::Error> {
