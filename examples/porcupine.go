@@ -2,10 +2,13 @@
 //
 //	keyrum lab sim --seed 1 --regions 1 --history run.jsonl
 //	go mod init judge && go get github.com/anishathalye/porcupine && go run porcupine.go run.jsonl
+//
+// Local and eventual reads may be stale, so they are skipped unless you pass -weak.
 package main
 
 import (
 	"encoding/json"
+	"flag"
 	"fmt"
 	"log"
 	"math"
@@ -40,7 +43,12 @@ func step(state, input, _ interface{}) (bool, interface{}) {
 }
 
 func main() {
-	file, err := os.Open(os.Args[1])
+	weak := flag.Bool("weak", false, "include local and eventual reads")
+	flag.Parse()
+	if flag.NArg() != 1 {
+		log.Fatal("usage: go run porcupine.go [-weak] HISTORY.jsonl")
+	}
+	file, err := os.Open(flag.Arg(0))
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -54,7 +62,7 @@ func main() {
 		if l.Return != nil {
 			end = *l.Return
 		}
-		if !l.Weak {
+		if *weak || !l.Weak {
 			operation := porcupine.Operation{ClientId: l.Client, Input: l, Call: l.Call, Return: end}
 			registers[l.Object] = append(registers[l.Object], operation)
 		}

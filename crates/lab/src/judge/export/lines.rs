@@ -7,7 +7,7 @@ use std::io::{self, Write};
 
 use serde::{Deserialize, Serialize};
 
-use super::edn::{Ended, operations};
+use super::operations::{Ended, operations};
 use crate::experiment::Experiment;
 
 /// A read or a write of one register.
@@ -28,6 +28,10 @@ pub struct Line {
     pub value: Option<String>,
     /// Whether it is a `local` or `eventual` read, which may be stale.
     pub weak: bool,
+    /// Whether it is a state change that no call made, such as the arrival of a replica. It has the times of the read that
+    /// observed it, and a client number that no real client has.
+    #[serde(default)]
+    pub spontaneous: bool,
 }
 
 /// Writes a history as lines of JSON.
@@ -41,12 +45,16 @@ pub fn porcupine(experiment: &Experiment, out: &mut impl Write) -> io::Result<()
         };
         let line = Line {
             object: operation.path,
-            client: call.client,
+            client: match operation.spontaneous {
+                true => experiment.clients.len(),
+                false => call.client,
+            },
             call: call.start_us * 1000,
             returned,
             write: operation.writes,
             value: operation.value,
             weak: operation.weak,
+            spontaneous: operation.spontaneous,
         };
         serde_json::to_writer(&mut *out, &line)?;
         writeln!(out)?;

@@ -2,6 +2,8 @@
 
 mod edn;
 mod lines;
+mod operations;
+mod spontaneous;
 #[cfg(test)]
 mod tests;
 
