@@ -17,6 +17,7 @@ fn only(experiment: &Experiment, calls: &[usize]) -> Experiment {
         calls: calls.cloned().collect(),
         // Sessions end with them.
         faults: experiment.faults.clone(),
+        seeded_keys: experiment.seeded_keys.clone(),
         ..Experiment::default()
     }
 }

@@ -58,10 +58,8 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
         let Some(key) = key.filter(|_| !is_weak(call)) else {
             continue;
         };
-        let stranger = match (&call.caller, &key.owner) {
-            (Some(caller), Some(owner)) if caller != owner => Some(caller.as_str()),
-            _ => None,
-        };
+        let stranger = Some(call.account())
+            .filter(|caller| key.owner.as_ref().is_some_and(|owner| owner != caller));
         let forbids = |policy: &str| match stranger {
             Some(account) => !may_allow(policy, account, &call.operation),
             None => denies_all(policy, &call.operation),
@@ -125,7 +123,7 @@ impl Key<'_> {
         let end = call.end_us.unwrap_or(u64::MAX);
         let allows = |(start, input): &(u64, &Value)| {
             let mut operations = items(input, "Operations").iter();
-            let caller = call.caller.as_deref().unwrap_or_default();
+            let caller = call.account();
             let grantee = text(input, "GranteePrincipal").unwrap_or(caller);
             *start <= end
                 && operations.any(|operation| *operation == call.operation)

@@ -17,7 +17,7 @@ use crate::wording::count;
 struct Ciphertext<'e> {
     made_by: usize,
     region: &'e str,
-    caller: Option<String>,
+    account: &'e str,
     key: String,
     plaintext: Option<&'e Value>,
     context: &'e Value,
@@ -44,10 +44,13 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
             _ => (&call.input["SourceEncryptionContext"], "SourceKeyId"),
         };
         // Asked for in another way than it was made, it must not decrypt.
-        let named = key_in(&call.input, key, &call.region);
+        // An alias, or an ARN in another Region, may name any key.
+        let is_its_key = call.input[key].is_null()
+            || matches!(call.outcome, Outcome::Done(_))
+            || key_in(&call.input, key, call).is_some_and(|named| named == from.key);
         let asked = algorithm_of(&call.input, algorithm) == from.algorithm
             && same_context(context, from.context)
-            && named.is_none_or(|named| named == from.key);
+            && is_its_key;
         if !asked {
             continue;
         }
@@ -125,7 +128,7 @@ fn ciphertexts(experiment: &Experiment) -> BTreeMap<&str, Ciphertext<'_>> {
             Ciphertext {
                 made_by,
                 region: &call.region,
-                caller: call.caller.clone(),
+                account: call.account(),
                 key,
                 plaintext,
                 context: &call.input[context],
@@ -170,7 +173,7 @@ fn wrong(
     }
     let missing = error == "NotFoundException"
         || error == "AccessDeniedException" && message.contains("the resource does not exist");
-    let there = call.region == from.region && call.caller == from.caller && kept;
+    let there = call.region == from.region && call.account() == from.account && kept;
     (missing && there)
         .then_some("belongs to a key that was reported missing although it was never deleted")
 }

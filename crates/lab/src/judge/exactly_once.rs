@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Sight;
 use super::existence::walks;
-use super::model::names::{items, key_of, metadata, text};
+use super::model::names::{is_seeded, items, key_of, metadata, text};
 use crate::experiment::{Experiment, Judgement, Outcome};
 use crate::wording::count;
 
@@ -47,7 +47,7 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
     for (number, call) in experiment.calls.iter().enumerate() {
         for (mark, id) in shows(call) {
             let reworded = matches!(&mark, Mark::Description(_, text) if reworded.contains(text));
-            if asked.contains_key(&mark) && !reworded {
+            if asked.contains_key(&mark) && !reworded && !is_seeded(experiment, &id) {
                 seen.entry(mark).or_default().entry(id).or_insert(number);
             }
         }

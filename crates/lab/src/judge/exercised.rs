@@ -1,56 +1,47 @@
-//! A run whose faults never took effect proves nothing: it fails as "not exercised".
+//! A run whose faults never took effect proves nothing, so it is inconclusive.
 
 use std::collections::BTreeMap;
 
 use super::Sight;
-use crate::experiment::{Experiment, Judgement};
+use crate::experiment::{EXERCISED, Experiment, Judgement};
 
 /// Judges `exercised`.
 pub(super) fn judge(experiment: &Experiment) -> Judgement {
-    let mut sight = Sight::new("exercised");
-    let mut kinds: BTreeMap<&str, (usize, Option<u64>)> = BTreeMap::new();
+    let mut sight = Sight::new(EXERCISED);
+    let mut kinds: BTreeMap<&str, Option<u64>> = BTreeMap::new();
     for fault in &experiment.faults {
-        let (windows, effects) = kinds.entry(&fault.kind).or_default();
-        *windows += 1;
-        if let Some(more) = fault.effects {
-            *effects = Some(effects.unwrap_or_default() + more);
+        let total = kinds.entry(&fault.kind).or_default();
+        if let Some(effects) = fault.effects {
+            *total = Some(total.unwrap_or_default() + effects);
+        }
+        if fault.effects == Some(0) {
+            let seconds = fault.from_us as f64 / 1e6;
+            let what = format_args!(
+                "this fault never took effect: {}, at {seconds:.1} s",
+                fault.what
+            );
+            sight.find(what, Vec::new());
         }
     }
-    let mut uncounted = Vec::new();
-    let mut counts = Vec::new();
-    for (kind, (windows, effects)) in &kinds {
+    for gap in &experiment.gaps {
+        sight.find(gap, Vec::new());
+    }
+    let (mut counts, mut uncounted) = (Vec::new(), Vec::new());
+    for (kind, effects) in kinds {
         match effects {
-            None => uncounted.push(*kind),
-            Some(0) => {
-                sight.looked(1);
-                let times = if *windows == 1 {
-                    "once"
-                } else {
-                    "several times"
-                };
-                let what = format_args!(
-                    "not exercised: {kind} was injected {times} but never took effect"
-                );
-                sight.find(what, Vec::new());
-            }
-            Some(effects) => {
-                sight.looked(1);
-                counts.push(format!("{kind} {effects}"));
-            }
+            Some(effects) => counts.push(format!("{kind} {effects}")),
+            None => uncounted.push(kind),
         }
     }
-    if counts.is_empty() && !uncounted.is_empty() {
-        sight.looked(1);
-        sight.unknown("no fault is known to have taken effect");
-    }
+    sight.looked(counts.len());
     if !counts.is_empty() {
         sight.remark(format!("effects: {}", counts.join(", ")));
     }
     if !uncounted.is_empty() {
-        let uncounted = uncounted.join(", ");
         sight.remark(format!(
             "faults whose effects are not measurable, or that were injected at random with \
-             nothing to affect: {uncounted}"
+             nothing to affect: {}",
+            uncounted.join(", ")
         ));
     }
     sight.judgement()

@@ -2,14 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::model::names::{is_whole, key_in, key_of, text};
+use super::model::names::{Scope, is_whole, key_in, key_of, name_in, text};
 use crate::experiment::{Call, Experiment, Outcome};
 
 /// A list that calls show page by page.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum List {
-    Keys,
-    Aliases,
+    /// Of this account.
+    Keys(String),
+    /// Of this account.
+    Aliases(String),
     /// Of this key.
     Grants(String),
 }
@@ -117,10 +119,11 @@ impl Everything {
             lingers: false,
         };
         let key = key_of(call);
-        let alias = text(&call.input, "AliasName");
+        let alias = name_in(&call.input, "AliasName", call);
+        let account = Scope::of(call).account.to_owned();
         match (call.operation.as_str(), key, alias) {
             ("CreateKey", Some(key), _) => {
-                let item = self.item(call, List::Keys, &key);
+                let item = self.item(call, List::Keys(account), &key);
                 item.made.push(change);
                 // A member of a family may come to be here without a call.
                 item.only_made_here = !key.starts_with("mrk-");
@@ -130,14 +133,18 @@ impl Everything {
                     lingers: true,
                     ..change
                 };
-                self.item(call, List::Keys, &key).ended.push(lingers);
+                self.item(call, List::Keys(account), &key)
+                    .ended
+                    .push(lingers);
             }
-            ("CreateAlias", _, Some(alias)) => {
-                self.item(call, List::Aliases, alias).made.push(change)
-            }
-            ("DeleteAlias", _, Some(alias)) => {
-                self.item(call, List::Aliases, alias).ended.push(change)
-            }
+            ("CreateAlias", _, Some(alias)) => self
+                .item(call, List::Aliases(account), &alias)
+                .made
+                .push(change),
+            ("DeleteAlias", _, Some(alias)) => self
+                .item(call, List::Aliases(account), &alias)
+                .ended
+                .push(change),
             ("CreateGrant", Some(key), _) => {
                 if let Some(id) = answer.and_then(|answer| text(answer, "GrantId")) {
                     let item = self.item(call, List::Grants(key), id);
@@ -184,7 +191,7 @@ impl Everything {
         for ((region, list), items) in &mut self.0 {
             for (name, item) in items {
                 match list {
-                    List::Keys => {}
+                    List::Keys(_) => {}
                     List::Grants(key) => {
                         let with = deletions.get(&(region.as_str(), key.clone()));
                         item.ended.extend(with.into_iter().flatten());
@@ -198,7 +205,7 @@ impl Everything {
                             item.ended.push(whenever);
                         }
                     }
-                    List::Aliases => {
+                    List::Aliases(_) => {
                         let keys = pointed.get(&(region.clone(), name.clone()));
                         for key in keys.into_iter().flatten() {
                             let with = deletions.get(&(region.as_str(), key.clone()));
@@ -215,10 +222,9 @@ impl Everything {
 fn pointed(experiment: &Experiment) -> BTreeMap<(String, String), BTreeSet<String>> {
     let mut pointed: BTreeMap<_, BTreeSet<String>> = BTreeMap::new();
     for call in &experiment.calls {
-        let alias = text(&call.input, "AliasName");
-        if let (Some(alias), Some(key)) = (alias, key_in(&call.input, "TargetKeyId", &call.region))
-        {
-            let place = (call.region.clone(), alias.to_owned());
+        let alias = name_in(&call.input, "AliasName", call);
+        if let (Some(alias), Some(key)) = (alias, key_in(&call.input, "TargetKeyId", call)) {
+            let place = (call.region.clone(), alias);
             pointed.entry(place).or_default().insert(key);
         }
     }
@@ -251,9 +257,10 @@ pub(super) fn walks(experiment: &Experiment) -> Vec<Walk> {
         let Outcome::Done(answer) = &call.outcome else {
             continue;
         };
+        let account = Scope::of(call).account.to_owned();
         let (list, items, name) = match call.operation.as_str() {
-            "ListKeys" => (List::Keys, "Keys", "KeyId"),
-            "ListAliases" => (List::Aliases, "Aliases", "AliasName"),
+            "ListKeys" => (List::Keys(account), "Keys", "KeyId"),
+            "ListAliases" => (List::Aliases(account), "Aliases", "AliasName"),
             "ListGrants" => match key_of(call) {
                 Some(key) => (List::Grants(key), "Grants", "GrantId"),
                 None => continue,
@@ -280,15 +287,17 @@ pub(super) fn walks(experiment: &Experiment) -> Vec<Walk> {
         walk.pages.push(number);
         walk.strong &= !super::model::is_weak(call);
         walk.filtered |= match &walk.list {
-            List::Keys => false,
-            List::Aliases => text(&call.input, "KeyId").is_some(),
+            List::Keys(_) => false,
+            List::Aliases(_) => text(&call.input, "KeyId").is_some(),
             List::Grants(_) => ["GrantId", "GranteePrincipal"]
                 .iter()
                 .any(|filter| text(&call.input, filter).is_some()),
         };
         let shown = super::model::names::items(answer, items).iter();
-        let shown = shown.filter_map(|item| text(item, name));
-        walk.shown.extend(shown.map(str::to_owned));
+        walk.shown.extend(shown.filter_map(|item| match list {
+            List::Grants(_) => text(item, name).map(str::to_owned),
+            List::Keys(_) | List::Aliases(_) => name_in(item, name, call),
+        }));
         match text(answer, "NextMarker").filter(|_| answer["Truncated"] == true) {
             Some(next) => {
                 let place = (call.client, call.region.clone(), next.to_owned());

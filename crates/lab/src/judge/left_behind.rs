@@ -2,14 +2,15 @@
 //! may have two keys where it knows one.
 //!
 //! Judged by what the lab itself looks at when a program's run is over ([`LOOKER`]): each key that is there, is
-//! not about to be deleted, and that no answer to a client named nor any call of one.
+//! not about to be deleted, and that no client created knowingly or has used. A client that finds such a key by
+//! listing and describing keys has adopted it, unless it also keeps another key from the same request.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
 use super::Sight;
-use super::model::names::{items, key_of, metadata, text};
+use super::model::names::{is_seeded, items, key_of, metadata, text};
 use crate::experiment::{Call, Experiment, Judgement, Outcome};
 use crate::wording::count;
 
@@ -28,9 +29,17 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
     let looker = experiment.clients.iter().position(|name| name == LOOKER);
     let calls = || experiment.calls.iter().enumerate();
     let theirs = || calls().filter(|(_, call)| Some(call.client) != looker);
-    // A page of all keys names them, but says to nobody which is whose.
-    let told = theirs().filter(|(_, call)| call.operation != "ListKeys");
-    let known: BTreeSet<String> = told.filter_map(|(_, call)| key_of(call)).collect();
+    let keys_of = |is_wanted: fn(&Call) -> bool| -> BTreeSet<String> {
+        let calls = theirs().filter(|(_, call)| is_wanted(call));
+        calls.filter_map(|(_, call)| key_of(call)).collect()
+    };
+    let known = keys_of(|call| !is_inspection(call));
+    let inspected = keys_of(is_inspection);
+    let discarded = keys_of(|call| {
+        call.operation == "ScheduleKeyDeletion"
+            && matches!(call.outcome, Outcome::Done(_) | Outcome::Unknown(_))
+    });
+    let mut adopted: Vec<&Call> = Vec::new();
     let grants: BTreeSet<&str> = theirs().filter_map(|(_, call)| grant_of(call)).collect();
     let mut open: Vec<usize> = theirs()
         .filter(|(_, call)| {
@@ -63,7 +72,8 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
                     let state = text(key, "KeyState").unwrap_or_default();
                     key["KeyManager"] != "AWS" && !state.ends_with("Deletion")
                 });
-                let id = key_of(call).filter(|id| !known.contains(id));
+                let id =
+                    key_of(call).filter(|id| !known.contains(id) && !is_seeded(experiment, id));
                 let left = key.zip(id);
                 left.map(|(key, id)| (format!("key {id}"), key.clone()))
                     .into_iter()
@@ -84,7 +94,19 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
             }
             let made = |at: &usize| may_have_made(&experiment.calls[*at], call, &thing);
             let maker = open.iter().position(made).map(|place| open.remove(place));
-            let again = maker.and_then(|maker| made_again(experiment, maker));
+            let again = maker.and_then(|maker| made_again(experiment, maker, &discarded));
+            if call.operation == "DescribeKey"
+                && again.is_none()
+                && key_of(call).is_some_and(|key| inspected.contains(&key))
+            {
+                let request = maker.map(|maker| &experiment.calls[maker]);
+                if !request.is_some_and(|request| {
+                    adopted.iter().any(|other| is_same_request(request, other))
+                }) {
+                    adopted.extend(request);
+                    continue;
+                }
+            }
             let region = &call.region;
             let story = match (maker, &again) {
                 (Some(maker), Some((again, other))) => format!(
@@ -94,7 +116,7 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
                 ),
                 (Some(maker), None) => format!(
                     "{what} in {region} was created by call #{maker}, whose client never learned \
-                     the outcome, so no client knows that it exists"
+                     the outcome, and no client has used or deleted it"
                 ),
                 (None, _) => {
                     format!("{what} exists in {region}, but was never returned to a client")
@@ -102,6 +124,7 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
             };
             let evidence = maker.into_iter().chain(again.map(|(again, _)| again));
             sight.find(story, evidence.chain([number]).collect());
+            sight.blame(maker.or(Some(number)));
         }
     }
     sight.remark(format!(
@@ -125,7 +148,7 @@ fn may_have_made(maker: &Call, shown_by: &Call, thing: &Value) -> bool {
         let wanted = &maker.input[member];
         wanted.is_null() || *wanted == thing[member]
     };
-    let here = maker.region == shown_by.region && maker.caller == shown_by.caller;
+    let here = maker.region == shown_by.region && maker.account() == shown_by.account();
     here && match &*maker.operation {
         "CreateKey" => thing["GrantId"].is_null() && SHOWN.iter().all(|member| asked(member)),
         _ => {
@@ -135,17 +158,38 @@ fn may_have_made(maker: &Call, shown_by: &Call, thing: &Value) -> bool {
     }
 }
 
-/// The next call that asked for the same and was done, and what it made.
-fn made_again(experiment: &Experiment, maker: usize) -> Option<(usize, String)> {
+/// Returns whether a call only reads a key's properties.
+fn is_inspection(call: &Call) -> bool {
+    let prefixes = ["Describe", "List", "GetKey"];
+    prefixes
+        .iter()
+        .any(|prefix| call.operation.starts_with(prefix))
+}
+
+fn is_same_request(one: &Call, other: &Call) -> bool {
+    (&one.operation, &one.region, one.account(), &one.input)
+        == (
+            &other.operation,
+            &other.region,
+            other.account(),
+            &other.input,
+        )
+}
+
+/// Returns the next successful call with the same request, and what it created, unless that is a `discarded` key.
+fn made_again(
+    experiment: &Experiment,
+    maker: usize,
+    discarded: &BTreeSet<String>,
+) -> Option<(usize, String)> {
     let first = &experiment.calls[maker];
     let later = experiment.calls.iter().enumerate().skip(maker + 1);
-    let mut again = later.filter(|(_, call)| {
-        call.operation == first.operation
-            && call.region == first.region
-            && call.input == first.input
-    });
+    let mut again = later.filter(|(_, call)| is_same_request(first, call));
     again.find_map(|(number, call)| match (&call.outcome, &*call.operation) {
-        (Outcome::Done(_), "CreateKey") => Some((number, format!("key {}", key_of(call)?))),
+        (Outcome::Done(_), "CreateKey") => {
+            let key = key_of(call).filter(|key| !discarded.contains(key))?;
+            Some((number, format!("key {key}")))
+        }
         (Outcome::Done(_), _) => Some((number, format!("grant {}", grant_of(call)?))),
         _ => None,
     })

@@ -87,7 +87,11 @@ pub(super) fn judge(
         sight.looked(entries.len());
         if sight.search(&history.spec, &entries, object) == Found::None {
             let part = smallest(&history.spec, &entries);
-            sight.find(no_order(object, &part, experiment), calls_of(&part));
+            sight.find(
+                no_order(object, &part.entries, experiment),
+                calls_of(&part.entries),
+            );
+            sight.blame(part.offender);
         }
     }
     sight.remark(model.about());

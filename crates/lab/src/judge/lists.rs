@@ -30,8 +30,8 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
         for (name, existence) in everything.in_list(&walk.region, &walk.list) {
             let of = match &walk.list {
                 List::Grants(key) => format!("the grants of key {key}"),
-                List::Keys => "the keys".to_owned(),
-                List::Aliases => "the aliases".to_owned(),
+                List::Keys(_) => "the keys".to_owned(),
+                List::Aliases(_) => "the aliases".to_owned(),
             };
             let place = format!("a paginated listing of {of} in {}", walk.region);
             if shown.contains(name) {
@@ -41,6 +41,7 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
                     );
                     let ended = existence.calls();
                     sight.find(what, ended.chain(walk.pages.iter().copied()).collect());
+                    sight.blame(walk.pages.last().copied());
                 }
             } else if let Some(made) = existence.surely_there(from, until) {
                 let mut evidence = walk.pages.clone();

@@ -41,9 +41,10 @@ pub use left_behind::{LEFT_BEHIND, LOOKER};
 use model::Object;
 use search::{Entry, Found};
 use spec::Spec;
+pub use stale::stale_read_ages;
 
 use crate::checks::Finding;
-use crate::experiment::{Experiment, Holds, Judgement, Violation};
+use crate::experiment::{EXERCISED, Experiment, Holds, Judgement, Violation};
 use crate::wording::count;
 
 /// A checker.
@@ -114,8 +115,8 @@ pub static CHECKERS: [Checker; 18] = [
         judge: lists::judge,
     },
     Checker {
-        name: "exercised",
-        about: "every kind of injected fault took effect, where its effects can be measured",
+        name: EXERCISED,
+        about: "every fault that the scenario lists took effect, where its effects can be measured",
         promised: true,
         judge: exercised::judge,
     },
@@ -193,6 +194,9 @@ pub fn by_name(name: &str) -> Option<&'static Checker> {
     CHECKERS.iter().find(|checker| checker.name == name)
 }
 
+/// The checks that `keyrum lab run` makes on a live cluster. A scenario can expect their verdicts too.
+pub const LIVE_CHECKS: [&str; 4] = ["healed", "digests", "program", "key-stores"];
+
 /// How the line begins in which a judgement says that there was nothing to judge.
 const NOTHING_SEEN: &str = "nothing to check";
 
@@ -203,6 +207,7 @@ impl Judgement {
         let found = |finding| Violation {
             finding,
             calls: Vec::new(),
+            offender: None,
         };
         Self {
             checker: checker.into(),
@@ -213,6 +218,15 @@ impl Judgement {
             },
             about: "checked during the run".to_owned(),
             findings: findings.into_iter().map(found).collect(),
+        }
+    }
+
+    /// Returns a judgement that makes a run inconclusive, for the given reason.
+    pub fn unknown(checker: &'static str, reason: impl Into<String>) -> Self {
+        Self {
+            holds: Holds::Unknown,
+            about: reason.into(),
+            ..Self::of(checker, Vec::new())
         }
     }
 }
@@ -256,7 +270,19 @@ impl Sight {
         calls.sort_unstable();
         calls.dedup();
         let finding = Finding::new(self.checker, what);
-        self.findings.push(Violation { finding, calls });
+        let offender = calls.last().copied();
+        self.findings.push(Violation {
+            finding,
+            calls,
+            offender,
+        });
+    }
+
+    /// Names the offending call of the latest violation, if that is not its last call.
+    fn blame(&mut self, offender: Option<usize>) {
+        if let Some(violation) = self.findings.last_mut() {
+            violation.offender = offender;
+        }
     }
 
     /// Searches for an order, as long as there are steps left; else the verdict is unknown.

@@ -116,7 +116,12 @@ pub(super) fn monotonic_reads(experiment: &Experiment) -> Judgement {
                     anywhere += 1;
                     continue;
                 };
-                let session = sessions.number((call.client, node, restarts(faults, call)));
+                let session = sessions.number((
+                    call.client,
+                    node,
+                    call.reads.clone(),
+                    restarts(faults, call),
+                ));
                 entries.push(late(op, call, Some(session)));
             }
         }
@@ -258,11 +263,13 @@ fn judge(
                     changes_alone += 1;
                     continue;
                 }
-                let calls = calls_of(&smallest(spec, asked));
+                let part = smallest(spec, asked);
+                let calls = calls_of(&part.entries);
                 sight.find(
                     format_args!("{object}: {}", what_of(&calls, experiment)),
                     calls,
                 );
+                sight.blame(part.offender);
             }
         }
     }

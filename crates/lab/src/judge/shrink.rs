@@ -17,8 +17,16 @@ use super::spec::{Does, NOTHING, Needs, Shape, Spec};
 /// How many steps the search for a smaller part may take in all.
 const STEPS_MAX: u64 = 5_000_000;
 
-/// A part of a history without an order that has none either, in the order in which its calls began.
-pub(super) fn smallest(spec: &Spec, whole: &[Entry]) -> Vec<Entry> {
+/// A part of a history that has no order.
+pub(super) struct Evidence {
+    /// In the order in which the calls began.
+    pub(super) entries: Vec<Entry>,
+    /// The first call whose result no order explains.
+    pub(super) offender: Option<usize>,
+}
+
+/// Returns a small part of a history without an order that has none either.
+pub(super) fn smallest(spec: &Spec, whole: &[Entry]) -> Evidence {
     let mut left = STEPS_MAX;
     let (known, moment) = first_moment(spec, whole, &mut left);
     let is_last = |entry: &&Entry| entry.end.is_some() && entry.end == moment;
@@ -56,7 +64,10 @@ pub(super) fn smallest(spec: &Spec, whole: &[Entry]) -> Vec<Entry> {
         "what is shown must itself be without an order"
     );
     part.sort_by_key(|entry| entry.call);
-    part
+    Evidence {
+        entries: part,
+        offender: shrinker.last.last().copied(),
+    }
 }
 
 struct Shrinker<'s> {
@@ -124,7 +135,11 @@ impl Shrinker<'_> {
 
 /// What is known at the first moment with which there is no order, and that moment; everything if there is
 /// none.
-fn first_moment(spec: &Spec, whole: &[Entry], left: &mut u64) -> (Vec<Entry>, Option<u64>) {
+pub(super) fn first_moment(
+    spec: &Spec,
+    whole: &[Entry],
+    left: &mut u64,
+) -> (Vec<Entry>, Option<u64>) {
     let mut ends: Vec<u64> = whole.iter().filter_map(|entry| entry.end).collect();
     ends.sort_unstable();
     ends.dedup();

@@ -119,6 +119,14 @@ impl Spec {
         }
     }
 
+    /// Returns whether its state can change without a call.
+    pub(super) fn changes_by_itself(&self) -> bool {
+        match self {
+            Self::Machine { quietly, .. } => quietly.iter().any(|reached| reached.count_ones() > 1),
+            Self::Register { fading, .. } => !fading.is_empty(),
+        }
+    }
+
     /// How it begins.
     pub(super) fn initial(&self) -> Shape {
         match self {

@@ -4,7 +4,7 @@
 //! have an order with them if it were linearizable, and if not, how much earlier it would have to have
 //! begun.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Sight;
 use super::linear::{calls_of, strict};
@@ -16,12 +16,33 @@ use crate::experiment::{Experiment, Judgement};
 /// Of how many reads of an object the smallest history is looked for.
 const SHRUNK_MAX: usize = 3;
 
+/// The search steps for a measurement, which needs every read and not only the first violation.
+const MEASURING_STEPS_MAX: u64 = 200_000_000;
+
 /// Judges `stale-reads`.
 pub(super) fn judge(experiment: &Experiment) -> Judgement {
-    let calls = &experiment.calls;
     let mut sight = Sight::new("stale-reads");
-    let (mut reads, mut stale) = (BTreeSet::new(), BTreeSet::new());
-    let mut longest_us = 0;
+    find_stale(&mut sight, experiment, SHRUNK_MAX);
+    sight.judgement()
+}
+
+/// Returns the age of each stale read in microseconds: the time from the completion of the write that it missed to its
+/// own start. Returns `None` if some reads could not be classified.
+pub fn stale_read_ages(experiment: &Experiment) -> Option<Vec<u64>> {
+    let mut sight = Sight::new("stale-reads");
+    sight.steps = MEASURING_STEPS_MAX;
+    let ages = find_stale(&mut sight, experiment, 0);
+    (sight.unknown.is_empty() && sight.given_up.is_empty()).then(|| ages.into_values().collect())
+}
+
+/// Returns the stale reads with their ages, and shrinks the evidence for `shrunk_max` of each object's.
+fn find_stale(
+    sight: &mut Sight,
+    experiment: &Experiment,
+    shrunk_max: usize,
+) -> BTreeMap<usize, u64> {
+    let calls = &experiment.calls;
+    let (mut reads, mut stale) = (BTreeSet::new(), BTreeMap::new());
     for (object, history) in &Model::of(experiment).objects {
         let spec = &history.spec;
         let entry = |op: &Op| strict(op, &calls[op.call]);
@@ -56,12 +77,12 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
             match lateness(search, &firm, &read) {
                 Lateness::None | Lateness::CannotTell => {}
                 late => {
-                    stale.insert(read.call);
+                    let age_us: &mut u64 = stale.entry(read.call).or_default();
                     shrunk += 1;
                     let operation = &calls[read.call].operation;
                     let what = match late {
                         Lateness::By(us) => {
-                            longest_us = longest_us.max(us);
+                            *age_us = us.max(*age_us);
                             format!(
                                 "returned a value that was overwritten {us} \u{b5}s before the \
                                  read started"
@@ -70,24 +91,25 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
                         _ => "returned a value that never existed".to_owned(),
                     };
                     let number = read.call;
-                    let evidence = match shrunk {
-                        ..=SHRUNK_MAX => {
+                    let evidence = match shrunk <= shrunk_max {
+                        true => {
                             let mut part = firm.clone();
                             part.push(read);
-                            calls_of(&smallest(spec, &part))
+                            calls_of(&smallest(spec, &part).entries)
                         }
-                        _ => vec![number],
+                        false => vec![number],
                     };
                     sight.find(
                         format_args!("{object}: #{number} {operation} {what}"),
                         evidence,
                     );
+                    sight.blame(Some(number));
                 }
             }
         }
     }
     if !reads.is_empty() {
-        let longest = match longest_us {
+        let longest = match stale.values().copied().max().unwrap_or(0) {
             0 => String::new(),
             us => format!(", by up to {us} \u{b5}s"),
         };
@@ -97,7 +119,7 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
             reads.len()
         ));
     }
-    sight.judgement()
+    stale
 }
 
 /// How late a read is.

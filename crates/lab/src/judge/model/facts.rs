@@ -6,26 +6,9 @@ use serde_json::Value;
 
 use super::super::spec::{Does, FREE, NOTHING, Shape, Spec};
 use super::life::{self, Traits};
-use super::names::{self, items, key_in, key_of, metadata, text};
+use super::names::{self, Scope, items, key_in, key_of, metadata, name_in, owner, text};
 use super::{Object, Thing};
 use crate::experiment::{Call, Experiment, Outcome};
-
-/// Changes that the log decides on beside those of a key's life, in alphabetical order.
-pub(super) const CHANGES: [&str; 13] = [
-    "CreateAlias",
-    "CreateGrant",
-    "DisableKeyRotation",
-    "EnableKeyRotation",
-    "PutKeyPolicy",
-    "ReplicateKey",
-    "RevokeGrant",
-    "RotateKeyOnDemand",
-    "TagResource",
-    "UntagResource",
-    "UpdateAlias",
-    "UpdateKeyDescription",
-    "UpdatePrimaryRegion",
-];
 
 const NO_GRANT: u16 = 1;
 const GRANTED: u16 = 1 << 1;
@@ -102,29 +85,20 @@ impl Facts {
             Outcome::Done(answer) => answer,
             _ => &none,
         };
-        if let Some(alias) = text(input, "AliasName")
-            .map(str::to_owned)
-            .or_else(|| names::alias_used(call))
-        {
+        if let Some(alias) = name_in(input, "AliasName", call).or_else(|| names::alias_used(call)) {
             self.aliases
                 .entry(region.clone())
                 .or_default()
                 .insert(alias);
         }
         for alias in items(answer, "Aliases") {
-            if let Some(name) = text(alias, "AliasName") {
-                self.aliases
-                    .entry(region.clone())
-                    .or_default()
-                    .insert(name.to_owned());
+            if let Some(name) = name_in(alias, "AliasName", call) {
+                self.aliases.entry(region.clone()).or_default().insert(name);
             }
         }
         for key in items(answer, "Keys") {
-            if let Some(id) = text(key, "KeyId") {
-                self.keys
-                    .entry(region.clone())
-                    .or_default()
-                    .insert(id.to_owned());
+            if let Some(id) = name_in(key, "KeyId", call) {
+                self.keys.entry(region.clone()).or_default().insert(id);
             }
         }
         let Some(key) = key_of(call) else { return };
@@ -264,7 +238,7 @@ impl Facts {
         if let Some(token) = text(&call.input, "GrantToken") {
             return self.tokens.get(token).cloned();
         }
-        let key = key_in(&call.input, "KeyId", &call.region)?;
+        let key = key_in(&call.input, "KeyId", call)?;
         Some((key, text(&call.input, "GrantId")?.to_owned()))
     }
 
@@ -278,11 +252,21 @@ impl Facts {
         grants.into_iter().flatten()
     }
 
-    pub(super) fn aliases(&self, region: &str) -> impl Iterator<Item = &String> {
-        self.aliases.get(region).into_iter().flatten()
+    /// Returns the aliases that a listing in this scope can contain.
+    pub(super) fn aliases(&self, scope: Scope<'_>) -> impl Iterator<Item = &String> {
+        owned(self.aliases.get(scope.region), scope)
     }
 
-    pub(super) fn keys(&self, region: &str) -> impl Iterator<Item = &String> {
-        self.keys.get(region).into_iter().flatten()
+    /// Returns the keys that a listing in this scope can contain.
+    pub(super) fn keys(&self, scope: Scope<'_>) -> impl Iterator<Item = &String> {
+        owned(self.keys.get(scope.region), scope)
     }
+}
+
+fn owned<'n>(
+    names: Option<&'n BTreeSet<String>>,
+    scope: Scope<'_>,
+) -> impl Iterator<Item = &'n String> {
+    let names = names.into_iter().flatten();
+    names.filter(move |name| owner(name) == scope.account)
 }

@@ -7,7 +7,7 @@
 //! object (Herlihy and Wing, *Linearizability*, section 3.1).
 //!
 //! A refusal is a read of the state that refuses. A call with an unknown outcome took effect at any
-//! time after it began, or never. One account is assumed to own all keys.
+//! time after it began, or never. Keys and aliases of different accounts are different objects.
 
 pub(super) mod facts;
 pub(super) mod life;
@@ -19,10 +19,10 @@ use std::fmt;
 use serde_json::Value;
 
 use super::spec::{Does, FREE, NOTHING, Needs, Shape, Spec};
-use crate::experiment::{Call, Experiment, Outcome};
+use crate::experiment::{Call, Experiment, Outcome, is_write};
 use crate::wording::count;
 use facts::Facts;
-use names::{alias_used, is_whole, items, key_in, key_of, metadata, text};
+use names::{Scope, alias_used, is_whole, items, key_in, key_of, metadata, name_in, text};
 
 /// Something that calls find and leave in a state.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -126,9 +126,9 @@ pub(super) struct Model {
     pub(super) ignored: BTreeMap<String, usize>,
 }
 
-/// Whether a call may read what its node shows late.
+/// Whether a call may read what its node shows late. A write never does, even if it is rejected: the log decides it.
 pub(super) fn is_weak(call: &Call) -> bool {
-    matches!(call.reads.as_deref(), Some("local" | "eventual"))
+    matches!(call.reads.as_deref(), Some("local" | "eventual")) && !is_write(&call.operation)
 }
 
 impl Model {
@@ -274,12 +274,8 @@ impl Noter<'_> {
         let Some(does) = life::done(operation, answer, traits) else {
             return;
         };
-        // The log decides on changes, whatever the node shows.
-        let decided = operation == "CreateKey"
-            || life::changes(operation)
-            || facts::CHANGES.binary_search(&operation).is_ok();
-        self.op(Thing::Life(key), |_| does, weak && !decided);
-        let source = key_in(answer, "SourceKeyId", &call.region);
+        self.op(Thing::Life(key), |_| does, weak);
+        let source = key_in(answer, "SourceKeyId", call);
         if let Some(source) = source {
             let traits = self.facts.traits(&call.region, &source);
             if let Some(does) = life::done(operation, answer, traits) {
@@ -294,10 +290,10 @@ impl Noter<'_> {
         let input = &call.input;
         let Some(key) = key_of(call) else {
             if call.operation == "DeleteAlias"
-                && let Some(alias) = text(input, "AliasName")
+                && let Some(alias) = name_in(input, "AliasName", call)
             {
                 let found = |_: &mut History| Needs::Not(NOTHING);
-                self.set(Thing::Alias(alias.to_owned()), found, None);
+                self.set(Thing::Alias(alias), found, None);
             } else if call.operation == "RetireGrant" {
                 self.retires();
             }
@@ -331,12 +327,12 @@ impl Noter<'_> {
                 }
             }
             "CreateAlias" | "UpdateAlias" => {
-                if let Some(alias) = text(input, "AliasName") {
+                if let Some(alias) = name_in(input, "AliasName", call) {
                     let needs = match call.operation.as_str() {
                         "CreateAlias" => Needs::Is(NOTHING),
                         _ => Needs::Not(NOTHING),
                     };
-                    self.set(Thing::Alias(alias.to_owned()), |_| needs, Some(&key));
+                    self.set(Thing::Alias(alias), |_| needs, Some(&key));
                 }
             }
             "CreateGrant" => {
@@ -411,19 +407,19 @@ impl Noter<'_> {
     }
 
     fn aliases(&mut self, answer: &Value) {
-        let region = &self.call.region;
+        let call = self.call;
         let mut shown = BTreeMap::new();
         for alias in items(answer, "Aliases") {
-            let target = key_in(alias, "TargetKeyId", region);
-            if let (Some(name), Some(target)) = (text(alias, "AliasName"), target) {
+            let target = key_in(alias, "TargetKeyId", call);
+            if let (Some(name), Some(target)) = (name_in(alias, "AliasName", call), target) {
                 shown.insert(name, target);
             }
         }
         let whole = is_whole(self.call, answer);
-        let of = key_in(&self.call.input, "KeyId", region);
+        let of = key_in(&call.input, "KeyId", call);
         let filtered = text(&self.call.input, "KeyId").is_some();
         let weak = is_weak(self.call);
-        for name in self.facts.aliases(region) {
+        for name in self.facts.aliases(Scope::of(call)) {
             let thing = Thing::Alias(name.clone());
             match (shown.get(name.as_str()), &of) {
                 (Some(target), _) => self.see(thing, Some(target)),
@@ -459,13 +455,13 @@ impl Noter<'_> {
 
     fn keys(&mut self, answer: &Value) {
         let weak = is_weak(self.call);
-        let shown: Vec<&str> = items(answer, "Keys")
+        let shown: Vec<String> = items(answer, "Keys")
             .iter()
-            .filter_map(|key| text(key, "KeyId"))
+            .filter_map(|key| name_in(key, "KeyId", self.call))
             .collect();
         let whole = is_whole(self.call, answer);
-        for key in self.facts.keys(&self.call.region) {
-            let there = shown.contains(&key.as_str());
+        for key in self.facts.keys(Scope::of(self.call)) {
+            let there = shown.contains(key);
             if there || whole {
                 let states = if there { life::THERE } else { life::MISSING };
                 self.op(Thing::Life(key.clone()), |_| Does::sees(states), weak);
@@ -483,7 +479,7 @@ impl Noter<'_> {
             // The refusal says which key's state it is; else it is the only one named.
             let named = names::arn_in(message);
             let key = match named {
-                Some(_) => key_of(call).filter(|_| is_here(message, &call.region)),
+                Some(_) => key_of(call).filter(|_| is_here(message, call)),
                 None => None,
             };
             if let Some(key) = key {
@@ -491,7 +487,7 @@ impl Noter<'_> {
             }
             return;
         }
-        let alias = text(&call.input, "AliasName").map(str::to_owned);
+        let alias = name_in(&call.input, "AliasName", call);
         let alias = alias.or_else(|| alias_used(call));
         match error {
             "NotFoundException" if message.starts_with("Alias ") => {
@@ -517,6 +513,6 @@ impl Noter<'_> {
     }
 }
 
-fn is_here(message: &str, region: &str) -> bool {
-    names::arn_in(message).is_some_and(|arn| names::named(arn, region).is_some())
+fn is_here(message: &str, call: &Call) -> bool {
+    names::arn_in(message).is_some_and(|arn| names::named(arn, Scope::of(call)).is_some())
 }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::experiment::{Call, Outcome};
+use crate::experiment::{Call, DEFAULT_ACCOUNT, Experiment, Outcome};
 
 /// What an input's `KeyId` may name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -11,26 +11,63 @@ pub(in crate::judge) enum Named {
     Alias(String),
 }
 
+/// The Region and account in which a call's bare key ids and alias names are resolved.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::judge) struct Scope<'c> {
+    pub(in crate::judge) region: &'c str,
+    pub(in crate::judge) account: &'c str,
+}
+
+impl<'c> Scope<'c> {
+    /// Returns the scope of a call: the caller's account, unless `KeyId` is an ARN in another account.
+    pub(in crate::judge) fn of(call: &'c Call) -> Self {
+        let addressed = text(&call.input, "KeyId").and_then(account);
+        Self {
+            region: &call.region,
+            account: addressed.unwrap_or(call.account()),
+        }
+    }
+
+    /// Returns the name by which the checkers know a key id or alias of this account. Two accounts can use the same
+    /// name, so it ends with `@ACCOUNT` unless the account is the default one.
+    pub(in crate::judge) fn qualify(self, name: &str) -> String {
+        match self.account {
+            DEFAULT_ACCOUNT => name.to_owned(),
+            account => format!("{name}@{account}"),
+        }
+    }
+}
+
+/// Returns the account of a name that [`Scope::qualify`] returned.
+pub(in crate::judge) fn owner(name: &str) -> &str {
+    name.rsplit_once('@')
+        .map_or(DEFAULT_ACCOUNT, |(_, account)| account)
+}
+
 /// Reads an id, an alias or an ARN of either; `None` if it is none, or of another Region.
-pub(in crate::judge) fn named(text: &str, region: &str) -> Option<Named> {
-    let resource = match text.strip_prefix("arn:") {
-        None => text,
+pub(in crate::judge) fn named(text: &str, scope: Scope<'_>) -> Option<Named> {
+    let (scope, resource) = match text.strip_prefix("arn:") {
+        None => (scope, text),
         Some(arn) => {
             // partition:kms:region:account:resource
             let mut parts = arn.splitn(5, ':');
-            let its = parts.nth(2)?;
-            let resource = parts.nth(1)?;
-            if its != region {
+            if parts.nth(2)? != scope.region {
                 return None;
             }
-            resource
+            let account = parts.next()?;
+            (Scope { account, ..scope }, parts.next()?)
         }
     };
     if resource.starts_with("alias/") {
-        return Some(Named::Alias(resource.to_owned()));
+        return Some(Named::Alias(scope.qualify(resource)));
     }
     let id = resource.strip_prefix("key/").unwrap_or(resource);
-    (!id.is_empty()).then(|| Named::Key(id.to_owned()))
+    (!id.is_empty()).then(|| Named::Key(scope.qualify(id)))
+}
+
+/// Returns the qualified key id or alias in a member of a call's input or response.
+pub(in crate::judge) fn name_in(value: &Value, member: &str, call: &Call) -> Option<String> {
+    text(value, member).map(|name| Scope::of(call).qualify(name))
 }
 
 /// The account in an ARN.
@@ -44,8 +81,8 @@ pub(in crate::judge) fn text<'v>(value: &'v Value, member: &str) -> Option<&'v s
 }
 
 /// The id in a member that names a key of this Region.
-pub(in crate::judge) fn key_in(value: &Value, member: &str, region: &str) -> Option<String> {
-    match named(text(value, member)?, region)? {
+pub(in crate::judge) fn key_in(value: &Value, member: &str, call: &Call) -> Option<String> {
+    match named(text(value, member)?, Scope::of(call))? {
         Named::Key(id) => Some(id),
         Named::Alias(_) => None,
     }
@@ -53,7 +90,7 @@ pub(in crate::judge) fn key_in(value: &Value, member: &str, region: &str) -> Opt
 
 /// The alias that a call names its key by.
 pub(in crate::judge) fn alias_used(call: &Call) -> Option<String> {
-    match named(text(&call.input, "KeyId")?, &call.region)? {
+    match named(text(&call.input, "KeyId")?, Scope::of(call))? {
         Named::Alias(alias) => Some(alias),
         Named::Key(_) => None,
     }
@@ -76,21 +113,21 @@ fn key_member(operation: &str) -> &'static str {
 /// The id of the key that a call is about, in its own Region: as its answer or refusal has it, else
 /// as its input does.
 pub(in crate::judge) fn key_of(call: &Call) -> Option<String> {
-    let region = &call.region;
     let answered = match &call.outcome {
         Outcome::Done(answer) => {
-            let metadata = metadata(answer).and_then(|all| key_in(all, "KeyId", region));
-            metadata.or_else(|| key_in(answer, "KeyId", region))
+            let metadata = metadata(answer)
+                .and_then(|all| key_in(all, "Arn", call).or_else(|| key_in(all, "KeyId", call)));
+            metadata.or_else(|| key_in(answer, "KeyId", call))
         }
         Outcome::Refused { message, .. } => {
-            arn_in(message).and_then(|arn| match named(arn, region) {
+            arn_in(message).and_then(|arn| match named(arn, Scope::of(call)) {
                 Some(Named::Key(id)) => Some(id),
                 _ => None,
             })
         }
         Outcome::NotDone(_) | Outcome::Unknown(_) => None,
     };
-    answered.or_else(|| key_in(&call.input, key_member(&call.operation), region))
+    answered.or_else(|| key_in(&call.input, key_member(&call.operation), call))
 }
 
 /// The first ARN in a message, without what surrounds it.
@@ -116,6 +153,12 @@ pub(in crate::judge) fn policy(text: &str) -> String {
     serde_json::from_str::<Value>(text).map_or_else(|_| text.to_owned(), |read| read.to_string())
 }
 
+/// Returns whether a key existed before the run began.
+pub(in crate::judge) fn is_seeded(experiment: &Experiment, key: &str) -> bool {
+    let id = key.split('@').next().unwrap_or(key);
+    experiment.seeded_keys.contains(id)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -123,11 +166,18 @@ mod tests {
     /// Catches a name that is taken for another kind's or another Region's.
     #[test]
     fn names_are_read() {
-        let key = |text: &str| named(text, "us-east-1");
+        let scope = |region, account| Scope { region, account };
+        let key = |text: &str| named(text, scope("us-east-1", DEFAULT_ACCOUNT));
         assert_eq!(key("abc"), Some(Named::Key("abc".into())));
         let arn = "arn:aws:kms:us-east-1:000000000000:key/mrk-1";
         assert_eq!(key(arn), Some(Named::Key("mrk-1".into())));
-        assert_eq!(named(arn, "eu-west-1"), None, "elsewhere");
+        assert_eq!(named(arn, scope("eu-west-1", DEFAULT_ACCOUNT)), None);
+        let guest = scope("us-east-1", "111122223333");
+        assert_eq!(named(arn, guest), key(arn));
+        assert_eq!(
+            named("abc", guest),
+            Some(Named::Key("abc@111122223333".into()))
+        );
         let alias = "arn:aws:kms:us-east-1:000000000000:alias/a";
         assert_eq!(key(alias), Some(Named::Alias("alias/a".into())));
         assert_eq!(account(arn), Some("000000000000"));

@@ -1,5 +1,6 @@
 //! Hand-made histories for the checkers.
 
+mod accounts;
 mod generated;
 mod linear;
 mod rights;

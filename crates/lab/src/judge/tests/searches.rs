@@ -154,7 +154,7 @@ fn the_search_agrees_with_trying_everything() {
         assert_eq!(ended, wanted, "seed {seed}: {spec:?} {entries:#?}");
         found[usize::from(expected)] += 1;
         if !expected {
-            let part = smallest(&spec, &entries);
+            let part = smallest(&spec, &entries).entries;
             let why = || format!("seed {seed}: {spec:?} {entries:#?} {part:#?}");
             assert!(!part.is_empty());
             assert!(is_wrong_whatever_else(&spec, &entries, &part), "{}", why());

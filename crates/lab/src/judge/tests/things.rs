@@ -175,14 +175,14 @@ fn faults_must_take_effect() {
         }
         by_name("exercised").unwrap().judge(&experiment)
     };
-    assert_eq!(judged(&[Some(0), Some(3)]).holds, Holds::True);
-    let idle = judged(&[Some(0)]);
+    assert_eq!(judged(&[Some(1), Some(3)]).holds, Holds::True);
+    let idle = judged(&[Some(0), Some(3)]);
     assert_eq!(idle.holds, Holds::False);
     assert!(
         idle.findings[0]
             .finding
             .what
-            .starts_with("not exercised: isolate")
+            .starts_with("this fault never took effect")
     );
     assert_eq!(
         judged(&[None]).holds,

@@ -1,0 +1,137 @@
+//! Histories with two accounts, and other histories that are correct although they look wrong.
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::judge::LOOKER;
+
+const OTHER: &str = "222222222222";
+
+fn as_other(call: Call) -> Call {
+    let text = serde_json::to_string(&call).unwrap();
+    let call = serde_json::from_str(&text.replace("000000000000", OTHER)).unwrap();
+    Call {
+        caller: Some(OTHER.to_owned()),
+        ..call
+    }
+}
+
+fn aliased(span: (u64, u64), key: &str) -> Call {
+    done(
+        span,
+        "CreateAlias",
+        json!({ "AliasName": "alias/app", "TargetKeyId": key }),
+        Value::Null,
+    )
+}
+
+fn listed(span: (u64, u64), keys: &[&str]) -> Call {
+    let keys: Vec<Value> = keys.iter().map(|key| json!({ "KeyId": key })).collect();
+    done(
+        span,
+        "ListKeys",
+        json!({}),
+        json!({ "Keys": keys, "Truncated": false }),
+    )
+}
+
+/// Catches aliases and listings that are shared between accounts, and an account that is not checked at all.
+#[test]
+fn accounts_have_their_own_aliases_and_keys() {
+    let missing = format!("Key '{}' does not exist", arn("a"));
+    let mut calls = vec![
+        created((1, 2), "a"),
+        aliased((3, 4), "a"),
+        as_other(created((5, 6), "b")),
+        as_other(aliased((7, 8), "b")),
+        as_other(listed((9, 10), &["b"])),
+        as_other(refused(
+            on((11, 12), "DescribeKey", "a"),
+            "NotFoundException",
+            &missing,
+        )),
+        listed((13, 14), &["a"]),
+    ];
+    for checker in ["linearizable", "durable", "lists"] {
+        holds(checker, calls.clone());
+    }
+    calls.push(as_other(listed((15, 16), &[])));
+    fails("lists", calls, &[2, 7]);
+}
+
+/// Catches a rejected write that counts as a weak read, which later stale reads then seem to go back from.
+#[test]
+fn a_rejected_write_is_no_weak_read() {
+    let message = format!("{} is pending deletion.", arn("k"));
+    let calls = vec![
+        created((1, 2), "k"),
+        on((3, 4), "ScheduleKeyDeletion", "k"),
+        local(
+            1,
+            refused(
+                on((5, 6), "EnableKey", "k"),
+                "KMSInvalidStateException",
+                &message,
+            ),
+        ),
+        local(1, described((7, 8), "k", "Enabled")),
+    ];
+    holds("monotonic-reads", calls.clone());
+    let stale = judged("linearizable-all", calls);
+    assert_eq!(stale.findings[0].offender, Some(3), "{stale:#?}");
+}
+
+/// Catches a duplicate key that is overlooked because the program has described it, and a cleanup that is not honoured.
+#[test]
+fn listing_a_duplicate_key_does_not_remove_it() {
+    let request = |call: Call| Call {
+        input: json!({}),
+        ..call
+    };
+    let verdict = |cleanup: Option<Call>| {
+        let mut calls = vec![
+            request(unknown(created((1, 2), "first"))),
+            request(created((3, 4), "second")),
+            listed((5, 6), &["first", "second"]),
+            described((7, 8), "first", "Enabled"),
+        ];
+        calls.extend(cleanup);
+        calls.push(by(2, described((20, 21), "first", "Enabled")));
+        let mut experiment = experiment(calls);
+        experiment.clients[2] = LOOKER.to_owned();
+        by_name("left-behind").unwrap().judge(&experiment).holds
+    };
+    assert_eq!(verdict(None), Holds::False);
+    assert_eq!(
+        verdict(Some(on((9, 10), "ScheduleKeyDeletion", "second"))),
+        Holds::True
+    );
+    assert_eq!(verdict(Some(on((9, 10), "Encrypt", "first"))), Holds::True);
+}
+
+/// Catches a replica's arrival that the export lacks, and a stale read that an invented write explains away.
+#[test]
+fn only_permitted_changes_are_exported_without_a_call() {
+    let spontaneous = |calls: Vec<Call>| {
+        let mut lines = Vec::new();
+        crate::judge::export::porcupine(&experiment(calls), &mut lines).unwrap();
+        let lines = serde_json::Deserializer::from_slice(&lines)
+            .into_iter::<Value>()
+            .map(Result::unwrap);
+        Vec::from_iter(
+            lines
+                .filter(|line| line["spontaneous"] == true)
+                .map(|line| line["value"].clone()),
+        )
+    };
+    let mut calls = vec![
+        described((1, 2), "mrk-1", "Creating"),
+        described((3, 4), "mrk-1", "Enabled"),
+    ];
+    assert_eq!(spontaneous(calls.clone()), ["Enabled"]);
+    calls.extend([
+        on((5, 6), "DisableKey", "mrk-1"),
+        described((7, 8), "mrk-1", "Enabled"),
+    ]);
+    assert_eq!(spontaneous(calls), ["Enabled"]);
+}
