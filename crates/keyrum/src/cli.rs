@@ -32,7 +32,7 @@ pub(crate) use console::Console;
 pub(crate) use dev::Dev;
 pub(crate) use fault::Fault;
 pub(crate) use key_files::{KeyFiles, Opener};
-pub(crate) use lab::{Lab, LabReport, LabSim};
+pub(crate) use lab::{Lab, LabOutputs, LabReport, LabSim, LabSweep};
 pub(crate) use policy::{Explain, Policy};
 pub(crate) use xks::{Hsm, HsmModule, XksFault, XksProxy, XksRotate, XksRun, XksVerb};
 

@@ -43,6 +43,13 @@ impl Progress {
         self.done.store(done, Ordering::Relaxed);
     }
 
+    /// Erases the progress line from a terminal, so that other output can follow.
+    pub fn clear(&self) {
+        if io::stderr().is_terminal() {
+            rewrite("");
+        }
+    }
+
     fn line(&self) -> String {
         let done = self.done.load(Ordering::Relaxed);
         format!("keyrum: {done} of {} {}", self.of, self.what)

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::num::NonZeroU64;
+use std::num::{NonZeroU32, NonZeroU64};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use keyrum_lab::outputs::Outputs;
 use keyrum_lab::runner;
+use keyrum_lab::scenario::Override;
+use keyrum_lab::sweep::Axis;
 use keyrum_sim::{NODES_MAX, REGIONS_MAX};
 use keyrum_types::NodeId;
 
@@ -30,6 +32,12 @@ pub(crate) enum Lab {
   # Use your own application as the workload
   keyrum lab run cluster-config/experiments/lost-answers.toml -- python3 app.py")]
     Run(LabRun),
+    /// Simulate a scenario with every combination of some settings, and compare availability, latency and staleness
+    #[command(after_help = "Examples:
+  # Compare three read modes and two election timeouts, with 10 seeds each
+  keyrum lab sweep cluster-config/sweeps/read-modes.toml --vary reads=linearizable,lease,local \\
+    --vary election_timeout=300ms,1s --seeds 10 --report sweep.html --csv sweep.csv")]
+    Sweep(LabSweep),
     /// Create an HTML report from an experiment's history, with verdicts, violations and a timeline
     Report(LabReport),
 }
@@ -39,6 +47,9 @@ pub(crate) struct LabRun {
     /// Scenario file, such as those in cluster-config/experiments
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
+    /// Replace a setting of the scenario file, such as reads=local, nodes=5 or fault.1.for=10s. May be repeated
+    #[arg(long = "set", value_name = "NAME=VALUE")]
+    pub(crate) overrides: Vec<Override>,
     /// Seed for the clients' choices and the random faults. It does not fix the timing of requests
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub(crate) seed: u64,
@@ -74,7 +85,7 @@ pub(crate) struct LabRun {
 }
 
 /// What is written of an experiment.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct LabOutputs {
     /// Write the history of all requests and faults to this file. The format is JSON, or by file extension: .edn for
     /// EDN, .elle.edn for Elle, .jsonl for Porcupine
@@ -83,6 +94,41 @@ pub(crate) struct LabOutputs {
     /// Write an HTML report of the experiment to this file
     #[arg(long, value_name = "FILE.html")]
     pub(crate) report: Option<PathBuf>,
+    /// Also print each run's availability, latency, failover time, stale reads and multi-Region convergence time
+    #[arg(long)]
+    pub(crate) measure: bool,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct LabSweep {
+    /// Scenario file, such as those in cluster-config/sweeps
+    #[arg(value_name = "FILE")]
+    pub(crate) file: PathBuf,
+    /// A setting of the scenario and its values, such as nodes=3,5 or fault.1.for=2s,10s. May be repeated. The first
+    /// setting is the x axis of the plots
+    #[arg(long, required = true, value_name = "NAME=VALUE,...")]
+    pub(crate) vary: Vec<Axis>,
+    /// Replace a setting in every run, such as reads=local, nodes=5 or fault.1.for=10s. May be repeated
+    #[arg(long = "set", value_name = "NAME=VALUE")]
+    pub(crate) overrides: Vec<Override>,
+    /// The first seed of each combination
+    #[arg(long, default_value_t = 1, value_name = "N")]
+    pub(crate) seed: u64,
+    /// Number of consecutive seeds for each combination
+    #[arg(long, default_value = "5", value_name = "COUNT")]
+    pub(crate) seeds: NonZeroU32,
+    /// Write an HTML report with plots, all values and replay commands to this file
+    #[arg(long, value_name = "FILE.html")]
+    pub(crate) report: Option<PathBuf>,
+    /// Write one CSV row for each combination to this file
+    #[arg(long, value_name = "FILE.csv")]
+    pub(crate) csv: Option<PathBuf>,
+    /// Write the plots as one SVG image to this file
+    #[arg(long, value_name = "FILE.svg")]
+    pub(crate) plot: Option<PathBuf>,
+    /// Print the results as JSON instead of a table
+    #[arg(long)]
+    pub(crate) json: bool,
 }
 
 impl LabOutputs {
@@ -103,7 +149,7 @@ pub(crate) struct LabReport {
     pub(crate) out: Option<PathBuf>,
 }
 
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct LabSim {
     /// Seed for the whole simulation. The same seed always produces the same run
     #[arg(long, value_name = "N", required_unless_present = "seeds")]
@@ -114,6 +160,9 @@ pub(crate) struct LabSim {
     /// Scenario file that sets the topology, workload and faults, such as those in cluster-config/experiments
     #[arg(long, conflicts_with_all = ["regions", "nodes"], value_name = "FILE")]
     pub(crate) scenario: Option<PathBuf>,
+    /// Replace a setting of the scenario file, such as reads=local, nodes=5 or fault.1.for=10s. May be repeated
+    #[arg(long = "set", value_name = "NAME=VALUE", requires = "scenario")]
+    pub(crate) overrides: Vec<Override>,
     /// Duration of the fault phase, in simulated minutes [default: the scenario's value, or 1]
     #[arg(long, value_parser = minutes, value_name = "M")]
     pub(crate) minutes: Option<f64>,
@@ -182,6 +231,7 @@ impl From<&LabOutputs> for Outputs {
         Self {
             history: args.history.clone(),
             report: args.report.clone(),
+            measure: args.measure,
         }
     }
 }
@@ -191,6 +241,7 @@ impl From<LabRun> for runner::LabRun {
         Self {
             outputs: Outputs::from(&args.outputs),
             file: args.file,
+            overrides: args.overrides,
             seed: args.seed,
             seeds: args.seeds,
             packets: args.packets,

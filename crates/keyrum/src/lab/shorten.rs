@@ -5,24 +5,24 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use keyrum_control::signals::{INTERRUPTED, Signals};
+use keyrum_lab::experiment::Status;
 use keyrum_node::output;
 use keyrum_sim::{self as sim, Verdict};
 
-use super::sim::{first_seed, in_words, one};
+use super::batch::run_one;
+use super::sim::in_words;
 use crate::Failure;
 use crate::cli::LabSim;
 
 /// Runs a simulation and, if it fails, finds the few faults that it takes. Exits as that run would.
 pub(super) async fn shorten(args: &LabSim) -> Result<ExitCode, Failure> {
     let mut signals = Signals::catch()?;
-    let program = std::env::current_exe()?;
     let run = async |faults: Option<BTreeSet<usize>>| {
         let args = LabSim {
             faults,
             ..args.clone()
         };
-        let (_, output) = one(&program, &args, first_seed(&args)).await;
-        serde_json::from_slice::<Verdict>(&output.ok()?.stdout).ok()
+        run_one(&args).await.ok()
     };
     let whole = tokio::select! {
         verdict = run(args.faults.clone()) => verdict.ok_or("the simulation ended without a verdict; \
@@ -37,7 +37,11 @@ pub(super) async fn shorten(args: &LabSim) -> Result<ExitCode, Failure> {
         ));
         *best.borrow_mut() = verdict.clone();
     };
-    if let Some(first) = whole.findings.first() {
+    if let Some(first) = whole
+        .findings
+        .first()
+        .filter(|_| whole.status == Status::Failed)
+    {
         let count = whole.plan.len();
         output::remark(&format!("failure with all {count} planned faults: {first}"));
     }

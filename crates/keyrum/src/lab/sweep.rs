@@ -1,90 +1,110 @@
-//! Many simulations, a process each.
+//! `keyrum lab sweep`: a scenario with every combination of some settings.
 
 use std::process::ExitCode;
 
-use futures_util::stream::{FuturesUnordered, StreamExt};
-use keyrum_control::signals::{INTERRUPTED, Signals};
-use keyrum_lab::scenario::{Scenario, Stage};
+use keyrum_control::signals::INTERRUPTED;
+use keyrum_lab::outputs::{check_writable, put};
+use keyrum_lab::report;
+use keyrum_lab::sweep::{Cell, Sweep};
+use keyrum_lab::wording::quoted;
 use keyrum_node::output;
-use keyrum_sim::{Sweep, Verdict};
-use tokio::time::Instant;
+use keyrum_sim::Verdict;
 
-use super::sim::{first_seed, one, options};
+use super::{batch, sim};
 use crate::Failure;
-use crate::cli::LabSim;
+use crate::cli::{LabOutputs, LabSim, LabSweep};
 
-/// Runs many simulations, a process each, as many at a time as there are cores; tells of those that
-/// fail as they end, and of all at the end. Exits 1 if one failed.
-pub(super) async fn sweep(args: &LabSim) -> Result<ExitCode, Failure> {
-    let mut signals = Signals::catch()?;
-    let program = std::env::current_exe()?;
-    if let Some(file) = &args.scenario {
-        // Said once, and not by every seed.
-        Scenario::load(file, Stage::Simulation)?;
+/// Runs a sweep, and exits with the code of its worst run. An interrupted sweep still reports the runs that ended.
+pub(crate) async fn run(args: &LabSweep) -> Result<ExitCode, Failure> {
+    let files = [
+        ("--report", &args.report),
+        ("--csv", &args.csv),
+        ("--plot", &args.plot),
+    ];
+    check_writable(&files)?;
+    let mut sweep = Sweep::new(&args.vary)?;
+    sweep.replay = command(args);
+    let mut series = Vec::new();
+    for cell in &mut sweep.cells {
+        let runs = runs_of(args, cell);
+        if let Some((_, scenario)) = sim::prepare(&runs)?.scenario {
+            (sweep.title, sweep.about) = (scenario.title, scenario.about);
+        }
+        cell.replay = batch::command(&runs);
+        series.push(runs);
     }
-    let count = args.seeds.map_or(1, |count| count.get());
-    let mut seeds = (0..count).map(|nth| first_seed(args).wrapping_add(nth));
-    let cores = std::thread::available_parallelism()?.get();
-    let mut running = FuturesUnordered::new();
-    let mut sweep = Sweep::default();
-    let began = Instant::now();
-    let interrupted = loop {
-        while running.len() < cores
-            && let Some(seed) = seeds.next()
-        {
-            running.push(one(&program, args, seed));
-        }
-        let (seed, output) = tokio::select! {
-            () = signals.next() => break true,
-            ended = running.next() => match ended {
-                Some((seed, output)) => (seed, output?),
-                None => break false,
-            },
-        };
-        match serde_json::from_slice::<Verdict>(&output.stdout) {
-            Ok(verdict) => {
-                let failure = sweep.note(&verdict);
-                match args.json {
-                    true => output::print(&String::from_utf8_lossy(&output.stdout))?,
-                    false => failure.map_or(Ok(()), |line| output::print(&format!("{line}\n")))?,
-                }
-            }
-            Err(_) => {
-                sweep.note_broken(seed);
-                let words = String::from_utf8_lossy(&output.stderr);
-                let (status, words) = (output.status, words.trim_end());
-                let again = format!("keyrum lab sim {}", options(args, seed).join(" "));
-                output::remark(&format!(
-                    "seed {seed} ended without a verdict ({status}); replay: {again}\n{words}"
-                ));
+    // Every cell runs its first seed before any runs its second, so an interrupted sweep has no empty corner.
+    let mut seeds: Vec<_> = series.iter().map(batch::each_seed).collect();
+    let count = series.len() * args.seeds.get() as usize;
+    let jobs = (0..series.len()).cycle().map_while(|cell| {
+        let (seed, run) = seeds[cell].next()?;
+        Some(((cell, seed), run))
+    });
+    let cells = &mut sweep.cells;
+    sweep.interrupted = batch::run_all(jobs, count, |(cell, seed), result| {
+        match result {
+            Ok(verdict) => record(&mut cells[cell], verdict),
+            Err(cause) => {
+                cells[cell].tally.add(seed, None);
+                output::remark(&cause);
             }
         }
-    };
-    // What still runs ends with this.
-    drop(running);
-    sweep.wall = began.elapsed();
-    let mut text = sweep.to_string();
-    if interrupted {
-        text = format!(
-            "interrupted after {} of {count} seeds\n{text}",
-            sweep.runs()
+        Ok(())
+    })
+    .await?;
+    output::print(&match args.json {
+        true => format!("{}\n", sweep.json()),
+        false => sweep.to_string(),
+    })?;
+    let formats: [fn(&Sweep) -> String; 3] = [report::sweep::html, Sweep::csv, report::plot::svg];
+    for ((flag, file), format) in files.into_iter().zip(formats) {
+        if let Some(file) = file {
+            put(flag, file, format(&sweep).as_bytes())?;
+        }
+    }
+    Ok(ExitCode::from(match sweep.interrupted {
+        true => INTERRUPTED,
+        false => sweep.status().exit_code(),
+    }))
+}
+
+fn runs_of(args: &LabSweep, cell: &Cell) -> LabSim {
+    LabSim {
+        seed: Some(args.seed),
+        seeds: Some(args.seeds.into()),
+        scenario: Some(args.file.clone()),
+        overrides: [&args.overrides[..], &cell.settings].concat(),
+        outputs: LabOutputs {
+            measure: true,
+            ..LabOutputs::default()
+        },
+        ..LabSim::default()
+    }
+}
+
+fn record(cell: &mut Cell, verdict: Verdict) {
+    cell.tally.add(verdict.seed, Some(verdict.status));
+    let is_worst = cell
+        .problem
+        .as_ref()
+        .is_none_or(|(status, ..)| verdict.status > *status);
+    if let Some(reason) = verdict.findings.first().filter(|_| is_worst) {
+        cell.problem = Some((verdict.status, reason.clone(), verdict.replay()));
+    }
+    cell.measure(verdict.measurements.unwrap_or_default());
+}
+
+/// Returns the shell command that repeats the sweep.
+fn command(args: &LabSweep) -> String {
+    let mut command = format!("keyrum lab sweep {}", quoted(&args.file.to_string_lossy()));
+    for axis in &args.vary {
+        command += &format!(
+            " --vary {}",
+            quoted(&format!("{}={}", axis.name, axis.values.join(",")))
         );
     }
-    let table = sweep.table();
-    match (args.json, args.markdown) {
-        // Beside the verdicts, a line each.
-        (true, _) => {
-            output::print(&format!("{}\n", sweep.json()))?;
-            output::remark(text.trim_end());
-        }
-        (false, true) => {
-            output::print(&table.markdown())?;
-            output::remark(text.trim_end());
-        }
-        (false, false) => output::print(&format!("{text}{table}"))?,
+    for setting in &args.overrides {
+        command += &format!(" --set {}", quoted(&setting.to_string()));
     }
-    Ok(ExitCode::from(match interrupted {
-        true => INTERRUPTED,
-        false => sweep.exit_code(),
-    }))
+    format!("{command} --seed {} --seeds {}", args.seed, args.seeds)
 }

@@ -1,0 +1,112 @@
+//! Runs simulations on all cores. Each gets a process of its own, because a seed fixes only a process's first run.
+
+use std::process::Stdio;
+
+use futures_util::stream::{self, StreamExt};
+use keyrum_control::signals::Signals;
+use keyrum_lab::wording::quoted;
+use keyrum_node::progress::Progress;
+use keyrum_sim::{Verdict, faults_in_words};
+use tokio::process::Command;
+
+use super::sim::first_seed;
+use crate::Failure;
+use crate::cli::LabSim;
+
+/// Runs `count` simulations, shows progress, and passes each result to `finished` with the job's label. Returns whether
+/// it was interrupted.
+pub(super) async fn run_all<L>(
+    jobs: impl Iterator<Item = (L, LabSim)>,
+    count: usize,
+    mut finished: impl FnMut(L, Result<Verdict, String>) -> Result<(), Failure>,
+) -> Result<bool, Failure> {
+    let mut signals = Signals::catch()?;
+    let cores = std::thread::available_parallelism()?.get();
+    let progress = Progress::new(count, "simulations finished".to_owned());
+    let runs = stream::iter(jobs).map(async |(label, args)| (label, run_one(&args).await));
+    // The processes that still run are killed when this is dropped.
+    let mut results = runs.buffer_unordered(cores);
+    let work = async {
+        loop {
+            let next = tokio::select! {
+                () = signals.next() => return Ok(true),
+                next = results.next() => next,
+            };
+            let Some((label, result)) = next else {
+                return Ok(false);
+            };
+            progress.step();
+            progress.clear();
+            finished(label, result)?;
+        }
+    };
+    progress.during(work).await
+}
+
+/// Runs the simulation of one seed. An error says why there is no verdict.
+pub(super) async fn run_one(args: &LabSim) -> Result<Verdict, String> {
+    let run = async {
+        Command::new(std::env::current_exe()?)
+            .args(["lab", "sim", "--json"])
+            .args(options(args))
+            .stdin(Stdio::null())
+            // Ctrl-C is for the parent.
+            .process_group(0)
+            .kill_on_drop(true)
+            .output()
+            .await
+    };
+    let (cause, stderr) = match run.await {
+        Ok(output) => match serde_json::from_slice(&output.stdout) {
+            Ok(verdict) => return Ok(verdict),
+            Err(_) => (output.status.to_string(), output.stderr),
+        },
+        Err(error) => (error.to_string(), Vec::new()),
+    };
+    let (seed, stderr) = (first_seed(args), String::from_utf8_lossy(&stderr));
+    Err(format!(
+        "seed {seed} ended without a verdict ({cause}); replay: {}\n{}",
+        command(args),
+        stderr.trim_end()
+    ))
+}
+
+/// Returns the shell command that runs these simulations.
+pub(super) fn command(args: &LabSim) -> String {
+    let words: Vec<String> = options(args).iter().map(|word| quoted(word)).collect();
+    format!("keyrum lab sim {}", words.join(" "))
+}
+
+fn options(args: &LabSim) -> Vec<String> {
+    let mut options = vec!["--seed".to_owned(), first_seed(args).to_string()];
+    let mut add = |name: &str, value: Option<String>| {
+        if let Some(value) = value {
+            options.extend([name.to_owned(), value]);
+        }
+    };
+    let file = args.scenario.as_ref();
+    add("--seeds", args.seeds.map(|count| count.to_string()));
+    add("--scenario", file.map(|file| file.display().to_string()));
+    add("--regions", args.regions.map(|count| count.to_string()));
+    add("--nodes", args.nodes.map(|count| count.to_string()));
+    add("--minutes", args.minutes.map(|minutes| minutes.to_string()));
+    add("--faults", args.faults.as_ref().map(faults_in_words));
+    for setting in &args.overrides {
+        add("--set", Some(setting.to_string()));
+    }
+    options.extend(args.outputs.measure.then(|| "--measure".to_owned()));
+    options
+}
+
+/// Returns the simulations of a series of seeds, each with its seed.
+pub(super) fn each_seed(args: &LabSim) -> impl Iterator<Item = (u64, LabSim)> {
+    (0..args.seeds.map_or(1, |count| count.get())).map(|nth| {
+        let seed = first_seed(args).wrapping_add(nth);
+        let one = LabSim {
+            seed: Some(seed),
+            seeds: None,
+            ..args.clone()
+        };
+        (seed, one)
+    })
+}

@@ -1,0 +1,66 @@
+//! `keyrum lab sim --seeds`: the same simulation with many seeds.
+
+use std::process::ExitCode;
+
+use keyrum_control::signals::INTERRUPTED;
+use keyrum_node::output;
+use keyrum_sim::Series;
+use tokio::time::Instant;
+
+use super::batch;
+use super::sim::in_words;
+use crate::Failure;
+use crate::cli::LabSim;
+
+/// Reports each seed that does not pass when it ends, and all seeds at the end. Exits with the code of the worst one.
+pub(super) async fn run(args: &LabSim) -> Result<ExitCode, Failure> {
+    let count = usize::try_from(args.seeds.map_or(1, |count| count.get()))?;
+    let mut series = Series::default();
+    let began = Instant::now();
+    let interrupted = batch::run_all(batch::each_seed(args), count, |seed, result| {
+        let verdict = match result {
+            Ok(verdict) => verdict,
+            Err(cause) => {
+                series.note_broken(seed);
+                output::remark(&cause);
+                return Ok(());
+            }
+        };
+        let mut text = series
+            .note(&verdict)
+            .map(|line| line + "\n")
+            .unwrap_or_default();
+        if args.json {
+            text = in_words(&verdict, true);
+        } else if let Some(measurements) = &verdict.measurements {
+            text += &format!("seed {seed}{measurements}");
+        }
+        Ok(output::print(&text)?)
+    })
+    .await?;
+    series.wall = began.elapsed();
+    let mut text = series.to_string();
+    if interrupted {
+        text = format!(
+            "interrupted after {} of {count} seeds\n{text}",
+            series.runs()
+        );
+    }
+    let table = series.table();
+    match (args.json, args.markdown) {
+        // Beside the verdicts, a line each.
+        (true, _) => {
+            output::print(&format!("{}\n", series.json()))?;
+            output::remark(text.trim_end());
+        }
+        (false, true) => {
+            output::print(&table.markdown())?;
+            output::remark(text.trim_end());
+        }
+        (false, false) => output::print(&format!("{text}{table}"))?,
+    }
+    Ok(ExitCode::from(match interrupted {
+        true => INTERRUPTED,
+        false => series.exit_code(),
+    }))
+}

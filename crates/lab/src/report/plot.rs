@@ -1,0 +1,211 @@
+//! The plots of a sweep, as SVG. The first axis runs along x, and each combination of the other axes is one line.
+//!
+//! Colours are attributes, so a plot can stand alone. In the report, the style sheet overrides them by class.
+
+use std::fmt::Write;
+
+use super::text::{Html, shortened};
+use crate::measure::{Metric, rounded};
+use crate::sweep::{Cell, Sweep};
+
+const WIDTH: f64 = 360.0;
+const HEIGHT: f64 = 250.0;
+
+/// The area inside the axes.
+const LEFT: f64 = 48.0;
+const RIGHT: f64 = WIDTH - 14.0;
+const TOP: f64 = 34.0;
+const BOTTOM: f64 = HEIGHT - 48.0;
+
+/// The height of a line of the legend.
+const LEGEND_LINE: f64 = 20.0;
+
+/// How many plots stand side by side in a file.
+const COLUMNS: usize = 3;
+
+/// Lines differ in their dashes too, so that they do not depend on colour.
+const COLOURS: [&str; 6] = [
+    "#33709f", "#a65a1b", "#3f7f4f", "#86479c", "#a23b57", "#5d6b1e",
+];
+const DASHES: [&str; 5] = ["none", "7 4", "2 3", "9 3 2 3", "12 6"];
+
+/// The attributes of all text.
+const TEXT: &str = "font-family=\"system-ui, sans-serif\" font-size=\"12\" fill=\"#59626d\"";
+
+/// Returns one SVG file with the plots of all metrics.
+pub fn svg(sweep: &Sweep) -> String {
+    let metrics: Vec<&Metric> = sweep.metrics().collect();
+    let legend = LEGEND_LINE * (legend_lines(sweep) as f64 + 0.5);
+    let (width, height) = (
+        WIDTH * COLUMNS as f64,
+        legend + HEIGHT * metrics.len().div_ceil(COLUMNS) as f64,
+    );
+    let mut svg = format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" width=\"{width}\" height=\"{height}\" {TEXT}><title>{}</title>\n<rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n{}",
+        Html(&sweep.title),
+        legend_shapes(sweep)
+    );
+    for (nth, metric) in metrics.into_iter().enumerate() {
+        let (x, y) = (
+            WIDTH * (nth % COLUMNS) as f64,
+            legend + HEIGHT * (nth / COLUMNS) as f64,
+        );
+        let _ = writeln!(
+            svg,
+            "<g transform=\"translate({x} {y})\">{}</g>",
+            shapes(sweep, metric)
+        );
+    }
+    svg + "</svg>\n"
+}
+
+/// Returns the plot of one metric as an element of a page.
+pub(super) fn inline(sweep: &Sweep, metric: &Metric) -> String {
+    format!(
+        "<svg class=\"plot\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"{}. The table has the same values.\" {TEXT}>{}</svg>",
+        metric.label,
+        shapes(sweep, metric)
+    )
+}
+
+/// Returns the legend as an element of a page.
+pub(super) fn legend(sweep: &Sweep) -> String {
+    let height = LEGEND_LINE * legend_lines(sweep) as f64;
+    format!(
+        "<svg class=\"plot\" width=\"100%\" height=\"{height}\" {TEXT}>{}</svg>",
+        legend_shapes(sweep)
+    )
+}
+
+fn lines(sweep: &Sweep) -> usize {
+    sweep.cells.len() / sweep.axes[0].values.len()
+}
+
+fn legend_lines(sweep: &Sweep) -> usize {
+    if sweep.axes.len() > 1 {
+        lines(sweep)
+    } else {
+        0
+    }
+}
+
+fn stroke(line: usize) -> String {
+    let colour = line % COLOURS.len();
+    format!(
+        "class=\"series-{colour}\" stroke=\"{0}\" fill=\"{0}\"",
+        COLOURS[colour]
+    )
+}
+
+fn path(line: usize, points: &str) -> String {
+    format!(
+        "<path d=\"{points}\" fill=\"none\" stroke-width=\"1.8\" stroke-dasharray=\"{}\"/>",
+        DASHES[line % DASHES.len()]
+    )
+}
+
+fn legend_shapes(sweep: &Sweep) -> String {
+    let mut svg = String::new();
+    for (line, cell) in sweep.cells.iter().take(legend_lines(sweep)).enumerate() {
+        let y = LEGEND_LINE * (line as f64 + 0.6);
+        let name = crate::wording::list(&cell.settings[1..]);
+        let sample = path(line, &format!("M{LEFT} {y:.1}h36"));
+        let _ = writeln!(
+            svg,
+            "<g {}>{sample}</g><text x=\"{}\" y=\"{:.1}\">{}</text>",
+            stroke(line),
+            LEFT + 44.0,
+            y + 4.0,
+            Html(&name)
+        );
+    }
+    svg
+}
+
+/// Returns a round step that divides the range from zero to `max` into at most five parts.
+fn step(max: f64) -> f64 {
+    let least = max.max(1.0) / 5.0;
+    let magnitude = 10_f64.powf(least.log10().floor());
+    let steps = [1.0, 2.0, 5.0].map(|factor| factor * magnitude);
+    steps
+        .into_iter()
+        .find(|step| *step >= least)
+        .unwrap_or(10.0 * magnitude)
+}
+
+fn shapes(sweep: &Sweep, metric: &Metric) -> String {
+    let (axis, lines) = (&sweep.axes[0], lines(sweep));
+    let spreads = sweep.cells.iter().filter_map(|cell| cell.spread(metric));
+    let max = spreads.map(|spread| spread.max).fold(1.0, f64::max);
+    let step = step(max);
+    let ticks = (max / step).ceil();
+    let y = |value: f64| BOTTOM - (BOTTOM - TOP) * value / (ticks * step);
+    let column = (RIGHT - LEFT) / axis.values.len() as f64;
+    let x = |nth: usize| LEFT + column * (nth as f64 + 0.5);
+    let unit = if metric.unit.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", metric.unit)
+    };
+    let mut svg = format!(
+        "<text class=\"name\" x=\"{LEFT}\" y=\"18\" font-size=\"14\" font-weight=\"600\" fill=\"#1c2127\">{}{unit}</text>",
+        metric.label
+    );
+    for tick in 0..=ticks as u32 {
+        let value = f64::from(tick) * step;
+        let (y, label) = (y(value), rounded(value));
+        let _ = write!(
+            svg,
+            "<path class=\"grid\" d=\"M{LEFT} {y:.1}H{RIGHT}\" stroke=\"#e2e2dc\"/><text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{label}</text>",
+            LEFT - 6.0,
+            y + 4.0
+        );
+    }
+    let mut caption = |x: f64, y: f64, text: &str| {
+        let _ = write!(
+            svg,
+            "<text x=\"{x:.1}\" y=\"{y}\" text-anchor=\"middle\">{}</text>",
+            Html(text)
+        );
+    };
+    // About eight labels fit.
+    let every = axis.values.len().div_ceil(8);
+    for (nth, value) in axis.values.iter().enumerate().step_by(every) {
+        caption(x(nth), BOTTOM + 17.0, &shortened(value, 14));
+    }
+    caption(f64::midpoint(LEFT, RIGHT), BOTTOM + 36.0, &axis.name);
+    for line in 0..lines {
+        // Lines are shifted a little, so that equal values do not hide each other.
+        let shift =
+            (line as f64 - (lines - 1) as f64 / 2.0) * (column / 2.0 / lines as f64).min(6.0);
+        let cells: Vec<&Cell> = sweep.cells.iter().skip(line).step_by(lines).collect();
+        let (mut points, mut marks, mut is_joined) = (String::new(), String::new(), false);
+        for (nth, cell) in cells.into_iter().enumerate() {
+            let Some(spread) = cell.spread(metric) else {
+                is_joined = false;
+                continue;
+            };
+            let (x, median) = (x(nth) + shift, y(spread.median));
+            let _ = write!(
+                points,
+                "{}{x:.1} {median:.1}",
+                if is_joined { 'L' } else { 'M' }
+            );
+            is_joined = true;
+            let _ = write!(
+                marks,
+                "<path d=\"M{x:.1} {:.1}V{:.1}\" stroke-opacity=\".5\" stroke-width=\"2\"/><circle cx=\"{x:.1}\" cy=\"{median:.1}\" r=\"2.8\"><title>{}</title></circle>",
+                y(spread.min),
+                y(spread.max),
+                rounded(spread.median)
+            );
+        }
+        let _ = write!(
+            svg,
+            "<g {}>{}{marks}</g>",
+            stroke(line),
+            path(line, &points)
+        );
+    }
+    svg
+}

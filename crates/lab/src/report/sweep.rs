@@ -1,0 +1,96 @@
+//! A sweep as a page: plots, the table of cells, and the commands that repeat them. It has no script.
+
+use std::fmt::Write;
+
+use super::figures::verdict_line;
+use super::text::Html;
+use super::{STYLE, fill, plot, policy, said};
+use crate::experiment::{Holds, Status};
+use crate::measure::rounded;
+use crate::sweep::{Spread, Sweep};
+use crate::wording::list;
+
+/// Returns the report of a sweep as a whole HTML file.
+pub fn html(sweep: &Sweep) -> String {
+    let holds = match sweep.status() {
+        Status::Failed => Holds::False,
+        Status::Passed if !sweep.interrupted => Holds::True,
+        Status::Passed | Status::Inconclusive => Holds::Unknown,
+    };
+    let (mut plots, mut problems, mut commands) = (String::new(), String::new(), String::new());
+    for metric in sweep.metrics() {
+        let _ = writeln!(
+            plots,
+            "<figure>{}<figcaption class=\"note\">{}</figcaption></figure>",
+            plot::inline(sweep, metric),
+            Html(metric.about)
+        );
+    }
+    for cell in &sweep.cells {
+        let settings = list(&cell.settings);
+        let _ = writeln!(
+            commands,
+            "<p class=\"replay\"><span>{}</span><code>{}</code></p>",
+            Html(&settings),
+            Html(&cell.replay)
+        );
+        if let Some((status, reason, replay)) = &cell.problem {
+            let _ = writeln!(
+                problems,
+                "<li><b>{status}</b> with {}: {} <code>{}</code></li>",
+                Html(&settings),
+                Html(&reason.to_string()),
+                Html(replay)
+            );
+        }
+    }
+    let parts = [
+        ("policy", policy()),
+        ("style", STYLE.clone()),
+        ("title", Html(&sweep.title).to_string()),
+        ("about", said::paragraphs(&sweep.about)),
+        ("summary", verdict_line(holds, &sweep.summary())),
+        ("problems", problems),
+        ("replay", Html(&sweep.replay).to_string()),
+        ("legend", plot::legend(sweep)),
+        ("plots", plots),
+        ("table", table(sweep)),
+        ("commands", commands),
+    ];
+    fill(include_str!("sweep.html"), &parts)
+}
+
+fn table(sweep: &Sweep) -> String {
+    let mut html = String::from("<thead><tr>");
+    for axis in &sweep.axes {
+        let _ = write!(html, "<th scope=\"col\">{}</th>", Html(&axis.name));
+    }
+    for metric in sweep.metrics() {
+        let _ = write!(
+            html,
+            "<th scope=\"col\">{}<small>{}</small></th>",
+            metric.label, metric.unit
+        );
+    }
+    html += "<th scope=\"col\">verdicts</th></tr></thead>\n<tbody>\n";
+    for cell in &sweep.cells {
+        html += "<tr>";
+        for setting in &cell.settings {
+            let _ = write!(html, "<th scope=\"row\">{}</th>", Html(&setting.value));
+        }
+        for metric in sweep.metrics() {
+            let _ = match cell.spread(metric) {
+                Some(Spread { median, min, max }) => write!(
+                    html,
+                    "<td>{}<small>{}–{}</small></td>",
+                    rounded(median),
+                    rounded(min),
+                    rounded(max)
+                ),
+                None => write!(html, "<td class=\"zero\">–</td>"),
+            };
+        }
+        let _ = writeln!(html, "<td>{}</td></tr>", cell.verdicts());
+    }
+    html + "</tbody>"
+}

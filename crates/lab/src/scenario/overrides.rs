@@ -1,0 +1,200 @@
+//! Settings from the command line that replace those of a scenario file: `--set NAME=VALUE`.
+//!
+//! They are applied to the parsed TOML, so every field of the file can be set, and is validated like the file's own.
+
+use std::fmt;
+use std::str::FromStr;
+
+use toml::Spanned;
+use toml::de::{DeArray, DeTable, DeValue};
+
+use crate::wording::list;
+use crate::workload::api::REGIONS;
+
+/// The table in which each short name is set. Other settings need their full path.
+const SHORT_NAMES: [(&str, &[&str]); 5] = [
+    (
+        "topology",
+        &[
+            "regions",
+            "nodes",
+            "snapshot_every",
+            "propagation_delay",
+            "hold_transient",
+            "node_round_trip_ms",
+            "heartbeat",
+            "election_timeout",
+        ],
+    ),
+    ("workload", &["reads", "clients", "objects"]),
+    ("link", &["round_trip_ms", "jitter_ms", "loss"]),
+    ("random", &["per_minute", "events_per_minute"]),
+    ("", &["minutes", "program_limit"]),
+];
+
+/// One replaced setting.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Override {
+    /// A short name such as `reads`, or a path such as `topology.nodes` or `fault.2.for`.
+    pub name: String,
+    /// A TOML value. A string needs no quotes.
+    pub value: String,
+}
+
+impl FromStr for Override {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text
+            .split_once('=')
+            .map(|(name, value)| (name.trim(), value.trim()))
+        {
+            Some((name, value)) if !name.is_empty() && !value.is_empty() => Ok(Self {
+                name: name.to_owned(),
+                value: value.to_owned(),
+            }),
+            _ => Err("expected NAME=VALUE, such as reads=local"),
+        }
+    }
+}
+
+impl fmt::Display for Override {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.name, self.value)
+    }
+}
+
+impl Override {
+    /// Returns the setting's full path.
+    pub(crate) fn path(&self) -> Vec<&str> {
+        let short = SHORT_NAMES
+            .iter()
+            .find(|(_, names)| names.contains(&self.name.as_str()));
+        let table = short
+            .map(|(table, _)| *table)
+            .filter(|table| !table.is_empty());
+        table.into_iter().chain(self.name.split('.')).collect()
+    }
+
+    pub(super) fn apply<'i>(&'i self, root: &mut DeTable<'i>) -> Result<(), String> {
+        let path = self.path();
+        let short_names = || SHORT_NAMES.iter().flat_map(|(_, names)| names.iter());
+        if path.len() == 1 && !short_names().any(|name| *name == self.name) {
+            return Err(format!(
+                "there is no setting {:?}; use one of {}, or a path such as fault.1.latency",
+                self.name,
+                list(short_names())
+            ));
+        }
+        let value = DeValue::parse(&self.value).map_or_else(
+            |_| DeValue::String(self.value.as_str().into()),
+            Spanned::into_inner,
+        );
+        match path[0] {
+            "topology" if !root.contains_key("topology") => {
+                insert(root, "topology", DeValue::Table(DeTable::new()))
+            }
+            "link" if !root.contains_key("link") => {
+                let links = link_all_regions(root)?;
+                insert(root, "link", links);
+            }
+            _ => {}
+        }
+        set(root, &path, &value)?;
+        if self.name == "reads" {
+            let workloads = root
+                .get_mut("workload")
+                .into_iter()
+                .flat_map(|all| tables(all.get_mut()));
+            for workload in workloads.filter(|workload| workload.contains_key("readers")) {
+                set(workload, &["readers", "reads"], &value)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Sets a field. In an array of tables, it is set in all of them, unless the path selects one by its number.
+fn set<'i>(table: &mut DeTable<'i>, path: &[&'i str], value: &DeValue<'i>) -> Result<(), String> {
+    let (name, mut rest) = (path[0], &path[1..]);
+    if rest.is_empty() {
+        insert(table, name, value.clone());
+        return Ok(());
+    }
+    let mut inner = table
+        .get_mut(name)
+        .map_or_else(Vec::new, |inner| tables(inner.get_mut()));
+    if inner.is_empty() {
+        return Err(format!(
+            "the scenario has no `{name}` table to change; add one to the file"
+        ));
+    }
+    if let Ok(number) = rest[0].parse::<usize>() {
+        if !(1..=inner.len()).contains(&number) || rest.len() == 1 {
+            return Err(format!(
+                "expected {name}.NUMBER.FIELD, with a number from 1 to {}",
+                inner.len()
+            ));
+        }
+        (inner, rest) = (vec![inner.swap_remove(number - 1)], &rest[1..]);
+    }
+    inner
+        .into_iter()
+        .try_for_each(|table| set(table, rest, value))
+}
+
+/// Returns the table that a value is, or the tables that it contains.
+fn tables<'v, 'i>(value: &'v mut DeValue<'i>) -> Vec<&'v mut DeTable<'i>> {
+    match value {
+        DeValue::Table(table) => vec![table],
+        DeValue::Array(items) => items
+            .iter_mut()
+            .flat_map(|item| tables(item.get_mut()))
+            .collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Returns a `[[link]]` table without latency for each pair of the scenario's Regions.
+fn link_all_regions<'i>(root: &DeTable<'i>) -> Result<DeValue<'i>, String> {
+    let regions = root
+        .get("topology")
+        .and_then(|topology| topology.get_ref().get("regions"));
+    let first = |count: usize| {
+        REGIONS
+            .iter()
+            .take(count)
+            .map(|name| DeValue::String((*name).into()))
+            .collect()
+    };
+    let names: Vec<DeValue<'i>> = match regions.map(Spanned::get_ref) {
+        Some(DeValue::Array(names)) => names.iter().map(|name| name.get_ref().clone()).collect(),
+        Some(DeValue::Integer(count)) => first(count.as_str().parse().unwrap_or(0)),
+        _ => first(REGIONS.len()),
+    };
+    if names.len() < 2 {
+        return Err("a link connects two Regions, but the topology has only one; to slow the links between a Region's nodes, set node_round_trip_ms".to_owned());
+    }
+    let zero = DeValue::parse("0").expect("0 is a TOML value").into_inner();
+    let mut links = DeArray::new();
+    for (place, one) in names.iter().enumerate() {
+        for other in &names[place + 1..] {
+            let mut link = DeTable::new();
+            let between = [one, other].into_iter().cloned().map(unplaced).collect();
+            insert(&mut link, "between", DeValue::Array(between));
+            insert(&mut link, "round_trip_ms", zero.clone());
+            links.push(unplaced(DeValue::Table(link)));
+        }
+    }
+    Ok(DeValue::Array(links))
+}
+
+fn insert<'i>(table: &mut DeTable<'i>, name: &'i str, value: DeValue<'i>) {
+    table.insert(unplaced(name.into()), unplaced(value));
+}
+
+/// Gives a value a position beyond any file, so that an error about it names no line.
+fn unplaced<T>(value: T) -> Spanned<T> {
+    const BEYOND: usize = u32::MAX as usize;
+    Spanned::new(BEYOND..BEYOND, value)
+}

@@ -1,0 +1,330 @@
+//! A sweep runs a scenario with every combination of some settings, and with several seeds for each.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde_json::{Value, json};
+
+use crate::checks::Finding;
+use crate::conclusion::Tally;
+use crate::experiment::Status;
+use crate::measure::{METRICS, Measurements, Metric, percentile, rounded};
+use crate::scenario::Override;
+use crate::wording::count;
+
+/// The most combinations of a sweep.
+const CELLS_MAX: usize = 1_000;
+
+/// A setting with the values that it takes: `NAME=VALUE,VALUE`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Axis {
+    /// The setting's name, as in [`Override`].
+    pub name: String,
+    /// The values, in the order given.
+    pub values: Vec<String>,
+}
+
+impl FromStr for Axis {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const EXPECTED: &str = "expected NAME=VALUE,VALUE, such as reads=linearizable,local";
+        let Override { name, value } = text.parse().map_err(|_| EXPECTED)?;
+        // A comma inside an array or a table is part of the value.
+        let mut depth = 0;
+        let parts = value.split(|c| {
+            depth += i32::from(matches!(c, '[' | '{')) - i32::from(matches!(c, ']' | '}'));
+            c == ',' && depth == 0
+        });
+        let mut values: Vec<String> = Vec::new();
+        for part in parts.map(str::trim) {
+            if part.is_empty() {
+                return Err(EXPECTED.to_owned());
+            }
+            if values.iter().any(|value| value == part) {
+                return Err(format!("the value {part} is listed twice"));
+            }
+            values.push(part.to_owned());
+        }
+        Ok(Self { name, values })
+    }
+}
+
+/// The median and the range of a metric over the seeds of a cell.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Spread {
+    /// The nearest-rank median.
+    pub median: f64,
+    /// The lowest value.
+    pub min: f64,
+    /// The highest value.
+    pub max: f64,
+}
+
+/// One combination of settings, and the results of its runs.
+#[derive(Debug, Clone, Default)]
+pub struct Cell {
+    /// One setting for each axis.
+    pub settings: Vec<Override>,
+    /// The command that repeats its runs.
+    pub replay: String,
+    /// The statuses of its runs.
+    pub tally: Tally,
+    /// The first reason of its worst run, with that run's status and replay command.
+    pub problem: Option<(Status, Finding, String)>,
+    runs: Vec<Measurements>,
+}
+
+impl Cell {
+    /// Adds the measurements of a run.
+    pub fn measure(&mut self, measurements: Measurements) {
+        self.runs.push(measurements);
+    }
+
+    /// Returns the spread of a metric over the runs that measured it.
+    pub fn spread(&self, metric: &Metric) -> Option<Spread> {
+        let values = self.runs.iter().filter_map(|run| run.0.get(metric.name));
+        let mut values: Vec<f64> = values.copied().collect();
+        values.sort_by(f64::total_cmp);
+        Some(Spread {
+            median: percentile(&values, 50)?,
+            min: *values.first()?,
+            max: *values.last()?,
+        })
+    }
+
+    /// Returns the numbers of runs by status, such as "9 passed, 1 inconclusive".
+    pub fn verdicts(&self) -> String {
+        let counts = self.counts().into_iter().filter(|(_, runs)| *runs > 0);
+        crate::wording::list(counts.map(|(word, runs)| format!("{runs} {word}")))
+    }
+
+    fn counts(&self) -> [(&'static str, usize); 3] {
+        let Tally {
+            passed,
+            inconclusive,
+            failed,
+            broken,
+        } = &self.tally;
+        [
+            ("passed", *passed),
+            ("inconclusive", inconclusive.len()),
+            ("failed", failed.len() + broken.len()),
+        ]
+    }
+}
+
+/// The cells of a sweep. Its `Display` is the table for a terminal.
+#[derive(Debug, Clone)]
+pub struct Sweep {
+    /// The scenario's title.
+    pub title: String,
+    /// The scenario's description.
+    pub about: String,
+    /// The command that repeats the whole sweep.
+    pub replay: String,
+    /// The settings that vary.
+    pub axes: Vec<Axis>,
+    /// All combinations. The last axis changes fastest.
+    pub cells: Vec<Cell>,
+    /// Whether the sweep was stopped before all runs had ended.
+    pub interrupted: bool,
+}
+
+impl Sweep {
+    /// Returns a sweep with an empty cell for each combination of the axes' values.
+    pub fn new(axes: &[Axis]) -> Result<Self, String> {
+        let mut cells = vec![Cell::default()];
+        for axis in axes {
+            if cells.len() * axis.values.len() > CELLS_MAX {
+                return Err(format!(
+                    "a sweep can have at most {CELLS_MAX} combinations; vary fewer settings or values"
+                ));
+            }
+            let mut longer = Vec::new();
+            for cell in &cells {
+                for value in &axis.values {
+                    let setting = Override {
+                        name: axis.name.clone(),
+                        value: value.clone(),
+                    };
+                    if cell
+                        .settings
+                        .iter()
+                        .any(|other| other.path() == setting.path())
+                    {
+                        return Err(format!(
+                            "the setting {} varies twice; list all of its values in one --vary",
+                            axis.name
+                        ));
+                    }
+                    let mut cell = cell.clone();
+                    cell.settings.push(setting);
+                    longer.push(cell);
+                }
+            }
+            cells = longer;
+        }
+        Ok(Self {
+            title: String::new(),
+            about: String::new(),
+            replay: String::new(),
+            axes: axes.to_vec(),
+            cells,
+            interrupted: false,
+        })
+    }
+
+    /// Returns the worst status of any run.
+    pub fn status(&self) -> Status {
+        let statuses = self.cells.iter().map(|cell| cell.tally.status());
+        statuses.max().unwrap_or(Status::Inconclusive)
+    }
+
+    /// Returns the metrics that any run measured.
+    pub fn metrics(&self) -> impl Iterator<Item = &'static Metric> {
+        METRICS
+            .iter()
+            .filter(|metric| self.cells.iter().any(|cell| cell.spread(metric).is_some()))
+    }
+
+    /// Returns the result in a line.
+    pub fn summary(&self) -> String {
+        let total = |nth: usize| {
+            self.cells
+                .iter()
+                .map(|cell| cell.counts()[nth].1)
+                .sum::<usize>()
+        };
+        let [passed, inconclusive, failed] = [0, 1, 2].map(total);
+        format!(
+            "{}{} in {}: {passed} passed, {inconclusive} inconclusive, {failed} failed",
+            if self.interrupted {
+                "Interrupted after "
+            } else {
+                ""
+            },
+            count(passed + inconclusive + failed, "run", "runs"),
+            count(self.cells.len(), "cell", "cells")
+        )
+    }
+
+    /// Returns one row for each cell. The columns are the same for every scenario, apart from the settings.
+    pub fn csv(&self) -> String {
+        let names = self.axes.iter().map(|axis| axis.name.clone());
+        let statuses = Cell::default().counts().map(|(word, _)| word.to_owned());
+        let metrics = METRICS.iter().flat_map(|metric| {
+            ["median", "min", "max"].map(|part| format!("{}_{part}", metric.name))
+        });
+        let mut text = csv_row(
+            names
+                .chain(statuses)
+                .chain(metrics)
+                .chain(["replay".to_owned()]),
+        );
+        for cell in &self.cells {
+            let settings = cell.settings.iter().map(|setting| setting.value.clone());
+            let statuses = cell.counts().map(|(_, runs)| runs.to_string());
+            let metrics = METRICS.iter().flat_map(|metric| match cell.spread(metric) {
+                Some(Spread { median, min, max }) => {
+                    [median, min, max].map(|value| format!("{value:.3}"))
+                }
+                None => Default::default(),
+            });
+            text += &csv_row(
+                settings
+                    .chain(statuses)
+                    .chain(metrics)
+                    .chain([cell.replay.clone()]),
+            );
+        }
+        text
+    }
+
+    /// Returns the cells as JSON.
+    pub fn json(&self) -> Value {
+        let cell = |cell: &Cell| {
+            let settings = cell
+                .settings
+                .iter()
+                .map(|setting| (&setting.name, setting.value.as_str()));
+            let spreads = METRICS.iter().filter_map(|metric| {
+                let Spread { median, min, max } = cell.spread(metric)?;
+                Some((
+                    metric.name,
+                    json!({ "median": median, "min": min, "max": max }),
+                ))
+            });
+            json!({
+                "settings": Value::from_iter(settings),
+                "verdicts": Value::from_iter(cell.counts()),
+                "measurements": Value::from_iter(spreads),
+                "replay": cell.replay,
+            })
+        };
+        json!({
+            "status": self.status(),
+            "interrupted": self.interrupted,
+            "cells": Value::from_iter(self.cells.iter().map(cell)),
+        })
+    }
+}
+
+fn csv_row(fields: impl Iterator<Item = String>) -> String {
+    let quoted = fields.map(|field| match field.contains([',', '"', '\n', '\r']) {
+        true => format!("\"{}\"", field.replace('"', "\"\"")),
+        false => field,
+    });
+    quoted.collect::<Vec<_>>().join(",") + "\n"
+}
+
+impl fmt::Display for Sweep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let metrics: Vec<&Metric> = self.metrics().collect();
+        let names = self.axes.iter().map(|axis| axis.name.clone());
+        let labels = metrics.iter().map(|metric| metric.label.to_owned());
+        let units = metrics.iter().map(|metric| metric.unit.to_owned());
+        let mut rows: Vec<Vec<String>> = vec![
+            names.chain(labels).chain(["verdicts".to_owned()]).collect(),
+            self.axes
+                .iter()
+                .map(|_| String::new())
+                .chain(units)
+                .chain([String::new()])
+                .collect(),
+        ];
+        for cell in &self.cells {
+            let settings = cell.settings.iter().map(|setting| setting.value.clone());
+            let medians = metrics.iter().map(|metric| {
+                cell.spread(metric)
+                    .map_or("-".to_owned(), |spread| rounded(spread.median))
+            });
+            rows.push(settings.chain(medians).chain([cell.verdicts()]).collect());
+        }
+        let width = |column: usize| {
+            rows.iter()
+                .map(|row| row[column].chars().count())
+                .max()
+                .unwrap_or(0)
+        };
+        let numeric = self.axes.len()..self.axes.len() + metrics.len();
+        for row in &rows {
+            let padded = row.iter().enumerate().map(|(column, text)| {
+                match (numeric.contains(&column), width(column)) {
+                    (true, width) => format!("{text:>width$}"),
+                    (false, width) => format!("{text:<width$}"),
+                }
+            });
+            writeln!(f, "{}", padded.collect::<Vec<_>>().join("  ").trim_end())?;
+        }
+        writeln!(
+            f,
+            "{}. The values are medians over the seeds.",
+            self.summary()
+        )?;
+        for (status, reason, replay) in self.cells.iter().filter_map(|cell| cell.problem.as_ref()) {
+            writeln!(f, "{status}: {reason}; replay: {replay}")?;
+        }
+        Ok(())
+    }
+}

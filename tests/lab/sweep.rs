@@ -1,0 +1,160 @@
+//! `keyrum lab sweep`, and the settings that it varies.
+
+use std::path::Path;
+use std::process::{Command, Output};
+
+use keyrum_tests::keyrum;
+use serde_json::Value;
+
+use crate::lab::run::words;
+
+/// Runs a command line in a directory that has the shipped sweeps. The line may begin with `keyrum`.
+fn shell(directory: &Path, line: &str) -> Output {
+    let sweeps = Path::new(env!("CARGO_MANIFEST_DIR")).join("../cluster-config/sweeps");
+    for name in [
+        "read-modes.toml",
+        "election-timeout.toml",
+        "primary-moves.toml",
+    ] {
+        std::fs::copy(sweeps.join(name), directory.join(name)).unwrap();
+    }
+    let script = format!("keyrum() {{ \"$0\" \"$@\"; }}; {line}");
+    Command::new("sh")
+        .args(["-c", &script])
+        .arg(keyrum())
+        .current_dir(directory)
+        .output()
+        .unwrap()
+}
+
+/// Returns the cells of a sweep with one seed.
+fn cells(directory: &Path, arguments: &str) -> Vec<Value> {
+    let output = shell(
+        directory,
+        &format!("keyrum lab sweep {arguments} --seeds 1 --json"),
+    );
+    assert!(output.status.success(), "{output:?}");
+    let mut sweep: Value = serde_json::from_slice(&output.stdout).unwrap();
+    serde_json::from_value(sweep["cells"].take()).unwrap()
+}
+
+fn median(cell: &Value, metric: &str) -> f64 {
+    let median = cell["measurements"][metric]["median"].as_f64();
+    median.unwrap_or_else(|| panic!("no {metric} in {cell}"))
+}
+
+/// Catches a setting that does not reach the run, files that lack a cell, and a replay command for another run.
+#[test]
+fn a_sweep_shows_the_trade_off_of_read_modes() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let all = cells(
+        directory,
+        "read-modes.toml --vary reads=linearizable,local --report r.html --csv r.csv --plot r.svg",
+    );
+    let [strict, local] = &all[..] else {
+        panic!("{all:?}")
+    };
+    assert!(
+        median(strict, "stale_reads_percent") == 0.0 && median(local, "stale_reads_percent") > 0.0,
+        "{all:?}"
+    );
+    assert!(
+        median(strict, "read_availability_percent") < median(local, "read_availability_percent"),
+        "{all:?}"
+    );
+
+    let replay = local["replay"].as_str().unwrap();
+    let output = shell(directory, &format!("{replay} --json"));
+    let verdict: Value =
+        serde_json::from_str(words(&output.stdout).lines().next().unwrap()).unwrap();
+    assert_eq!(
+        verdict["measurements"]["stale_age_ms"],
+        median(local, "stale_age_ms")
+    );
+
+    let read = |name: &str| std::fs::read_to_string(directory.join(name)).unwrap();
+    let csv = read("r.csv");
+    let rows: Vec<Vec<&str>> = csv.lines().map(|line| line.split(',').collect()).collect();
+    assert_eq!(
+        (rows.len(), &rows[2][..4]),
+        (3, &["local", "1", "0", "0"][..]),
+        "{csv}"
+    );
+    assert!(rows.iter().all(|row| row.len() == rows[0].len()), "{csv}");
+    assert!(read("r.html").contains(replay) && read("r.html").contains(">stale reads (%)<"));
+    assert!(read("r.svg").contains(">stale reads (%)<"));
+}
+
+/// Catches links, held transient states, node latency or election timeouts that a simulation accepts and ignores.
+#[test]
+fn latency_and_timing_settings_take_effect() {
+    let directory = tempfile::tempdir().unwrap();
+    for (arguments, metric, more_ms) in [
+        (
+            "primary-moves.toml --set nodes=1 --vary round_trip_ms=0,300",
+            "no_primary_ms",
+            100.0,
+        ),
+        (
+            "primary-moves.toml --set nodes=1 --vary hold_transient=0s,2s",
+            "convergence_ms",
+            1_000.0,
+        ),
+        (
+            "election-timeout.toml --vary node_round_trip_ms=0,100",
+            "p50_ms",
+            80.0,
+        ),
+        (
+            "election-timeout.toml --vary election_timeout=300ms,2s",
+            "failover_ms",
+            1_000.0,
+        ),
+    ] {
+        let all = cells(directory.path(), arguments);
+        assert!(
+            median(&all[0], metric) + more_ms < median(&all[1], metric),
+            "{arguments}: {all:?}"
+        );
+    }
+}
+
+/// Catches a mistake in the last cell that is noticed only after the others have run, and errors without a cause.
+#[test]
+fn mistakes_are_rejected_before_any_run() {
+    let directory = tempfile::tempdir().unwrap();
+    for (arguments, code, cause) in [
+        (
+            "--vary nodes=3,9",
+            1,
+            "with nodes=9: a Region must have 1 to 5 nodes",
+        ),
+        ("--vary nodes=3,1", 1, "requires 2 nodes"),
+        (
+            "--vary speed=1",
+            1,
+            "there is no setting \"speed\"; use one of regions, ",
+        ),
+        ("--vary topology.speed=1", 1, "unknown field `speed`"),
+        ("--vary fault.2.for=1s", 1, "a number from 1 to 1"),
+        ("--vary fault.node=4", 1, "us-east-1 has no node 4"),
+        ("--vary per_minute=1", 1, "no `random` table"),
+        ("--vary loss=0.1", 1, "the topology has only one"),
+        ("--vary nodes=3 --vary topology.nodes=5", 1, "varies twice"),
+        ("--vary nodes=3 --csv none/a.csv", 1, "nothing was started"),
+        ("--vary 'expect.checker=x'", 1, "no `expect` table"),
+        ("--vary nodes=3,3", 2, "listed twice"),
+        ("--vary nodes", 2, "NAME=VALUE"),
+    ] {
+        let output = shell(
+            directory.path(),
+            &format!("keyrum lab sweep read-modes.toml --seeds 100000 {arguments}"),
+        );
+        assert_eq!(output.status.code(), Some(code), "{arguments}: {output:?}");
+        assert!(
+            words(&output.stderr).contains(cause),
+            "{arguments}: {output:?}"
+        );
+    }
+}
