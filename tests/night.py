@@ -106,6 +106,10 @@ def shorten(sim, verdict):
     return shorter
 
 
+def has_failed(verdict):
+    return bool(verdict["findings"]) and verdict.get("status") != "inconclusive"
+
+
 def faults(verdict):
     numbers = verdict["faults"]
     return [] if numbers is None else ["--faults", ",".join(map(str, numbers)) or "none"]
@@ -121,7 +125,8 @@ def write(scenario, wanted, done, shortened, seconds):
     for verdict in done.values():
         for counter, name in zip(counts, ("faults", "took_effect", "effects")):
             counter.update(verdict["figures"][name])
-    failed = [verdict for verdict in done.values() if verdict["findings"]]
+    failed = [verdict for verdict in done.values() if has_failed(verdict)]
+    passed = sum(not verdict["findings"] for verdict in done.values())
     rows = []
     for verdict in sorted(failed, key=lambda verdict: verdict["seed"]):
         seed, known = verdict["seed"], shortened.get(verdict["seed"])
@@ -137,7 +142,9 @@ def write(scenario, wanted, done, shortened, seconds):
     table = "<h2>Failed seeds</h2><table><thead><tr><th>Seed<th>Violation<th>Required faults<th>Command to reproduce"
     minutes = sum(verdict["simulated_ms"] for verdict in done.values()) / 60_000
     speed = f"; the latest run took {seconds / 60:.1f} minutes" if seconds else ""
-    summary = f"{len(done):,} seeds: {len(done) - len(failed):,} passed, {len(failed):,} failed"
+    summary = f"{len(done):,} seeds: {passed:,} passed, {len(failed):,} failed"
+    if inconclusive := len(done) - passed - len(failed):
+        summary += f", {inconclusive:,} inconclusive"
     if len(done) < len(wanted):
         summary += f", {len(wanted) - len(done):,} have not run or produced no verdict"
     (FOLDER / "index.html").write_text(
@@ -177,7 +184,7 @@ def main():
     try:
         sweep(sim, wanted, inside)
         for seed, verdict in sorted(inside.items()):
-            if verdict["findings"] and seed not in shortened:
+            if has_failed(verdict) and seed not in shortened:
                 shortened[seed] = shorten(sim, verdict)
     except KeyboardInterrupt:
         print("interrupted; run the same command again to resume")

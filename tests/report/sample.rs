@@ -307,7 +307,8 @@ fn judgements(stale: Vec<usize>, lost: Vec<usize>) -> Vec<Judgement> {
         about: about.to_owned(),
         findings,
     };
-    let violation = |check: &'static str, what: &str, calls| Violation {
+    let violation = |check: &'static str, what: &str, calls: Vec<usize>| Violation {
+        offender: calls.last().copied(),
         finding: Finding::new(check, what),
         calls,
     };

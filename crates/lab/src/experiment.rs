@@ -5,7 +5,7 @@
 //! its JSON is what `--history` writes. Times are microseconds since the run began.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use keyrum_types::NodeId;
@@ -14,6 +14,36 @@ use serde_json::Value;
 
 use crate::checks::Finding;
 use crate::motion::Motion;
+
+/// The name of the checker that verifies that a run's faults took effect.
+pub const EXERCISED: &str = "exercised";
+
+/// The account of callers whose access key does not select another one.
+pub const DEFAULT_ACCOUNT: &str = "000000000000";
+
+/// Returns whether a KMS operation changes state.
+pub fn is_write(operation: &str) -> bool {
+    const PREFIXES: [&str; 17] = [
+        "Cancel",
+        "Connect",
+        "Create",
+        "Delete",
+        "Disable",
+        "Disconnect",
+        "Enable",
+        "Import",
+        "Put",
+        "Replicate",
+        "Retire",
+        "Revoke",
+        "Rotate",
+        "Schedule",
+        "Tag",
+        "Untag",
+        "Update",
+    ];
+    PREFIXES.iter().any(|prefix| operation.starts_with(prefix))
+}
 
 /// An experiment that is over.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -49,6 +79,18 @@ pub struct Experiment {
     /// What moved meanwhile.
     #[serde(default, skip_serializing_if = "Motion::is_empty")]
     pub motion: Motion,
+    /// The ids of the keys that existed before the run.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub seeded_keys: BTreeSet<String>,
+    /// What the run was meant to exercise and did not, apart from the faults without effects.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<String>,
+    /// Why a violation in this run would not be a bug: its faults together exceeded what Raft tolerates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub beyond_fault_model: Option<String>,
+    /// The status of [`Self::conclusion`], for readers of the history file. `None` until the checkers have run.
+    #[serde(default)]
+    pub status: Option<Status>,
     /// What the checkers say.
     pub judgements: Vec<Judgement>,
     /// What the scenario expects of checkers, by their names.
@@ -58,6 +100,9 @@ pub struct Experiment {
     pub faults_until_us: u64,
     /// When all groups had healed after that.
     pub healed_at_us: Option<u64>,
+    /// When the clients were told to stop, before their final reads.
+    #[serde(default)]
+    pub load_until_us: u64,
     /// When the run was over.
     pub ended_us: u64,
 }
@@ -98,6 +143,13 @@ pub struct Call {
     pub input: Value,
     /// How it ended for its client.
     pub outcome: Outcome,
+}
+
+impl Call {
+    /// Returns the caller's account.
+    pub fn account(&self) -> &str {
+        self.caller.as_deref().unwrap_or(DEFAULT_ACCOUNT)
+    }
 }
 
 /// How a call ended for its client.
@@ -232,13 +284,36 @@ pub struct Judgement {
     pub findings: Vec<Violation>,
 }
 
-impl Experiment {
-    /// Whether a checker says what is wanted: what the scenario expects, else anything but false.
-    pub fn is_as_wanted(&self, judgement: &Judgement) -> bool {
-        match self.expected.get(judgement.checker.as_ref()) {
-            Some(expected) => *expected == judgement.holds,
-            None => judgement.holds != Holds::False,
+/// The overall result of a run, ordered from best to worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Status {
+    /// The run tested what it was meant to test, and every check had the wanted verdict.
+    Passed,
+    /// No violation was found, but the run did not test what it was meant to test, or a checker could not decide.
+    Inconclusive,
+    /// A check did not have the wanted verdict.
+    Failed,
+}
+
+impl Status {
+    /// Returns the exit code of the `keyrum lab` commands. Code 2 is for usage errors.
+    pub fn exit_code(self) -> u8 {
+        match self {
+            Self::Passed => 0,
+            Self::Failed => 1,
+            Self::Inconclusive => 3,
         }
+    }
+}
+
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Passed => "passed",
+            Self::Inconclusive => "INCONCLUSIVE",
+            Self::Failed => "FAILED",
+        })
     }
 }
 
@@ -271,6 +346,9 @@ pub struct Violation {
     /// The smallest part of the history that shows it: numbers of calls, in ascending order; empty if
     /// no call shows it.
     pub calls: Vec<usize>,
+    /// The call among them whose result is wrong, given the others.
+    #[serde(default)]
+    pub offender: Option<usize>,
 }
 
 impl fmt::Display for Outcome {

@@ -7,14 +7,17 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod checks;
+pub mod conclusion;
 pub mod dice;
 pub mod experiment;
 pub mod judge;
+pub mod measure;
 pub mod motion;
 pub mod outputs;
 pub mod report;
 pub mod rolling;
 pub mod runner;
 pub mod scenario;
+pub mod sweep;
 pub mod wording;
 pub mod workload;

@@ -17,20 +17,14 @@ pub struct Outputs {
     pub history: Option<PathBuf>,
     /// The HTML report.
     pub report: Option<PathBuf>,
+    /// Whether to print the run's measurements.
+    pub measure: bool,
 }
 
 impl Outputs {
     /// Whether what is asked for can be written where it is asked for.
     pub fn check(&self) -> Result<(), Failure> {
-        for (flag, file) in [("--history", &self.history), ("--report", &self.report)] {
-            let Some(file) = file else { continue };
-            let checked = check(file);
-            checked.map_err(|why| {
-                let file = file.display();
-                format!("{flag} {file}: {why}; nothing was started")
-            })?;
-        }
-        Ok(())
+        check_writable(&[("--history", &self.history), ("--report", &self.report)])
     }
 
     /// The same for one of several seeds: `mine.html` becomes `mine-7.html`.
@@ -47,8 +41,19 @@ impl Outputs {
         Self {
             history: self.history.as_ref().map(numbered),
             report: self.report.as_ref().map(numbered),
+            measure: self.measure,
         }
     }
+}
+
+/// Checks that the files of these flags can be written.
+pub fn check_writable(files: &[(&str, &Option<PathBuf>)]) -> Result<(), Failure> {
+    for (flag, file) in files {
+        let Some(file) = file else { continue };
+        check(file)
+            .map_err(|why| format!("{flag} {}: {why}; nothing was started", file.display()))?;
+    }
+    Ok(())
 }
 
 fn check(file: &Path) -> Result<(), String> {
@@ -91,6 +96,7 @@ mod tests {
         let at = |name: &str| Outputs {
             history: None,
             report: Some(folder.path().join(name)),
+            measure: false,
         };
         assert!(at("a.html").check().is_ok());
         let said = at("none/a.html").check().unwrap_err().to_string();

@@ -1,6 +1,7 @@
 //! `keyrum lab run`: an experiment on processes.
 
 mod agenda;
+mod contents;
 mod endpoint;
 mod hosts;
 mod inject;
@@ -14,6 +15,7 @@ mod program_faults;
 mod program_output;
 mod replay;
 mod target;
+mod topology;
 mod watch;
 
 use std::cell::Cell;
@@ -32,10 +34,11 @@ use keyrum_runtime::World;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::checks::Finding;
-use crate::experiment::{Experiment, Judgement, RegionOfNodes};
-use crate::judge::LEFT_BEHIND;
+use crate::conclusion::Tally;
+use crate::experiment::{Experiment, Judgement, RegionOfNodes, Status};
+use crate::judge::{self, LEFT_BEHIND};
 use crate::outputs::{self, Outputs};
-use crate::scenario::{Scenario, Stage as On};
+use crate::scenario::{Override, Scenario, Stage as On};
 use crate::workload::api::{Api, Directory};
 use crate::workload::recorder::Recorder;
 use crate::workload::{Phase, Progress, Session, Stage, Workload};
@@ -64,6 +67,8 @@ const PROGRAM_LIMIT: Duration = Duration::from_secs(60);
 pub struct LabRun {
     /// The scenario file.
     pub file: PathBuf,
+    /// The settings that replace those of the file.
+    pub overrides: Vec<Override>,
     /// The first seed.
     pub seed: u64,
     /// How many seeds to run.
@@ -84,11 +89,14 @@ pub struct LabRun {
     pub command: Vec<OsString>,
 }
 
-/// Plays a scenario, once or with several seeds. Exits 1 if a checker says what was not expected.
+/// Plays a scenario, once or with several seeds. Exits with the code of the worst status.
 pub async fn play(args: &LabRun) -> Result<ExitCode, Failure> {
     args.outputs.check()?;
     let power_loss = args.power_loss.as_deref().map(library).transpose()?;
-    let scenario = Scenario::load(&args.file, on(power_loss.as_deref()))?;
+    let scenario = Scenario::load_with(&args.file, on(power_loss.as_deref()), &args.overrides)?;
+    if scenario.topology.seed().is_some() && (args.hosts || args.packets) {
+        return Err("a scenario with a `seed` file cannot run with --hosts or --packets; create the keys in your application instead. Nothing was started".into());
+    }
     if scenario
         .random
         .as_ref()
@@ -120,10 +128,10 @@ pub async fn play(args: &LabRun) -> Result<ExitCode, Failure> {
         .await?
         {
             None => Ok(ExitCode::from(INTERRUPTED)),
-            Some(passed) => Ok(ExitCode::from(u8::from(!passed))),
+            Some(status) => Ok(ExitCode::from(status.exit_code())),
         };
     };
-    let mut failed = Vec::new();
+    let mut tally = Tally::default();
     for nth in 0..count.get() {
         let seed = args.seed.wrapping_add(nth);
         let args = LabRun {
@@ -145,38 +153,27 @@ pub async fn play(args: &LabRun) -> Result<ExitCode, Failure> {
                 output::remark(&format!("interrupted after {nth} of {count} seeds"));
                 return Ok(ExitCode::from(INTERRUPTED));
             }
-            Some(true) => output::print(&format!("seed {seed} passed\n\n"))?,
-            Some(false) => {
-                output::print(&format!(
-                    "seed {seed} FAILED; replay: {}\n\n",
-                    replay(&args)
-                ))?;
-                failed.push(seed.to_string());
+            Some(status) => {
+                tally.add(seed, Some(status));
+                output::print(&match status {
+                    Status::Passed => format!("seed {seed} passed\n\n"),
+                    _ => format!("seed {seed} {status}; replay: {}\n\n", replay(&args)),
+                })?;
             }
         }
     }
-    let total = crate::wording::count(count.get() as usize, "seed", "seeds");
-    output::print(&match &failed[..] {
-        [] => format!("{total}: all passed\n"),
-        failed => {
-            let passed = count.get() - failed.len() as u64;
-            format!(
-                "{total}: {passed} passed, these failed: {}\n",
-                failed.join(", ")
-            )
-        }
-    })?;
-    Ok(ExitCode::from(u8::from(!failed.is_empty())))
+    output::print(&format!("{tally}\n"))?;
+    Ok(ExitCode::from(tally.status().exit_code()))
 }
 
-/// Plays it once. Whether all was as expected; `None` if it was interrupted.
+/// Plays it once. Returns `None` if it was interrupted.
 async fn one(
     args: &LabRun,
     scenario: &Scenario,
     power_loss: Option<&Path>,
     packets: Option<Rc<Packets>>,
     signals: &mut Signals,
-) -> Result<Option<bool>, Failure> {
+) -> Result<Option<Status>, Failure> {
     let folder = tempfile::Builder::new().prefix("keyrum-lab-").tempdir()?;
     let folder = match &args.keep {
         None => Folder::Gone(folder),
@@ -204,20 +201,23 @@ async fn one(
         }
         () = signals.next() => None,
     };
-    let Some(experiment) = played else {
+    let Some(mut experiment) = played else {
         output::remark("interrupted: the cluster was stopped, and no checks were run");
         return Ok(None);
     };
     // What a file expects is about the clients that it names, and a program is in their place: but for what only
     // programs leave behind.
-    let expected = scenario.expectations.iter();
-    let expected = expected.filter(|e| args.command.is_empty() || e.checker == LEFT_BEHIND);
-    let expected: Vec<_> = expected.cloned().collect();
-    let passed = outputs::tell(experiment, &expected, &args.outputs)?;
+    let mut expected = scenario.expected();
+    match args.command.is_empty() {
+        true => experiment.judgements.extend(scenario.unreachable_faults()),
+        false => expected.retain(|checker, _| checker == LEFT_BEHIND),
+    }
+    judge::judge(&mut experiment, expected);
+    let status = outputs::tell(&experiment, &args.outputs)?;
     if let Folder::Kept(kept) = &folder {
         output::remark(&format!("the cluster's data is in {}", kept.display()));
     }
-    Ok(Some(passed))
+    Ok(Some(status))
 }
 
 fn on(power_loss: Option<&Path>) -> On {
@@ -278,10 +278,12 @@ async fn experiment(
     packets: Option<Rc<Packets>>,
 ) -> Result<Experiment, Failure> {
     let world = World::real();
-    let topology = topology_of(scenario, args);
+    let topology = topology::file_of(scenario, args.hosts, args.packets);
     let hosts = packets.as_ref().map(|packets| packets.hosts());
     let hosts = hosts.unwrap_or_default();
+    contents::plant(folder, &scenario.topology).await?;
     let cluster = Cluster::up(folder, &topology, power_loss, &hosts).await?;
+    let seeded_keys = contents::seeded_keys(&cluster.data, &scenario.topology).await?;
     let began = Instant::now();
     let since = move || u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
     let recorder = Recorder::new(since, &*world.entropy);
@@ -330,7 +332,7 @@ async fn experiment(
     let mut show = ActiveRun {
         began,
         lasts,
-        heal_limit: HEAL_LIMIT + scenario.topology.election_allowance(),
+        heal_limit: HEAL_LIMIT + scenario.settling_allowance(),
         seen: seen.clone(),
         stage,
         workers,
@@ -353,7 +355,7 @@ async fn experiment(
             directory,
         },
     };
-    let shown = tokio::select! {
+    let mut shown = tokio::select! {
         biased;
         shown = show.conduct(agenda) => shown?,
         _ = join(join_all(sessions), watching) => RunOutcome::default(),
@@ -366,12 +368,19 @@ async fn experiment(
         about: scenario.about.clone(),
         replay: replay(args),
         simulated: false,
+        gaps: Vec::from_iter(
+            (scenario.random.is_some() && !show.inflict.has_random_effect())
+                .then(|| "no random fault took effect".to_owned()),
+        ),
         faults: show.inflict.take(),
+        seeded_keys,
+        load_until_us: shown.load_until_us,
         faults_until_us,
         healed_at_us: shown.rests_at_us.map(|rests| healed_at_us.unwrap_or(rests)),
         ended_us: recorder.now_us(),
         ..Experiment::default()
     };
+    experiment.gaps.extend(recorder.overflow());
     (experiment.clients, experiment.calls) = recorder.take();
     (experiment.leaders, experiment.members) = seen.take();
     let nodes: Vec<_> = (1..=scenario.topology.nodes()).collect();
@@ -380,9 +389,16 @@ async fn experiment(
         nodes: nodes.clone(),
     };
     experiment.regions = regions.iter().map(region).collect();
+    if let Some(instability) = scenario.topology.instability() {
+        let unhealed = shown.unhealed.take();
+        experiment
+            .gaps
+            .extend(unhealed.map(|why| format!("{why}: {instability}")));
+    }
+    // The program must meet the scenario's faults, so its own are added afterwards.
+    experiment.judgements = shown.judgements(&seen, &experiment, found);
     experiment.faults.extend(noticed.take(experiment.ended_us));
     experiment.faults.sort_by_key(|fault| fault.from_us);
-    experiment.judgements = shown.judgements(&seen, &experiment, found);
     experiment.printed = shown.program.map(|ended| ended.printed).unwrap_or_default();
     experiment.logs = logs::read(&cluster.data).await;
     cluster.stop().await?;
@@ -413,47 +429,6 @@ fn clients(
     Ok(all.unzip())
 }
 
-/// The topology file of a scenario's cluster, whose nodes may have addresses of their own.
-fn topology_of(scenario: &Scenario, args: &LabRun) -> String {
-    let topology = &scenario.topology;
-    let delay_ms = topology.propagation_delay.as_millis();
-    let mut text = format!(
-        "port = 0\ncredentials = \"any\"\ntest_clock = true\nreads = \"linearizable\"\n\
-         propagation_delay = \"{delay_ms}ms\"\n"
-    );
-    let timing = topology.timing();
-    for (key, value) in [
-        ("heartbeat", timing.heartbeat()),
-        ("election_timeout", timing.election_timeout()),
-    ] {
-        text += &format!("{key} = \"{}\"\n", humantime::format_duration(value));
-    }
-    if let Some(every) = topology.snapshot_every() {
-        text += &format!("snapshot_entries = {every}\n");
-    }
-    if args.hosts {
-        // Nobody else is on that network.
-        text += "anybody_on_the_network = true\n";
-    }
-    for (number, region) in topology.regions().iter().enumerate() {
-        let node = |id| match (args.hosts, args.packets) {
-            (true, _) => {
-                let (address, ports) = (hosts::address(number, id), hosts::PORTS);
-                format!("{{ id = {id}, address = \"{address}\", {ports} }}")
-            }
-            (_, true) => format!(
-                "{{ id = {id}, address = \"{}\" }}",
-                packets::address(number, id)
-            ),
-            _ => format!("{{ id = {id} }}"),
-        };
-        let nodes: Vec<_> = (1..=topology.nodes()).map(node).collect();
-        let nodes = nodes.join(", ");
-        text += &format!("\n[[region]]\nname = \"{region}\"\nnodes = [{nodes}]\n");
-    }
-    text
-}
-
 /// An experiment on its way.
 struct ActiveRun {
     began: Instant,
@@ -477,6 +452,8 @@ struct Left {
 /// What came of it, beside what clients saw.
 #[derive(Default)]
 struct RunOutcome {
+    /// When the clients were told to stop.
+    load_until_us: u64,
     /// When all nodes were of one mind, with no client calling any more.
     rests_at_us: Option<u64>,
     /// Why the cluster has not healed, or clients do not come to an end.
@@ -505,6 +482,7 @@ impl ActiveRun {
             }
         }
         self.stage.phase.set(Phase::Rest);
+        shown.load_until_us = recorder.now_us();
         let workers = &self.workers;
         let all = |what: fn(&Progress) -> bool| {
             move || match workers.iter().all(|worker| what(worker)) {

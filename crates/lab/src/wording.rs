@@ -20,3 +20,25 @@ pub fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
     }
     items.join(", ")
 }
+
+/// A word as a shell takes it for itself.
+pub fn quoted(word: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@%+".contains(c);
+    match !word.is_empty() && word.chars().all(plain) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a command that a shell would take apart.
+    #[test]
+    fn words_are_quoted() {
+        assert_eq!(quoted("a/b-1.toml"), "a/b-1.toml");
+        assert_eq!(quoted("echo 'a' $B"), r"'echo '\''a'\'' $B'");
+        assert_eq!(quoted(""), "''");
+    }
+}

@@ -36,10 +36,10 @@ mod rights;
 mod run;
 mod scenario_plan;
 mod seed;
+mod series;
 mod session;
 mod shorten;
 mod stores;
-mod sweep;
 mod trace;
 mod verdict;
 
@@ -52,8 +52,8 @@ use keyrum_types::NodeId;
 use crate::plant::Plant;
 
 pub use run::{record, run};
+pub use series::{FaultTable, Series};
 pub use shorten::shorten;
-pub use sweep::{FaultTable, Sweep};
 pub use verdict::{Verdict, faults_in_words};
 
 use keyrum_lab::scenario::Scenario;
@@ -113,6 +113,8 @@ pub struct SimOptions {
     pub faults: Option<BTreeSet<usize>>,
     /// What further clients do, beside the sessions that every run has.
     pub workloads: Vec<Workload>,
+    /// Whether the verdict includes the run's measurements.
+    pub measure: bool,
 }
 
 impl SimOptions {
@@ -128,6 +130,7 @@ impl SimOptions {
             plant: None,
             faults: None,
             workloads: Vec::new(),
+            measure: false,
         }
     }
 }

@@ -6,11 +6,11 @@ mod domain_key;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use keyrum_audit::MemoryTrail;
 use keyrum_consensus::{Group, Timing};
 use keyrum_crypto::{DomainKeyring, DomainKeys as _, FIRST_DOMAIN_KEY_VERSION, MemoryDomainKeys};
+use keyrum_lab::scenario::Scenario;
 use keyrum_node::assembly::Running;
 use keyrum_runtime::Slowness;
 use keyrum_service::Service;
@@ -61,8 +61,8 @@ pub(crate) struct Shape {
     pub(crate) founders: NodeId,
     pub(crate) snapshot_every: u64,
     pub(crate) timing: Timing,
-    /// How long `eventual` reads may lag behind.
-    pub(crate) propagation_delay: Duration,
+    /// The source of the nodes' other settings.
+    pub(crate) scenario: Option<Rc<Scenario>>,
     pub(crate) time: Time,
     pub(crate) wires: Arc<Wires>,
     pub(crate) trace: Trace,

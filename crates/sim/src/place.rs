@@ -1,5 +1,6 @@
 //! Where things are: the Regions, their nodes, and the names of all hosts.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -110,7 +111,7 @@ pub(crate) fn directory(nodes: Vec<Place>, regions: usize) -> Directory {
             .iter()
             .map(|name| (*name).to_owned())
             .collect(),
-        nodes: nodes.into_iter().map(addr).collect(),
+        nodes: RefCell::new(nodes.into_iter().map(addr).collect()),
         ..Directory::default()
     }
 }

@@ -19,13 +19,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use keyrum_lab::checks::exercised::Figures;
-use keyrum_lab::checks::healed::Member;
+use keyrum_lab::checks::healed::{Member, Recovery};
 use keyrum_lab::checks::history::NodeHistory;
 use keyrum_lab::checks::{Finding, healed, no_self_stop};
 use keyrum_lab::dice::Dice;
-use keyrum_lab::experiment::Experiment;
+use keyrum_lab::experiment::{Experiment, Holds, Judgement, Status};
 use keyrum_lab::judge;
+use keyrum_lab::measure::Measurements;
 use keyrum_lab::scenario::Scenario;
+use keyrum_lab::workload::api::Directory;
 use keyrum_lab::workload::{Phase, Progress};
 use keyrum_store::SimDisk;
 use keyrum_types::{LogIndex, NodeId, planted};
@@ -55,7 +57,7 @@ use setup::Cast;
 /// Simulated time a step, in milliseconds. Messages arrive at the beginning of one.
 pub(crate) const STEP_MS: u64 = 2;
 
-/// When faults begin: the group has found a leader long before.
+/// When random faults may begin: the group has found a leader long before.
 pub(crate) const FAULTS_FROM_MS: u64 = 3_000;
 
 /// How long the groups may take to heal once every fault is lifted: a client's call under way ends
@@ -66,11 +68,17 @@ const HEAL_MS_MAX: u64 = 25_000;
 /// How long clients may take for their last looks.
 const LOOK_MS_MAX: u64 = 60_000;
 
+/// How many of a scenario's settling allowances are added to that: the last looks are many calls in sequence.
+const LOOK_ALLOWANCES: u64 = 20;
+
 /// How often the run looks whether the groups have leaders, and have healed.
 const LOOK_EVERY_MS: u64 = 50;
 
 /// Shortest stretch of faults: both certain ones fit in.
 const MINUTES_MIN: f64 = 0.25;
+
+/// The name under which a report shows the checks on the nodes' internal state.
+const INVARIANTS: &str = "invariants";
 
 /// Names the checks that only a whole run can make.
 pub(crate) const RUN: &str = "run";
@@ -82,12 +90,12 @@ pub fn run(options: SimOptions) -> Verdict {
     play(options, false).0
 }
 
-/// Runs one simulation; gives its verdict, and the experiment as data.
+/// Like [`run`], and also returns the experiment, with the messages in flight for the report's replay.
 pub fn record(options: SimOptions) -> (Verdict, Experiment) {
     play(options, true)
 }
 
-fn play(options: SimOptions, recorded: bool) -> (Verdict, Experiment) {
+fn play(options: SimOptions, animated: bool) -> (Verdict, Experiment) {
     if !CAN_RUN {
         panic!("the simulation is deterministic only when built with `--cfg tokio_unstable`");
     }
@@ -101,10 +109,9 @@ fn play(options: SimOptions, recorded: bool) -> (Verdict, Experiment) {
         plant,
         faults,
         workloads,
+        measure,
     } = options;
     let (name, scenario) = scenario.unzip();
-    let expected = scenario.as_ref().map_or(&[][..], |s| &s.expectations);
-    let recorded = recorded || !expected.is_empty();
     let topology = scenario.as_ref().map(|scenario| &scenario.topology);
     let regions = topology.map_or(regions, |topology| topology.regions().len());
     let nodes = topology.map_or(nodes, |topology| topology.nodes());
@@ -128,6 +135,13 @@ fn play(options: SimOptions, recorded: bool) -> (Verdict, Experiment) {
         regions,
         nodes,
         scenario: name,
+        settings: scenario
+            .iter()
+            .flat_map(|scenario| &scenario.overrides)
+            .map(ToString::to_string)
+            .collect(),
+        status: Status::Failed,
+        measurements: None,
         plan: Vec::new(),
         faults: faults.clone(),
         findings: Vec::new(),
@@ -157,7 +171,7 @@ fn play(options: SimOptions, recorded: bool) -> (Verdict, Experiment) {
             plant,
             faults: faults.as_ref(),
             workloads: &workloads,
-            recorded,
+            animated,
         };
         experiment = simulate(&mut verdict, &cast);
     };
@@ -170,20 +184,39 @@ fn play(options: SimOptions, recorded: bool) -> (Verdict, Experiment) {
             .findings
             .push(Finding::new(RUN, format_args!("the code panicked: {text}")));
     }
-    if recorded && verdict.findings.is_empty() {
-        verdict.findings = judge::judge(&mut experiment, expected);
-    }
+    experiment.judgements.push(Judgement::of(
+        INVARIANTS,
+        std::mem::take(&mut verdict.findings),
+    ));
+    experiment
+        .judgements
+        .extend(scenario.as_ref().and_then(Scenario::unreachable_faults));
+    let mut expected = scenario
+        .as_ref()
+        .map(Scenario::expected)
+        .unwrap_or_default();
+    // The invariants include these checks.
+    expected.retain(|name, holds| {
+        *holds != Holds::True || !judge::LIVE_CHECKS.contains(&name.as_str())
+    });
+    judge::judge(&mut experiment, expected);
     verdict.simulated_ms = time.ms();
-    for finding in &verdict.findings {
+    for finding in experiment.conclusion().reasons {
         trace.line("verdict", finding);
     }
     match trace.finish() {
         Ok(written) => verdict.trace = written,
         Err(error) => {
             let finding = Finding::new(RUN, format_args!("cannot write the trace: {error}"));
-            verdict.findings.push(finding);
+            experiment
+                .judgements
+                .push(Judgement::of("trace", vec![finding]));
         }
     }
+    let conclusion = experiment.conclusion();
+    experiment.status = Some(conclusion.status);
+    (verdict.status, verdict.findings) = (conclusion.status, conclusion.reasons);
+    verdict.measurements = measure.then(|| Measurements::of(&experiment));
     experiment.title = match &scenario {
         Some(scenario) => format!("{}, seed {seed}, simulated", scenario.title),
         None => format!("Seed {seed}, simulated"),
@@ -202,8 +235,8 @@ fn simulate(verdict: &mut Verdict, cast: &Cast<'_>) -> Experiment {
     if let Err(finding) = ended {
         run.findings.push(finding);
     }
-    let experiment = run.take_experiment();
-    run.sum_up(verdict);
+    let mut experiment = run.take_experiment();
+    run.sum_up(verdict, &mut experiment);
     experiment
 }
 
@@ -232,8 +265,10 @@ pub(crate) struct Run {
     /// Faults whose time has come and that wait for an event.
     pub(crate) armed: Vec<usize>,
     pub(crate) faults_until_ms: u64,
-    /// Extra time to heal for nodes with a long election timeout.
-    pub(crate) election_allowance_ms: u64,
+    /// Extra time to heal for a cluster with long timeouts or slow links.
+    pub(crate) settling_allowance_ms: u64,
+    /// The members that workloads call.
+    pub(crate) directory: Rc<Directory>,
     pub(crate) founders: NodeId,
     /// What is to happen if it is not the usual.
     pub(crate) scenario: Option<Scenario>,
@@ -274,7 +309,9 @@ pub(crate) struct Run {
     pub(crate) held: Vec<(usize, UnderWay)>,
     pub(crate) figures: Figures,
     pub(crate) findings: Vec<Finding>,
-    pub(crate) healed_after_ms: Option<u64>,
+    pub(crate) recovery: Recovery,
+    /// Whether the cluster came to rest after the faults.
+    pub(crate) has_healed: bool,
     pub(crate) recording: Recording,
     /// The names of the workloads, and how far their clients have come.
     pub(crate) workloads: Vec<String>,
@@ -313,7 +350,7 @@ impl Run {
         self.trace.line("run", "every fault is lifted");
         self.phase.set(Phase::Rest);
         let mut unhealed = Ok(());
-        let deadline = self.time.ms() + HEAL_MS_MAX + self.election_allowance_ms;
+        let deadline = self.time.ms() + HEAL_MS_MAX + self.settling_allowance_ms;
         while self.time.ms() < deadline {
             self.step()?;
             if self.time.ms().is_multiple_of(LOOK_EVERY_MS) {
@@ -324,10 +361,10 @@ impl Run {
             }
         }
         unhealed?;
-        self.healed_after_ms = Some(self.time.ms() - self.faults_until_ms);
+        self.has_healed = true;
         self.trace.line("run", "the group has healed");
         self.phase.set(Phase::Look);
-        let deadline = self.time.ms() + LOOK_MS_MAX;
+        let deadline = self.time.ms() + LOOK_MS_MAX + self.settling_allowance_ms * LOOK_ALLOWANCES;
         let looked = |run: &Self| {
             run.books.iter().all(|book| book.borrow().looked)
                 && run.workers.iter().all(|worker| worker.looked.get())
@@ -335,7 +372,7 @@ impl Run {
         while !looked(self) {
             if self.time.ms() > deadline {
                 return Err(Finding::new(
-                    RUN,
+                    "healed",
                     "the clients did not finish their final checks in time",
                 ));
             }
@@ -371,7 +408,19 @@ impl Run {
             self.watch_service()?;
         }
         self.change_members();
+        if self.recovery.is_pending() && self.members_rest().is_ok() {
+            self.recovery
+                .observe(self.time.ms() * 1_000, &self.members_by_region());
+        }
         Ok(())
+    }
+
+    pub(crate) fn members_by_region(&self) -> Vec<Vec<Member>> {
+        let mut regions = vec![Vec::new(); self.watched.len()];
+        for machine in &self.machines {
+            regions[machine.place.region].push(member(machine));
+        }
+        regions
     }
 
     fn watch_nodes(&mut self) -> Result<(), Finding> {
@@ -487,11 +536,8 @@ impl Run {
             return Err(Finding::new("healed", "a workload call did not complete"));
         }
         self.members_rest()?;
-        for region in 0..self.watched.len() {
-            let here = |machine: &&Rc<Machine>| machine.place.region == region;
-            let machines = self.machines.iter().filter(here);
-            let members: Vec<_> = machines.map(|machine| member(machine)).collect();
-            healed::check(&members).map_err(|finding| in_region(region, finding))?;
+        for (region, members) in self.members_by_region().iter().enumerate() {
+            healed::check(members).map_err(|finding| in_region(region, finding))?;
         }
         self.domain_keys_rest()?;
         match self.has_families() {

@@ -84,7 +84,7 @@ pub(crate) fn workloads(scenario: &Scenario) -> Vec<Workload> {
         .collect()
 }
 
-/// A scenario's faults between two times, in order of time, and which of them are not by chance.
+/// Returns a scenario's listed faults, and its random faults between two times, in order of time.
 pub(crate) fn plan(seed: u64, scenario: &Scenario, from_ms: u64, until_ms: u64) -> Vec<Planned> {
     let regions = scenario.topology.regions();
     let number = |name: &Option<String>| {
@@ -94,7 +94,7 @@ pub(crate) fn plan(seed: u64, scenario: &Scenario, from_ms: u64, until_ms: u64) 
     let mut plan: Vec<Planned> = scenario
         .faults()
         .map(|wanted| Planned {
-            at_ms: from_ms + millis(wanted.at),
+            at_ms: millis(wanted.at),
             trigger: wanted.when.map(|event| Trigger {
                 event,
                 // An answer fault is built for its Region before the run.

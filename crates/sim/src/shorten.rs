@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::future::Future;
 
 use futures_util::future::join_all;
+use keyrum_lab::experiment::Status;
 
 use crate::verdict::Verdict;
 
@@ -23,10 +24,17 @@ pub async fn shorten<F: Future<Output = Option<Verdict>>>(
     run: impl Fn(BTreeSet<usize>) -> F,
     mut better: impl FnMut(&Verdict, usize),
 ) {
-    let Some(first) = failed.findings.first() else {
+    let Some(first) = failed
+        .findings
+        .first()
+        .filter(|_| failed.status == Status::Failed)
+    else {
         return;
     };
-    let same = |verdict: &Verdict| (verdict.findings.iter()).any(|f| f.check == first.check);
+    let same = |verdict: &Verdict| {
+        verdict.status == Status::Failed
+            && (verdict.findings.iter()).any(|f| f.check == first.check)
+    };
     let mut left: Vec<usize> = match &failed.faults {
         Some(faults) => faults.iter().copied().collect(),
         None => (0..failed.plan.len()).collect(),
@@ -78,6 +86,9 @@ mod tests {
             regions: 1,
             nodes: 3,
             scenario: None,
+            settings: Vec::new(),
+            status: check.map_or(Status::Passed, |_| Status::Failed),
+            measurements: None,
             plan: (0..40).map(|number| number.to_string()).collect(),
             faults,
             findings: check

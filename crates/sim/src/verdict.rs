@@ -5,6 +5,10 @@ use std::fmt;
 
 use keyrum_lab::checks::Finding;
 use keyrum_lab::checks::exercised::Figures;
+use keyrum_lab::conclusion::Conclusion;
+use keyrum_lab::experiment::Status;
+use keyrum_lab::measure::Measurements;
+use keyrum_lab::wording::quoted;
 use keyrum_types::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -23,34 +27,39 @@ pub struct Verdict {
     pub nodes: NodeId,
     /// The file that said what was to happen, if one did.
     pub scenario: Option<String>,
+    /// The `NAME=VALUE` settings that replaced those of that file.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub settings: Vec<String>,
     /// The faults that a seed plans, by number.
     pub plan: Vec<String>,
     /// Which of them came; all if `None`.
     pub faults: Option<BTreeSet<usize>>,
-    /// What must not be. Empty: the run passed.
+    /// The result.
+    pub status: Status,
+    /// Why the run failed or is inconclusive. Empty if it passed.
     pub findings: Vec<Finding>,
     /// What the run went through.
     pub figures: Figures,
+    /// The measurements, if they were requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub measurements: Option<Measurements>,
     /// Lines in the trace, and their checksum.
     pub trace: (u64, u64),
-    /// Simulated time from the end of the faults until all groups had healed, in milliseconds.
+    /// Simulated time from the end of the last fault until all Regions had recovered, in milliseconds.
     pub healed_after_ms: Option<u64>,
     /// Simulated time in all, in milliseconds.
     pub simulated_ms: u64,
 }
 
-/// Most findings that the report shows.
-const SHOWN_MAX: usize = 12;
-
 impl Verdict {
-    /// Whether nothing was found.
+    /// Returns whether the run passed.
     pub fn passed(&self) -> bool {
-        self.findings.is_empty()
+        self.status == Status::Passed
     }
 
-    /// 0 if nothing was found, else 1.
+    /// Returns the exit code of the run's status.
     pub fn exit_code(&self) -> u8 {
-        u8::from(!self.passed())
+        self.status.exit_code()
     }
 
     /// The command that runs this again.
@@ -58,6 +67,7 @@ impl Verdict {
         let (seed, minutes) = (self.seed, self.minutes);
         let mut command = match &self.scenario {
             Some(file) => {
+                let file = quoted(file);
                 format!("keyrum lab sim --seed {seed} --scenario {file} --minutes {minutes}")
             }
             None => {
@@ -67,6 +77,9 @@ impl Verdict {
         };
         if self.scenario.is_none() && self.nodes != NODES {
             command += &format!(" --nodes {}", self.nodes);
+        }
+        for setting in &self.settings {
+            command += &format!(" --set {}", quoted(setting));
         }
         if let Some(faults) = &self.faults {
             command += &format!(" --faults {}", faults_in_words(faults));
@@ -89,19 +102,9 @@ pub fn faults_in_words(faults: &BTreeSet<usize>) -> String {
 
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let outcome = if self.passed() { "passed" } else { "FAILED" };
-        writeln!(f, "seed {}: {outcome}", self.seed)?;
-        for finding in self.findings.iter().take(SHOWN_MAX) {
-            writeln!(f, "  {finding}")?;
-        }
-        if let Some(more) = self
-            .findings
-            .len()
-            .checked_sub(SHOWN_MAX)
-            .filter(|more| *more > 0)
-        {
-            writeln!(f, "  and {more} more")?;
-        }
+        let (status, reasons) = (self.status, self.findings.clone());
+        writeln!(f, "seed {}: {status}", self.seed)?;
+        f.write_str(&Conclusion { status, reasons }.reasons_in_words())?;
         if let Some(faults) = &self.faults {
             writeln!(
                 f,
@@ -133,6 +136,9 @@ impl fmt::Display for Verdict {
             self.simulated_ms / 1000,
             self.simulated_ms % 1000,
         )?;
+        if let Some(measurements) = &self.measurements {
+            write!(f, "{measurements}")?;
+        }
         if !self.passed() {
             writeln!(f, "  replay: {}", self.replay())?;
         }

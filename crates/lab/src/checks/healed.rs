@@ -59,6 +59,54 @@ fn or_none(number: Option<u64>) -> String {
     number.map_or_else(|| "none".to_owned(), |number| number.to_string())
 }
 
+/// Measures how long the Regions take to recover after the last fault, whatever the clients do meanwhile.
+#[derive(Debug, Default)]
+pub struct Recovery {
+    /// When the latest fault was cleared.
+    pub cleared_us: Option<u64>,
+    /// When, after that, every node was running, followed its Region's leader and had caught up.
+    pub recovered_us: Option<u64>,
+    /// The highest log index that a node of each Region had applied when the fault was cleared.
+    applied: Vec<Option<LogIndex>>,
+}
+
+impl Recovery {
+    /// Starts the measurement anew. `regions` has the members of each Region.
+    pub fn clear_fault(&mut self, at_us: u64, regions: &[Vec<Member>]) {
+        let applied =
+            |members: &Vec<Member>| members.iter().filter_map(|member| member.log.1).max();
+        *self = Self {
+            cleared_us: Some(at_us),
+            recovered_us: None,
+            applied: regions.iter().map(applied).collect(),
+        };
+    }
+
+    /// Returns whether a fault was cleared and the Regions have not recovered yet.
+    pub fn is_pending(&self) -> bool {
+        self.cleared_us.is_some() && self.recovered_us.is_none()
+    }
+
+    /// Takes the state of the members at a time.
+    pub fn observe(&mut self, at_us: u64, regions: &[Vec<Member>]) {
+        let has_recovered = |(members, applied): (&Vec<Member>, &Option<LogIndex>)| {
+            let leader = members
+                .iter()
+                .find(|member| member.leader == Some(member.node));
+            leader.is_some_and(|leader| {
+                members.iter().all(|member| {
+                    member.running.is_ok()
+                        && member.leader == leader.leader
+                        && member.log.1 >= *applied
+                })
+            })
+        };
+        if self.is_pending() && regions.iter().zip(&self.applied).all(has_recovered) {
+            self.recovered_us = Some(at_us);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

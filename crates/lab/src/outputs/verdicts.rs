@@ -4,28 +4,27 @@ use keyrum_control::Failure;
 use keyrum_node::output;
 
 use super::{Outputs, put};
-use crate::checks::Finding;
-use crate::experiment::{Experiment, Judgement};
-use crate::judge::{self, export};
+use crate::conclusion::Conclusion;
+use crate::experiment::{Experiment, Judgement, Status};
+use crate::judge::export;
+use crate::measure::Measurements;
 use crate::report;
-use crate::scenario::Expectation;
 use crate::wording::count;
 
 /// Most findings of a checker that are shown.
 const SHOWN_MAX: usize = 3;
 
-/// Has every checker judge an experiment, beside what was judged while it ran; writes what is asked
-/// for, and tells. Gives whether all is as expected: what nothing is expected of must not be false.
-pub fn tell(
-    mut experiment: Experiment,
-    expected: &[Expectation],
-    outputs: &Outputs,
-) -> Result<bool, Failure> {
-    let findings = judge::judge(&mut experiment, expected);
+/// Prints the verdicts of a judged experiment, writes the requested files, and returns the run's status.
+pub fn tell(experiment: &Experiment, outputs: &Outputs) -> Result<Status, Failure> {
+    let conclusion = experiment.conclusion();
+    let mut text = in_words(experiment, &conclusion);
+    if outputs.measure {
+        text += &Measurements::of(experiment).to_string();
+    }
     // First, so that they are not lost with a full disk.
-    output::print(&in_words(&experiment, &findings))?;
-    write(&experiment, outputs)?;
-    Ok(findings.is_empty())
+    output::print(&text)?;
+    write(experiment, outputs)?;
+    Ok(conclusion.status)
 }
 
 /// Writes the history and the report where they are asked for.
@@ -41,7 +40,7 @@ pub fn write(experiment: &Experiment, outputs: &Outputs) -> Result<(), Failure> 
     Ok(())
 }
 
-fn in_words(experiment: &Experiment, unexpected: &[Finding]) -> String {
+fn in_words(experiment: &Experiment, conclusion: &Conclusion) -> String {
     let mut text = String::new();
     for judgement in &experiment.judgements {
         let Judgement {
@@ -65,18 +64,11 @@ fn in_words(experiment: &Experiment, unexpected: &[Finding]) -> String {
     }
     let Experiment { calls, faults, .. } = experiment;
     let seconds = experiment.ended_us / 1_000_000;
-    let sum = if unexpected.is_empty() {
-        "passed"
-    } else {
-        "FAILED"
-    };
+    let sum = conclusion.status;
     text += &format!(
         "{sum}: {}, {} in {seconds} s\n",
         count(calls.len(), "call", "calls"),
         count(faults.len(), "fault", "faults")
     );
-    for finding in unexpected {
-        text += &format!("  {finding}\n");
-    }
-    text
+    text + &conclusion.reasons_in_words()
 }

@@ -50,7 +50,11 @@ pub(super) fn violation(
         .collect();
     calls.sort_by_key(|(at, call)| (call.start_us, *at));
     let all = calls.len();
-    calls.truncate(CALLS_MAX);
+    let mut shown = 0;
+    calls.retain(|(at, _)| {
+        shown += 1;
+        shown <= CALLS_MAX || violation.offender == Some(*at)
+    });
     if calls.is_empty() {
         html += "<p class=\"note\">This violation is not tied to specific calls.</p>\n</article>\n";
         return html;
@@ -58,7 +62,7 @@ pub(super) fn violation(
     if all > calls.len() {
         let _ = writeln!(
             html,
-            "<p class=\"note\">Showing the first {} of the {} involved in this violation.</p>",
+            "<p class=\"note\">Showing {} of the {} involved in this violation.</p>",
             calls.len(),
             count(all, "call", "calls")
         );
@@ -67,7 +71,7 @@ pub(super) fn violation(
     if all <= CALLS_MAX && !judge::shows(experiment, violation) {
         html += "<p class=\"note\">These calls are a violation only in the context of the whole run: no other call in the run explains their results.</p>\n";
     }
-    draw(&mut html, experiment, &calls);
+    draw(&mut html, experiment, &calls, violation.offender);
     html += "</article>\n";
     html
 }
@@ -128,7 +132,12 @@ impl Scale {
     }
 }
 
-fn draw(html: &mut String, experiment: &Experiment, calls: &[(usize, &Call)]) {
+fn draw(
+    html: &mut String,
+    experiment: &Experiment,
+    calls: &[(usize, &Call)],
+    offender: Option<usize>,
+) {
     let scale = Scale::of(calls);
     let faults: Vec<&FaultWindow> = (experiment.faults.iter())
         .filter(|fault| {
@@ -166,7 +175,14 @@ fn draw(html: &mut String, experiment: &Experiment, calls: &[(usize, &Call)]) {
         let _ = writeln!(html, "<section class=\"lane\"><h4>{}</h4><ol>", Html(&name));
         for (nth, (at, call)) in calls.iter().enumerate() {
             if call.client == client {
-                call_row(html, &scale, &behind, nth + 1, *at, call);
+                call_row(
+                    html,
+                    &scale,
+                    &behind,
+                    nth + 1,
+                    (*at, call),
+                    offender == Some(*at),
+                );
             }
         }
         html.push_str("</ol></section>\n");
@@ -224,7 +240,21 @@ fn fault_row(html: &mut String, scale: &Scale, fault: &FaultWindow) {
     );
 }
 
-fn call_row(html: &mut String, scale: &Scale, behind: &str, nth: usize, at: usize, call: &Call) {
+fn call_row(
+    html: &mut String,
+    scale: &Scale,
+    behind: &str,
+    nth: usize,
+    (at, call): (usize, &Call),
+    offends: bool,
+) {
+    let (row, mark) = match offends {
+        true => (
+            " class=\"offender\"",
+            " <strong class=\"offends\">offending call</strong>",
+        ),
+        false => ("", ""),
+    };
     let (class, word) = ending(&call.outcome);
     let place = match call.node {
         Some(node) => format!("{}/{node}", call.region),
@@ -238,8 +268,8 @@ fn call_row(html: &mut String, scale: &Scale, behind: &str, nth: usize, at: usiz
         .map_or(String::new(), |reads| format!(", {reads}"));
     let _ = write!(
         html,
-        "<li><div class=\"words\"><p><span class=\"nth\">{nth}</span> <b>{operation}</b> \
-         <span class=\"end {class}\">{word}</span></p>",
+        "<li{row}><div class=\"words\"><p><span class=\"nth\">{nth}</span> <b>{operation}</b> \
+         <span class=\"end {class}\">{word}</span>{mark}</p>",
         operation = Html(&call.operation),
     );
     for (label, text) in [

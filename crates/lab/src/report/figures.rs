@@ -4,8 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use super::drawing;
-use super::text::{Html, count, ending, length, moment, number};
-use crate::experiment::{Experiment, FaultWindow, Holds, Judgement, Outcome};
+use super::text::{Html, count, ending, length, moment, number, shortened};
+use crate::conclusion::{Conclusion, REASONS_SHOWN_MAX};
+use crate::experiment::{EXERCISED, Experiment, FaultWindow, Holds, Outcome, Status};
+use crate::measure::percentile;
+
+/// The most characters of a reason in the summary.
+const REASON_CHARS_MAX: usize = 400;
 
 /// Violations that are drawn; more are told in a line each.
 const DRAWN_MAX: usize = 12;
@@ -31,67 +36,52 @@ fn sign(holds: Holds, is_expected: bool) -> &'static str {
     }
 }
 
-/// The run in a sentence.
+/// Returns the run's result in a sentence, followed by its reasons.
 pub(super) fn summary(experiment: &Experiment) -> String {
+    let Conclusion { status, reasons } = experiment.conclusion();
     let judgements = &experiment.judgements;
-    // What the scenario expects is as it should be, whatever it is.
-    let has_wish = |one: &Judgement| experiment.expected.contains_key(one.checker.as_ref());
-    let of = |what: &dyn Fn(&Judgement) -> bool| judgements.iter().filter(|one| what(one)).count();
-    let wrong = of(&|one| !experiment.is_as_wanted(one));
-    let open = of(&|one| one.holds == Holds::Unknown && !has_wish(one));
-    let expected = of(&|one| one.holds == Holds::False && experiment.is_as_wanted(one));
-    let unlike_wishes = of(&|one| !experiment.is_as_wanted(one) && has_wish(one));
-    let all = judgements.len();
-    let (holds, words) = match (all, wrong, open) {
-        (0, ..) => (Holds::Unknown, "No checks were run.".to_owned()),
-        (_, 0, 0) if expected > 0 => (
+    let checks = count(judgements.len(), "check", "checks");
+    let with = |status| {
+        judgements
+            .iter()
+            .filter(move |one| experiment.status_of(one) == status)
+    };
+    let (holds, words) = match status {
+        Status::Passed => (
             Holds::True,
-            format!(
-                "All results are as expected: {expected} of {} {} not hold and {} not expected \
-                 to hold.",
-                count(all, "check", "checks"),
-                if expected == 1 { "does" } else { "do" },
-                if expected == 1 { "was" } else { "were" },
-            ),
-        ),
-        (_, 1.., _) if unlike_wishes > 0 => (
-            Holds::False,
-            format!(
-                "{wrong} of {} {} not as expected.",
-                count(all, "check", "checks"),
-                if wrong == 1 { "is" } else { "are" }
-            ),
-        ),
-        (_, 0, 0) => (
-            Holds::True,
-            match all {
-                1 => "The only check holds.".to_owned(),
-                _ => format!("All {all} checks hold."),
+            match with(status).filter(|one| one.holds != Holds::True).count() {
+                0 => format!("Passed: no violation in {checks}."),
+                expected => format!("Passed: all results are as expected, including {expected} of {checks} that the scenario expects not to hold."),
             },
         ),
-        (_, 0, open) => (
+        Status::Inconclusive => (
             Holds::Unknown,
-            format!(
-                "No violation was found, but the verdict of {open} of {} is unknown.",
-                count(all, "check", "checks")
-            ),
+            "Inconclusive: this run neither shows a bug nor tested everything that it was meant to test.".to_owned(),
         ),
-        (_, wrong, open) => {
-            let does = if wrong == 1 { "does" } else { "do" };
-            let rest = match open {
-                0 => String::new(),
-                open => format!(", and the verdict of {open} is unknown"),
-            };
-            let checks = count(all, "check", "checks");
-            (
-                Holds::False,
-                format!("{wrong} of {checks} {does} not hold{rest}."),
-            )
-        }
+        Status::Failed => (Holds::False, format!("Failed: {} of {checks} had an unexpected result.", with(status).count())),
     };
+    let mut html = verdict_line(holds, &words);
+    if !reasons.is_empty() {
+        html += "<ul class=\"reasons\">";
+        for reason in reasons.iter().take(REASONS_SHOWN_MAX) {
+            let _ = write!(
+                html,
+                "<li><b>{}</b> {}</li>",
+                Html(&reason.check),
+                Html(&shortened(&reason.what, REASON_CHARS_MAX))
+            );
+        }
+        html += "</ul>";
+    }
+    html
+}
+
+/// Returns a page's headline result, with its sign.
+pub(super) fn verdict_line(holds: Holds, words: &str) -> String {
     format!(
-        "<p class=\"summary {holds}\">{}<span>{words}</span></p>",
-        sign(holds, false)
+        "<p class=\"summary {holds}\">{}<span>{}</span></p>",
+        sign(holds, false),
+        Html(words)
     )
 }
 
@@ -177,9 +167,9 @@ pub(super) fn verdicts(experiment: &Experiment) -> String {
             Some(wanted) => format!(", expected {wanted}"),
             None => String::new(),
         };
-        let link = match found {
-            0 => String::new(),
-            _ => format!(
+        let link = match () {
+            () if found == 0 || judgement.checker == EXERCISED => String::new(),
+            () => format!(
                 " <a class=\"link{class}\" href=\"#violation-{nth}\">{}</a>",
                 count(found, "violation", "violations")
             ),
@@ -203,7 +193,12 @@ pub(super) fn violations(experiment: &Experiment) -> String {
     let mut all_expected = true;
     for judgement in &experiment.judgements {
         let found = &judgement.findings;
-        let is_expected = experiment.is_as_wanted(judgement);
+        // The summary lists what was not exercised, which is no violation.
+        if judgement.checker == EXERCISED {
+            first += found.len();
+            continue;
+        }
+        let is_expected = experiment.status_of(judgement) == Status::Passed;
         all_expected &= is_expected || found.is_empty();
         let mut told = String::new();
         for (nth, violation) in (first..).zip(found).take(TOLD_MAX) {
@@ -251,12 +246,6 @@ struct Figures {
     endings: [u64; 4],
     /// How long those that were done took.
     took_us: Vec<u64>,
-}
-
-/// A share of the values is at most this: the nearest rank, in percent. They are sorted.
-fn percentile(sorted: &[u64], percent: usize) -> Option<u64> {
-    let rank = (sorted.len() * percent).div_ceil(100);
-    sorted.get(rank.saturating_sub(1)).copied()
 }
 
 /// Calls by operation, as a table.
@@ -395,19 +384,4 @@ pub(super) fn faults(experiment: &Experiment) -> String {
         );
     }
     html
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Catches percentiles that are off by one, or of nothing.
-    #[test]
-    fn percentiles_are_nearest_ranks() {
-        let values: Vec<u64> = (1..=200).collect();
-        let of = |percent| percentile(&values, percent).unwrap();
-        assert_eq!([of(50), of(99), of(100)], [100, 198, 200]);
-        assert_eq!(percentile(&[7], 50), Some(7));
-        assert_eq!(percentile(&[], 50), None);
-    }
 }

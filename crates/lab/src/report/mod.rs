@@ -8,7 +8,9 @@
 mod columns;
 mod drawing;
 mod figures;
+pub mod plot;
 mod said;
+pub mod sweep;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -57,7 +59,7 @@ pub fn html(experiment: &Experiment) -> String {
             }
             .to_owned(),
         ),
-        ("about", said::about(experiment)),
+        ("about", said::paragraphs(&experiment.about)),
         ("summary", figures::summary(experiment)),
         ("facts", figures::facts(experiment)),
         ("player", include_str!("player.html").to_owned()),

@@ -6,9 +6,9 @@ use super::text::{Html, moment};
 use crate::experiment::Experiment;
 
 /// The scenario's own words, paragraph by paragraph.
-pub(super) fn about(experiment: &Experiment) -> String {
+pub(super) fn paragraphs(about: &str) -> String {
     let mut html = String::new();
-    for paragraph in experiment.about.split("\n\n") {
+    for paragraph in about.split("\n\n") {
         let words: Vec<&str> = paragraph.split_whitespace().collect();
         if !words.is_empty() {
             let _ = writeln!(html, "<p class=\"about\">{}</p>", Html(&words.join(" ")));

@@ -88,6 +88,7 @@ fn hostile() -> Experiment {
             holds: Holds::False,
             about: text(),
             findings: vec![Violation {
+                offender: None,
                 finding: Finding::new(HOSTILE, HOSTILE),
                 calls: vec![0, 1, 2, 3],
             }],
@@ -170,6 +171,7 @@ fn odd_runs_are_pages() {
     odd.healed_at_us = None;
     odd.judgements[0].findings[0].calls = vec![3, 1_000_000, 0, 2, 1];
     odd.judgements[0].findings.push(Violation {
+        offender: None,
         finding: Finding::new("alone", "no call shows it"),
         calls: Vec::new(),
     });
@@ -192,16 +194,19 @@ fn verdicts_come_first() {
     };
     let mut experiment = Experiment::default();
     let cases: [(&[Holds], &str); 5] = [
-        (&[Holds::True], "The only check holds."),
-        (&[Holds::True, Holds::True], "All 2 checks hold."),
+        (&[Holds::True], "Passed: no violation in 1 check."),
         (
-            &[Holds::True, Holds::Unknown],
-            "No violation was found, but the verdict of 1 of 2 checks is unknown.",
+            &[Holds::True, Holds::True],
+            "Passed: no violation in 2 checks.",
         ),
-        (&[Holds::False, Holds::True], "1 of 2 checks does not hold."),
+        (&[Holds::True, Holds::Unknown], "Inconclusive: "),
+        (
+            &[Holds::False, Holds::True],
+            "Failed: 1 of 2 checks had an unexpected result.",
+        ),
         (
             &[Holds::False, Holds::False, Holds::Unknown],
-            "2 of 3 checks do not hold, and the verdict of 1 is unknown.",
+            "Failed: 2 of 3 checks",
         ),
     ];
     for (holds, sentence) in cases {
@@ -229,7 +234,7 @@ fn what_is_expected_is_as_it_should_be() {
     experiment.expected = [("linearizable-all".to_owned(), Holds::False)].into();
     let page = html(&experiment);
     assert!(
-        page.contains("class=\"summary true\"") && page.contains("All results are as expected")
+        page.contains("class=\"summary true\"") && page.contains("all results are as expected")
     );
     assert!(page.contains("class=\"verdict false expected\"") && page.contains(", as expected"));
     assert!(page.contains("class=\"violation expected\"") && !page.contains("<h2>Violations</h2>"));

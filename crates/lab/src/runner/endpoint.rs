@@ -1,6 +1,7 @@
 //! The endpoint that a program under test calls: it passes requests on to the cluster's nodes and
 //! notes every call.
 
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use http_body_util::{BodyExt as _, Full};
@@ -24,6 +25,8 @@ pub(super) struct RecordingEndpoint {
     lanes: Mutex<Vec<Lane>>,
     /// The Region of unsigned calls.
     first: String,
+    /// The accounts of the declared access keys, and of those that STS has issued to the program.
+    accounts: Mutex<BTreeMap<String, String>>,
 }
 
 /// A program may call many times at once; a client of the history calls once at a time. So each call
@@ -34,13 +37,36 @@ struct Lane {
 }
 
 impl RecordingEndpoint {
-    pub(super) fn new(proxy: Proxy, recorder: Recorder, first: String) -> Self {
+    pub(super) fn new(
+        proxy: Proxy,
+        recorder: Recorder,
+        first: String,
+        accounts: BTreeMap<String, String>,
+    ) -> Self {
         Self {
             proxy,
             recorder,
             lanes: Mutex::default(),
             first,
+            accounts: Mutex::new(accounts),
         }
+    }
+
+    /// Returns the account that an access key id selects, if it selects one. An undeclared id of 12 digits is an account.
+    fn account(&self, key: &str) -> Option<String> {
+        let digits = key.len() == 12 && key.bytes().all(|byte| byte.is_ascii_digit());
+        let known = lock(&self.accounts).get(key).cloned();
+        known.or_else(|| digits.then(|| key.to_owned()))
+    }
+
+    /// Passes on a request that is not for KMS, and notes the account of any session that it creates.
+    async fn pass_on(&self, request: Incoming) -> Response<Full<Bytes>> {
+        let (parts, body) = self.proxy.handle(request).await.into_parts();
+        let body = bytes_of(body).await;
+        if let Some((key, account)) = issued_session(&body) {
+            lock(&self.accounts).insert(key.to_owned(), account.to_owned());
+        }
+        Response::from_parts(parts, Full::new(body))
     }
 
     fn lanes(&self) -> std::sync::MutexGuard<'_, Vec<Lane>> {
@@ -100,23 +126,33 @@ fn credentials(parts: &Parts) -> Option<(&str, &str)> {
     Some((key, region))
 }
 
-/// The account that an access key id chooses, if it chooses one: the experiment's cluster takes any
-/// credentials, and those of 12 digits are an account.
-fn account(key: &str) -> Option<&str> {
-    let digits = key.len() == 12 && key.bytes().all(|byte| byte.is_ascii_digit());
-    digits.then_some(key)
+/// Returns the access key id and the account of the session in an STS response.
+fn issued_session(body: &[u8]) -> Option<(&str, &str)> {
+    let xml = std::str::from_utf8(body).ok()?;
+    let element = |tag: &str| xml.split_once(tag)?.1.split('<').next();
+    Some((
+        element("<AccessKeyId>")?,
+        element("<Arn>")?.split(':').nth(4)?,
+    ))
+}
+
+async fn bytes_of(body: Full<Bytes>) -> Bytes {
+    match body.collect().await {
+        Ok(body) => body.to_bytes(),
+        Err(never) => match never {},
+    }
 }
 
 impl Handler for RecordingEndpoint {
     fn handle(&self, request: Incoming) -> BoxFuture<'_, Response<Full<Bytes>>> {
         Box::pin(async move {
             let Some(operation) = operation(&request.parts) else {
-                return self.proxy.handle(request).await;
+                return self.pass_on(request).await;
             };
             let (lane, client) = self.take_lane();
             let mut under_way = {
                 let (caller, region) = match credentials(&request.parts) {
-                    Some((key, region)) => (account(key), region),
+                    Some((key, region)) => (self.account(key), region),
                     None => (None, self.first.as_str()),
                 };
                 let reads = request.parts.headers.get("x-keyrum-consistency");
@@ -127,7 +163,7 @@ impl Handler for RecordingEndpoint {
                     region,
                     node: None,
                     operation: &operation,
-                    caller,
+                    caller: caller.as_deref(),
                     reads,
                     input: &input,
                 });
@@ -140,10 +176,7 @@ impl Handler for RecordingEndpoint {
             };
             let answer = self.proxy.handle(request).await;
             let (parts, body) = answer.into_parts();
-            let body = match body.collect().await {
-                Ok(body) => body.to_bytes(),
-                Err(never) => match never {},
-            };
+            let body = bytes_of(body).await;
             let unknown = parts
                 .headers
                 .get("x-keyrum-outcome")

@@ -91,6 +91,8 @@ pub(super) struct ScenarioInjector {
     broken: Vec<String>,
     /// The places of windows that came by chance.
     by_chance: BTreeSet<usize>,
+    /// The places of the windows of power losses.
+    power_losses: BTreeSet<usize>,
 }
 
 impl ScenarioInjector {
@@ -117,6 +119,7 @@ impl ScenarioInjector {
             seed,
             broken: Vec::new(),
             by_chance: BTreeSet::new(),
+            power_losses: BTreeSet::new(),
         }
     }
 
@@ -125,8 +128,22 @@ impl ScenarioInjector {
         (!self.broken.is_empty()).then(|| self.broken.join("; "))
     }
 
+    /// Returns whether any random fault took effect.
+    pub(super) fn has_random_effect(&self) -> bool {
+        let mut places = self.by_chance.iter();
+        places.any(|place| self.windows[*place].effects > Some(0))
+    }
+
     /// What went wrong, and when.
     pub(super) fn take(&mut self) -> Vec<FaultWindow> {
+        // A power loss stops its nodes even if they have nothing unsynced, so only one of them must lose writes.
+        if self
+            .power_losses
+            .iter()
+            .any(|place| self.windows[*place].effects > Some(0))
+        {
+            self.by_chance.append(&mut self.power_losses);
+        }
         for place in std::mem::take(&mut self.by_chance) {
             let window = &mut self.windows[place];
             if window.effects == Some(0) {
@@ -226,6 +243,7 @@ impl ScenarioInjector {
                 }
                 if let Undo::Power(dark) = &undo {
                     window.effects = dark.undone;
+                    self.power_losses.insert(self.windows.len());
                 }
                 self.in_force.insert(number, (self.windows.len(), undo));
             }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use keyrum_control::Failure;
 use keyrum_control::faults::FaultInjector;
 use keyrum_control::protocol::{Reply, Request};
-use keyrum_control::run_file::RunFile;
 use keyrum_control::running::RunningCluster;
+use keyrum_node::data::DataFolder;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
@@ -28,13 +28,21 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Why an experiment's cluster does not run.
 #[derive(Debug, thiserror::Error)]
 enum StartError {
-    #[error("the experiment's cluster exited during startup ({status}); see {} for the cause", output.display())]
+    #[error("the experiment's cluster exited during startup ({status}): {cause}")]
     Ended {
         status: std::process::ExitStatus,
-        output: PathBuf,
+        cause: String,
     },
     #[error("the experiment's cluster did not start within {} s; see {} for details", START_LIMIT.as_secs(), output.display())]
     Late { output: PathBuf },
+}
+
+/// Returns the last message in the output of a `keyrum` process.
+pub(super) fn last_message(output: &str) -> String {
+    let last = output
+        .rsplit_once("keyrum: ")
+        .map_or(output, |(_, last)| last);
+    last.trim().to_owned()
 }
 
 /// Returns the fault holders of an experiment's cluster, with the nodes that it has now.
@@ -47,12 +55,38 @@ pub(super) async fn request(data: &Path, request: Request) -> Result<Reply, Fail
     RunningCluster::supervised(data)?.request(request).await
 }
 
+/// Sets a directory to the nodes that a cluster has now. It stays as it is while the cluster's record is being replaced.
+pub(super) fn update(directory: &Directory, data: &Path) {
+    let Ok(folder) = DataFolder::look(data) else {
+        return;
+    };
+    let mut nodes = directory.nodes.borrow_mut();
+    nodes.clear();
+    for record in &folder.record().regions {
+        let Some(region) = directory
+            .regions
+            .iter()
+            .position(|name| name == record.name.as_str())
+        else {
+            continue;
+        };
+        for node in &record.nodes {
+            nodes.insert(
+                Place {
+                    region,
+                    node: node.id,
+                },
+                node.api_at(),
+            );
+        }
+    }
+}
+
 /// A running cluster. Dropped, it is killed.
 pub(super) struct Cluster {
     child: Child,
     /// Its data folder.
     pub(super) data: PathBuf,
-    running: RunFile,
 }
 
 impl Cluster {
@@ -94,40 +128,24 @@ impl Cluster {
         let deadline = Instant::now() + START_LIMIT;
         while !ready.exists() {
             if let Some(status) = child.try_wait()? {
-                return Err(StartError::Ended { status, output }.into());
+                let cause = last_message(&std::fs::read_to_string(&output)?);
+                return Err(StartError::Ended { status, cause }.into());
             }
             if Instant::now() > deadline {
                 return Err(StartError::Late { output }.into());
             }
             sleep(LOOK_EVERY).await;
         }
-        let running = RunFile::find(&data)?;
-        Ok(Self {
-            child,
-            data,
-            running,
-        })
+        Ok(Self { child, data })
     }
 
     /// Where its nodes take calls, with Regions in the order given.
     pub(super) fn directory(&self, regions: &[String]) -> Rc<Directory> {
-        let mut directory = Directory {
+        let directory = Directory {
             regions: regions.to_vec(),
             ..Directory::default()
         };
-        for (name, nodes) in &self.running.regions {
-            let Some(region) = regions.iter().position(|known| *known == name.as_str()) else {
-                continue;
-            };
-            for node in &nodes.nodes {
-                let addr = node.api.trim_start_matches("http://").to_owned();
-                let place = Place {
-                    region,
-                    node: node.id,
-                };
-                directory.nodes.insert(place, addr);
-            }
-        }
+        update(&directory, &self.data);
         Rc::new(directory)
     }
 

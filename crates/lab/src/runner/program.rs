@@ -27,12 +27,15 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::contents;
 use super::endpoint::RecordingEndpoint;
 use super::namespace;
 use super::processes::{self, Cluster};
 use super::program_output::OutputCapture;
 use crate::checks::Finding;
-use crate::experiment::{Experiment, Holds, Judgement, Printed};
+use crate::experiment::{Call, Experiment, FaultWindow, Judgement, Printed};
+use crate::judge::LOOKER;
+use crate::scenario::FaultKind;
 use crate::workload::recorder::Recorder;
 
 /// How long a program that is told to end may take.
@@ -92,7 +95,8 @@ impl Program {
         processes::request(&cluster.data, forward)
             .await?
             .into_message()?;
-        let noting = RecordingEndpoint::new(proxy, recorder.clone(), regions[0].clone());
+        let accounts = contents::accounts(&cluster.data, &regions[0]).await?;
+        let noting = RecordingEndpoint::new(proxy, recorder.clone(), regions[0].clone(), accounts);
         let options = Options {
             // What its client gives up on has an unknown outcome.
             drops_abandoned: true,
@@ -222,17 +226,38 @@ impl Ended {
                 self.url
             ));
         }
-        let findings = wrong.into_iter().map(|what| Finding::new("program", what));
-        let mut judgement = Judgement::of("program", findings.collect());
-        let last = calls.iter().map(|call| call.start_us).max();
-        let first = experiment.faults.iter().map(|fault| fault.from_us).min();
-        if judgement.holds == Holds::True && first > last {
-            judgement.holds = Holds::Unknown;
-            judgement.about =
-                "the application made its last call before the first fault, so the run did not \
-                 test it under faults"
-                    .to_owned();
+        let is_own = |call: &&Call| experiment.clients[call.client] != LOOKER;
+        let was_met =
+            |fault: &FaultWindow| calls.iter().filter(is_own).any(|call| meets(call, fault));
+        let faults = &experiment.faults;
+        if wrong.is_empty() && !faults.is_empty() && !faults.iter().any(was_met) {
+            let seconds = faults[0].from_us as f64 / 1e6;
+            let reason = format!(
+                "the application made no call to an affected Region while a fault was active, so the run did not test it under faults. The first fault began at {seconds:.1} s; keep the application calling, or move the faults"
+            );
+            return Judgement::unknown("program", reason);
         }
-        judgement
+        let findings = wrong.into_iter().map(|what| Finding::new("program", what));
+        Judgement::of("program", findings.collect())
     }
+}
+
+/// Returns whether a fault can have affected a call. One without a duration affects all later calls.
+fn meets(call: &Call, fault: &FaultWindow) -> bool {
+    let kind = FaultKind::ALL
+        .into_iter()
+        .find(|kind| kind.name() == fault.kind);
+    let until_us = fault.until_us.filter(|_| kind.is_none_or(FaultKind::lasts));
+    let is_between_regions =
+        fault.nodes.is_empty() && matches!(kind, Some(FaultKind::Lose | FaultKind::Bandwidth));
+    let is_local = kind.is_some_and(|kind| !matches!(kind.component(), "courier" | "key stores"))
+        && !is_between_regions;
+    fault.effects != Some(0)
+        && (!is_local
+            || fault
+                .region
+                .as_ref()
+                .is_none_or(|region| *region == call.region))
+        && call.end_us.is_none_or(|end_us| end_us >= fault.from_us)
+        && until_us.is_none_or(|until_us| call.start_us <= until_us)
 }

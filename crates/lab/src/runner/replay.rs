@@ -3,12 +3,16 @@
 use std::ffi::OsString;
 
 use super::LabRun;
+use crate::wording::quoted;
 
 /// The command that plays it again.
 pub(super) fn replay(args: &LabRun) -> String {
     let mut words: Vec<OsString> = ["keyrum", "lab", "run"].map(OsString::from).into();
     words.push(args.file.clone().into());
     words.extend(["--seed".into(), args.seed.to_string().into()]);
+    for setting in &args.overrides {
+        words.extend(["--set".into(), setting.to_string().into()]);
+    }
     if args.packets {
         words.push("--packets".into());
     }
@@ -31,26 +35,4 @@ pub(super) fn replay(args: &LabRun) -> String {
         .map(|word| quoted(&word.to_string_lossy()))
         .collect();
     words.join(" ")
-}
-
-/// A word as a shell takes it for itself.
-fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@%+".contains(c);
-    match !word.is_empty() && word.chars().all(plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Catches a command that a shell would take apart.
-    #[test]
-    fn words_are_quoted() {
-        assert_eq!(quoted("a/b-1.toml"), "a/b-1.toml");
-        assert_eq!(quoted("echo 'a' $B"), r"'echo '\''a'\'' $B'");
-        assert_eq!(quoted(""), "''");
-    }
 }

@@ -11,12 +11,13 @@ use futures_util::future::join_all;
 use keyrum_consensus::{NodeStatus, ReadMode, Role};
 use keyrum_control::admin::Admin;
 use keyrum_peers::NodeName;
-use keyrum_types::{LogIndex, NodeId};
+use keyrum_types::NodeId;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::processes;
 use super::program_faults::ProgramFaults;
+use crate::checks::healed::{Member, Recovery};
 use crate::experiment::{LeaderSeen, MemberSeen, Outcome};
 use crate::workload::api::{Api, Place};
 use crate::workload::recorder::Recorder;
@@ -38,15 +39,32 @@ struct Inner {
     leaders: Vec<LeaderSeen>,
     members: Vec<MemberSeen>,
     last: BTreeMap<(String, String), MemberSeen>,
-    lifted: Option<Lifted>,
+    recovery: Recovery,
 }
 
-/// Since the last fault was lifted.
-struct Lifted {
-    at_us: u64,
-    /// The last entry that any node of a Region had applied by then.
-    applied: BTreeMap<String, Option<LogIndex>>,
-    healed_us: Option<u64>,
+impl Inner {
+    /// Returns the members of each Region.
+    fn regions(&self) -> Vec<Vec<Member>> {
+        let mut regions: BTreeMap<&str, Vec<Member>> = BTreeMap::new();
+        for (name, status) in &self.nodes {
+            let status = status.as_ref();
+            let runs = status.is_some_and(|status| {
+                status.stopped.is_none() && status.mutations_stopped.is_none()
+            });
+            regions
+                .entry(name.region.as_str())
+                .or_default()
+                .push(Member {
+                    node: name.id,
+                    running: runs
+                        .then_some(())
+                        .ok_or_else(|| "it has stopped".to_owned()),
+                    leader: status.and_then(|status| status.leader),
+                    log: status.map_or((None, None), |status| (status.last_log, status.applied)),
+                });
+        }
+        regions.into_values().collect()
+    }
 }
 
 impl Observations {
@@ -125,44 +143,19 @@ impl Observations {
     /// A fault is over; perhaps the last.
     pub(super) fn lifted(&self, at_us: u64) {
         let inner = &mut *self.0.borrow_mut();
-        let mut applied = BTreeMap::new();
-        for (name, status) in &inner.nodes {
-            let last: &mut Option<LogIndex> = applied.entry(name.region.to_string()).or_default();
-            *last = (*last).max(status.as_ref().and_then(|status| status.applied));
-        }
-        inner.lifted = Some(Lifted {
-            at_us,
-            applied,
-            healed_us: None,
-        });
+        inner.recovery.clear_fault(at_us, &inner.regions());
     }
 
     /// When the last fault was lifted, and when all groups had healed of it: every node follows the one that
     /// leads and has applied what any had by then, whatever clients do meanwhile.
     pub(super) fn healed(&self) -> (u64, Option<u64>) {
-        let inner = self.0.borrow();
-        let lifted = inner.lifted.as_ref();
-        lifted.map_or((0, None), |lifted| (lifted.at_us, lifted.healed_us))
+        let recovery = &self.0.borrow().recovery;
+        (recovery.cleared_us.unwrap_or(0), recovery.recovered_us)
     }
 
     fn look_whether_healed(&self, at_us: u64) {
         let inner = &mut *self.0.borrow_mut();
-        let Some(lifted) = inner.lifted.as_mut().filter(|l| l.healed_us.is_none()) else {
-            return;
-        };
-        let mut leaders = BTreeMap::new();
-        let whole = inner.nodes.iter().all(|(name, status)| {
-            let Some(status) = status else { return false };
-            let leader = leaders.entry(&name.region).or_insert(status.leader);
-            status.stopped.is_none()
-                && status.mutations_stopped.is_none()
-                && status.leader.is_some()
-                && *leader == status.leader
-                && lifted.applied.get(name.region.as_str()) <= Some(&status.applied)
-        });
-        if whole {
-            lifted.healed_us = Some(at_us);
-        }
+        inner.recovery.observe(at_us, &inner.regions());
     }
 
     /// How far each Region's clock was moved ahead by hand.
@@ -246,6 +239,7 @@ pub(super) async fn watch(
         };
         let admins = &injector.nodes;
         seen.keep(admins);
+        processes::update(api.directory(), &data);
         let begun_us = recorder.now_us();
         let asked = admins.values().map(Admin::status);
         let statuses = join_all(asked).await;

@@ -11,7 +11,7 @@ use super::names::Named;
 use super::{Direction, Event, FaultKind, Rate, spelling, time};
 
 /// A fault that is injected at a fixed time or on an event. Every fault accepts `kind`, `at`, `when` and `region`. The
-/// other fields depend on the kind. A run passes only if each of these faults had an effect.
+/// other fields depend on the kind. A run is inconclusive unless each of these faults had an effect.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FaultPlan {
@@ -25,7 +25,8 @@ pub struct FaultPlan {
     /// For `cut`: partitions the Region's nodes from each other, as `keyrum fault cut --shape` does.
     #[serde(default)]
     pub(super) shape: Option<Shape>,
-    /// When the fault begins, measured from the start of the clients.
+    /// When the fault begins, measured from the start of the clients. In a simulation, the nodes start at that moment
+    /// too, and elect their first leader after one election timeout.
     #[serde(deserialize_with = "time")]
     pub at: Duration,
     /// How long the fault lasts. The fault must end before the scenario's `minutes` are over.

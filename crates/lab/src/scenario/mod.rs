@@ -9,20 +9,26 @@ mod fault_plan;
 mod kinds;
 mod named;
 mod names;
+mod overrides;
 mod spelling;
 mod stores;
 #[cfg(test)]
 mod tests;
+mod topology;
+mod whole;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use keyrum_consensus::{Timing, TimingError};
-use keyrum_types::{NodeId, Region, text};
+use keyrum_node::topology::link::LinkPlan;
+use keyrum_types::text;
 use serde::Deserialize;
 use serde::de::{self, Deserializer};
 use toml::Spanned;
+use toml::de::DeTable;
 
+use crate::wording::list;
+use crate::workload::Kind;
 pub use crate::workload::api::REGIONS;
 pub use clients::{FAMILIES, SESSIONS};
 pub use clients::{Readers, Workload};
@@ -32,18 +38,12 @@ pub use fault_plan::{FaultPlan, NodeChoice, Offset, Unsynced};
 pub use keyrum_peers::faults::{Direction, Rate};
 pub use kinds::{FaultKind, Setting};
 pub use named::NamedFault;
+pub use overrides::Override;
 pub use stores::StoreFault;
-
-/// Most Regions and nodes of a Region.
-pub const REGIONS_MAX: usize = 3;
-/// Most nodes of a Region when it is founded.
-pub const NODES_MAX: NodeId = 5;
+pub use topology::{NODES_MAX, REGIONS_MAX, Topology};
 
 /// Shortest and longest run, in minutes.
 const MINUTES: std::ops::RangeInclusive<f64> = 0.05..=1_440.0;
-
-/// How many election timeouts the slowest acceptable failover takes.
-const FAILOVER_TIMEOUTS: u32 = 11;
 
 /// Most faults a minute that come by chance.
 const PER_MINUTE_MAX: f64 = 600.0;
@@ -68,6 +68,9 @@ pub struct Scenario {
     /// The Regions and nodes of the cluster. Default: three Regions of three nodes.
     #[serde(default)]
     pub topology: Topology,
+    /// Latency and packet loss between pairs of Regions for the whole run, each in a `[[link]]` table.
+    #[serde(default, rename = "link")]
+    links: Vec<Spanned<LinkPlan>>,
     /// Faults that are injected at random times.
     #[serde(default)]
     pub random: Option<Random>,
@@ -79,49 +82,10 @@ pub struct Scenario {
     workloads: Vec<Spanned<Workload>>,
     /// The expected verdicts of checkers, each in an `[[expect]]` table.
     #[serde(default, rename = "expect")]
-    pub expectations: Vec<Expectation>,
-}
-
-/// The cluster on which the experiment runs.
-#[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Topology {
-    /// The number of Regions, from 1 to 3, or their names. A simulation always uses `us-east-1`, `eu-west-1` and
-    /// `us-west-2`, in this order.
-    #[serde(default = "all_regions")]
-    regions: Spanned<Regions>,
-    /// The number of initial nodes in each Region, from 1 to 5.
-    #[serde(default = "three")]
-    nodes: Spanned<NodeId>,
-    /// The number of log entries between two snapshots. The minimum is 1. Default: chosen by the seed in a simulation,
-    /// otherwise as in a topology file.
-    #[serde(default)]
-    snapshot_every: Option<Spanned<u64>>,
-    /// The longest time for which `"eventual"` reads may miss a write. Each node lags by a different amount.
-    #[serde(default, deserialize_with = "time")]
-    pub propagation_delay: Duration,
-    /// The interval between a Raft leader's heartbeats, from `"10ms"` to a third of `election_timeout`. Default:
-    /// `"200ms"`, or 2/7 of `election_timeout` if that is shorter.
-    #[serde(default)]
-    heartbeat: Option<Spanned<Interval>>,
-    /// How long a follower waits for its leader before it votes for another node, from `"100ms"` to `"30s"`. Default:
-    /// `"700ms"`.
-    #[serde(default)]
-    election_timeout: Option<Spanned<Interval>>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
-#[serde(transparent)]
-struct Interval(#[serde(deserialize_with = "time")] Duration);
-
-#[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(
-    untagged,
-    expecting = "`regions` must be a number from 1 to 3, or a list of Region names"
-)]
-enum Regions {
-    Count(usize),
-    Names(Vec<String>),
+    expectations: Vec<Spanned<Expectation>>,
+    /// The settings from the command line that replaced those in the file.
+    #[serde(skip)]
+    pub overrides: Vec<Override>,
 }
 
 /// Faults whose kinds, targets and times are drawn from the run's random seed.
@@ -169,7 +133,8 @@ enum AllKinds {
     All,
 }
 
-/// The verdict that a checker is expected to return. The run fails if the checker returns another verdict.
+/// The verdict that a checker is expected to return. The run fails if the checker returns the opposite verdict, and is
+/// inconclusive if the checker cannot decide.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Expectation {
@@ -245,6 +210,18 @@ pub enum ScenarioError {
         /// What is wrong there.
         what: String,
     },
+    /// The file is invalid with the settings from the command line.
+    #[error("{}{} with {settings}: {what}", file.display(), line.map_or_else(String::new, |line| format!(", line {line},")))]
+    Overridden {
+        /// The scenario file.
+        file: PathBuf,
+        /// Counted from 1; `None` if the problem is in a setting from the command line.
+        line: Option<usize>,
+        /// The settings from the command line.
+        settings: String,
+        /// What is wrong.
+        what: String,
+    },
 }
 
 /// What is wrong, and at which byte of the text.
@@ -253,6 +230,15 @@ type Wrong = (usize, String);
 impl Scenario {
     /// Reads a file and checks that it can be played on this stage.
     pub fn load(file: &Path, stage: Stage) -> Result<Self, ScenarioError> {
+        Self::load_with(file, stage, &[])
+    }
+
+    /// Like [`Self::load`], with some of the file's settings replaced.
+    pub fn load_with(
+        file: &Path,
+        stage: Stage,
+        overrides: &[Override],
+    ) -> Result<Self, ScenarioError> {
         let bytes = std::fs::read(file).map_err(|cause| ScenarioError::Unreadable {
             file: file.to_owned(),
             cause,
@@ -262,20 +248,46 @@ impl Scenario {
             line: Some(error.line),
             what: error.problem.to_owned(),
         })?;
-        Self::parse(file, &text, stage)
+        Self::parse_with(file, &text, stage, overrides)
     }
 
     /// Checks a scenario whose text was read from a file.
     pub fn parse(file: &Path, text: &str, stage: Stage) -> Result<Self, ScenarioError> {
-        let invalid = |at: Option<usize>, what: String| ScenarioError::Invalid {
-            file: file.to_owned(),
-            line: at.map(|at| text[..at.min(text.len())].matches('\n').count() + 1),
-            what,
+        Self::parse_with(file, text, stage, &[])
+    }
+
+    fn parse_with(
+        file: &Path,
+        text: &str,
+        stage: Stage,
+        overrides: &[Override],
+    ) -> Result<Self, ScenarioError> {
+        let invalid = |at: Option<usize>, what: String| {
+            let line = at.and_then(|at| text.as_bytes().get(..at));
+            let line = line.map(|before| before.iter().filter(|byte| **byte == b'\n').count() + 1);
+            let file = file.to_owned();
+            match overrides {
+                [] => ScenarioError::Invalid { file, line, what },
+                _ => ScenarioError::Overridden {
+                    file,
+                    line,
+                    settings: list(overrides),
+                    what,
+                },
+            }
         };
-        let mut scenario: Self = toml::from_str(text).map_err(|error| {
+        let malformed = |error: toml::de::Error| {
             let at = error.span().map(|span| span.start);
             invalid(at, error.message().replace('\n', ", "))
-        })?;
+        };
+        let mut table = DeTable::parse(text).map_err(malformed)?;
+        for setting in overrides {
+            setting
+                .apply(table.get_mut())
+                .map_err(|what| invalid(None, what))?;
+        }
+        let mut scenario = Self::deserialize(toml::Deserializer::from(table)).map_err(malformed)?;
+        scenario.overrides = overrides.to_vec();
         for fault in &mut scenario.faults {
             let at = fault.span().start;
             let fault = fault.get_mut();
@@ -346,12 +358,19 @@ impl Scenario {
             let checked = workload.get_ref().check(stage, &self.topology);
             checked.map_err(|what| (at, format!("workload {kind}: {what}")))?;
         }
-        Ok(())
+        self.check_whole()
     }
 
     fn check_fault(&self, fault: &FaultPlan, stage: Stage) -> Result<(), String> {
         fault.kind.check(stage, &self.topology)?;
         fault.check_settings()?;
+        let has_stores = self.workloads().next().is_none()
+            || self
+                .workloads()
+                .any(|workload| workload.kind == Kind::KeyStores.name());
+        if matches!(fault.kind, FaultKind::Store(_)) && stage == Stage::Simulation && !has_stores {
+            return Err("no workload uses a custom key store; add a [[workload]] with kind = \"key-stores\"".to_owned());
+        }
         let whole = Duration::from_secs_f64(self.minutes() * 60.0);
         let ends = fault.at + fault.lasts.unwrap_or_default();
         if ends >= whole {
@@ -408,7 +427,7 @@ impl Scenario {
         if let Some(NodeChoice::Number(0)) = fault.node {
             return Err("nodes are numbered from 1".to_owned());
         }
-        Ok(())
+        self.check_target(fault)
     }
 
     fn check_region(&self, name: Option<&str>) -> Result<(), String> {
@@ -419,114 +438,6 @@ impl Scenario {
                 "there is no Region {name}; the topology has {}",
                 regions.join(", ")
             )),
-        }
-    }
-}
-
-impl Topology {
-    /// The Regions' names.
-    pub fn regions(&self) -> Vec<String> {
-        match self.regions.get_ref() {
-            Regions::Count(count) => {
-                let names = REGIONS.iter().take(*count);
-                names.map(|name| (*name).to_owned()).collect()
-            }
-            Regions::Names(names) => names.clone(),
-        }
-    }
-
-    /// How many nodes found each Region.
-    pub fn nodes(&self) -> NodeId {
-        *self.nodes.get_ref()
-    }
-
-    /// Log entries between two snapshots; as without a scenario if `None`.
-    pub fn snapshot_every(&self) -> Option<u64> {
-        self.snapshot_every.as_ref().map(|every| *every.get_ref())
-    }
-
-    /// Returns the nodes' heartbeat interval and election timeout.
-    pub fn timing(&self) -> Timing {
-        self.checked_timing().expect("the scenario was checked")
-    }
-
-    /// Returns how much longer than with the default timing a Region may take to replace its leader.
-    pub fn election_allowance(&self) -> Duration {
-        let default = Timing::default().election_timeout();
-        self.timing().election_timeout().saturating_sub(default) * FAILOVER_TIMEOUTS
-    }
-
-    fn checked_timing(&self) -> Result<Timing, Wrong> {
-        let value =
-            |setting: &Option<Spanned<Interval>>| setting.as_ref().map(|value| value.get_ref().0);
-        Timing::new(value(&self.heartbeat), value(&self.election_timeout)).map_err(|error| {
-            let setting = match error {
-                TimingError::ElectionTimeout => &self.election_timeout,
-                _ => &self.heartbeat,
-            };
-            (
-                setting.as_ref().map_or(0, |value| value.span().start),
-                error.to_string(),
-            )
-        })
-    }
-
-    fn check(&self, stage: Stage) -> Result<(), Wrong> {
-        self.checked_timing()?;
-        let at = self.regions.span().start;
-        let names = self.regions();
-        let count = match self.regions.get_ref() {
-            Regions::Count(count) => *count,
-            Regions::Names(names) => names.len(),
-        };
-        if !(1..=REGIONS_MAX).contains(&count) {
-            return Err((
-                at,
-                format!("the topology must have 1 to {REGIONS_MAX} Regions"),
-            ));
-        }
-        for (nth, name) in names.iter().enumerate() {
-            if name.parse::<Region>().is_err() {
-                return Err((
-                    at,
-                    format!("{name:?} is not a valid Region name; use a name such as us-east-1"),
-                ));
-            }
-            if names[..nth].contains(name) {
-                return Err((at, format!("Region {name} is listed twice")));
-            }
-        }
-        if stage == Stage::Simulation && names[..] != REGIONS[..count] {
-            let what = format!(
-                "a simulation uses these Regions, in this order: {}; set `regions` to the start \
-                 of this list, or to a number",
-                REGIONS.join(", ")
-            );
-            return Err((at, what));
-        }
-        if !(1..=NODES_MAX).contains(&self.nodes()) {
-            let what = format!("a Region must have 1 to {NODES_MAX} nodes");
-            return Err((self.nodes.span().start, what));
-        }
-        match &self.snapshot_every {
-            Some(every) if *every.get_ref() == 0 => Err((
-                every.span().start,
-                "`snapshot_every` must be at least 1".to_owned(),
-            )),
-            Some(_) | None => Ok(()),
-        }
-    }
-}
-
-impl Default for Topology {
-    fn default() -> Self {
-        Self {
-            regions: all_regions(),
-            nodes: three(),
-            snapshot_every: None,
-            propagation_delay: Duration::ZERO,
-            heartbeat: None,
-            election_timeout: None,
         }
     }
 }
@@ -640,14 +551,6 @@ impl Random {
 
 fn one() -> Spanned<f64> {
     Spanned::new(0..0, 1.0)
-}
-
-fn three() -> Spanned<NodeId> {
-    Spanned::new(0..0, 3)
-}
-
-fn all_regions() -> Spanned<Regions> {
-    Spanned::new(0..0, Regions::Count(REGIONS_MAX))
 }
 
 fn time<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {

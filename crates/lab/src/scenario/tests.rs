@@ -114,7 +114,10 @@ fn a_scenario_is_what_its_file_says() {
     assert_eq!((plan.objects, plan.region), (7, Some(1)));
     assert_eq!(plan.node, crate::workload::NodeChoice::Leader);
     assert_eq!(plan.readers.unwrap().clients, 2);
-    assert_eq!(scenario.expectations[0].verdict, ExpectedVerdict::False);
+    assert_eq!(
+        scenario.expectations[0].get_ref().verdict,
+        ExpectedVerdict::False
+    );
 
     let least = parse("title = \"t\"", PROCESSES).unwrap();
     assert_eq!((least.minutes(), least.topology.nodes()), (1.0, 3));
@@ -486,10 +489,7 @@ fn every_experiment_can_be_played() {
             (Ok(scenario), _) | (_, Ok(scenario)) => scenario,
             (Err(simulated), Err(processes)) => panic!("{simulated}; {processes}"),
         };
-        for expectation in &scenario.expectations {
-            let known = crate::judge::by_name(&expectation.checker);
-            assert!(known.is_some(), "{}: {expectation:?}", file.display());
-        }
+        assert!(!scenario.title.is_empty(), "{}", file.display());
         played += 1;
     }
     assert!(played > 12);
@@ -561,4 +561,40 @@ fn triggers_rates_and_timing_are_validated() {
             .unwrap_err()
             .contains("use `keyrum lab sim`")
     );
+}
+
+/// Catches a misspelled checker or a missing node that is noticed only after the run, or never.
+#[test]
+fn the_tables_are_checked_against_each_other() {
+    let crash =
+        |node: u64| format!("[[fault]]\nkind = 'crash'\nnode = {node}\nat = '5s'\nfor = '1s'\n");
+    let change = |kind: &str| format!("[[fault]]\nat = '1s'\nkind = {kind}\n");
+    let check =
+        |tables: String| parse(&format!("title = 't'\n{tables}"), Stage::Simulation).map(drop);
+    assert!(check(change("'member-added'") + &crash(4)).is_ok());
+    for (tables, cause) in [
+        (crash(4), "has no node 4"),
+        (
+            change("'member-removed'\nnode = 2") + &crash(2),
+            "an earlier fault removes node 2",
+        ),
+        (
+            "[[expect]]\nchecker = 'linearisable'\nverdict = 'true'".to_owned(),
+            "no checker \"linearisable\"",
+        ),
+        (
+            "[[link]]\nbetween = ['us-east-1', 'sa-east-1']\nround_trip_ms = 1".to_owned(),
+            "no Region sa-east-1",
+        ),
+        (
+            "[topology]\nseed = 'seed.yaml'".to_owned(),
+            "use `keyrum lab run",
+        ),
+    ] {
+        let error = check(tables).unwrap_err().to_string();
+        assert!(
+            error.contains(cause) && error.contains(", line "),
+            "{error}"
+        );
+    }
 }

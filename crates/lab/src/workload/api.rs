@@ -1,5 +1,6 @@
 //! A client of the KMS API over real HTTP, on any network.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
@@ -64,10 +65,8 @@ impl fmt::Display for Place {
 pub struct Directory {
     /// The Regions' names, by number.
     pub regions: Vec<String>,
-    /// `HOST:PORT`.
-    pub nodes: BTreeMap<Place, String>,
-    /// The same for nodes that may join later.
-    pub joining: BTreeMap<Place, String>,
+    /// The `HOST:PORT` of each current member. The run updates it when a node joins or leaves.
+    pub nodes: RefCell<BTreeMap<Place, String>>,
     /// Faults of what their clients are answered.
     pub answers: Arc<Answers>,
 }
@@ -107,9 +106,19 @@ impl Api {
         self.account = Some(account.into());
     }
 
+    /// Returns the addresses that it calls.
+    pub fn directory(&self) -> &Directory {
+        &self.directory
+    }
+
     /// The nodes of a Region.
     pub fn nodes(&self, region: usize) -> Vec<NodeId> {
         self.directory.nodes_of(region)
+    }
+
+    /// Returns the number of Regions.
+    pub(crate) fn regions(&self) -> usize {
+        self.directory.regions.len()
     }
 
     /// A Region's name.
@@ -188,8 +197,8 @@ impl Api {
             .connection
             .take()
             .filter(|(to, sender)| *to == place && !sender.is_closed());
-        let Directory { nodes, joining, .. } = &*self.directory;
-        let Some(addr) = nodes.get(&place).or(joining.get(&place)) else {
+        let addr = self.directory.nodes.borrow().get(&place).cloned();
+        let Some(addr) = &addr else {
             return Outcome::NotDone("there is no such node".to_owned());
         };
         let mut sender = match kept {

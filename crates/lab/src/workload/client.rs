@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::Progress;
 use super::api::{Api, Place};
 use crate::dice::Dice;
-use crate::experiment::Outcome;
+use crate::experiment::{Outcome, is_write};
 
 /// How long a client tries a call whose answer it needs.
 const TRIES: u32 = 200;
@@ -24,7 +24,7 @@ pub enum NodeChoice {
     /// Now one, now another, and the next one if one fails.
     #[default]
     Any,
-    /// This one, whatever happens.
+    /// This one, for as long as it is a member.
     Node(NodeId),
     /// The one that leads when the client begins, also when it leads no more.
     Leader,
@@ -35,18 +35,10 @@ pub enum NodeChoice {
 /// Tells which node leads a Region, if one does.
 pub type LeaderOf = Rc<dyn Fn(usize) -> Option<NodeId>>;
 
-/// Whether an operation changes keys.
-fn is_mutation(operation: &str) -> bool {
-    let reads = ["Describe", "List", "Get", "Encrypt", "Decrypt"];
-    !reads.iter().any(|read| operation.starts_with(read))
-}
-
 /// A client.
 pub(crate) struct Client {
     pub(crate) dice: Dice,
     api: Api,
-    /// The nodes of each Region, by its number.
-    nodes: Vec<Vec<NodeId>>,
     /// Where it calls, unless it is told.
     home: usize,
     choice: NodeChoice,
@@ -61,17 +53,17 @@ impl Client {
     pub(crate) fn new(
         api: Api,
         dice: Dice,
-        nodes: Vec<Vec<NodeId>>,
         home: usize,
         (choice, reads): (NodeChoice, ReadMode),
         leader_of: LeaderOf,
         progress: Rc<Progress>,
     ) -> Self {
-        let at = nodes.iter().map(|nodes| nodes[0]).collect();
+        let at = (0..api.regions())
+            .map(|region| api.nodes(region)[0])
+            .collect();
         Self {
             dice,
             api,
-            nodes,
             home,
             choice,
             at,
@@ -83,9 +75,9 @@ impl Client {
 
     /// Chooses its nodes. A client that wants a leader waits until there is one.
     pub(crate) async fn settle(&mut self) {
-        for region in 0..self.nodes.len() {
+        for region in 0..self.api.regions() {
             self.at[region] = match self.choice {
-                NodeChoice::Any => self.dice.pick(&self.nodes[region]),
+                NodeChoice::Any => self.dice.pick(&self.api.nodes(region)),
                 NodeChoice::Node(node) => node,
                 NodeChoice::Leader => self.leader(region).await,
                 NodeChoice::Follower => {
@@ -105,20 +97,15 @@ impl Client {
         }
     }
 
-    fn after(&mut self, region: usize, node: NodeId) -> NodeId {
-        let nodes = &mut self.nodes[region];
-        // Membership changes can replace every node that the client started with.
-        let leader = (self.leader_of)(region);
-        if let Some(joined) = leader.filter(|leader| !nodes.contains(leader)) {
-            nodes.push(joined);
-        }
-        let place = nodes.iter().position(|known| *known == node).unwrap_or(0);
-        nodes[(place + 1) % nodes.len()]
+    fn after(&self, region: usize, node: NodeId) -> NodeId {
+        let nodes = self.api.nodes(region);
+        let next = nodes.iter().find(|other| **other > node);
+        *next.unwrap_or(&nodes[0])
     }
 
     /// How many Regions there are.
     pub(crate) fn regions(&self) -> usize {
-        self.nodes.len()
+        self.api.regions()
     }
 
     /// Where it calls, unless it is told.
@@ -134,8 +121,8 @@ impl Client {
     /// Now and then, a client that may goes to another node.
     pub(crate) fn wander(&mut self) {
         if self.choice == NodeChoice::Any && self.dice.percent(15) {
-            for region in 0..self.nodes.len() {
-                self.at[region] = self.dice.pick(&self.nodes[region]);
+            for region in 0..self.api.regions() {
+                self.at[region] = self.dice.pick(&self.api.nodes(region));
             }
         }
     }
@@ -143,7 +130,7 @@ impl Client {
     /// A client that may goes to the next node.
     pub(crate) fn move_on(&mut self) {
         if self.choice == NodeChoice::Any {
-            for region in 0..self.nodes.len() {
+            for region in 0..self.api.regions() {
                 self.at[region] = self.after(region, self.at[region]);
             }
         }
@@ -172,6 +159,9 @@ impl Client {
         operation: &str,
         input: &Value,
     ) -> Outcome {
+        if !self.api.nodes(region).contains(&self.at[region]) {
+            self.at[region] = self.after(region, self.at[region]);
+        }
         let node = self.at[region];
         let place = Place { region, node };
         let outcome = self.api.call(place, operation, input, reads).await;
@@ -179,7 +169,7 @@ impl Client {
         count(&self.progress.calls);
         let failed = match &outcome {
             Outcome::Done(_) => {
-                count(match is_mutation(operation) {
+                count(match is_write(operation) {
                     true => &self.progress.acknowledged,
                     false => &self.progress.answered,
                 });

@@ -97,6 +97,44 @@ impl Kind {
     }
 }
 
+/// The KMS operations that the built-in clients call, including those of the simulator.
+pub const OPERATIONS: [&str; 34] = [
+    "CancelKeyDeletion",
+    "ConnectCustomKeyStore",
+    "CreateAlias",
+    "CreateCustomKeyStore",
+    "CreateGrant",
+    "CreateKey",
+    "Decrypt",
+    "DeleteAlias",
+    "DeleteCustomKeyStore",
+    "DescribeCustomKeyStores",
+    "DescribeKey",
+    "DisableKey",
+    "DisableKeyRotation",
+    "DisconnectCustomKeyStore",
+    "EnableKey",
+    "EnableKeyRotation",
+    "Encrypt",
+    "GenerateDataKey",
+    "GetKeyPolicy",
+    "GetKeyRotationStatus",
+    "ListAliases",
+    "ListGrants",
+    "ListKeyRotations",
+    "ListResourceTags",
+    "PutKeyPolicy",
+    "ReplicateKey",
+    "RevokeGrant",
+    "RotateKeyOnDemand",
+    "ScheduleKeyDeletion",
+    "TagResource",
+    "UntagResource",
+    "UpdateAlias",
+    "UpdateKeyDescription",
+    "UpdatePrimaryRegion",
+];
+
 /// Clients that do the same on the same keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Workload {
@@ -315,7 +353,7 @@ struct One {
 }
 
 /// The account that owns the keys, and one that has to be allowed to use them.
-const OWNER: &str = "000000000000";
+const OWNER: &str = crate::experiment::DEFAULT_ACCOUNT;
 const GUEST: &str = "111122223333";
 
 impl One {
@@ -389,8 +427,6 @@ impl One {
             Kind::PrimaryMoves => nth % count,
             _ => 0,
         });
-        let nodes = (0..count).map(|region| directory.nodes_of(region));
-        let nodes = nodes.collect();
         let mut api = Api::new(network, directory, recorder, number);
         if self.is_guest() {
             api.call_as(GUEST);
@@ -398,7 +434,6 @@ impl One {
         Client::new(
             api,
             dice,
-            nodes,
             home,
             reader.map_or((plan.node, plan.reads), |reader| {
                 (reader.node, reader.reads)
@@ -417,7 +452,7 @@ impl One {
             Kind::Counters => self.plan.clients,
             _ => self.plan.objects,
         };
-        for _ in 0..objects {
+        for _ in (0..objects).take_while(|_| self.stage.phase.get() == Phase::Work) {
             // A try whose outcome is unknown may make a key, too.
             let input = || {
                 let description = self.shared.unlike_any_other(&self.name);
@@ -433,7 +468,7 @@ impl One {
                 return;
             };
             if families {
-                moves::spread(client, key).await;
+                moves::spread(client, key, &self.stage.phase).await;
             }
             self.shared.keys.borrow_mut().push(key.to_owned());
         }
@@ -518,7 +553,8 @@ fn millis(duration: Duration) -> u64 {
 impl Directory {
     /// The ids of a Region's nodes.
     pub fn nodes_of(&self, region: usize) -> Vec<NodeId> {
-        let here = self.nodes.keys().filter(|place| place.region == region);
+        let nodes = self.nodes.borrow();
+        let here = nodes.keys().filter(|place| place.region == region);
         here.map(|Place { node, .. }| *node).collect()
     }
 }

@@ -1,13 +1,14 @@
 //! Multi-Region keys whose primary moves about while everybody encrypts and decrypts everywhere.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use keyrum_consensus::ReadMode;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::Shared;
 use super::client::Client;
+use super::{Phase, Shared};
 use crate::experiment::Outcome;
 
 /// How often, and how many times, it is looked whether a replica can be used.
@@ -15,13 +16,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LOOKS: u32 = 400;
 
 /// Replicates a new key to all other Regions, and waits until it can be used there.
-pub(super) async fn spread(client: &mut Client, key: &str) {
+pub(super) async fn spread(client: &mut Client, key: &str, phase: &Cell<Phase>) {
     let home = client.home();
     for region in (0..client.regions()).filter(|region| *region != home) {
         let to = client.region_name(region);
         let input = json!({ "KeyId": key, "ReplicaRegion": to });
         client.insist(home, "ReplicateKey", input).await;
-        for _ in 0..LOOKS {
+        for _ in (0..LOOKS).take_while(|_| phase.get() == Phase::Work) {
             let input = json!({ "KeyId": key });
             let seen = client.call_in(region, "DescribeKey", input).await;
             if matches!(&seen, Outcome::Done(answer) if answer["KeyMetadata"]["KeyState"] == "Enabled")

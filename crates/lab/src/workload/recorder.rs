@@ -38,6 +38,9 @@ const FINGERPRINTED: [&str; 20] = [
 /// Bytes of a fingerprint.
 const FINGERPRINT_BYTES: usize = 8;
 
+/// The most calls of a history, which takes about 1 GiB of memory then.
+const CALLS_MAX: usize = 400_000;
+
 /// Notes calls; clones note in the same place. One that is off notes nothing.
 #[derive(Clone, Default)]
 pub struct Recorder(Option<Arc<Inner>>);
@@ -92,9 +95,11 @@ impl Recorder {
         Self(None)
     }
 
-    /// Whether it notes anything.
-    pub fn is_on(&self) -> bool {
-        self.0.is_some()
+    /// Returns why the history is incomplete, if it reached its limit.
+    pub fn overflow(&self) -> Option<String> {
+        (self.calls() >= CALLS_MAX).then(|| {
+            format!("only the first {CALLS_MAX} calls were recorded and checked; run more seeds instead of a longer run")
+        })
     }
 
     /// A number for a client of this name.
@@ -131,6 +136,9 @@ impl Recorder {
             outcome: Outcome::Unknown("the run ended before the call completed".to_owned()),
         };
         let mut notes = inner.notes();
+        if notes.calls.len() >= CALLS_MAX {
+            return CALLS_MAX;
+        }
         notes.calls.push(call);
         notes.calls.len() - 1
     }
@@ -144,8 +152,10 @@ impl Recorder {
             other => other.clone(),
         };
         let mut notes = inner.notes();
-        // Nothing is noted any more of a call that outlasts the run.
-        if let Some(call) = notes.calls.get_mut(number) {
+        // A call that outlasts the run or a full history keeps its unknown outcome: it may have seen unrecorded calls.
+        if notes.calls.len() < CALLS_MAX
+            && let Some(call) = notes.calls.get_mut(number)
+        {
             (call.end_us, call.outcome) = (Some(end_us), outcome);
         }
     }

@@ -97,6 +97,12 @@ impl Machine {
             None => Links::simulated(CLUSTER, &region, self.place.node),
             Some(certificates) => certificates.links(self.place, world.clock.clone())?,
         };
+        let scenario = self.shape.scenario.as_deref();
+        let distances = scenario.map(|scenario| scenario.distances(&region));
+        let links = links.over_distances(distances.unwrap_or_default(), world.entropy.clone());
+        let topology = scenario
+            .map(|scenario| scenario.topology.clone())
+            .unwrap_or_default();
         let pinned: BTreeMap<_, _> = (0..roster.regions())
             .map(|number| (place::region(number), region_key(number).public()))
             .collect();
@@ -129,10 +135,11 @@ impl Machine {
             key_file: "domain-key".into(),
             group: config,
             links,
-            propagation_delay: self.shape.propagation_delay,
+            propagation_delay: topology.propagation_delay,
             neighbourhood,
             service: Settings {
                 test_clock: true,
+                hold_transient: topology.hold_transient,
                 domain_keys: Some(self.domain_keys.clone()),
                 key_stores: Arc::new(outside.map(Outside::places).unwrap_or_default()),
                 ..Settings::default()

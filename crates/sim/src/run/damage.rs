@@ -10,6 +10,7 @@ use keyrum_store::SimDisk;
 use super::members::Wanted;
 use super::{RUN, Run};
 use crate::faults::Loss;
+use crate::links::LinkFault;
 use crate::node::End;
 use crate::place::Place;
 
@@ -96,6 +97,23 @@ impl Run {
         machine.replace_disk(disk);
         machine.founds.set(false);
         self.note_damage(place, fault, says.to_owned(), true);
+    }
+
+    /// Notes a node that restarts on another disk while no leader can tell it what it has forgotten. Its vote can then
+    /// elect a node that lacks acknowledged writes, which no Raft implementation prevents.
+    pub(crate) fn note_unnoticed_loss(&mut self, place: Place) {
+        let is_reachable = |leader: Place| {
+            !self
+                .links
+                .between(&leader.host(), &place.host())
+                .any(LinkFault::cuts)
+        };
+        let has_forgotten = self.damaged.get(&place).is_some_and(Damaged::is_exchanged);
+        if has_forgotten && !self.leader_of(place.region).is_some_and(is_reachable) {
+            self.recording.beyond_fault_model = Some(format!(
+                "node {place} restarted with lost data while it could not reach a leader, so its vote may have undone acknowledged writes; Raft does not tolerate this combination of faults"
+            ));
+        }
     }
 
     /// Looks what nodes make of damaged disks: they say what is damaged and are replaced, or go on

@@ -11,6 +11,7 @@ use keyrum_lab::checks::acknowledged::{Final, Held};
 use keyrum_lab::checks::exercised::Figures;
 use keyrum_lab::checks::history::NodeHistory;
 use keyrum_lab::checks::{Finding, acknowledged, channels, exercised, history, never_twice, waits};
+use keyrum_lab::experiment::Experiment;
 use keyrum_state::{Event, FamilyChange, State};
 use keyrum_types::{LogIndex, NodeId, RotationKind};
 
@@ -179,7 +180,8 @@ impl Run {
         let words = |number: usize| format!("#{number} {}", self.plan[number]);
         let listed: Vec<String> = certain
             .into_iter()
-            .filter(|number| in_vain(number) && !self.is_unfired(*number))
+            // The checker `exercised` finds those that began.
+            .filter(|number| !self.begun.contains(number) && !self.is_unfired(*number))
             .map(words)
             .collect();
         let random = scenario.random.is_some() && by_chance.iter().all(in_vain);
@@ -211,7 +213,7 @@ impl Run {
     }
 
     /// Puts everything that was found and counted into the verdict.
-    pub(crate) fn sum_up(mut self, verdict: &mut Verdict) {
+    pub(crate) fn sum_up(mut self, verdict: &mut Verdict, experiment: &mut Experiment) {
         for book in &self.books {
             let mut book = book.borrow_mut();
             self.findings.append(&mut book.findings);
@@ -251,13 +253,27 @@ impl Run {
             *figures.took_effect.entry(kind.into()).or_default() += u64::from(effects > 0);
             *figures.effects.entry(kind.into()).or_default() += effects;
         }
+        if let Some(instability) = self.instability() {
+            let unhealed = self
+                .findings
+                .extract_if(.., |finding| finding.check == "healed");
+            experiment
+                .gaps
+                .extend(unhealed.map(|finding| format!("{}: {instability}", finding.what)));
+        }
         // A run that failed otherwise may have ended before its faults came.
         if self.findings.is_empty() && verdict.faults.is_none() {
-            self.findings = self.not_exercised(verdict.nodes);
+            experiment.gaps.extend(
+                self.not_exercised(verdict.nodes)
+                    .into_iter()
+                    .map(|gap| gap.what),
+            );
         }
         verdict.findings = self.findings;
         verdict.figures = self.figures;
-        verdict.healed_after_ms = self.healed_after_ms;
+        verdict.healed_after_ms = experiment
+            .healed_at_us
+            .map(|at_us| (at_us - experiment.faults_until_us) / 1_000);
     }
 }
 

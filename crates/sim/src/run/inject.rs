@@ -103,10 +103,28 @@ impl Run {
         }
     }
 
+    /// Returns whether a scenario lists a fault, which must then take effect.
+    pub(crate) fn is_listed(&self, number: usize) -> bool {
+        self.scenario.is_some() && self.plan[number].certain
+    }
+
     pub(crate) fn begin(&mut self, number: usize) {
         let planned = self.plan[number];
         self.trace
             .line("fault", format_args!("#{number} {planned}"));
+        if let Some(NodeChoice::Number(node)) =
+            planned.fault.node().filter(|_| self.is_listed(number))
+            && !self
+                .roster
+                .of(planned.region)
+                .iter()
+                .any(|member| member.node == node)
+        {
+            return self.trace.line(
+                "fault",
+                format_args!("#{number} is skipped: node {node} is not a member"),
+            );
+        }
         self.record_fault(number, &planned);
         let kind = planned.fault.kind().name().into();
         *self.figures.faults.entry(kind).or_default() += 1;
@@ -444,6 +462,11 @@ impl Run {
 
     pub(crate) fn end(&mut self, number: usize) {
         self.trace.line("fault", format_args!("#{number} is over"));
+        if !self.begun.contains(&number) {
+            return;
+        }
+        self.recovery
+            .clear_fault(self.time.ms() * 1_000, &self.members_by_region());
         self.note_released(number);
         self.recording.is_over(number);
         self.links.end(number, &self.sim, &self.wires);
@@ -494,6 +517,7 @@ impl Run {
             self.down.remove(&node);
             self.trace.line(&node.host(), "starts again");
             self.figures.restarts += 1;
+            self.note_unnoticed_loss(node);
             self.sim.bounce(node.host());
         }
     }

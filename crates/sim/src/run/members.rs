@@ -120,6 +120,7 @@ impl Run {
                 (Ok(()), Wanted::Added) if !change.learns => change.learns = true,
                 (Ok(()), Wanted::Added) => {
                     self.changed(change.fault);
+                    self.tell_clients();
                     return true;
                 }
                 (Ok(()), Wanted::Removed(place)) => {
@@ -218,6 +219,13 @@ impl Run {
         self.roster.remove(place);
         self.machines.retain(|machine| machine.place != place);
         *self.fleet.borrow_mut() = self.machines.clone();
+        self.tell_clients();
+    }
+
+    /// Makes the workloads call the current members.
+    fn tell_clients(&self) {
+        let current = crate::place::directory(self.roster.all(), self.roster.regions());
+        self.directory.nodes.swap(&current.nodes);
     }
 
     /// Files with the domain key are the Region's: what only the node that goes has is copied to another.

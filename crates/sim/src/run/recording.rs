@@ -10,10 +10,11 @@ use super::Run;
 use crate::faults::Planned;
 use crate::place::{self, Place};
 
-/// What has been noted; nothing unless the recorder is on.
+/// What has been noted.
 #[derive(Default)]
 pub(crate) struct Recording {
     pub(crate) recorder: Recorder,
+    pub(crate) beyond_fault_model: Option<String>,
     faults: Vec<FaultWindow>,
     /// Where each fault of the plan stands in that list.
     fault_at: BTreeMap<usize, usize>,
@@ -33,9 +34,6 @@ impl Recording {
 
     /// A node takes another one for its leader, or nobody.
     pub(crate) fn follows(&mut self, place: Place, term: u64, leader: Option<NodeId>) {
-        if !self.recorder.is_on() {
-            return;
-        }
         self.leaders.push(LeaderSeen {
             at_us: self.recorder.now_us(),
             region: place::region(place.region).to_string(),
@@ -57,10 +55,8 @@ impl Recording {
 
     /// A fault begins. `region` and `nodes` are what it hits, as in [`FaultWindow`].
     pub(crate) fn begins(&mut self, number: usize, fault: FaultWindow) {
-        if self.recorder.is_on() {
-            self.fault_at.insert(number, self.faults.len());
-            self.faults.push(fault);
-        }
+        self.fault_at.insert(number, self.faults.len());
+        self.faults.push(fault);
     }
 
     /// A fault is over.
@@ -73,9 +69,12 @@ impl Recording {
     /// Everything, once the run is over.
     pub(crate) fn into_experiment(self) -> Experiment {
         let ended_us = self.recorder.now_us();
+        let gaps = Vec::from_iter(self.recorder.overflow());
         let (clients, calls) = self.recorder.take();
         Experiment {
             simulated: true,
+            gaps,
+            beyond_fault_model: self.beyond_fault_model,
             clients,
             calls,
             faults: self.faults,
@@ -90,9 +89,6 @@ impl Recording {
 impl Run {
     /// Notes a fault that begins.
     pub(crate) fn record_fault(&mut self, number: usize, planned: &Planned) {
-        if !self.recording.recorder.is_on() {
-            return;
-        }
         let from_us = self.recording.recorder.now_us();
         let node = planned.fault.node();
         let hit = node.map(|node| self.who(planned.region, node).node);
@@ -113,9 +109,6 @@ impl Run {
 
     /// Notes what became of the members of families since the last look.
     pub(crate) fn note_members(&mut self) {
-        if !self.recording.recorder.is_on() {
-            return;
-        }
         let mut seen = BTreeMap::new();
         for (id, members) in self.members() {
             for (state, key) in members {
@@ -158,7 +151,7 @@ impl Run {
             // One that chance put where it met nothing is no fault of the run: `checks::exercised` asks for enough
             // of them all. What a scenario names has to take effect.
             let effects = Some(self.effects.of(*number));
-            let is_listed = self.scenario.is_some() && self.plan[*number].certain;
+            let is_listed = self.is_listed(*number);
             recording.faults[*at].effects = effects.filter(|count| *count > 0 || is_listed);
         }
         let mut experiment = recording.into_experiment();
@@ -169,11 +162,13 @@ impl Run {
                 nodes: (1..=self.founders).collect(),
             })
             .collect();
-        let us = |ms: u64| ms * 1_000;
-        experiment.faults_until_us = us(self.faults_until_ms);
-        experiment.healed_at_us = self
-            .healed_after_ms
-            .map(|after_ms| us(self.faults_until_ms + after_ms));
+        experiment.load_until_us = self.faults_until_ms * 1_000;
+        experiment.faults_until_us = self.recovery.cleared_us.unwrap_or(0);
+        let recovered_us = self
+            .recovery
+            .recovered_us
+            .unwrap_or(experiment.faults_until_us);
+        experiment.healed_at_us = self.has_healed.then_some(recovered_us);
         experiment
     }
 }

@@ -14,6 +14,9 @@ use crate::place::Place;
 impl Run {
     /// A Region whose nodes are being changed is passed over: its majority is another one meanwhile.
     pub(crate) fn watch_service(&mut self) -> Result<(), Finding> {
+        if self.instability().is_some() {
+            return Ok(());
+        }
         for region in 0..self.watched.len() {
             let standing = match self.members_change(region) {
                 true => BTreeMap::new(),
@@ -23,6 +26,11 @@ impl Run {
             noted.map_err(|finding| in_region(region, finding))?;
         }
         Ok(())
+    }
+
+    /// Returns why the scenario's Regions cannot be expected to keep a leader, if they cannot.
+    pub(crate) fn instability(&self) -> Option<String> {
+        self.scenario.as_ref()?.topology.instability()
     }
 
     fn standing(&self, region: usize) -> BTreeMap<NodeId, Standing> {

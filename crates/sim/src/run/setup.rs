@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use keyrum_lab::checks::exercised::Figures;
+use keyrum_lab::checks::healed::Recovery;
 use keyrum_lab::dice::Dice;
 use keyrum_lab::scenario::Scenario;
 use keyrum_lab::workload::api::{Api, Directory};
@@ -59,8 +60,8 @@ pub(crate) struct Cast<'r> {
     /// Which faults of the plan come; all if `None`.
     pub(crate) faults: Option<&'r BTreeSet<usize>>,
     pub(crate) workloads: &'r [Workload],
-    /// Whether calls and the rest are noted.
-    pub(crate) recorded: bool,
+    /// Whether the messages in flight are recorded too.
+    pub(crate) animated: bool,
 }
 
 impl Run {
@@ -77,7 +78,7 @@ impl Run {
             plant,
             faults: faults_that_come,
             workloads,
-            recorded,
+            animated,
         } = *cast;
         let mut dice = Dice::new(seed, "run");
         let lasts = Duration::try_from_secs_f64(minutes * 60.0).unwrap_or(Duration::MAX);
@@ -85,7 +86,8 @@ impl Run {
         let lasts_ms = u64::try_from(lasts.as_millis())
             .unwrap_or(u64::MAX)
             .min(1 << 35);
-        let faults_until_ms = FAULTS_FROM_MS + lasts_ms;
+        // A scenario's times count from the start of the clients.
+        let faults_until_ms = lasts_ms + scenario.map_or(FAULTS_FROM_MS, |_| 0);
         let mut builder = turmoil::Builder::new();
         builder
             .rng_seed(dice.number())
@@ -121,7 +123,7 @@ impl Run {
         wires
             .sealed
             .store(certificates.is_some(), Ordering::Relaxed);
-        if recorded && certificates.is_none() {
+        if animated && certificates.is_none() {
             wires.flights.turn_on();
         }
         let by_chance = dice.pick(&[20, 50, 150, 500, 2_000]);
@@ -134,9 +136,7 @@ impl Run {
                 .map(|scenario| scenario.topology.timing())
                 .unwrap_or_default(),
             snapshot_every: wanted.unwrap_or(by_chance),
-            propagation_delay: scenario
-                .map(|scenario| scenario.topology.propagation_delay)
-                .unwrap_or_default(),
+            scenario: scenario.cloned().map(Rc::new),
             time: time.clone(),
             wires: wires.clone(),
             trace: trace.clone(),
@@ -173,11 +173,8 @@ impl Run {
         let clients = scenario.and_then(scenario_plan::clients);
         let is_usual = clients.is_none();
         let clients = clients.unwrap_or_else(|| scenario_plan::usual_clients(regions));
-        let recorder = recorder(cast, recorded);
-        let directory = Rc::new(Directory {
-            joining: place::directory(place::whoever(regions), regions).nodes,
-            ..place::directory(roster.all(), regions)
-        });
+        let recorder = recorder(cast);
+        let directory = Rc::new(place::directory(roster.all(), regions));
         // Sessions also call nodes that join.
         let everybody = Rc::new(Directory {
             answers: directory.answers.clone(),
@@ -277,7 +274,10 @@ impl Run {
         });
         Self {
             sim,
-            election_allowance_ms,
+            settling_allowance_ms: scenario.map_or(0, |scenario| {
+                scenario_plan::millis(scenario.settling_allowance())
+            }),
+            directory,
             time: time.clone(),
             trace: trace.clone(),
             wires,
@@ -316,7 +316,8 @@ impl Run {
             held: Vec::new(),
             figures: Figures::default(),
             findings: Vec::new(),
-            healed_after_ms: None,
+            recovery: Recovery::default(),
+            has_healed: false,
             recording: Recording::new(recorder),
             workloads: names,
             workers,
@@ -325,15 +326,10 @@ impl Run {
 }
 
 /// A recorder on simulated time.
-fn recorder(cast: &Cast<'_>, recorded: bool) -> Recorder {
+fn recorder(cast: &Cast<'_>) -> Recorder {
     let time = cast.time.clone();
-    match recorded {
-        true => Recorder::new(
-            move || time.ms() * 1_000,
-            &SeededEntropy::new(cast.seed, "history"),
-        ),
-        false => Recorder::off(),
-    }
+    let entropy = SeededEntropy::new(cast.seed, "history");
+    Recorder::new(move || time.ms() * 1_000, &entropy)
 }
 
 fn network_of(host: &str, wires: &Arc<Wires>, time: &Time) -> Arc<dyn Network> {

@@ -6,6 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use keyrum_lab::checks::exercised::Figures;
+use keyrum_lab::conclusion::Tally;
 use keyrum_lab::scenario::FaultKind;
 use serde_json::{Value, json};
 
@@ -13,12 +14,9 @@ use crate::verdict::{Verdict, tell};
 
 /// What many runs came to that differ in nothing but their seeds. Its `Display` is the report.
 #[derive(Debug, Clone, Default)]
-pub struct Sweep {
+pub struct Series {
     regions: usize,
-    passed: u64,
-    failed: Vec<u64>,
-    /// Seeds whose runs gave no verdict.
-    broken: Vec<u64>,
+    tally: Tally,
     simulated_ms: u64,
     longest_healing_ms: u64,
     figures: Figures,
@@ -26,8 +24,8 @@ pub struct Sweep {
     pub wall: Duration,
 }
 
-impl Sweep {
-    /// Notes a run. Gives the line to print if it failed: what it found first, and how to run it
+impl Series {
+    /// Notes a run. Gives the line to print if it did not pass: what it found first, and how to run it
     /// again.
     pub fn note(&mut self, verdict: &Verdict) -> Option<String> {
         self.regions = self.regions.max(verdict.regions);
@@ -35,24 +33,21 @@ impl Sweep {
         let healed = verdict.healed_after_ms.unwrap_or(0);
         self.longest_healing_ms = self.longest_healing_ms.max(healed);
         self.figures = sum(&self.figures, &verdict.figures);
-        let Some((first, more)) = verdict.findings.split_first() else {
-            self.passed += 1;
-            return None;
-        };
-        self.failed.push(verdict.seed);
+        self.tally.add(verdict.seed, Some(verdict.status));
+        let (first, more) = verdict.findings.split_first()?;
         let more = match more.len() {
             0 => String::new(),
             more => format!(" (and {more} more)"),
         };
-        let (seed, again) = (verdict.seed, verdict.replay());
+        let (seed, status, again) = (verdict.seed, verdict.status, verdict.replay());
         Some(format!(
-            "seed {seed} FAILED: {first}{more}; replay: {again}"
+            "seed {seed} {status}: {first}{more}; replay: {again}"
         ))
     }
 
     /// Notes a run that ended without a verdict.
     pub fn note_broken(&mut self, seed: u64) {
-        self.broken.push(seed);
+        self.tally.add(seed, None);
     }
 
     /// What faults came to.
@@ -64,9 +59,11 @@ impl Sweep {
     pub fn json(&self) -> Value {
         json!({
             "seeds": self.runs(),
-            "passed": self.passed,
-            "failed": self.failed,
-            "broken": self.broken,
+            "status": self.tally.status(),
+            "passed": self.tally.passed,
+            "inconclusive": self.tally.inconclusive,
+            "failed": self.tally.failed,
+            "broken": self.tally.broken,
             "simulated_ms": self.simulated_ms,
             "wall_ms": u64::try_from(self.wall.as_millis()).unwrap_or(u64::MAX),
             "longest_healing_ms": self.longest_healing_ms,
@@ -75,13 +72,13 @@ impl Sweep {
     }
 
     /// How many runs were noted.
-    pub fn runs(&self) -> u64 {
-        self.passed + (self.failed.len() + self.broken.len()) as u64
+    pub fn runs(&self) -> usize {
+        self.tally.runs()
     }
 
-    /// 0 if there were runs and all passed, else 1.
+    /// Returns the exit code of the worst run.
     pub fn exit_code(&self) -> u8 {
-        u8::from(self.passed == 0 || self.passed < self.runs())
+        self.tally.status().exit_code()
     }
 }
 
@@ -159,19 +156,9 @@ fn add(to: &mut Value, more: &Value) {
     }
 }
 
-impl fmt::Display for Sweep {
+impl fmt::Display for Series {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let failed = match self.failed.len() {
-            0 => "none failed".to_owned(),
-            failed => format!("{failed} FAILED {}", list(&self.failed)),
-        };
-        let broken = match self.broken.len() {
-            0 => String::new(),
-            broken => format!(", {broken} ended without a verdict {}", list(&self.broken)),
-        };
-        let (runs, passed) = (self.runs(), self.passed);
-        let runs = keyrum_lab::wording::count(runs as usize, "seed", "seeds");
-        writeln!(f, "{runs}: {passed} passed, {failed}{broken}")?;
+        writeln!(f, "{}", self.tally)?;
         let (minutes, wall) = (self.simulated_ms as f64 / 60_000.0, self.wall.as_secs_f64());
         writeln!(
             f,
@@ -186,23 +173,11 @@ impl fmt::Display for Sweep {
     }
 }
 
-/// The first seeds of some.
-fn list(seeds: &[u64]) -> String {
-    const SHOWN_MAX: usize = 12;
-    let mut seeds = seeds.to_vec();
-    seeds.sort_unstable();
-    let shown: Vec<_> = seeds.iter().take(SHOWN_MAX).map(u64::to_string).collect();
-    let more = match seeds.len() > SHOWN_MAX {
-        true => ", ...",
-        false => "",
-    };
-    format!("({}{more})", shown.join(", "))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use keyrum_lab::checks::Finding;
+    use keyrum_lab::experiment::Status;
 
     fn verdict(seed: u64, findings: &[&'static str]) -> Verdict {
         let mut figures = Figures {
@@ -218,6 +193,13 @@ mod tests {
             regions: 1,
             nodes: 3,
             scenario: None,
+            settings: Vec::new(),
+            status: if findings.is_empty() {
+                Status::Passed
+            } else {
+                Status::Failed
+            },
+            measurements: None,
             plan: vec!["a cut".to_owned()],
             faults: None,
             findings: findings
@@ -235,19 +217,19 @@ mod tests {
     /// count; and sums that lack something.
     #[test]
     fn failures_are_told_and_counts_added() {
-        let mut sweep = Sweep::default();
-        assert_eq!(sweep.exit_code(), 1, "nothing ran, and so nothing passed");
-        assert_eq!(sweep.note(&verdict(4, &[])), None);
-        assert_eq!(sweep.exit_code(), 0);
-        let line = sweep.note(&verdict(5, &["a", "b"])).unwrap();
+        let mut series = Series::default();
+        assert_eq!(series.exit_code(), 3, "nothing ran, and so nothing passed");
+        assert_eq!(series.note(&verdict(4, &[])), None);
+        assert_eq!(series.exit_code(), 0);
+        let line = series.note(&verdict(5, &["a", "b"])).unwrap();
         assert_eq!(
             line,
             "seed 5 FAILED: a: wrong (and 1 more); replay: keyrum lab sim --seed 5 --regions 1 \
              --minutes 0.5"
         );
-        sweep.note_broken(6);
-        assert_eq!((sweep.runs(), sweep.exit_code()), (3, 1));
-        let text = sweep.to_string();
+        series.note_broken(6);
+        assert_eq!((series.runs(), series.exit_code()), (3, 1));
+        let text = series.to_string();
         for part in [
             "3 seeds: 1 passed, 1 FAILED (5), 1 ended without a verdict (6)",
             "1.0 simulated minutes",
@@ -263,10 +245,10 @@ mod tests {
     /// take for one.
     #[test]
     fn faults_are_counted_by_kind() {
-        let mut sweep = Sweep::default();
-        sweep.note(&verdict(4, &[]));
-        sweep.note(&verdict(5, &[]));
-        let table = sweep.table();
+        let mut series = Series::default();
+        series.note(&verdict(4, &[]));
+        series.note(&verdict(5, &[]));
+        let table = series.table();
         assert_eq!(
             table.markdown(),
             "| component | fault | began | took effect | effects |\n|---|---|---:|---:|---:|\n\
@@ -275,7 +257,7 @@ mod tests {
         let text = table.to_string();
         let last: Vec<_> = text.lines().last().unwrap().split_whitespace().collect();
         assert_eq!(last, ["consensus", "isolate", "9", "5", "200"]);
-        assert_eq!(sweep.json()["figures"]["effects"]["isolate"], 200);
+        assert_eq!(series.json()["figures"]["effects"]["isolate"], 200);
     }
 
     /// Catches a verdict that another process reads otherwise than it was written.

@@ -1,0 +1,102 @@
+//! The keys and identities that exist before an experiment begins.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::process::Stdio;
+
+use keyrum_control::Failure;
+use serde_json::Value;
+use tokio::process::Command;
+
+use super::processes;
+use crate::scenario::Topology;
+
+/// Creates the cluster's data directory with the keys of the scenario's seed file, if it has one. Only `keyrum dev` can
+/// plant keys, so it runs on the directory once.
+pub(super) async fn plant(folder: &Path, topology: &Topology) -> Result<(), Failure> {
+    let Some(seed) = topology.seed() else {
+        return Ok(());
+    };
+    let program = std::env::current_exe()?;
+    let mut dev = Command::new(&program);
+    // `keyrum dev` takes settings from the environment, and the scenario must be the only source.
+    dev.env_clear()
+        .arg("dev")
+        .arg("--data")
+        .arg(folder.join("data"))
+        .arg("--seed")
+        .arg(seed);
+    dev.args([
+        "--regions",
+        &topology.regions().join(","),
+        "--nodes",
+        &topology.nodes().to_string(),
+    ]);
+    if let Some(file) = topology.identities() {
+        dev.arg("--identities").arg(file);
+    }
+    dev.arg("--").arg(&program).arg("--version");
+    let output = dev
+        .stdin(Stdio::null())
+        .process_group(0)
+        .kill_on_drop(true)
+        .output()
+        .await?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let cause = processes::last_message(&String::from_utf8_lossy(&output.stderr));
+    Err(format!("cannot create the keys of the scenario's seed file: {cause}").into())
+}
+
+/// Returns the ids of the keys that the seed file created.
+pub(super) async fn seeded_keys(
+    data: &Path,
+    topology: &Topology,
+) -> Result<BTreeSet<String>, Failure> {
+    let mut ids = BTreeSet::new();
+    if topology.seed().is_none() {
+        return Ok(ids);
+    }
+    for node in processes::injector(data)?.nodes.values() {
+        let mut from = 0;
+        loop {
+            let page = node
+                .keys(&[("from".to_owned(), from.to_string())].into())
+                .await?;
+            let Some(keys) = page["keys"].as_array().filter(|keys| !keys.is_empty()) else {
+                break;
+            };
+            ids.extend(
+                keys.iter()
+                    .filter_map(|key| Some(key["id"].as_str()?.to_owned())),
+            );
+            from += keys.len();
+        }
+    }
+    Ok(ids)
+}
+
+/// Returns the account of each declared access key.
+pub(super) async fn accounts(data: &Path, home: &str) -> Result<BTreeMap<String, String>, Failure> {
+    let mut accounts = BTreeMap::new();
+    let injector = processes::injector(data)?;
+    for name in injector.of(&home.parse()?) {
+        let identities = injector.nodes[&name].identities().await?;
+        for account in items(&identities["accounts"]) {
+            let holders = items(&account["users"]).chain([account]);
+            let keys = holders.flat_map(|holder| items(&holder["access_keys"]));
+            accounts.extend(keys.filter_map(|key| {
+                Some((
+                    key["id"].as_str()?.to_owned(),
+                    account["id"].as_str()?.to_owned(),
+                ))
+            }));
+        }
+    }
+    Ok(accounts)
+}
+
+fn items(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}

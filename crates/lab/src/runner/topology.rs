@@ -1,0 +1,60 @@
+//! The topology file of a scenario's cluster.
+
+use serde_json::Value;
+
+use super::{hosts, packets};
+use crate::scenario::Scenario;
+
+/// The topology file of a scenario's cluster, whose nodes may have addresses of their own.
+pub(super) fn file_of(scenario: &Scenario, on_hosts: bool, drops_packets: bool) -> String {
+    let topology = &scenario.topology;
+    let delay_ms = topology.propagation_delay.as_millis();
+    let mut text = format!(
+        "port = 0\ncredentials = \"any\"\ntest_clock = true\nreads = \"linearizable\"\n\
+         propagation_delay = \"{delay_ms}ms\"\n"
+    );
+    let timing = topology.timing();
+    for (key, value) in [
+        ("heartbeat", timing.heartbeat()),
+        ("election_timeout", timing.election_timeout()),
+        ("hold_transient", topology.hold_transient),
+    ] {
+        text += &format!("{key} = \"{}\"\n", humantime::format_duration(value));
+    }
+    if let Some(every) = topology.snapshot_every() {
+        text += &format!("snapshot_entries = {every}\n");
+    }
+    text += &format!("node_round_trip_ms = {}\n", topology.node_round_trip_ms);
+    if let Some(file) = topology.identities() {
+        // A JSON string is a valid TOML string.
+        text += &format!("identities = {}\n", Value::from(file.to_string_lossy()));
+    }
+    if on_hosts {
+        // Nobody else is on that network.
+        text += "anybody_on_the_network = true\n";
+    }
+    for (number, region) in topology.regions().iter().enumerate() {
+        let node = |id| match (on_hosts, drops_packets) {
+            (true, _) => {
+                let (address, ports) = (hosts::address(number, id), hosts::PORTS);
+                format!("{{ id = {id}, address = \"{address}\", {ports} }}")
+            }
+            (_, true) => format!(
+                "{{ id = {id}, address = \"{}\" }}",
+                packets::address(number, id)
+            ),
+            _ => format!("{{ id = {id} }}"),
+        };
+        let nodes: Vec<_> = (1..=topology.nodes()).map(node).collect();
+        let nodes = nodes.join(", ");
+        text += &format!("\n[[region]]\nname = \"{region}\"\nnodes = [{nodes}]\n");
+    }
+    for link in scenario.links() {
+        let [one, other] = &link.between;
+        text += &format!(
+            "\n[[link]]\nbetween = [\"{one}\", \"{other}\"]\nround_trip_ms = {}\njitter_ms = {}\nloss = {:?}\n",
+            link.round_trip_ms, link.jitter_ms, link.loss
+        );
+    }
+    text
+}

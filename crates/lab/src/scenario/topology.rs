@@ -1,0 +1,240 @@
+//! The `[topology]` table of a scenario file.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use keyrum_consensus::{Timing, TimingError};
+use keyrum_node::topology::{link, wait};
+use keyrum_types::{NodeId, Region};
+use serde::Deserialize;
+use toml::Spanned;
+
+use super::{REGIONS, Stage, Wrong, time};
+
+/// Most Regions and nodes of a Region.
+pub const REGIONS_MAX: usize = 3;
+/// Most nodes of a Region when it is founded.
+pub const NODES_MAX: NodeId = 5;
+
+/// The cluster on which the experiment runs.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Topology {
+    /// The number of Regions, from 1 to 3, or their names. A simulation always uses `us-east-1`, `eu-west-1` and
+    /// `us-west-2`, in this order.
+    #[serde(default = "all_regions")]
+    regions: Spanned<Regions>,
+    /// The number of initial nodes in each Region, from 1 to 5.
+    #[serde(default = "three")]
+    nodes: Spanned<NodeId>,
+    /// The number of log entries between two snapshots. The minimum is 1. Default: chosen by the seed in a simulation,
+    /// otherwise as in a topology file.
+    #[serde(default)]
+    snapshot_every: Option<Spanned<u64>>,
+    /// The longest time for which `"eventual"` reads may miss a write, up to `"5m"`. Each node lags by a different amount.
+    #[serde(default, deserialize_with = "wait")]
+    pub propagation_delay: Duration,
+    /// The minimum time for which a multi-Region key stays in the state Creating or Updating, and a custom key store in
+    /// CONNECTING or DISCONNECTING. The range is `"0s"` to `"5m"`.
+    #[serde(default, deserialize_with = "wait")]
+    pub hold_transient: Duration,
+    /// The round-trip time between the nodes of each Region, from 0 to 400 milliseconds. It is added to the 2 to 20 ms
+    /// that a round trip takes in a simulation anyway.
+    #[serde(default, deserialize_with = "link::round_trip_ms")]
+    pub node_round_trip_ms: u32,
+    /// An identity file with the accounts, users and roles that your application uses. Only `keyrum lab run` supports
+    /// it. A relative path is resolved from the working directory.
+    #[serde(default)]
+    identities: Option<Spanned<PathBuf>>,
+    /// A seed file with the keys that exist when your application starts. Only `keyrum lab run` supports it. A relative
+    /// path is resolved from the working directory.
+    #[serde(default)]
+    seed: Option<Spanned<PathBuf>>,
+    /// The interval between a Raft leader's heartbeats, from `"10ms"` to a third of `election_timeout`. Default:
+    /// `"200ms"`, or 2/7 of `election_timeout` if that is shorter.
+    #[serde(default)]
+    heartbeat: Option<Spanned<Interval>>,
+    /// How long a follower waits for its leader before it votes for another node, from `"100ms"` to `"30s"`. Default:
+    /// `"700ms"`.
+    #[serde(default)]
+    election_timeout: Option<Spanned<Interval>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
+#[serde(transparent)]
+struct Interval(#[serde(deserialize_with = "time")] Duration);
+
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(
+    untagged,
+    expecting = "`regions` must be a number from 1 to 3, or a list of Region names"
+)]
+enum Regions {
+    Count(usize),
+    Names(Vec<String>),
+}
+
+impl Topology {
+    /// The Regions' names.
+    pub fn regions(&self) -> Vec<String> {
+        match self.regions.get_ref() {
+            Regions::Count(count) => {
+                let names = REGIONS.iter().take(*count);
+                names.map(|name| (*name).to_owned()).collect()
+            }
+            Regions::Names(names) => names.clone(),
+        }
+    }
+
+    /// How many nodes found each Region.
+    pub fn nodes(&self) -> NodeId {
+        *self.nodes.get_ref()
+    }
+
+    /// Log entries between two snapshots; as without a scenario if `None`.
+    pub fn snapshot_every(&self) -> Option<u64> {
+        self.snapshot_every.as_ref().map(|every| *every.get_ref())
+    }
+
+    /// Returns the nodes' heartbeat interval and election timeout.
+    pub fn timing(&self) -> Timing {
+        self.checked_timing().expect("the scenario was checked")
+    }
+
+    /// Returns how much longer than with the default timing a Region may take to replace its leader.
+    pub fn election_allowance(&self) -> Duration {
+        let default = Timing::default().election_timeout();
+        self.timing().election_timeout().saturating_sub(default) * FAILOVER_TIMEOUTS
+    }
+
+    /// Returns why the Regions may never keep a leader, if the election timeout is too short for their latency.
+    pub fn instability(&self) -> Option<String> {
+        let (timeout_ms, round_trip_ms) = (
+            self.timing().election_timeout().as_millis(),
+            self.node_round_trip_ms,
+        );
+        (timeout_ms < 4 * u128::from(round_trip_ms)).then(|| {
+            format!("an election timeout of {timeout_ms} ms is less than four round trips of {round_trip_ms} ms, so a stable leader is not guaranteed")
+        })
+    }
+
+    /// Returns the identity file.
+    pub fn identities(&self) -> Option<&Path> {
+        self.identities
+            .as_ref()
+            .map(|file| file.get_ref().as_path())
+    }
+
+    /// Returns the seed file.
+    pub fn seed(&self) -> Option<&Path> {
+        self.seed.as_ref().map(|file| file.get_ref().as_path())
+    }
+
+    fn check_files(&self, stage: Stage) -> Result<(), Wrong> {
+        for (name, file) in [("identities", &self.identities), ("seed", &self.seed)] {
+            let Some(file) = file else { continue };
+            let problem = match (stage, std::fs::File::open(file.get_ref())) {
+                (Stage::Simulation, _) => format!(
+                    "`{name}` prepares the cluster for your own application, which cannot run in a simulation; use `keyrum lab run FILE -- COMMAND`"
+                ),
+                (_, Err(cause)) => format!(
+                    "cannot read the `{name}` file {}: {cause}",
+                    file.get_ref().display()
+                ),
+                (_, Ok(_)) => continue,
+            };
+            return Err((file.span().start, problem));
+        }
+        Ok(())
+    }
+
+    fn checked_timing(&self) -> Result<Timing, Wrong> {
+        let value =
+            |setting: &Option<Spanned<Interval>>| setting.as_ref().map(|value| value.get_ref().0);
+        Timing::new(value(&self.heartbeat), value(&self.election_timeout)).map_err(|error| {
+            let setting = match error {
+                TimingError::ElectionTimeout => &self.election_timeout,
+                _ => &self.heartbeat,
+            };
+            (
+                setting.as_ref().map_or(0, |value| value.span().start),
+                error.to_string(),
+            )
+        })
+    }
+
+    pub(super) fn check(&self, stage: Stage) -> Result<(), Wrong> {
+        self.check_files(stage)?;
+        self.checked_timing()?;
+        let at = self.regions.span().start;
+        let names = self.regions();
+        let count = match self.regions.get_ref() {
+            Regions::Count(count) => *count,
+            Regions::Names(names) => names.len(),
+        };
+        if !(1..=REGIONS_MAX).contains(&count) {
+            return Err((
+                at,
+                format!("the topology must have 1 to {REGIONS_MAX} Regions"),
+            ));
+        }
+        for (nth, name) in names.iter().enumerate() {
+            if name.parse::<Region>().is_err() {
+                return Err((
+                    at,
+                    format!("{name:?} is not a valid Region name; use a name such as us-east-1"),
+                ));
+            }
+            if names[..nth].contains(name) {
+                return Err((at, format!("Region {name} is listed twice")));
+            }
+        }
+        if stage == Stage::Simulation && names[..] != REGIONS[..count] {
+            let what = format!(
+                "a simulation uses these Regions, in this order: {}; set `regions` to the start \
+                 of this list, or to a number",
+                REGIONS.join(", ")
+            );
+            return Err((at, what));
+        }
+        if !(1..=NODES_MAX).contains(&self.nodes()) {
+            let what = format!("a Region must have 1 to {NODES_MAX} nodes");
+            return Err((self.nodes.span().start, what));
+        }
+        match &self.snapshot_every {
+            Some(every) if *every.get_ref() == 0 => Err((
+                every.span().start,
+                "`snapshot_every` must be at least 1".to_owned(),
+            )),
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+impl Default for Topology {
+    fn default() -> Self {
+        Self {
+            regions: all_regions(),
+            nodes: three(),
+            snapshot_every: None,
+            propagation_delay: Duration::ZERO,
+            hold_transient: Duration::ZERO,
+            node_round_trip_ms: 0,
+            identities: None,
+            seed: None,
+            heartbeat: None,
+            election_timeout: None,
+        }
+    }
+}
+
+fn three() -> Spanned<NodeId> {
+    Spanned::new(0..0, 3)
+}
+
+fn all_regions() -> Spanned<Regions> {
+    Spanned::new(0..0, Regions::Count(REGIONS_MAX))
+}
+
+/// How many election timeouts the slowest acceptable failover takes.
+const FAILOVER_TIMEOUTS: u32 = 11;

@@ -1,0 +1,147 @@
+//! What a scenario's tables mean together, and the checks across them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use keyrum_node::topology::link::{self, LinkPlan};
+use keyrum_peers::SimulatedLink;
+use keyrum_types::{NodeId, Region};
+use toml::Spanned;
+
+use super::{ExpectedVerdict, FaultKind, FaultPlan, NodeChoice, Scenario, Wrong};
+use crate::checks::Finding;
+use crate::experiment::{Holds, Judgement};
+use crate::judge::{CHECKERS, LIVE_CHECKS};
+use crate::wording::list;
+use crate::workload::OPERATIONS;
+
+/// The round trips that the work between two Regions may still need after the last fault.
+const SETTLING_ROUND_TRIPS: u32 = 60;
+
+/// The time for retransmissions on a link that loses every segment. A link gets the share of it that it loses.
+const SETTLING_WITH_LOSS: Duration = Duration::from_secs(1_200);
+
+impl Scenario {
+    /// Returns the verdict that the scenario expects of each checker that it names.
+    pub fn expected(&self) -> BTreeMap<String, Holds> {
+        let expectations = self.expectations.iter().map(Spanned::get_ref);
+        expectations
+            .map(|expectation| {
+                let holds = match expectation.verdict {
+                    ExpectedVerdict::True => Holds::True,
+                    ExpectedVerdict::False => Holds::False,
+                    ExpectedVerdict::Unknown => Holds::Unknown,
+                };
+                (expectation.checker.clone(), holds)
+            })
+            .collect()
+    }
+
+    /// Returns the links between Regions.
+    pub fn links(&self) -> impl Iterator<Item = &LinkPlan> {
+        self.links.iter().map(Spanned::get_ref)
+    }
+
+    /// Returns the simulated distances from a node of this Region to the nodes of each Region.
+    pub fn distances(&self, from: &Region) -> BTreeMap<Region, SimulatedLink> {
+        link::distances(&self.links, self.topology.node_round_trip_ms, from)
+    }
+
+    /// Returns how much longer than a default cluster this one may take to come to rest after the last fault.
+    pub fn settling_allowance(&self) -> Duration {
+        let round_trips = |ms: u32| Duration::from_millis(ms.into()) * SETTLING_ROUND_TRIPS;
+        let links = self.links().map(|link| {
+            round_trips(link.round_trip_ms + link.jitter_ms) + SETTLING_WITH_LOSS.mul_f64(link.loss)
+        });
+        self.topology.election_allowance()
+            + self.topology.hold_transient * 4
+            + round_trips(self.topology.node_round_trip_ms)
+            + links.max().unwrap_or_default()
+    }
+
+    /// Returns a failure if a fault affects only operations that no built-in client ever calls. No seed can exercise
+    /// such a fault, so the scenario is wrong, and the run is not merely inconclusive.
+    pub fn unreachable_faults(&self) -> Option<Judgement> {
+        let is_called = |operation: &String| OPERATIONS.contains(&operation.as_str());
+        let findings = self.faults().filter_map(|fault| {
+            let operations = fault.operations.as_ref().filter(|all| !all.is_empty() && !all.iter().any(is_called))?;
+            let what = format!(
+                "the `{}` fault never took effect, and cannot be exercised with any seed: no built-in workload calls {}. Choose another operation, or test your own application with `keyrum lab run FILE -- COMMAND`",
+                fault.name,
+                list(operations)
+            );
+            Some(Finding::new("scenario", what))
+        });
+        let findings: Vec<Finding> = findings.collect();
+        (!findings.is_empty()).then(|| Judgement::of("scenario", findings))
+    }
+
+    /// Checks the links and the expectations.
+    pub(super) fn check_whole(&self) -> Result<(), Wrong> {
+        let names = self.topology.regions();
+        let regions: Vec<Region> = names.iter().filter_map(|name| name.parse().ok()).collect();
+        link::check(&self.links, &regions.iter().collect())?;
+        let known: Vec<&str> = CHECKERS
+            .iter()
+            .map(|checker| checker.name)
+            .chain(LIVE_CHECKS)
+            .collect();
+        let mut seen = BTreeSet::new();
+        for expectation in &self.expectations {
+            let (name, at) = (&expectation.get_ref().checker, expectation.span().start);
+            if !known.contains(&name.as_str()) {
+                return Err((
+                    at,
+                    format!(
+                        "there is no checker {name:?}; the checkers are {}",
+                        list(known)
+                    ),
+                ));
+            }
+            if !seen.insert(name) {
+                return Err((
+                    at,
+                    format!("the checker {name} has two [[expect]] tables; keep one"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the node which a fault names can exist when the fault begins.
+    pub(super) fn check_target(&self, fault: &FaultPlan) -> Result<(), String> {
+        let Some(NodeChoice::Number(node)) = fault.node else {
+            return Ok(());
+        };
+        let first = self.topology.regions().swap_remove(0);
+        let region = fault.region.as_ref().unwrap_or(&first);
+        let earlier = || {
+            let in_region = |other: &FaultPlan| other.region.as_ref().unwrap_or(&first) == region;
+            self.faults().filter(move |other| {
+                in_region(other) && (other.at < fault.at || fault.when.is_some())
+            })
+        };
+        // A node with a damaged disk is replaced by a new one.
+        let adds = |other: &&FaultPlan| {
+            other.kind == FaultKind::MemberAdded
+                || other.kind == FaultKind::BitFlip
+                || !other.kind.is_outlived()
+        };
+        let highest = self.topology.nodes() + earlier().filter(adds).count() as NodeId;
+        if node > highest {
+            return Err(format!(
+                "{region} has no node {node} at that time; its highest node id is {highest}"
+            ));
+        }
+        let removes = |other: &FaultPlan| {
+            other.kind == FaultKind::MemberRemoved
+                && other.node == fault.node
+                && other.when.is_none()
+                && other.at < fault.at
+        };
+        match earlier().any(removes) {
+            true => Err(format!("an earlier fault removes node {node} of {region}")),
+            false => Ok(()),
+        }
+    }
+}
