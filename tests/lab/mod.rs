@@ -9,3 +9,5 @@ mod power;
 mod program;
 mod run;
 mod sim;
+mod sweep;
+mod verdicts;

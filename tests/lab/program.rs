@@ -126,7 +126,7 @@ fn several_seeds_are_played() {
         "{told}"
     );
     assert!(
-        told.ends_with("2 seeds: 1 passed, these failed: 5\n"),
+        told.ends_with("2 seeds: 1 passed, 1 FAILED (5)\n"),
         "{told}"
     );
     for page in ["page-4.html", "page-5.html"] {

@@ -101,9 +101,8 @@ fn a_deposed_leader_gives_stale_reads() {
 /// taken for an account, that is judged by what others do, or whose failure is overlooked.
 #[test]
 fn a_program_is_the_workload() {
-    let scenario = "title = \"a program\"\nminutes = 0.1\n[topology]\nregions = 1\n\
+    let scenario = "title = \"a program\"\nminutes = 0.05\n[topology]\nregions = 1\n\
                     [[workload]]\nkind = \"key-lifecycle\"\n\
-                    [[fault]]\nkind = \"pause\"\nnode = \"follower\"\nat = \"1s\"\nfor = \"2s\"\n\
                     [[expect]]\nchecker = \"linearizable\"\nverdict = \"false\"\n";
     let (output, experiment, _) = run(scenario, &["--", "bash", "-c", CREATE_KEY]);
     assert!(output.status.success(), "{output:?}");

@@ -1,10 +1,13 @@
 //! The checkers on a whole run of all workloads, under faults. One test: only the first run of a
 //! process is fixed by its seed.
 
+#[path = "planted/opinion.rs"]
+mod opinion;
+
 use keyrum_consensus::ReadMode;
 use keyrum_lab::experiment::Holds;
 use keyrum_lab::judge::{self, CHECKERS, export};
-use keyrum_lab::workload::{Kind, NodeChoice, Readers, Workload};
+use keyrum_lab::workload::{Kind, NodeChoice, OPERATIONS, Readers, Workload};
 use keyrum_sim::{SimOptions, record};
 
 /// Catches a model that takes for wrong what the product does, a checker that has nothing to judge in a
@@ -32,6 +35,11 @@ fn a_run_of_all_workloads_is_judged() {
         assert_eq!(judgement.holds, Holds::True, "{judgement:#?}");
     }
     assert!(judge::all(&experiment).len() >= 8);
+    for call in &experiment.calls {
+        assert!(OPERATIONS.contains(&call.operation.as_str()), "{call:?}");
+    }
+    // Replicas arrive, primaries move and key stores disconnect in this run, all without a call.
+    opinion::agrees("all workloads", &experiment, true);
     let mut history = Vec::new();
     export::knossos(&experiment, true, &mut history).unwrap();
     export::elle(&experiment, true, &mut history).unwrap();

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use keyrum_lab::experiment::Experiment;
+use keyrum_lab::experiment::{Experiment, Status};
 use keyrum_lab::judge::export;
 use keyrum_lab::scenario::{Scenario, Stage};
 use keyrum_sim::plant::Plant;
@@ -32,7 +32,6 @@ const SEEDS_MAX: u64 = 200;
 const FOUND: [(&str, u64, &str); 27] = [
     ("acknowledge-before-sync", 2, "run"),
     ("vote-not-synced", 1, "ballots"),
-    // Seed 2 finds it too, but has custom key stores, whose disconnects the exported history lacks.
     ("read-without-read-index", 5, "session-order"),
     ("leader-restored", 1, "session-order"),
     ("requests-forgotten", 1, "replicas-agree"),
@@ -237,7 +236,7 @@ fn every_planted_bug_is_found() {
         let (with, seen, _) = with.end_with_history();
         let (without, seen_without, _) = without.end_with_history();
         let says = with.findings.first().map(|finding| &*finding.check);
-        if says != Some(check) || !without.passed() {
+        if says != Some(check) || with.status != Status::Failed || !without.passed() {
             missed.push(format!(
                 "{name}, expected {check}: {with}\nwithout the bug: {without}"
             ));
@@ -269,12 +268,7 @@ fn sweep() {
         let regions = plant.regions();
         let run = |seed| Running::start(plant, seed, None, false).end();
         let mut runs = (1..=SEEDS_MAX).map(run);
-        // A run in which too little happened would fail without the bug too.
-        let finds = |verdict: &Verdict| {
-            let mut findings = verdict.findings.iter();
-            findings.any(|finding| finding.check != "not-exercised")
-        };
-        match runs.find(|(verdict, _)| finds(verdict)) {
+        match runs.find(|(verdict, _)| verdict.status == Status::Failed) {
             Some((verdict, wall)) => {
                 let first = &verdict.findings[0];
                 println!(

@@ -1,5 +1,7 @@
 //! Whole runs. Each is a process of its own: only the first run of a process is fixed by its seed.
 
+#[path = "sim/generated.rs"]
+mod generated;
 #[path = "sim/networks.rs"]
 mod networks;
 #[path = "sim/triggers.rs"]
@@ -160,13 +162,12 @@ impl<'r> Run<'r> {
 struct Trace(String);
 
 impl Trace {
-    /// Returns the lines that contain `part`: each line's time on the scenario's clock, in seconds, and the text
+    /// Returns the lines that contain `part`: each line's time in seconds, and the text
     /// after `part`.
     fn find(&self, part: &str) -> Vec<(f64, &str)> {
-        const FAULTS_FROM: f64 = 3.0;
         let lines = self.0.lines().filter_map(|line| {
             let time: f64 = line.split_whitespace().next()?.parse().ok()?;
-            Some((time - FAULTS_FROM, line.split_once(part)?.1))
+            Some((time, line.split_once(part)?.1))
         });
         lines.collect()
     }
@@ -459,7 +460,7 @@ fn two_runs_of_a_scenario_write_the_same_trace() {
 
 /// Catches a scenario that passes though its fault cannot take effect.
 #[test]
-fn a_fault_that_comes_to_nothing_fails_its_scenario() {
+fn a_fault_without_effect_makes_its_run_inconclusive() {
     let file = scenario(
         "vain",
         "regions = 1\nnodes = 1",
@@ -468,8 +469,36 @@ fn a_fault_that_comes_to_nothing_fails_its_scenario() {
     );
     let output = Run::of(1, &file).start().wait_with_output().unwrap();
     let words = text(&output);
-    assert!(!output.status.success(), "{words}");
+    assert_eq!(output.status.code(), Some(3), "{words}");
     let part =
-        "not-exercised: this fault never took effect: #0 at 5000 ms member-removed of the leader";
+        "not-exercised: this fault never took effect: member-removed of the leader, at 2.0 s";
     assert!(words.contains(part), "{words}");
+}
+
+/// Catches faults that begin later than their `at`, a recovery time that counts from the end of the run, and clients
+/// that keep calling a removed node.
+#[test]
+fn times_are_those_of_the_scenario_and_clients_follow_the_members() {
+    let text = "title = 'replaced'\nminutes = 0.5\n[topology]\nregions = 1\nnodes = 1\n\
+                [[workload]]\nkind = 'counters'\nnode = 1\n\
+                [[fault]]\nkind = 'member-added'\nat = '1s'\n\
+                [[fault]]\nkind = 'member-removed'\nnode = 1\nat = '6s'\n\
+                [[fault]]\nkind = 'crash'\nnode = 2\nat = '15s'\nfor = '1s'\n";
+    let mut options = SimOptions::new(1);
+    let scenario = Scenario::parse(Path::new("replaced"), text, Stage::Simulation).unwrap();
+    (options.minutes, options.scenario) = (0.5, Some((String::new(), scenario)));
+    let (verdict, experiment) = keyrum_sim::record(options);
+    assert!(verdict.passed(), "{verdict}");
+    let starts = experiment.faults.iter().map(|fault| fault.from_us / 1_000);
+    assert_eq!(starts.collect::<Vec<_>>(), [1_000, 6_000, 15_000]);
+    assert_eq!(experiment.faults_until_us, 16_000_000);
+    assert!(
+        matches!(verdict.healed_after_ms, Some(1..3_000)),
+        "{verdict}"
+    );
+    let mut late = experiment
+        .calls
+        .iter()
+        .filter(|call| call.start_us > 12_000_000);
+    assert!(late.all(|call| call.node == Some(2)));
 }

@@ -1,0 +1,233 @@
+//! Generated scenarios. On correct code, every valid scenario passes or is inconclusive.
+
+use std::fmt::Write;
+use std::path::Path;
+use std::sync::Mutex;
+
+use keyrum_lab::dice::Dice;
+use keyrum_lab::experiment::Status;
+use keyrum_lab::scenario::{Event, FaultKind, REGIONS, Scenario, Setting, Stage};
+use keyrum_lab::workload::Kind;
+
+use super::Run;
+
+const READS: [&str; 4] = ["linearizable", "lease", "local", "eventual"];
+
+fn is_valid(text: &str) -> bool {
+    Scenario::parse(Path::new("generated"), text, Stage::Simulation).is_ok()
+}
+
+/// Appends `name = value` in some percentage of cases, with one of the values.
+fn sometimes(text: &mut String, dice: &mut Dice, percent: u64, name: &str, values: &[&str]) {
+    if dice.percent(percent) {
+        let value = dice.pick(values);
+        let is_string = value.parse::<f64>().is_err() && value != "true" && !value.starts_with('[');
+        let quote = if is_string { "\"" } else { "" };
+        writeln!(text, "{name} = {quote}{value}{quote}").unwrap();
+    }
+}
+
+fn topology(dice: &mut Dice) -> String {
+    let (regions, nodes) = (
+        dice.pick(&[1, 1, 1, 2, 2, 3]),
+        dice.pick(&[1, 2, 3, 3, 3, 4, 5]),
+    );
+    let mut text = format!("[topology]\nregions = {regions}\nnodes = {nodes}\n");
+    sometimes(&mut text, dice, 30, "snapshot_every", &["5", "50", "500"]);
+    sometimes(
+        &mut text,
+        dice,
+        35,
+        "propagation_delay",
+        &["100ms", "1s", "5s"],
+    );
+    sometimes(
+        &mut text,
+        dice,
+        25,
+        "election_timeout",
+        &["100ms", "300ms", "1s", "3s"],
+    );
+    sometimes(
+        &mut text,
+        dice,
+        15,
+        "hold_transient",
+        &["200ms", "2s", "10s"],
+    );
+    sometimes(
+        &mut text,
+        dice,
+        15,
+        "node_round_trip_ms",
+        &["10", "60", "150"],
+    );
+    if regions > 1 && dice.percent(35) {
+        text += "[[link]]\nbetween = [\"us-east-1\", \"eu-west-1\"]\n";
+        sometimes(&mut text, dice, 100, "round_trip_ms", &["20", "150", "350"]);
+        sometimes(&mut text, dice, 30, "jitter_ms", &["10", "50"]);
+        sometimes(&mut text, dice, 50, "loss", &["0.01", "0.1", "0.3"]);
+    }
+    text
+}
+
+fn workload(dice: &mut Dice) -> String {
+    let kinds = [&Kind::ALL.map(Kind::name)[..], &["sessions", "families"]].concat();
+    let mut text = format!(
+        "[[workload]]\nkind = \"{}\"\nclients = {}\n",
+        dice.pick(&kinds),
+        dice.between(1, 4)
+    );
+    sometimes(&mut text, dice, 30, "objects", &["1", "2", "8"]);
+    sometimes(&mut text, dice, 55, "reads", &READS);
+    sometimes(
+        &mut text,
+        dice,
+        25,
+        "node",
+        &["leader", "follower", "1", "2"],
+    );
+    sometimes(&mut text, dice, 20, "region", &REGIONS);
+    if dice.percent(25) {
+        let (reads, node) = (
+            dice.pick(&READS),
+            dice.pick(&["", ", node = \"leader\"", ", node = \"follower\""]),
+        );
+        writeln!(
+            text,
+            "readers = {{ clients = 2, reads = \"{reads}\"{node} }}"
+        )
+        .unwrap();
+    }
+    text
+}
+
+fn fault(dice: &mut Dice) -> String {
+    let kind = dice.pick(&FaultKind::ALL);
+    let mut text = format!(
+        "[[fault]]\nkind = \"{kind}\"\nat = \"{}ms\"\n",
+        dice.below(14_000)
+    );
+    sometimes(&mut text, dice, 25, "region", &REGIONS);
+    sometimes(
+        &mut text,
+        dice,
+        8,
+        "when",
+        &Vec::from_iter(Event::all().map(Event::name)),
+    );
+    for setting in kind.settings() {
+        let (percent, values): (u64, &[&str]) = match setting {
+            Setting::For => (100, &["20ms", "500ms", "2s", "4s", "9s"]),
+            Setting::Rate => (100, &["50kbit", "1Mbit"]),
+            Setting::Node => (60, &["leader", "follower", "1", "2", "3", "4"]),
+            Setting::To => (70, &REGIONS),
+            Setting::Direction => (70, &["in", "out", "both"]),
+            Setting::Clients | Setting::AfterChange | Setting::BetweenRegions => (40, &["true"]),
+            Setting::Client => (50, &["1", "2", "3"]),
+            Setting::Unsynced => (60, &["kept", "lost", "torn"]),
+            Setting::AfterSyncs => (50, &["1", "8"]),
+            Setting::Latency => (100, &["20ms", "300ms", "2s"]),
+            Setting::By => (100, &["-1h", "-5s", "20s", "1d"]),
+            Setting::Percent => (100, &["5", "50", "100"]),
+            Setting::Days => (100, &["1", "8", "31", "400"]),
+            Setting::Answer => (
+                100,
+                &[
+                    "KMSInternalException",
+                    "ThrottlingException",
+                    "NotFoundException",
+                    "silence",
+                    "slow=300ms",
+                ],
+            ),
+            Setting::Operations => (
+                30,
+                &["[\"DescribeKey\"]", "[\"CreateKey\", \"TagResource\"]"],
+            ),
+        };
+        sometimes(&mut text, dice, percent, &setting.to_string(), values);
+    }
+    text
+}
+
+fn random_faults(dice: &mut Dice) -> String {
+    let mut text = "[random]\nkinds = \"all\"\n".to_owned();
+    sometimes(&mut text, dice, 100, "per_minute", &["6", "15", "40"]);
+    sometimes(&mut text, dice, 20, "events", &["all"]);
+    text
+}
+
+/// Returns the valid scenario that a seed stands for.
+fn generate(seed: u64) -> String {
+    let dice = &mut Dice::new(seed, "scenario");
+    let mut text = format!(
+        "title = \"generated {seed}\"\nminutes = 0.3\n{}",
+        topology(dice)
+    );
+    let workloads = dice.pick(&[0, 1, 1, 1, 1, 2, 2, 2, 3]);
+    let (faults, random) = (dice.below(5), u64::from(dice.percent(25)));
+    let parts: [fn(&mut Dice) -> String; 3] = [workload, fault, random_faults];
+    for (part, count) in parts.into_iter().zip([workloads, faults, random]) {
+        for _ in 0..count {
+            let mut candidates = std::iter::repeat_with(|| text.clone() + &part(dice));
+            text = candidates.find(|candidate| is_valid(candidate)).unwrap();
+        }
+    }
+    text
+}
+
+/// Runs scenarios two at a time, and returns how many passed.
+fn none_fails(seeds: impl Iterator<Item = u64> + Send) -> usize {
+    let (seeds, results) = (Mutex::new(seeds), Mutex::new(Vec::new()));
+    let work = || {
+        for seed in std::iter::from_fn(|| seeds.lock().unwrap().next()) {
+            let (text, file) = (generate(seed), tempfile::NamedTempFile::new().unwrap());
+            std::fs::write(&file, &text).unwrap();
+            let (verdict, _) = Run::of(seed, file.path()).observe(None);
+            match verdict.status {
+                Status::Failed => println!("{verdict}{text}"),
+                status => println!(
+                    "seed {seed}: {status} {}",
+                    keyrum_lab::wording::list(verdict.findings.first())
+                ),
+            }
+            results.lock().unwrap().push((verdict.status, seed));
+        }
+    };
+    std::thread::scope(|scope| drop([scope.spawn(work), scope.spawn(work)]));
+    let results = results.into_inner().unwrap();
+    let with = |wanted| {
+        Vec::from_iter(
+            results
+                .iter()
+                .filter(|(status, _)| *status == wanted)
+                .map(|(_, seed)| *seed),
+        )
+    };
+    let (passed, inconclusive) = (with(Status::Passed).len(), with(Status::Inconclusive).len());
+    println!("{passed} passed, {inconclusive} inconclusive");
+    assert_eq!(with(Status::Failed), [0_u64; 0], "these seeds failed");
+    passed
+}
+
+/// Catches a checker, workload or time limit that fails correct code in a scenario that nobody wrote by hand.
+#[test]
+fn a_few_generated_scenarios_do_not_fail() {
+    assert!(none_fails(1..=10) >= 3, "too few scenarios were conclusive");
+}
+
+/// Catches the same where it is rare. `KEYRUM_LAB_SEEDS` selects other seeds, separated by spaces.
+#[test]
+#[ignore = "500 runs: about 15 minutes of CPU time"]
+fn many_generated_scenarios_do_not_fail() {
+    match std::env::var("KEYRUM_LAB_SEEDS") {
+        Ok(seeds) => drop(none_fails(
+            seeds.split_whitespace().map(|seed| seed.parse().unwrap()),
+        )),
+        Err(_) => assert!(
+            none_fails(1..=500) >= 250,
+            "too few scenarios were conclusive"
+        ),
+    }
+}

@@ -1,0 +1,108 @@
+//! Each run has one verdict, whatever its outputs are, and a run that tested nothing does not pass.
+
+use std::process::Command;
+
+use keyrum_lab::experiment::Status;
+use keyrum_tests::keyrum;
+use serde_json::Value;
+
+use crate::lab::run::{CREATE_KEY, run, words};
+
+const ONE_NODE: &str = "title = 't'\nminutes = 0.05\n[topology]\nregions = 1\nnodes = 1\n";
+
+/// Catches a verdict that depends on output flags, or that the report, the history or the exit code contradicts.
+#[test]
+fn all_outputs_of_a_simulation_agree() {
+    let directory = tempfile::tempdir().unwrap();
+    let fault = "[[fault]]\nkind = 'error'\nanswer = 'ThrottlingException'\npercent = 100\nat = '1s'\nfor = '1s'\noperations";
+    for (rest, code, status, headline) in [
+        (
+            format!("{fault} = ['TagResource']"),
+            0,
+            "passed",
+            "Passed: ",
+        ),
+        (
+            format!("{fault} = ['Decrypt']"),
+            3,
+            "inconclusive",
+            "Inconclusive: ",
+        ),
+        (format!("{fault} = ['Sign']"), 1, "failed", "Failed: "),
+    ] {
+        let scenario = format!("{ONE_NODE}[[workload]]\nkind = 'counters'\n{rest}");
+        std::fs::write(directory.path().join("s.toml"), scenario).unwrap();
+        let [plain, full] = ["--json", "--json --history h.json --report r.html"].map(|flags| {
+            let mut command = Command::new(keyrum());
+            command
+                .args("lab sim --seed 1 --scenario s.toml".split(' '))
+                .args(flags.split(' '));
+            command.current_dir(directory.path()).output().unwrap()
+        });
+        assert_eq!(plain, full);
+        assert_eq!(plain.status.code(), Some(code), "{plain:?}");
+        let read = |name: &str| std::fs::read_to_string(directory.path().join(name)).unwrap();
+        for json in [words(&plain.stdout), read("h.json")] {
+            assert_eq!(
+                serde_json::from_str::<Value>(&json).unwrap()["status"],
+                status
+            );
+        }
+        assert!(read("r.html").contains(headline), "{status}");
+    }
+}
+
+/// Catches a program that passes although it met no fault, or although KMS rejected all of its requests.
+#[test]
+fn a_program_that_tested_nothing_is_inconclusive() {
+    let elsewhere = format!(
+        "{ONE_NODE}[[fault]]\nkind = 'crash'\nregion = 'eu-west-1'\nat = '0s'\nfor = '2s'\n"
+    );
+    let rejected = CREATE_KEY
+        .replace("CreateKey", "DescribeKey")
+        .replace("|| exit 9", "|| true");
+    for (scenario, program, reason) in [
+        (
+            &*elsewhere.replace("regions = 1", "regions = 2"),
+            CREATE_KEY,
+            "did not test it under faults",
+        ),
+        (ONE_NODE, &rejected, "no call succeeded"),
+    ] {
+        let (output, experiment, page) = run(scenario, &["--", "bash", "-c", program]);
+        assert_eq!(output.status.code(), Some(3), "{output:?}");
+        assert_eq!(experiment.status, Some(Status::Inconclusive));
+        assert!(
+            words(&output.stdout).contains(reason) && page.contains(reason),
+            "{output:?}"
+        );
+    }
+}
+
+/// Catches a seed file or identities that the program does not find, and a declared user's account that the checkers
+/// mistake for the default one.
+#[test]
+fn a_scenario_brings_its_keys_and_identities() {
+    if !keyrum_prerequisites::boto3() {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let [seed, identities] =
+        ["seed.yaml", "identities.toml"].map(|name| directory.path().join(name));
+    std::fs::write(
+        &seed,
+        "keys:\n  - id: bc436485-5092-42b8-92a3-0aa8b93536dc\n    aliases: [alias/app]\n",
+    )
+    .unwrap();
+    let account = "[[account]]\nid = '111122223333'\naccess_keys = [{ id = 'AKIAEXAMPLEEXAMPLE00', secret = 'not-a-real-secret-key' }]\n";
+    std::fs::write(&identities, account).unwrap();
+    let program = "import boto3\n\
+        boto3.client('kms').encrypt(KeyId='alias/app', Plaintext=b'x')\n\
+        kms = boto3.client('kms', aws_access_key_id='AKIAEXAMPLEEXAMPLE00', aws_secret_access_key='not-a-real-secret-key')\n\
+        kms.create_alias(AliasName='alias/app', TargetKeyId=kms.create_key()['KeyMetadata']['KeyId'])\n";
+    let scenario = format!("{ONE_NODE}seed = {seed:?}\nidentities = {identities:?}\n");
+    let (output, experiment, _) = run(&scenario, &["--", "python3", "-c", program]);
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(experiment.seeded_keys.len(), 1);
+    assert_eq!(experiment.calls[2].account(), "111122223333");
+}
