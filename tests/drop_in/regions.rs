@@ -1,8 +1,8 @@
 //! Regions that start on first use.
 
 use futures_util::future::join_all;
-use keyrum_tests::Dev;
 use keyrum_tests::http::Raw;
+use keyrum_tests::{Dev, wait};
 use serde_json::json;
 
 use super::{HOME, call, ok, plain, small, write};
@@ -105,4 +105,69 @@ async fn other_regions_are_rejected_with_a_log_line() {
         );
         assert!(!regions(&dev).await.contains(&region.to_owned()));
     }
+}
+
+/// Catches a request that makes a cluster with locked domain keys create an unlocked one.
+#[tokio::test]
+async fn no_region_starts_in_a_locked_cluster() {
+    let (data, files) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let data = data.path().to_str().unwrap();
+    let dev = Dev::start(&["--data", data, "--nodes", "1"]).await;
+    let passphrase = write(&files, "passphrase", "correct horse battery staple\n");
+    let mut lock = std::process::Command::new(keyrum_tests::keyrum());
+    lock.args([
+        "domain-key",
+        "lock",
+        "--data",
+        data,
+        "--passphrase-file",
+        &passphrase,
+    ]);
+    assert!(lock.output().unwrap().status.success());
+    assert_eq!(
+        call(&dev, "us-west-2", "ListKeys", json!({})).await.status,
+        400
+    );
+    assert!(
+        dev.output().contains("domain keys are locked"),
+        "{}",
+        dev.output()
+    );
+}
+
+/// Catches a new Region that serves before it has the declared identities, and so takes any user for a root user.
+#[tokio::test]
+async fn a_new_region_waits_for_the_identities() {
+    let folder = tempfile::tempdir().unwrap();
+    let identities = write(
+        &folder,
+        "identities.toml",
+        "[[account]]\nid = '111122223333'\n",
+    );
+    let data = folder.path().join("data");
+    let data = data.to_str().unwrap();
+    let dev = Dev::start(&["--data", data, "--nodes", "1", "--identities", &identities]).await;
+    let fault = |words: &[&str]| {
+        let mut command = std::process::Command::new(keyrum_tests::keyrum());
+        let output = command
+            .arg("fault")
+            .args(words)
+            .args(["--data", data])
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+    };
+    fault(&["kill", "us-east-1/1"]);
+    for _ in 0..2 {
+        let response = call(&dev, "us-west-2", "ListKeys", json!({})).await;
+        assert!(
+            response.status.is_server_error()
+                && response.text().contains("identities have not arrived"),
+            "{}",
+            response.text()
+        );
+    }
+    fault(&["heal"]);
+    let is_served = async || call(&dev, "us-west-2", "ListKeys", json!({})).await.status == 200;
+    wait::until_true("the new Region serves", wait::LONG, is_served).await;
 }

@@ -1,6 +1,7 @@
 //! Starts an AWS Region when a request first names it, and holds requests until their Region runs.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -9,6 +10,8 @@ use futures_util::future::join_all;
 use keyrum_control::host::in_process::InProcessHost;
 use keyrum_control::protocol::{Request, RequestHandler as _};
 use keyrum_control::supervisor::Supervisor;
+use keyrum_crypto::{DomainKeyFile, OpenedBy};
+use keyrum_node::data::DataFolder;
 use keyrum_node::data::Stop;
 use keyrum_node::output;
 use keyrum_runtime::{BoxFuture, lock, spawn};
@@ -37,8 +40,8 @@ pub struct Policy {
     pub is_open: bool,
     /// A Region from the user's settings that may start even if AWS does not have it.
     pub configured: Option<Region>,
-    /// Whether a domain key of the cluster is locked. A new Region would hold secrets under an unlocked one.
-    pub has_locked_keys: bool,
+    /// The data directory, unless it is temporary.
+    pub data: Option<PathBuf>,
     /// The number of nodes in a new Region.
     pub nodes: u64,
 }
@@ -52,15 +55,32 @@ impl Policy {
                         every AWS Region starts on first use",
             );
         }
-        if self.has_locked_keys {
+        let configured = self.configured.clone().filter(|own| own.as_str() == name);
+        let region = configured.or_else(|| Region::of_aws(name)).ok_or(
+            "is not an AWS Region; correct the name, or list it in --regions (KEYRUM_REGIONS)",
+        )?;
+        if self.has_locked_keys() {
             return Err(
                 "does not start on first use, because this cluster's domain keys are locked; add it with `keyrum cluster add-region`, and lock its key with `keyrum domain-key lock`",
             );
         }
-        let configured = self.configured.clone().filter(|own| own.as_str() == name);
-        configured.or_else(|| Region::of_aws(name)).ok_or(
-            "is not an AWS Region; correct the name, or list it in --regions (KEYRUM_REGIONS)",
-        )
+        Ok(region)
+    }
+
+    /// Returns whether a domain key of the cluster is locked. A new Region would hold secrets under an unlocked one.
+    fn has_locked_keys(&self) -> bool {
+        let folder = self
+            .data
+            .as_deref()
+            .and_then(|data| DataFolder::look(data).ok());
+        folder.is_some_and(|folder| {
+            let mut files = folder
+                .record()
+                .regions
+                .iter()
+                .map(|region| folder.domain_key(&region.name));
+            files.any(|file| DomainKeyFile::opened_by(&file).is_ok_and(|by| by != OpenedBy::Anyone))
+        })
     }
 }
 

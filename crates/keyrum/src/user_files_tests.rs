@@ -23,7 +23,7 @@ fn files_are_read_however_they_were_saved() {
         region: &regions[0],
         regions: &regions,
         policy: &Policy {
-            has_locked_keys: false,
+            data: None,
             is_open: false,
             configured: None,
             nodes: 1,

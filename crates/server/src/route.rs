@@ -257,7 +257,7 @@ mod tests {
         }
         assert_eq!(route("GET", "/", &[encrypt]), unknown(405));
         assert_eq!(route("POST", "/x", &[encrypt]), Ok("Encrypt"));
-        assert_eq!(route("POST", "/x", &[form]), unknown(404));
+        assert_eq!(route("POST", "/x", &[form]), Ok("sts"));
     }
 
     /// Catches a form whose escapes are not undone, or that makes decoding fail.

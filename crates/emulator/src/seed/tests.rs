@@ -26,7 +26,7 @@ fn read(text: &str) -> Result<Vec<String>, String> {
         region: &regions[0],
         regions: &regions,
         policy: &Policy {
-            has_locked_keys: false,
+            data: None,
             is_open: false,
             configured: None,
             nodes: 1,

@@ -1,6 +1,5 @@
 //! Decides the Regions, nodes, account and seed keys of `keyrum dev` from its flags, variables and data directory.
 
-use keyrum_crypto::{DomainKeyFile, OpenedBy};
 use keyrum_emulator::local_kms;
 use keyrum_emulator::regions::Policy;
 use keyrum_emulator::seed::{Place, Seeds};
@@ -66,12 +65,7 @@ impl Layout {
         let like_first = held.first().map(|first| first.founders.len() as u64);
         let policy = Policy {
             is_open: settings.regions.is_empty(),
-            has_locked_keys: folder.iter().any(|folder| {
-                let mut files = held.iter().map(|region| folder.domain_key(&region.name));
-                files.any(|file| {
-                    DomainKeyFile::opened_by(&file).is_ok_and(|by| by != OpenedBy::Anyone)
-                })
-            }),
+            data: (!args.is_ephemeral()).then(|| args.data()),
             configured: settings
                 .port_scope
                 .as_ref()
