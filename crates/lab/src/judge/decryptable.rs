@@ -173,6 +173,13 @@ fn wrong(
     }
     let missing = error == "NotFoundException"
         || error == "AccessDeniedException" && message.contains("the resource does not exist");
+    // ReEncrypt names a second key, which may be the missing one.
+    let id = from.key.split('@').next().unwrap_or_default();
+    let missing = missing
+        && (call.operation != "ReEncrypt"
+            || message.contains(id)
+                && key_in(&call.input, "DestinationKeyId", call)
+                    .is_none_or(|to| !to.starts_with(id) || to == from.key));
     let there = call.region == from.region && call.account() == from.account && kept;
     (missing && there)
         .then_some("belongs to a key that was reported missing although it was never deleted")

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::left_behind::{LEFT_BEHIND, LOOKER};
 use super::{all, by_name};
-use crate::experiment::{Experiment, Holds, Judgement, Outcome};
+use crate::experiment::{Call, Experiment, Holds, Judgement, Outcome};
 
 /// Adds the verdicts of all checkers of guarantees, and of the checkers in `expected`, to those that the experiment got
 /// while it ran. [`Experiment::conclusion`] is then the run's result.
@@ -14,14 +14,24 @@ pub fn judge(experiment: &mut Experiment, expected: BTreeMap<String, Holds>) {
         .clients
         .iter()
         .position(|client| client == LOOKER);
-    let mut calls = experiment
+    let calls = experiment
         .calls
         .iter()
         .filter(|call| Some(call.client) != looker);
-    if !calls.any(|call| matches!(call.outcome, Outcome::Done(_))) {
+    let mut succeeded = calls
+        .clone()
+        .filter(|call| matches!(call.outcome, Outcome::Done(_)))
+        .peekable();
+    let is_listing = |call: &Call| matches!(call.operation.as_str(), "ListKeys" | "ListAliases");
+    if succeeded.peek().is_none() {
         judgements.push(Judgement::unknown(
             "calls",
             "no call succeeded, so there is nothing to check",
+        ));
+    } else if succeeded.all(is_listing) && !calls.clone().all(is_listing) {
+        judgements.push(Judgement::unknown(
+            "calls",
+            "only listings succeeded, so no use of a key was checked",
         ));
     }
     let wanted = expected.keys().map(String::as_str);

@@ -158,22 +158,22 @@ fn may_have_made(maker: &Call, shown_by: &Call, thing: &Value) -> bool {
     }
 }
 
-/// Returns whether a call only reads a key's properties.
+/// Returns whether a call only reads a key's properties, or was rejected.
 fn is_inspection(call: &Call) -> bool {
-    let prefixes = ["Describe", "List", "GetKey"];
-    prefixes
-        .iter()
-        .any(|prefix| call.operation.starts_with(prefix))
+    let prefixes = ["Describe", "List", "Get"];
+    matches!(call.outcome, Outcome::Refused { .. })
+        || prefixes
+            .iter()
+            .any(|prefix| call.operation.starts_with(prefix))
 }
 
+/// Returns whether one call repeats another. A retry may differ in a tag, so an equal description is enough.
 fn is_same_request(one: &Call, other: &Call) -> bool {
-    (&one.operation, &one.region, one.account(), &one.input)
-        == (
-            &other.operation,
-            &other.region,
-            other.account(),
-            &other.input,
-        )
+    let description = text(&one.input, "Description").filter(|description| !description.is_empty());
+    (&one.operation, &one.region, one.account())
+        == (&other.operation, &other.region, other.account())
+        && (one.input == other.input
+            || description.is_some() && description == text(&other.input, "Description"))
 }
 
 /// Returns the next successful call with the same request, and what it created, unless that is a `discarded` key.

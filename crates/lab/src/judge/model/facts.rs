@@ -179,7 +179,9 @@ impl Facts {
             | Thing::Policy(key)
             | Thing::Tag(key, _)
             | Thing::Grant(key, _) => key,
-            Thing::Life(_) | Thing::Alias(_) => return false,
+            // The first use of an AWS managed alias creates its key.
+            Thing::Alias(alias) => return alias.starts_with("alias/aws/"),
+            Thing::Life(_) => return false,
         };
         let place = (object.region.clone(), key.clone());
         let arrivals = self.arrivals.get(&place).copied().unwrap_or_default();

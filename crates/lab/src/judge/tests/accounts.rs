@@ -135,3 +135,34 @@ fn only_permitted_changes_are_exported_without_a_call() {
     ]);
     assert_eq!(spontaneous(calls), ["Enabled"]);
 }
+
+/// Catches a missing destination key that is blamed on the source key, and the first use of an AWS managed alias that
+/// counts as a write without a call.
+#[test]
+fn destination_keys_and_managed_aliases_are_no_violation() {
+    let encrypted = json!({ "KeyId": arn("key-1"), "CiphertextBlob": "#1" });
+    let reencrypt = json!({ "CiphertextBlob": "#1", "DestinationKeyId": "alias/none" });
+    let calls = vec![
+        done(
+            (1, 2),
+            "Encrypt",
+            json!({ "KeyId": "key-1", "Plaintext": "#0" }),
+            encrypted,
+        ),
+        refused(
+            done((3, 4), "ReEncrypt", reencrypt, Value::Null),
+            "NotFoundException",
+            "Alias alias/none is not found.",
+        ),
+    ];
+    holds("decryptable", calls);
+    let aliases = json!({ "Aliases": [{ "AliasName": "alias/aws/s3" }], "Truncated": false });
+    let first_use = Call {
+        input: json!({ "KeyId": "alias/aws/s3" }),
+        ..described((3, 4), "k", "Enabled")
+    };
+    holds(
+        "linearizable",
+        vec![done((1, 2), "ListAliases", json!({}), aliases), first_use],
+    );
+}

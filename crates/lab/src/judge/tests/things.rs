@@ -231,7 +231,7 @@ fn what_retries_left_behind_is_told() {
         Holds::True
     );
     assert_eq!(looks(with(vec![look("k2", "Enabled")])).holds, Holds::True);
-    let found = on((5, 6), "ListResourceTags", "k1");
+    let found = on((5, 6), "Encrypt", "k1");
     assert_eq!(
         looks(with(vec![found, look("k1", "Enabled")])).holds,
         Holds::True
