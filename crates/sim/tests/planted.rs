@@ -217,13 +217,33 @@ impl Running {
     }
 }
 
-/// Catches checks that overlook a bug: each is planted in a run that must find it, by the check that
-/// is there for it, and that passes without the bug. What clients saw of some is judged by another checker too.
-#[test]
-fn every_planted_bug_is_found() {
+/// The bugs are divided among three tests, so that none comes close to the time limit on a busy machine.
+mod every_planted_bug_is_found {
+    /// Catches checks that overlook a bug.
+    #[test]
+    fn first_third() {
+        super::find_every_third(0);
+    }
+
+    /// The same, for other bugs.
+    #[test]
+    fn second_third() {
+        super::find_every_third(1);
+    }
+
+    /// The same, for the remaining bugs.
+    #[test]
+    fn last_third() {
+        super::find_every_third(2);
+    }
+}
+
+/// Each bug is planted in a run that must find it, by the check that is there for it, and that passes without the bug.
+/// What clients saw of some is judged by another checker too.
+fn find_every_third(first: usize) {
     let mut missed = Vec::new();
     let only = std::env::var(PLANT).ok();
-    for plant in Plant::all() {
+    for plant in Plant::all().skip(first).step_by(3) {
         let name = plant.name();
         if only.as_ref().is_some_and(|only| only != name) {
             continue;

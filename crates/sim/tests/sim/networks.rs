@@ -9,10 +9,10 @@ fn applied(trace: &Trace, node: u64, time: f64) -> u64 {
     rest.split(',').next().unwrap().parse().unwrap()
 }
 
-/// Returns the times of the elections after bootstrap.
+/// Returns the times of the elections after bootstrap, which takes less than 3 s.
 fn elections(trace: &Trace) -> Vec<f64> {
     let times = trace.find("vote-won on").into_iter().map(|(at, _)| at);
-    times.filter(|at| *at > 0.0).collect()
+    times.filter(|at| *at > 3.0).collect()
 }
 
 /// Lets node 3 miss ten seconds of writes and return behind a 1 Mbit/s link. Returns how many snapshots it was sent.
@@ -22,21 +22,21 @@ fn catch_up(snapshot_every: u64) -> usize {
          [[workload]]\nkind = 'fresh-keys'\nclients = 16\nnode = 'leader'"
     );
     let faults = [
-        "crash 0s 11s node = 3",
-        "answer 10s 16s answer = 'silence', percent = 100",
-        "bandwidth 11s 15s node = 3, rate = '1Mbit'",
+        "crash 3s 11s node = 3",
+        "answer 13s 16s answer = 'silence', percent = 100",
+        "bandwidth 14s 15s node = 3, rate = '1Mbit'",
     ];
-    let file = scenario("narrow", &topology, 0.44, &faults);
+    let file = scenario("narrow", &topology, 0.49, &faults);
     let (verdict, trace) = Run::of(1, &file).pass();
     let (backlog, bytes) = (
-        applied(&trace, 1, 11.0),
+        applied(&trace, 1, 14.0),
         verdict.figures.effects["bandwidth"],
     );
     assert!(
-        applied(&trace, 3, 14.0) < backlog,
+        applied(&trace, 3, 17.0) < backlog,
         "the backlog must fill the link for seconds: {bytes} bytes"
     );
-    assert!(applied(&trace, 3, 25.0) >= backlog, "{bytes} bytes");
+    assert!(applied(&trace, 3, 28.0) >= backlog, "{bytes} bytes");
     assert!(elections(&trace).is_empty(), "{verdict}");
     trace.find("snapshot-install on").len()
 }
@@ -59,25 +59,25 @@ const LIGHT_LOAD: &str = "[[workload]]\nkind = 'counters'\nclients = 3";
 #[test]
 fn a_region_is_stable_and_fails_over_at_150_ms() {
     let faults = [
-        "slow 0s 35s node = 1, latency = '75ms'",
-        "slow 0s 35s node = 2, latency = '75ms'",
-        "crash 15s 15s node = 1, unsynced = 'lost'",
+        "slow 3s 35s node = 1, latency = '75ms'",
+        "slow 3s 35s node = 2, latency = '75ms'",
+        "crash 18s 15s node = 1, unsynced = 'lost'",
     ];
     let file = scenario(
         "distant",
         &format!("regions = 1\n{LIGHT_LOAD}"),
-        0.6,
+        0.65,
         &faults,
     );
     for seed in 1..=3 {
         let (_, trace) = Run::of(seed, &file).pass();
         let elections = elections(&trace);
-        let only_failover = elections.iter().all(|at| (15.0..20.0).contains(at));
+        let only_failover = elections.iter().all(|at| (18.0..23.0).contains(at));
         assert!(
             !elections.is_empty() && only_failover,
             "seed {seed}: {elections:?}"
         );
-        for (from, until) in [(5.0, 15.0), (20.0, 30.0)] {
+        for (from, until) in [(8.0, 18.0), (23.0, 33.0)] {
             assert!(
                 applied(&trace, 2, until) > applied(&trace, 2, from),
                 "seed {seed}: no writes after {from} s"
@@ -89,11 +89,11 @@ fn a_region_is_stable_and_fails_over_at_150_ms() {
 /// Catches timing settings that the nodes ignore, and checks that ignore a long election timeout.
 #[test]
 fn failover_follows_the_election_timeout() {
-    for (timeout, expected) in [("200ms", 1.1..1.9), ("7s", 8.0..23.0)] {
+    for (timeout, expected) in [("200ms", 4.1..4.9), ("7s", 11.0..26.0)] {
         let topology = format!(
             "regions = 1\nheartbeat = '50ms'\nelection_timeout = '{timeout}'\n{LIGHT_LOAD}"
         );
-        let file = scenario("timing", &topology, 0.4, &["isolate 1s 22s"]);
+        let file = scenario("timing", &topology, 0.45, &["isolate 4s 22s"]);
         let elections = elections(&Run::of(1, &file).pass().1);
         assert!(expected.contains(&elections[0]), "{timeout}: {elections:?}");
     }
