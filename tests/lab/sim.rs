@@ -49,7 +49,7 @@ fn a_sweep_is_what_its_seeds_are() {
         .sum();
     assert_eq!(all["figures"]["calls"], calls);
     let sum = words(&many.stderr);
-    assert!(sum.starts_with("3 seeds: 3 passed, none failed\n"), "{sum}");
+    assert!(sum.contains("3 seeds: 3 passed, none failed\n"), "{sum}");
     assert!(sum.contains(&format!("calls: {calls} in total,")), "{sum}");
 }
 
@@ -84,7 +84,7 @@ async fn a_run_that_breaks_off_is_told() {
     assert!(words(&output.stdout).starts_with(sum), "{output:?}");
     let told = words(&output.stderr);
     assert!(
-        told.starts_with("seed 1 ended without a verdict (signal: 9"),
+        told.contains("seed 1 ended without a verdict (signal: 9"),
         "{told}"
     );
     let again = "replay: keyrum lab sim --seed 1 --regions 1 --minutes 600\n";

@@ -144,6 +144,17 @@ fn mistakes_are_rejected_before_any_run() {
         ("--vary nodes=3 --vary topology.nodes=5", 1, "varies twice"),
         ("--vary nodes=3 --csv none/a.csv", 1, "nothing was started"),
         ("--vary 'expect.checker=x'", 1, "no `expect` table"),
+        (
+            "--vary nodes=3 --set nodes=5",
+            1,
+            "in both --set and --vary",
+        ),
+        (
+            "--vary nodes=3 --csv read-modes.toml",
+            1,
+            "the scenario is the same file",
+        ),
+        ("--vary election_timeout=300", 1, "a duration with a unit"),
         ("--vary nodes=3,3", 2, "listed twice"),
         ("--vary nodes", 2, "NAME=VALUE"),
     ] {
@@ -157,4 +168,16 @@ fn mistakes_are_rejected_before_any_run() {
             "{arguments}: {output:?}"
         );
     }
+}
+
+/// Catches cells that fail because their read mode prevents the stale read that the scenario was written to provoke.
+#[test]
+fn an_expected_violation_is_not_required_with_other_settings() {
+    let file = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../cluster-config/experiments/stale-read-local.toml"
+    );
+    let directory = tempfile::tempdir().unwrap();
+    let all = cells(directory.path(), &format!("'{file}' --vary reads=lease"));
+    assert_eq!(all[0]["verdicts"]["passed"], 1);
 }

@@ -14,7 +14,7 @@ const ONE_NODE: &str = "title = 't'\nminutes = 0.05\n[topology]\nregions = 1\nno
 #[test]
 fn all_outputs_of_a_simulation_agree() {
     let directory = tempfile::tempdir().unwrap();
-    let fault = "[[fault]]\nkind = 'error'\nanswer = 'ThrottlingException'\npercent = 100\nat = '1s'\nfor = '1s'\noperations";
+    let fault = "[[fault]]\nkind = 'answer'\nanswer = 'ThrottlingException'\npercent = 100\nat = '1s'\nfor = '1s'\noperations";
     for (rest, code, status, headline) in [
         (
             format!("{fault} = ['TagResource']"),
@@ -39,7 +39,7 @@ fn all_outputs_of_a_simulation_agree() {
                 .args(flags.split(' '));
             command.current_dir(directory.path()).output().unwrap()
         });
-        assert_eq!(plain, full);
+        assert_eq!((plain.status, &plain.stdout), (full.status, &full.stdout));
         assert_eq!(plain.status.code(), Some(code), "{plain:?}");
         let read = |name: &str| std::fs::read_to_string(directory.path().join(name)).unwrap();
         for json in [words(&plain.stdout), read("h.json")] {

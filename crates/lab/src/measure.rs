@@ -1,7 +1,7 @@
 //! The measurements of one run: availability, latency, failover, staleness and multi-Region convergence.
 //!
 //! They are computed from the recorded experiment, so they mean the same for a simulation and for real processes. They
-//! cover the calls from the first successful one until the clients are told to stop.
+//! cover the calls from the first successful one, or from an earlier fault, until the clients are told to stop.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -44,7 +44,7 @@ pub const METRICS: [Metric; 11] = [
         "availability_percent",
         "availability",
         "%",
-        "The share of the clients' time that was not spent on calls that failed, timed out or had an unknown outcome.",
+        "The share of the clients' time that was spent on calls that KMS executed or rejected within one second.",
     ),
     metric(
         "read_availability_percent",
@@ -111,6 +111,9 @@ pub const METRICS: [Metric; 11] = [
 /// The longest pause of a built-in client between two calls, which counts towards the first of them.
 const PAUSE_US_MAX: u64 = 200_000;
 
+/// A slower call counts as unavailable. Otherwise an outage that is shorter than the timeout would not show.
+const DEADLINE_US: u64 = 1_000_000;
+
 /// How long after the end of a fault an election can still be its result.
 const FAILOVER_GRACE_US: u64 = 2_000_000;
 
@@ -127,9 +130,11 @@ impl Measurements {
             .iter()
             .filter(is_done)
             .filter_map(|call| call.end_us)
+            .chain(experiment.faults.iter().map(|fault| fault.from_us))
             .min();
         let in_load = |call: &&Call| {
-            call.start_us >= from_us.unwrap_or(0) && call.start_us < experiment.load_until_us
+            call.end_us.is_none_or(|end_us| Some(end_us) > from_us)
+                && call.start_us < experiment.load_until_us
         };
         let calls: Vec<&Call> = experiment.calls.iter().filter(in_load).collect();
         let all = spans(&calls, experiment.ended_us);
@@ -235,7 +240,7 @@ fn availability(spans: &[(&Call, u64)]) -> Option<f64> {
     let total: u64 = spans.iter().map(|(_, us)| us).sum();
     let answered: u64 = spans
         .iter()
-        .filter(|(call, _)| is_answered(call))
+        .filter(|(call, _)| is_answered(call) && call.end_us <= Some(call.start_us + DEADLINE_US))
         .map(|(_, us)| us)
         .sum();
     (total > 0).then(|| 100.0 * answered as f64 / total as f64)

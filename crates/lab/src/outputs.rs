@@ -23,8 +23,11 @@ pub struct Outputs {
 
 impl Outputs {
     /// Whether what is asked for can be written where it is asked for.
-    pub fn check(&self) -> Result<(), Failure> {
-        check_writable(&[("--history", &self.history), ("--report", &self.report)])
+    pub fn check(&self, scenario: Option<&Path>) -> Result<(), Failure> {
+        check_writable(
+            &[("--history", &self.history), ("--report", &self.report)],
+            scenario,
+        )
     }
 
     /// The same for one of several seeds: `mine.html` becomes `mine-7.html`.
@@ -46,10 +49,31 @@ impl Outputs {
     }
 }
 
-/// Checks that the files of these flags can be written.
-pub fn check_writable(files: &[(&str, &Option<PathBuf>)]) -> Result<(), Failure> {
+/// Checks that the files of these flags can be written, and would replace neither each other nor the scenario.
+pub fn check_writable(
+    files: &[(&str, &Option<PathBuf>)],
+    scenario: Option<&Path>,
+) -> Result<(), Failure> {
+    let resolved = |file: &Path| {
+        file.canonicalize()
+            .or_else(|_| std::path::absolute(file))
+            .ok()
+    };
+    let mut taken = vec![("the scenario", scenario.and_then(resolved))];
     for (flag, file) in files {
         let Some(file) = file else { continue };
+        let path = resolved(file).filter(|path| path.is_file() || !path.exists());
+        if let Some((other, _)) = taken
+            .iter()
+            .find(|(_, other)| path.is_some() && *other == path)
+        {
+            return Err(format!(
+                "{flag} {}: {other} is the same file; nothing was started",
+                file.display()
+            )
+            .into());
+        }
+        taken.push((flag, path));
         check(file)
             .map_err(|why| format!("{flag} {}: {why}; nothing was started", file.display()))?;
     }
@@ -98,15 +122,15 @@ mod tests {
             report: Some(folder.path().join(name)),
             measure: false,
         };
-        assert!(at("a.html").check().is_ok());
-        let said = at("none/a.html").check().unwrap_err().to_string();
+        assert!(at("a.html").check(None).is_ok());
+        let said = at("none/a.html").check(None).unwrap_err().to_string();
         assert!(
             said.starts_with("--report ") && said.ends_with("nothing was started"),
             "{said}"
         );
         assert!(
             at("")
-                .check()
+                .check(None)
                 .unwrap_err()
                 .to_string()
                 .contains("a directory")

@@ -91,7 +91,7 @@ pub struct LabRun {
 
 /// Plays a scenario, once or with several seeds. Exits with the code of the worst status.
 pub async fn play(args: &LabRun) -> Result<ExitCode, Failure> {
-    args.outputs.check()?;
+    args.outputs.check(Some(&args.file))?;
     let power_loss = args.power_loss.as_deref().map(library).transpose()?;
     let scenario = Scenario::load_with(&args.file, on(power_loss.as_deref()), &args.overrides)?;
     if scenario.topology.seed().is_some() && (args.hosts || args.packets) {
@@ -393,7 +393,7 @@ async fn experiment(
         let unhealed = shown.unhealed.take();
         experiment
             .gaps
-            .extend(unhealed.map(|why| format!("{why}: {instability}")));
+            .extend(unhealed.map(|why| format!("{instability}: {why}")));
     }
     // The program must meet the scenario's faults, so its own are added afterwards.
     experiment.judgements = shown.judgements(&seen, &experiment, found);

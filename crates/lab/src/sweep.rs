@@ -132,8 +132,9 @@ pub struct Sweep {
 }
 
 impl Sweep {
-    /// Returns a sweep with an empty cell for each combination of the axes' values.
-    pub fn new(axes: &[Axis]) -> Result<Self, String> {
+    /// Returns a sweep with an empty cell for each combination of the axes' values. `fixed` has the
+    /// settings that apply to every cell.
+    pub fn new(axes: &[Axis], fixed: &[Override]) -> Result<Self, String> {
         let mut cells = vec![Cell::default()];
         for axis in axes {
             if cells.len() * axis.values.len() > CELLS_MAX {
@@ -155,6 +156,12 @@ impl Sweep {
                     {
                         return Err(format!(
                             "the setting {} varies twice; list all of its values in one --vary",
+                            axis.name
+                        ));
+                    }
+                    if fixed.iter().any(|other| other.path() == setting.path()) {
+                        return Err(format!(
+                            "the setting {} is in both --set and --vary; keep one",
                             axis.name
                         ));
                     }

@@ -95,7 +95,7 @@ pub struct SimOptions {
     /// Fixes everything that happens.
     pub seed: u64,
     /// How long faults come and go, in simulated minutes; fractions are fine, a quarter is the
-    /// least that is used. Starting and healing take some seconds more.
+    /// least that is used without a scenario. Starting and healing take some seconds more.
     pub minutes: f64,
     /// How many Regions: one, or two or three, between which multi-Region keys live.
     pub regions: usize,

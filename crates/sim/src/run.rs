@@ -74,7 +74,7 @@ const LOOK_ALLOWANCES: u64 = 20;
 /// How often the run looks whether the groups have leaders, and have healed.
 const LOOK_EVERY_MS: u64 = 50;
 
-/// Shortest stretch of faults: both certain ones fit in.
+/// Shortest stretch of faults without a scenario: both certain ones fit in.
 const MINUTES_MIN: f64 = 0.25;
 
 /// The name under which a report shows the checks on the nodes' internal state.
@@ -124,10 +124,10 @@ fn play(options: SimOptions, animated: bool) -> (Verdict, Experiment) {
     workloads.extend(stores::usual_client(seed, scenario.as_ref()));
     let time = Time::default();
     let trace = Trace::new(time.clone(), trace);
-    let minutes = if minutes.is_finite() {
-        minutes.max(MINUTES_MIN)
-    } else {
-        MINUTES_MIN
+    let minutes = match minutes.is_finite() {
+        true if scenario.is_some() => minutes,
+        true => minutes.max(MINUTES_MIN),
+        false => MINUTES_MIN,
     };
     let mut verdict = Verdict {
         seed,

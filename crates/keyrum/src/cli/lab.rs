@@ -6,6 +6,7 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use keyrum_lab::outputs::Outputs;
 use keyrum_lab::runner;
@@ -45,7 +46,7 @@ pub(crate) enum Lab {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LabRun {
     /// Scenario file, such as those in cluster-config/experiments
-    #[arg(value_name = "FILE")]
+    #[arg(value_name = "FILE", value_parser = scenario_file())]
     pub(crate) file: PathBuf,
     /// Replace a setting of the scenario file, such as reads=local, nodes=5 or fault.1.for=10s. May be repeated
     #[arg(long = "set", value_name = "NAME=VALUE")]
@@ -102,7 +103,7 @@ pub(crate) struct LabOutputs {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LabSweep {
     /// Scenario file, such as those in cluster-config/sweeps
-    #[arg(value_name = "FILE")]
+    #[arg(value_name = "FILE", value_parser = scenario_file())]
     pub(crate) file: PathBuf,
     /// A setting of the scenario and its values, such as nodes=3,5 or fault.1.for=2s,10s. May be repeated. The first
     /// setting is the x axis of the plots
@@ -158,7 +159,7 @@ pub(crate) struct LabSim {
     #[arg(long, value_name = "COUNT", conflicts_with_all = ["trace", "history", "report"])]
     pub(crate) seeds: Option<NonZeroU64>,
     /// Scenario file that sets the topology, workload and faults, such as those in cluster-config/experiments
-    #[arg(long, conflicts_with_all = ["regions", "nodes"], value_name = "FILE")]
+    #[arg(long, conflicts_with_all = ["regions", "nodes"], value_name = "FILE", value_parser = scenario_file())]
     pub(crate) scenario: Option<PathBuf>,
     /// Replace a setting of the scenario file, such as reads=local, nodes=5 or fault.1.for=10s. May be repeated
     #[arg(long = "set", value_name = "NAME=VALUE", requires = "scenario")]
@@ -193,6 +194,14 @@ pub(crate) struct LabSim {
 
 /// Longest simulation, in simulated minutes: 60 days, which already take days.
 const MINUTES_MAX: f64 = 86_400.0;
+
+/// A name that begins with a dash gets `./` in front, so that replay commands do not take it for a flag.
+fn scenario_file() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().map(|file| match file.to_string_lossy().starts_with('-') {
+        true => PathBuf::from(".").join(file),
+        false => file,
+    })
+}
 
 fn minutes(text: &str) -> Result<f64, String> {
     match text.parse() {

@@ -1,5 +1,6 @@
 //! Runs simulations on all cores. Each gets a process of its own, because a seed fixes only a process's first run.
 
+use std::path::Path;
 use std::process::Stdio;
 
 use futures_util::stream::{self, StreamExt};
@@ -16,14 +17,28 @@ use crate::cli::LabSim;
 /// Runs `count` simulations, shows progress, and passes each result to `finished` with the job's label. Returns whether
 /// it was interrupted.
 pub(super) async fn run_all<L>(
+    scenario: Option<&Path>,
     jobs: impl Iterator<Item = (L, LabSim)>,
     count: usize,
     mut finished: impl FnMut(L, Result<Verdict, String>) -> Result<(), Failure>,
 ) -> Result<bool, Failure> {
     let mut signals = Signals::catch()?;
+    // All runs read one copy, so that an edit of the file cannot change a batch halfway.
+    let copy = tempfile::NamedTempFile::new()?;
+    if let Some(file) = scenario {
+        if !file.is_file() {
+            return Err(format!(
+                "{} is not a regular file, and each run must read the scenario; save it to a file",
+                file.display()
+            )
+            .into());
+        }
+        std::fs::write(&copy, std::fs::read(file)?)?;
+    }
+    let copy = scenario.map(|_| copy.path());
     let cores = std::thread::available_parallelism()?.get();
     let progress = Progress::new(count, "simulations finished".to_owned());
-    let runs = stream::iter(jobs).map(async |(label, args)| (label, run_one(&args).await));
+    let runs = stream::iter(jobs).map(async |(label, args)| (label, run_one(&args, copy).await));
     // The processes that still run are killed when this is dropped.
     let mut results = runs.buffer_unordered(cores);
     let work = async {
@@ -43,12 +58,16 @@ pub(super) async fn run_all<L>(
     progress.during(work).await
 }
 
-/// Runs the simulation of one seed. An error says why there is no verdict.
-pub(super) async fn run_one(args: &LabSim) -> Result<Verdict, String> {
+/// Runs the simulation of one seed. An error says why there is no verdict. `copy` is read instead of the scenario file.
+pub(super) async fn run_one(args: &LabSim, copy: Option<&Path>) -> Result<Verdict, String> {
+    let scenario = copy.map(Path::to_owned).or(args.scenario.clone());
     let run = async {
         Command::new(std::env::current_exe()?)
             .args(["lab", "sim", "--json"])
-            .args(options(args))
+            .args(options(&LabSim {
+                scenario,
+                ..args.clone()
+            }))
             .stdin(Stdio::null())
             // Ctrl-C is for the parent.
             .process_group(0)
@@ -58,7 +77,16 @@ pub(super) async fn run_one(args: &LabSim) -> Result<Verdict, String> {
     };
     let (cause, stderr) = match run.await {
         Ok(output) => match serde_json::from_slice(&output.stdout) {
-            Ok(verdict) => return Ok(verdict),
+            Ok(verdict) => {
+                let scenario = args
+                    .scenario
+                    .as_ref()
+                    .map(|file| file.display().to_string());
+                return Ok(Verdict {
+                    scenario,
+                    ..verdict
+                });
+            }
             Err(_) => (output.status.to_string(), output.stderr),
         },
         Err(error) => (error.to_string(), Vec::new()),

@@ -17,26 +17,31 @@ pub(super) async fn run(args: &LabSim) -> Result<ExitCode, Failure> {
     let count = usize::try_from(args.seeds.map_or(1, |count| count.get()))?;
     let mut series = Series::default();
     let began = Instant::now();
-    let interrupted = batch::run_all(batch::each_seed(args), count, |seed, result| {
-        let verdict = match result {
-            Ok(verdict) => verdict,
-            Err(cause) => {
-                series.note_broken(seed);
-                output::remark(&cause);
-                return Ok(());
+    let interrupted = batch::run_all(
+        args.scenario.as_deref(),
+        batch::each_seed(args),
+        count,
+        |seed, result| {
+            let verdict = match result {
+                Ok(verdict) => verdict,
+                Err(cause) => {
+                    series.note_broken(seed);
+                    output::remark(&cause);
+                    return Ok(());
+                }
+            };
+            let mut text = series
+                .note(&verdict)
+                .map(|line| line + "\n")
+                .unwrap_or_default();
+            if args.json {
+                text = in_words(&verdict, true);
+            } else if let Some(measurements) = &verdict.measurements {
+                text += &format!("seed {seed}{measurements}");
             }
-        };
-        let mut text = series
-            .note(&verdict)
-            .map(|line| line + "\n")
-            .unwrap_or_default();
-        if args.json {
-            text = in_words(&verdict, true);
-        } else if let Some(measurements) = &verdict.measurements {
-            text += &format!("seed {seed}{measurements}");
-        }
-        Ok(output::print(&text)?)
-    })
+            Ok(output::print(&text)?)
+        },
+    )
     .await?;
     series.wall = began.elapsed();
     let mut text = series.to_string();

@@ -22,7 +22,7 @@ pub(super) async fn shorten(args: &LabSim) -> Result<ExitCode, Failure> {
             faults,
             ..args.clone()
         };
-        run_one(&args).await.ok()
+        run_one(&args, None).await.ok()
     };
     let whole = tokio::select! {
         verdict = run(args.faults.clone()) => verdict.ok_or("the simulation ended without a verdict; \

@@ -32,7 +32,7 @@ pub(super) fn prepare(args: &LabSim) -> Result<SimOptions, Failure> {
 
 /// Runs one simulation, and exits with the code of its status.
 pub(crate) fn sim(args: &LabSim) -> Result<ExitCode, Failure> {
-    Outputs::from(&args.outputs).check()?;
+    Outputs::from(&args.outputs).check(args.scenario.as_deref())?;
     let mut options = prepare(args)?;
     options.trace = match args.trace.as_deref() {
         None => None,

@@ -21,8 +21,8 @@ pub(crate) async fn run(args: &LabSweep) -> Result<ExitCode, Failure> {
         ("--csv", &args.csv),
         ("--plot", &args.plot),
     ];
-    check_writable(&files)?;
-    let mut sweep = Sweep::new(&args.vary)?;
+    check_writable(&files, Some(&args.file))?;
+    let mut sweep = Sweep::new(&args.vary, &args.overrides)?;
     sweep.replay = command(args);
     let mut series = Vec::new();
     for cell in &mut sweep.cells {
@@ -41,7 +41,7 @@ pub(crate) async fn run(args: &LabSweep) -> Result<ExitCode, Failure> {
         Some(((cell, seed), run))
     });
     let cells = &mut sweep.cells;
-    sweep.interrupted = batch::run_all(jobs, count, |(cell, seed), result| {
+    sweep.interrupted = batch::run_all(Some(&args.file), jobs, count, |(cell, seed), result| {
         match result {
             Ok(verdict) => record(&mut cells[cell], verdict),
             Err(cause) => {

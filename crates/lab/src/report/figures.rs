@@ -40,6 +40,9 @@ fn sign(holds: Holds, is_expected: bool) -> &'static str {
 pub(super) fn summary(experiment: &Experiment) -> String {
     let Conclusion { status, reasons } = experiment.conclusion();
     let judgements = &experiment.judgements;
+    if judgements.is_empty() {
+        return verdict_line(Holds::Unknown, "No checks were run.");
+    }
     let checks = count(judgements.len(), "check", "checks");
     let with = |status| {
         judgements

@@ -5,6 +5,7 @@
 use std::fmt::Write;
 
 use super::text::{Html, shortened};
+use crate::experiment::Status;
 use crate::measure::{Metric, rounded};
 use crate::sweep::{Cell, Sweep};
 
@@ -32,18 +33,31 @@ const DASHES: [&str; 5] = ["none", "7 4", "2 3", "9 3 2 3", "12 6"];
 /// The attributes of all text.
 const TEXT: &str = "font-family=\"system-ui, sans-serif\" font-size=\"12\" fill=\"#59626d\"";
 
+/// Explains the marks of a plot.
+pub(super) const KEY: &str = "Each point is the median over the seeds, and each bar spans the lowest and highest value. A cross marks a cell with runs that did not pass.";
+
+/// Returns the metrics that are worth a plot: those that are not zero in every run.
+pub(super) fn plotted(sweep: &Sweep) -> impl Iterator<Item = &'static Metric> {
+    sweep.metrics().filter(|metric| {
+        let mut spreads = sweep.cells.iter().filter_map(|cell| cell.spread(metric));
+        spreads.any(|spread| spread.max > 0.0)
+    })
+}
+
 /// Returns one SVG file with the plots of all metrics.
 pub fn svg(sweep: &Sweep) -> String {
-    let metrics: Vec<&Metric> = sweep.metrics().collect();
-    let legend = LEGEND_LINE * (legend_lines(sweep) as f64 + 0.5);
+    let metrics: Vec<&Metric> = plotted(sweep).collect();
+    let legend = LEGEND_LINE * (legend_lines(sweep) as f64 + 3.0);
     let (width, height) = (
         WIDTH * COLUMNS as f64,
         legend + HEIGHT * metrics.len().div_ceil(COLUMNS) as f64,
     );
     let mut svg = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" width=\"{width}\" height=\"{height}\" {TEXT}><title>{}</title>\n<rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n{}",
-        Html(&sweep.title),
-        legend_shapes(sweep)
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" width=\"{width}\" height=\"{height}\" {TEXT}><title>{title}</title>\n<rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n\
+         <text x=\"{LEFT}\" y=\"22\" font-size=\"16\" font-weight=\"600\" fill=\"#1c2127\">{title}</text>\n\
+         <text x=\"{LEFT}\" y=\"40\">{KEY}</text>\n<g transform=\"translate(0 48)\">{}</g>",
+        legend_shapes(sweep),
+        title = Html(&sweep.title),
     );
     for (nth, metric) in metrics.into_iter().enumerate() {
         let (x, y) = (
@@ -137,7 +151,12 @@ fn shapes(sweep: &Sweep, metric: &Metric) -> String {
     let (axis, lines) = (&sweep.axes[0], lines(sweep));
     let spreads = sweep.cells.iter().filter_map(|cell| cell.spread(metric));
     let max = spreads.map(|spread| spread.max).fold(1.0, f64::max);
-    let step = step(max);
+    let is_count = metric.unit.is_empty();
+    let step = if is_count {
+        step(max).max(1.0)
+    } else {
+        step(max)
+    };
     let ticks = (max / step).ceil();
     let y = |value: f64| BOTTOM - (BOTTOM - TOP) * value / (ticks * step);
     let column = (RIGHT - LEFT) / axis.values.len() as f64;
@@ -181,6 +200,14 @@ fn shapes(sweep: &Sweep, metric: &Metric) -> String {
         let cells: Vec<&Cell> = sweep.cells.iter().skip(line).step_by(lines).collect();
         let (mut points, mut marks, mut is_joined) = (String::new(), String::new(), false);
         for (nth, cell) in cells.into_iter().enumerate() {
+            if cell.tally.runs() > 0 && cell.tally.status() != Status::Passed {
+                let _ = write!(
+                    marks,
+                    "<path d=\"M{:.1} {}l7 7m0 -7l-7 7\" stroke-width=\"1.8\"/>",
+                    x(nth) + shift - 3.5,
+                    TOP - 11.0
+                );
+            }
             let Some(spread) = cell.spread(metric) else {
                 is_joined = false;
                 continue;

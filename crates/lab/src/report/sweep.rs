@@ -18,7 +18,7 @@ pub fn html(sweep: &Sweep) -> String {
         Status::Passed | Status::Inconclusive => Holds::Unknown,
     };
     let (mut plots, mut problems, mut commands) = (String::new(), String::new(), String::new());
-    for metric in sweep.metrics() {
+    for metric in plot::plotted(sweep) {
         let _ = writeln!(
             plots,
             "<figure>{}<figcaption class=\"note\">{}</figcaption></figure>",
@@ -52,6 +52,7 @@ pub fn html(sweep: &Sweep) -> String {
         ("summary", verdict_line(holds, &sweep.summary())),
         ("problems", problems),
         ("replay", Html(&sweep.replay).to_string()),
+        ("key", plot::KEY.to_owned()),
         ("legend", plot::legend(sweep)),
         ("plots", plots),
         ("table", table(sweep)),

@@ -26,7 +26,7 @@ pub struct FaultPlan {
     #[serde(default)]
     pub(super) shape: Option<Shape>,
     /// When the fault begins, measured from the start of the clients. In a simulation, the nodes start at that moment
-    /// too, and elect their first leader after one election timeout.
+    /// too, and elect their first leader shortly after it.
     #[serde(deserialize_with = "time")]
     pub at: Duration,
     /// How long the fault lasts. The fault must end before the scenario's `minutes` are over.

@@ -554,7 +554,9 @@ fn one() -> Spanned<f64> {
 }
 
 fn time<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
-    let text = String::deserialize(from)?;
+    let text = String::deserialize(from).map_err(|_| {
+        de::Error::custom("expected a duration with a unit, such as \"500ms\" or \"10s\"")
+    })?;
     let wrong = |_| {
         de::Error::custom(format!(
             "{text:?} is not a valid duration; use a value such as 500ms, 10s or 2m"

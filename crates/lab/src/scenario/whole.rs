@@ -8,10 +8,10 @@ use keyrum_peers::SimulatedLink;
 use keyrum_types::{NodeId, Region};
 use toml::Spanned;
 
-use super::{ExpectedVerdict, FaultKind, FaultPlan, NodeChoice, Scenario, Wrong};
+use super::{Expectation, ExpectedVerdict, FaultKind, FaultPlan, NodeChoice, Scenario, Wrong};
 use crate::checks::Finding;
 use crate::experiment::{Holds, Judgement};
-use crate::judge::{CHECKERS, LIVE_CHECKS};
+use crate::judge::{CHECKERS, LEFT_BEHIND, LIVE_CHECKS, by_name};
 use crate::wording::list;
 use crate::workload::OPERATIONS;
 
@@ -22,10 +22,22 @@ const SETTLING_ROUND_TRIPS: u32 = 60;
 const SETTLING_WITH_LOSS: Duration = Duration::from_secs(1_200);
 
 impl Scenario {
-    /// Returns the verdict that the scenario expects of each checker that it names.
+    /// Returns the verdict that the scenario expects of each checker that it names. What a read mode gives up depends on
+    /// the settings, so with overrides only the expectations about guarantees and leaked keys remain.
     pub fn expected(&self) -> BTreeMap<String, Holds> {
+        let is_as_written = self
+            .overrides
+            .iter()
+            .all(|setting| setting.path()[0] == "expect");
+        let applies = |expectation: &&Expectation| {
+            let name = expectation.checker.as_str();
+            is_as_written
+                || name == LEFT_BEHIND
+                || by_name(name).is_none_or(|checker| checker.promised)
+        };
         let expectations = self.expectations.iter().map(Spanned::get_ref);
         expectations
+            .filter(applies)
             .map(|expectation| {
                 let holds = match expectation.verdict {
                     ExpectedVerdict::True => Holds::True,

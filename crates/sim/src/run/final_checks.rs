@@ -259,7 +259,7 @@ impl Run {
                 .extract_if(.., |finding| finding.check == "healed");
             experiment
                 .gaps
-                .extend(unhealed.map(|finding| format!("{}: {instability}", finding.what)));
+                .extend(unhealed.map(|finding| format!("{instability}: {}", finding.what)));
         }
         // A run that failed otherwise may have ended before its faults came.
         if self.findings.is_empty() && verdict.faults.is_none() {
