@@ -18,7 +18,7 @@ ROOT = Path(__file__).resolve().parent.parent
 
 
 def differences(path: str, ours: Any, theirs: Any) -> Iterator[str]:
-    """Yields one line for each value that differs, ignoring documentation."""
+    """Yield one line for each value that differs, ignoring documentation."""
     if isinstance(ours, dict) and isinstance(theirs, dict):
         for name in sorted((ours.keys() | theirs.keys()) - {"documentation"}):
             if name not in ours or name not in theirs:
@@ -34,6 +34,7 @@ def differences(path: str, ours: Any, theirs: Any) -> Iterator[str]:
 
 
 def main() -> int:
+    """Print the differences."""
     loader = botocore.loaders.Loader()
     model = json.loads((ROOT / "crates/server/model/kms-service-model.json").read_text())
     found = list(differences("model", model, loader.load_service_model("kms", "service-2")))

@@ -42,6 +42,7 @@ def region() -> str:
 
 
 set_default("AWS_ENDPOINT_URL", endpoint())
-# The variable would override the Region in the user's configuration file.
-if not os.path.exists(os.path.expanduser(os.environ.get("AWS_CONFIG_FILE", "~/.aws/config"))):
+# The variable would override the Region in the user's configuration file. Path.expanduser would raise an
+# exception for a user without a home directory.
+if not os.path.exists(os.path.expanduser(os.environ.get("AWS_CONFIG_FILE", "~/.aws/config"))):  # noqa: PTH110, PTH111
     set_default("AWS_DEFAULT_REGION", region())
