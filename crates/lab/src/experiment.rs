@@ -96,6 +96,10 @@ pub struct Experiment {
     /// What the scenario expects of checkers, by their names.
     #[serde(default)]
     pub expected: BTreeMap<String, Holds>,
+    /// When all Regions had reached the feature level at which they enforce key policies. Simulated clients start before
+    /// that, whereas `keyrum lab run` waits until the cluster is ready.
+    #[serde(default)]
+    pub policies_from_us: u64,
     /// When the last fault was lifted.
     pub faults_until_us: u64,
     /// When all groups had healed after that.

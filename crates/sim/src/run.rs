@@ -401,6 +401,7 @@ impl Run {
         self.time.set_ms(self.time.ms() + STEP_MS);
         self.jump();
         self.watch_nodes()?;
+        self.note_feature_level();
         self.watch_damaged()?;
         self.watch_raft_events();
         self.watch_named()?;

@@ -216,7 +216,10 @@ const ONCE_FAILED_OF_ALL_FAULTS: [u64; 1] = [10_425];
 
 /// Seeds that once failed with three Regions. A message of a node whose disk failed right after it had applied what sends
 /// the message was taken for one that nobody had sent: the lab's own bug.
-const ONCE_FAILED_OF_THREE: [u64; 1] = [1_795_417_203];
+///
+/// In the other two, `authorization-order` applied the policy of a deleted replica to its successor, and judged calls
+/// from before the Region enforced policies.
+const ONCE_FAILED_OF_THREE: [u64; 3] = [1_795_417_203, 1_798_259_339, 1_798_259_346];
 
 /// Catches a bug that is back.
 #[test]

@@ -40,6 +40,8 @@ struct Key<'e> {
     owner: Option<String>,
     /// Whether the history shows its making, and so all its grants.
     made_here: bool,
+    /// Whether its deletion was scheduled.
+    may_be_deleted: bool,
     /// What it began with, if the history shows that.
     first_policy: Option<&'e str>,
     policies: Vec<Change<'e>>,
@@ -55,7 +57,9 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
     let mut done = 0;
     for (number, call) in experiment.calls.iter().enumerate() {
         let key = key_of(call).and_then(|key| keys.get(&(call.region.as_str(), key)));
-        let Some(key) = key.filter(|_| !is_weak(call)) else {
+        let Some(key) =
+            key.filter(|_| !is_weak(call) && call.start_us >= experiment.policies_from_us)
+        else {
             continue;
         };
         let stranger = Some(call.account())
@@ -192,6 +196,7 @@ fn keys(experiment: &Experiment) -> BTreeMap<(&str, String), Key<'_>> {
                     .map(str::to_owned)
                     .or(key.owner.take());
             }
+            "ScheduleKeyDeletion" => key.may_be_deleted = true,
             "PutKeyPolicy" => key
                 .policies
                 .extend(text(&call.input, "Policy").map(|policy| Change {
@@ -231,6 +236,10 @@ fn keys(experiment: &Experiment) -> BTreeMap<(&str, String), Key<'_>> {
     for place in again {
         if let Some(key) = keys.get_mut(&place) {
             key.first_policy = None;
+            // A deleted member takes its policies with it, at a time that no call shows.
+            if key.may_be_deleted {
+                key.policies.clear();
+            }
         }
     }
     keys

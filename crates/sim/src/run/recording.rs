@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use keyrum_lab::experiment::{Experiment, FaultWindow, LeaderSeen, MemberSeen, RegionOfNodes};
 use keyrum_lab::workload::recorder::Recorder;
+use keyrum_state::AUTHORIZATION_LEVEL;
 use keyrum_types::{KeyState, MultiRegionRole, NodeId};
 
 use super::Run;
+use super::cross_region::Watched;
 use crate::faults::Planned;
 use crate::place::{self, Place};
 
@@ -15,6 +17,7 @@ use crate::place::{self, Place};
 pub(crate) struct Recording {
     pub(crate) recorder: Recorder,
     pub(crate) beyond_fault_model: Option<String>,
+    policies_from_us: Option<u64>,
     faults: Vec<FaultWindow>,
     /// Where each fault of the plan stands in that list.
     fault_at: BTreeMap<usize, usize>,
@@ -74,6 +77,7 @@ impl Recording {
         Experiment {
             simulated: true,
             gaps,
+            policies_from_us: self.policies_from_us.unwrap_or(ended_us),
             beyond_fault_model: self.beyond_fault_model,
             clients,
             calls,
@@ -87,6 +91,18 @@ impl Recording {
 }
 
 impl Run {
+    /// Notes when all Regions begin to enforce key policies.
+    pub(crate) fn note_feature_level(&mut self) {
+        let enforces = |region: &Watched| {
+            region
+                .state()
+                .is_some_and(|state| state.feature_level() >= AUTHORIZATION_LEVEL)
+        };
+        if self.recording.policies_from_us.is_none() && self.watched.iter().all(enforces) {
+            self.recording.policies_from_us = Some(self.time.ms() * 1_000);
+        }
+    }
+
     /// Notes a fault that begins.
     pub(crate) fn record_fault(&mut self, number: usize, planned: &Planned) {
         let from_us = self.recording.recorder.now_us();
