@@ -96,8 +96,8 @@ pub struct Experiment {
     /// What the scenario expects of checkers, by their names.
     #[serde(default)]
     pub expected: BTreeMap<String, Holds>,
-    /// When all Regions had reached the feature level at which they enforce key policies. Simulated clients start before
-    /// that, whereas `keyrum lab run` waits until the cluster is ready.
+    /// When all Regions had reached the feature level at which they enforce key policies. Only a simulation records it,
+    /// because its clients start together with the nodes.
     #[serde(default)]
     pub policies_from_us: u64,
     /// When the last fault was lifted.
