@@ -71,7 +71,7 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// Starts the measurement anew. `regions` has the members of each Region.
+    /// Restarts the measurement. `regions` has the members of each Region.
     pub fn clear_fault(&mut self, at_us: u64, regions: &[Vec<Member>]) {
         let applied =
             |members: &Vec<Member>| members.iter().filter_map(|member| member.log.1).max();

@@ -134,7 +134,7 @@ impl FaultPlan {
 /// A node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeChoice {
-    /// Whoever leads then.
+    /// The leader at that time.
     Leader,
     /// The next one after the leader.
     Follower,
