@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use keyrum_server::model::Model;
 use keyrum_types::NodeId;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -23,26 +24,8 @@ pub const DEFAULT_ACCOUNT: &str = "000000000000";
 
 /// Returns whether a KMS operation changes state.
 pub fn is_write(operation: &str) -> bool {
-    const PREFIXES: [&str; 17] = [
-        "Cancel",
-        "Connect",
-        "Create",
-        "Delete",
-        "Disable",
-        "Disconnect",
-        "Enable",
-        "Import",
-        "Put",
-        "Replicate",
-        "Retire",
-        "Revoke",
-        "Rotate",
-        "Schedule",
-        "Tag",
-        "Untag",
-        "Update",
-    ];
-    PREFIXES.iter().any(|prefix| operation.starts_with(prefix))
+    let operation = Model::get().operation(operation);
+    operation.is_some_and(|operation| !operation.reads)
 }
 
 /// An experiment that is over.
