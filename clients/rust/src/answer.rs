@@ -1,4 +1,4 @@
-//! Injected errors, delays and missing responses.
+//! Injected errors, delays and broken responses.
 
 /// A fault for [`Cluster::answer`](crate::Cluster::answer). By default, it affects every request that it can apply to.
 #[derive(Debug, Clone)]
@@ -6,7 +6,8 @@
 pub struct Answer(Vec<String>);
 
 impl Answer {
-    /// Creates a fault from an error name, a delay such as `slow=300ms`, or `silence` for no response.
+    /// Creates a fault from an error name, a delay such as `slow=300ms`, `silence` for no response, `reset` for a
+    /// connection reset, or `truncate` for half of the response body.
     pub fn with(how: &str) -> Self {
         Self(["fault", "answer", how].map(str::to_owned).to_vec())
     }

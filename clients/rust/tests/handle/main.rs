@@ -1,5 +1,8 @@
 //! The handle, with the real SDK.
 
+mod control;
+mod subprocess;
+
 use keyrum::{Answer, Builder, Cluster};
 use keyrum_tests::{sdk, wait};
 

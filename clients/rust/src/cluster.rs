@@ -1,0 +1,152 @@
+//! The cluster handle, and its methods that run `keyrum` commands.
+
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use crate::explorer::Attachment;
+use crate::process::Process;
+use crate::report::EndedFaults;
+use crate::{Answer, Builder, Error, Facts};
+
+/// The process behind a [`Cluster`].
+#[derive(Debug)]
+pub(crate) enum Server {
+    /// A child process.
+    Own(Process),
+    /// The cluster of `keyrum lab explore`.
+    Explorer { _attachment: Attachment },
+}
+
+/// A Keyrum cluster in a child process. It stops when this value is dropped, or when this process exits or is killed.
+/// If a test panics, the cluster's [report](Self::report) is printed.
+#[derive(Debug)]
+pub struct Cluster {
+    program: PathBuf,
+    pub(crate) server: Server,
+    facts: Facts,
+    pub(crate) ended_faults: EndedFaults,
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprint!("{}", self.report());
+        }
+    }
+}
+
+impl Cluster {
+    pub(crate) fn new(program: PathBuf, server: Server, facts: Facts) -> Self {
+        Self {
+            program,
+            server,
+            facts,
+            ended_faults: EndedFaults::default(),
+        }
+    }
+
+    /// Returns a builder. The default cluster has us-east-1 and eu-west-1 with one node each.
+    pub fn builder() -> Builder {
+        Builder::new()
+    }
+
+    /// Returns the endpoint URL, which serves all Regions.
+    pub fn endpoint(&self) -> &str {
+        &self.facts.endpoint
+    }
+
+    /// Returns the addresses of the cluster's endpoint and nodes.
+    pub fn facts(&self) -> &Facts {
+        &self.facts
+    }
+
+    /// Returns the last 40 lines of the cluster's output. Under `keyrum lab explore`, the output is empty.
+    pub fn output(&self) -> String {
+        match &self.server {
+            Server::Own(process) => process.output(),
+            Server::Explorer { .. } => String::new(),
+        }
+    }
+
+    /// Runs a `keyrum` command against this cluster, such as `["fault", "delay", "50ms", "us-east-1"]`, and returns
+    /// its standard output.
+    pub fn command<const N: usize>(&self, arguments: [&str; N]) -> Result<String, Error> {
+        self.run(&arguments)
+    }
+
+    /// Runs a `keyrum` command that controls the cluster. Under the explorer, the command must use the endpoint.
+    fn control(&self, arguments: &[&str]) -> Result<(), Error> {
+        let mut arguments = arguments.to_vec();
+        if let Server::Explorer { .. } = self.server {
+            arguments.extend(["--endpoint", self.endpoint()]);
+        }
+        self.run(&arguments).map(drop)
+    }
+
+    fn run(&self, arguments: &[&str]) -> Result<String, Error> {
+        let mut command = Command::new(&self.program);
+        command.args(arguments).stdin(Stdio::null());
+        let mut nodes = self.facts.regions.values().flat_map(|region| &region.nodes);
+        // A node's directory is DATA/REGION/node-ID.
+        if let Some(data) = nodes.next().and_then(|node| node.data.ancestors().nth(2)) {
+            command.env("KEYRUM_DATA", data);
+        }
+        let done = command.output();
+        let done = done.map_err(|error| Error(format!("{}: {error}", self.program.display())))?;
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        match done.status.success() {
+            true => Ok(text(&done.stdout)),
+            false => Err(Error(text(&done.stderr).trim_end().to_owned())),
+        }
+    }
+
+    /// Advances every Region's clock by a duration such as `8d`, and waits for due rotations and deletions.
+    pub fn advance(&self, by: &str) -> Result<(), Error> {
+        self.control(&["clock", "advance", by])
+    }
+
+    /// Kills a node as if it had crashed. [`restart`](Self::restart) or [`heal`](Self::heal) brings it back with all
+    /// acknowledged writes.
+    pub fn kill(&self, node: &str) -> Result<(), Error> {
+        self.control(&["cluster", "kill", node])
+    }
+
+    /// Restarts a node.
+    pub fn restart(&self, node: &str) -> Result<(), Error> {
+        self.control(&["cluster", "restart", node])
+    }
+
+    /// Pauses a node. Its connections stay open, but it stops responding.
+    pub fn pause(&self, node: &str) -> Result<(), Error> {
+        self.control(&["cluster", "pause", node])
+    }
+
+    /// Resumes a paused node.
+    pub fn resume(&self, node: &str) -> Result<(), Error> {
+        self.control(&["cluster", "resume", node])
+    }
+
+    /// Partitions a node from all other nodes, or a Region from all other Regions.
+    pub fn cut(&self, party: &str) -> Result<(), Error> {
+        self.control(&["fault", "cut", party])
+    }
+
+    /// Partitions two nodes or two Regions from each other.
+    pub fn cut_between(&self, party: &str, other: &str) -> Result<(), Error> {
+        self.control(&["fault", "cut", party, other])
+    }
+
+    /// Injects an error, a delay or a broken response into matching requests, until [`heal`](Self::heal) or
+    /// [`reset`](Self::reset). For example, this throttles the next three Decrypt requests:
+    /// `cluster.answer(Answer::with("ThrottlingException").to("Decrypt").times(3))?`.
+    pub fn answer(&self, answer: Answer) -> Result<(), Error> {
+        let arguments = answer.arguments();
+        let arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
+        self.control(&arguments)
+    }
+
+    /// Clears all injected faults, restarts killed nodes and resumes paused nodes.
+    pub fn heal(&self) -> Result<(), Error> {
+        self.control(&["fault", "heal"])
+    }
+}

@@ -1,0 +1,196 @@
+//! The control API's operations on propagation, the call log, snapshots, nodes and the clock.
+
+use std::collections::BTreeMap;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::http::{Request, Response, encode};
+use crate::{Cluster, Error, POLL_INTERVAL, START_LIMIT};
+
+/// A recorded KMS request. It contains no secrets.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct Call {
+    /// The request's sequence number.
+    pub number: u64,
+    /// The operation, such as `Decrypt`.
+    pub operation: String,
+    /// The Region that the request addressed.
+    pub region: String,
+    /// The key ID, ARN or alias, as the request names it.
+    pub key: Option<String>,
+    /// The request's encryption context.
+    pub encryption_context: Option<BTreeMap<String, String>>,
+    /// The caller's access key ID.
+    pub access_key: Option<String>,
+    /// The HTTP status code. `None` while the request is in flight, or if no response was sent.
+    pub status: Option<u16>,
+    /// The error name, such as `NotFoundException`.
+    pub error: Option<String>,
+    /// The number of the injected fault that affected the request.
+    pub fault: Option<u64>,
+}
+
+/// The response to `GET /_keyrum/calls`.
+#[derive(Debug, Deserialize)]
+pub(crate) struct CallLog {
+    pub(crate) calls: Vec<Call>,
+    /// The number of older calls that no longer fit in the log.
+    pub(crate) dropped: usize,
+}
+
+impl CallLog {
+    /// Returns the calls, or an error if the list is incomplete.
+    fn complete(self) -> Result<Vec<Call>, Error> {
+        match self.dropped {
+            0 => Ok(self.calls),
+            dropped => Err(Error(format!(
+                "the call log is full and has dropped {dropped} older calls: reset the cluster sooner"
+            ))),
+        }
+    }
+}
+
+/// The result of [`Cluster::step`].
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct Step {
+    /// The delivered message, or `None` if no message was waiting.
+    pub delivered: Option<Message>,
+    /// The number of messages that are still waiting.
+    pub waiting: u64,
+}
+
+/// A message between two Regions.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct Message {
+    /// The sending Region.
+    pub from: String,
+    /// The receiving Region.
+    pub to: String,
+    /// The kind of message.
+    #[serde(rename = "message")]
+    pub kind: String,
+    /// The ID of the key that the message is about.
+    pub key: Option<String>,
+}
+
+/// An opaque handle to a state that [`Cluster::snapshot`] has saved.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use]
+pub struct Snapshot(String);
+
+impl Cluster {
+    pub(crate) fn send(&self, request: Request<'_>) -> Result<Response, Error> {
+        request.send(self.endpoint())
+    }
+
+    /// Advances every Region's clock by a duration, rounded up to whole milliseconds, and waits for due rotations and
+    /// deletions.
+    pub fn advance_by(&self, by: Duration) -> Result<(), Error> {
+        let by_ms = u64::try_from(by.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
+        let request = Request::new("POST", "clock/advance").json(&json!({ "by_ms": by_ms }));
+        self.send(request)?.check()
+    }
+
+    /// Kills a Region's current leader, and returns the node's name, such as `us-east-1/2`.
+    pub fn kill_leader(&self, region: &str) -> Result<String, Error> {
+        #[derive(Deserialize)]
+        struct Killed {
+            node: String,
+        }
+        let body = json!({ "do": "kill", "node": format!("{region}/leader") });
+        let response = self.send(Request::new("POST", "nodes").json(&body))?;
+        Ok(response.json::<Killed>()?.node)
+    }
+
+    /// Delivers one of the messages between Regions that [`hold`](Self::hold) has delayed. Fails without a hold.
+    pub fn step(&self) -> Result<Step, Error> {
+        self.send(Request::new("POST", "step"))?.json()
+    }
+
+    /// Waits until all writes have propagated to every node and Region. Fails under a hold, a lag or an outage.
+    pub fn settle(&self) -> Result<(), Error> {
+        self.send(Request::new("POST", "settle"))?.check()
+    }
+
+    /// Returns the KMS calls since the last reset or restore, oldest first. Each filter is a name or `None`, as in
+    /// `cluster.calls("Decrypt", None)`. Fails if the list would be incomplete.
+    pub fn calls<'a>(
+        &self,
+        operation: impl Into<Option<&'a str>>,
+        region: impl Into<Option<&'a str>>,
+    ) -> Result<Vec<Call>, Error> {
+        let mut path = "calls".to_owned();
+        for (name, value) in [("operation", operation.into()), ("region", region.into())] {
+            if let Some(value) = value {
+                let separator = if path.contains('?') { '&' } else { '?' };
+                path = format!("{path}{separator}{name}={}", encode(value));
+            }
+        }
+        let log: CallLog = self.send(Request::new("GET", &path))?.json()?;
+        log.complete()
+    }
+
+    /// Saves the cluster's state. The snapshot survives [`reset`](Self::reset), and lasts until it is
+    /// [discarded](Self::discard) or the cluster stops.
+    pub fn snapshot(&self) -> Result<Snapshot, Error> {
+        #[derive(Deserialize)]
+        struct Saved {
+            snapshot: String,
+        }
+        let saved: Saved = self.send(Request::new("POST", "snapshots"))?.json()?;
+        Ok(Snapshot(saved.snapshot))
+    }
+
+    /// Returns the cluster to a snapshot, and clears all faults and calls. A snapshot can be restored repeatedly.
+    pub fn restore(&self, snapshot: &Snapshot) -> Result<(), Error> {
+        let path = format!("snapshots/{}/restore", encode(&snapshot.0));
+        self.send(Request::new("POST", &path))?.check()?;
+        self.ended_faults.clear();
+        Ok(())
+    }
+
+    /// Deletes a snapshot.
+    pub fn discard(&self, snapshot: Snapshot) -> Result<(), Error> {
+        let path = format!("snapshots/{}", encode(&snapshot.0));
+        self.send(Request::new("DELETE", &path))?.check()
+    }
+
+    /// Restores the cluster's initial state: deletes all keys and calls, clears all faults and starts all nodes.
+    pub fn reset(&self) -> Result<(), Error> {
+        reset(self.endpoint())?;
+        self.ended_faults.clear();
+        Ok(())
+    }
+}
+
+/// Resets the cluster, and retries while another reset is in progress.
+pub(crate) fn reset(endpoint: &str) -> Result<(), Error> {
+    let deadline = Instant::now() + START_LIMIT;
+    loop {
+        let response = Request::new("POST", "reset").send(endpoint)?;
+        if response.status != 409 || Instant::now() > deadline {
+            let failed = |error| Error(format!("failed to reset the cluster: {error}"));
+            return response.check().map_err(failed);
+        }
+        sleep(POLL_INTERVAL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::CallLog;
+
+    /// Catches a short list of calls that is returned as if it were complete.
+    #[test]
+    fn an_incomplete_call_log_is_an_error() {
+        let log: CallLog = serde_json::from_str(r#"{"calls":[],"dropped":7}"#).unwrap();
+        let error = log.complete().unwrap_err().to_string();
+        assert!(error.contains("dropped 7 older calls"), "{error}");
+    }
+}

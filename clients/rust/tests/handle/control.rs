@@ -1,0 +1,112 @@
+//! Fault guards, the call log and snapshots.
+
+use std::time::Duration;
+
+use aws_sdk_kms::Client;
+use aws_sdk_kms::types::KeyState;
+use keyrum::{Answer, Cluster, OutageMode};
+use keyrum_tests::sdk::{self, HERE, THERE};
+
+fn start() -> (Cluster, Client, Client) {
+    let cluster = crate::cluster().start().unwrap();
+    let [here, there] = [HERE, THERE].map(|region| sdk::client(cluster.endpoint(), region, "test"));
+    (cluster, here, there)
+}
+
+async fn create_key(kms: &Client) -> String {
+    let created = kms.create_key().send().await.unwrap();
+    created.key_metadata.unwrap().key_id
+}
+
+async fn key_count(kms: &Client) -> usize {
+    kms.list_keys().send().await.unwrap().keys().len()
+}
+
+/// Catches a guard that leaves its fault active or clears another one, and a call filter that is not applied.
+#[tokio::test]
+async fn a_guard_clears_only_its_own_fault() {
+    let (cluster, here, there) = start();
+    let stale = cluster.hold().unwrap();
+    cluster.reset().unwrap();
+    let lag = cluster.lag(THERE).unwrap();
+    stale.clear().unwrap();
+    for (mode, status) in [
+        (OutageMode::Unavailable, Some(503)),
+        (OutageMode::Refused, None),
+    ] {
+        let outage = cluster.outage(HERE, mode).unwrap();
+        assert!(here.list_keys().send().await.is_err());
+        assert_eq!(key_count(&there).await, 0);
+        let call = cluster.calls("ListKeys", HERE).unwrap().pop().unwrap();
+        assert_eq!((call.status, call.fault), (status, Some(outage.number())));
+    }
+    let faults = cluster.faults().unwrap();
+    assert!(!faults.is_empty() && faults.iter().all(|fault| fault.number == lag.number()));
+    lag.clear().unwrap();
+    assert_eq!(cluster.faults().unwrap(), []);
+    assert_eq!(cluster.calls(None, THERE).unwrap().len(), 2);
+    assert_eq!(cluster.calls("Decrypt", None).unwrap(), []);
+    assert!(cluster.calls("No such operation", None).is_err());
+    let unknown = cluster.outage("nowhere", OutageMode::Hanging).unwrap_err();
+    assert!(unknown.to_string().contains("nowhere"), "{unknown}");
+}
+
+/// Catches a lag or a hold without effect, and a `settle` that returns too early.
+#[tokio::test]
+async fn propagation_is_under_control() {
+    let (cluster, here, there) = start();
+    let lag = cluster.lag(None).unwrap();
+    create_key(&here).await;
+    assert_eq!(key_count(&here).await, 0);
+    drop(lag);
+    assert_eq!(key_count(&here).await, 1);
+
+    assert!(cluster.step().is_err());
+    let hold = cluster.hold().unwrap();
+    let key = sdk::family(&here, THERE).await;
+    let state = async || {
+        let described = there.describe_key().key_id(&key).send().await.unwrap();
+        described.key_metadata.unwrap().key_state
+    };
+    assert_eq!(state().await, Some(KeyState::Creating));
+    assert!(cluster.settle().is_err());
+    let message = cluster.step().unwrap().delivered.unwrap();
+    assert_eq!(message.key.as_ref(), Some(&key));
+    hold.clear().unwrap();
+    cluster.settle().unwrap();
+    assert_eq!(state().await, Some(KeyState::Enabled));
+}
+
+/// Catches a snapshot that is not restored or not discarded, and a broken response that the SDK accepts.
+#[tokio::test]
+async fn a_snapshot_undoes_later_writes() {
+    let (cluster, kms, _) = start();
+    let setup = cluster.setup().unwrap();
+    create_key(&kms).await;
+    setup.clear().unwrap();
+    let saved = cluster.snapshot().unwrap();
+    for how in ["reset", "truncate"] {
+        cluster.answer(Answer::with(how).times(1)).unwrap();
+        assert!(kms.create_key().send().await.is_err());
+    }
+    assert_eq!(key_count(&kms).await, 2);
+    cluster.restore(&saved).unwrap();
+    assert_eq!(key_count(&kms).await, 1);
+    cluster.discard(saved.clone()).unwrap();
+    assert!(cluster.restore(&saved).is_err());
+}
+
+/// Catches a duration in the wrong unit, and a leader that is not identified by its ID.
+#[tokio::test]
+async fn the_clock_and_the_leader_are_under_control() {
+    const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+    let (cluster, kms, _) = start();
+    let deletion = kms.schedule_key_deletion().key_id(create_key(&kms).await);
+    deletion.pending_window_in_days(7).send().await.unwrap();
+    cluster.advance_by(6 * DAY).unwrap();
+    assert_eq!(key_count(&kms).await, 1);
+    cluster.advance_by(2 * DAY).unwrap();
+    assert_eq!(key_count(&kms).await, 0);
+    assert_eq!(cluster.kill_leader(THERE).unwrap(), "eu-west-1/1");
+    assert!(cluster.report().contains("eu-west-1/1: killed"));
+}

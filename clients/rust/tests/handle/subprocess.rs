@@ -1,0 +1,77 @@
+//! Tests that run themselves in a child process, to observe a panic or to run under the explorer.
+
+use std::env;
+use std::process::{Command, Stdio};
+
+use keyrum::OutageMode;
+use keyrum_tests::sdk::{self, HERE};
+
+/// The variable that marks the child process.
+const CHILD: &str = "CLUSTER_TEST_CHILD";
+
+/// Runs one test of this binary as the arguments of `parent`, and returns the exit code and all output.
+fn run_child(mut parent: Command, test: &str) -> (Option<i32>, String) {
+    parent.arg(env::current_exe().unwrap());
+    parent.args(["--exact", &format!("subprocess::{test}")]);
+    let output = parent
+        .env(CHILD, "1")
+        .stdin(Stdio::null())
+        .output()
+        .unwrap();
+    let text = [output.stdout, output.stderr].concat();
+    (output.status.code(), String::from_utf8(text).unwrap())
+}
+
+/// Catches a panic without a report, and a report without the fault whose guard the panic dropped.
+#[tokio::test]
+async fn a_panic_prints_calls_and_faults() {
+    if env::var_os(CHILD).is_some() {
+        let cluster = crate::cluster().regions([HERE]).start().unwrap();
+        cluster.command(["fault", "lag"]).unwrap();
+        let _outage = cluster.outage(HERE, OutageMode::Unavailable).unwrap();
+        let kms = sdk::client(cluster.endpoint(), HERE, "test");
+        kms.list_keys().send().await.unwrap();
+        return;
+    }
+    let (code, output) = run_child(Command::new("env"), "a_panic_prints_calls_and_faults");
+    assert_eq!(code, Some(101), "{output}");
+    let first_line = |title| output.lines().skip_while(|line| *line != title).nth(1);
+    for (title, expected) in [
+        ("KMS calls:", "us-east-1 ListKeys: 503"),
+        ("Active faults:", "lag"),
+        ("Faults of scopes that have ended:", "outage"),
+        ("The cluster's output ends with:", ""),
+    ] {
+        let found = first_line(title).is_some_and(|line| line.contains(expected));
+        assert!(found, "{title} {expected}\n{output}");
+    }
+}
+
+/// Catches a cluster that the explorer cannot see or that keeps an earlier test's keys, and faults in set-up calls.
+#[tokio::test]
+async fn the_explorer_sees_all_calls_except_set_up_calls() {
+    if env::var_os(CHILD).is_some() {
+        for _ in 0..2 {
+            let cluster = crate::cluster().start().unwrap();
+            let kms = sdk::client(cluster.endpoint(), HERE, "test");
+            let setup = cluster.setup().unwrap();
+            cluster.setup().unwrap().clear().unwrap();
+            cluster.advance("1s").unwrap();
+            kms.create_key().send().await.unwrap();
+            drop(setup);
+            assert_eq!(kms.list_keys().send().await.unwrap().keys().len(), 1);
+        }
+        return;
+    }
+    let explore = |call| {
+        let mut command = Command::new(keyrum_tests::keyrum());
+        command.args([
+            "lab", "explore", "--fault", "throttle", "--call", call, "--",
+        ]);
+        run_child(command, "the_explorer_sees_all_calls_except_set_up_calls")
+    };
+    let (code, output) = explore("ListKeys");
+    assert_eq!(code, Some(1), "expected a finding: {output}");
+    let (code, output) = explore("CreateKey");
+    assert_eq!(code, Some(3), "expected nothing to explore: {output}");
+}
