@@ -1,16 +1,11 @@
 /**
  * Uses a test framework's hooks to start one cluster per test file and reset it before each test.
- * @param {import('./index.js').Options | undefined} options
- * @param {object} hooks
- * @param {(hook: () => Promise<void>) => void} hooks.beforeEach
- * @param {(hook: () => Promise<void>) => void} hooks.afterAll
- * @returns {{ cluster: Cluster, tellOfFailure: () => void }} `tellOfFailure` prints the end of the cluster's output.
+ * @param {import('./index.js').FixtureOptions | undefined} options
+ * @param {Record<'beforeAll' | 'beforeEach' | 'afterAll', (hook: () => Promise<void>) => void>} hooks
+ * @returns {{ cluster: Cluster, printReport: () => Promise<void> }} Call `printReport` after a failed test.
  */
-export function fixture(options: import("./index.js").Options | undefined, { beforeEach, afterAll }: {
-    beforeEach: (hook: () => Promise<void>) => void;
-    afterAll: (hook: () => Promise<void>) => void;
-}): {
+export function fixture(options: import("./index.js").FixtureOptions | undefined, { beforeAll, beforeEach, afterAll }: Record<"beforeAll" | "beforeEach" | "afterAll", (hook: () => Promise<void>) => void>): {
     cluster: Cluster;
-    tellOfFailure: () => void;
+    printReport: () => Promise<void>;
 };
-import { Cluster } from "./index.js";
+import { Cluster } from "./cluster.js";

@@ -4,16 +4,16 @@
 const { fixture } = require('./fixture.js');
 
 /**
- * Starts one Keyrum cluster for this test file, and resets it before each test.
- * @param {import('./index.js').Options} [options]
+ * Starts one Keyrum cluster for this test file, points AWS clients at it, and resets it before each test.
+ * @param {import('./index.js').FixtureOptions} [options]
  * @returns {import('./index.js').Cluster}
  */
 function useCluster(options) {
   // Jest provides its hooks as globals in each test file.
-  const { afterAll, afterEach, beforeEach } = /** @type {any} */ (globalThis);
-  const { cluster, tellOfFailure } = fixture(options, { beforeEach, afterAll });
-  afterEach(() => {
-    if (hasFailed()) tellOfFailure();
+  const { afterAll, afterEach, beforeAll, beforeEach } = /** @type {any} */ (globalThis);
+  const { cluster, printReport } = fixture(options, { beforeAll, beforeEach, afterAll });
+  afterEach(async () => {
+    if (hasFailed()) await printReport();
   });
   return cluster;
 }

@@ -1,20 +1,20 @@
 /** The Keyrum fixture for the Node.js test runner. */
 'use strict';
 
-const { after, afterEach, beforeEach } = require('node:test');
+const { after, afterEach, before, beforeEach } = require('node:test');
 
 const { fixture } = require('./fixture.js');
 
 /**
- * Starts one Keyrum cluster for this test file, and resets it before each test.
- * @param {import('./index.js').Options} [options]
+ * Starts one Keyrum cluster for this test file, points AWS clients at it, and resets it before each test.
+ * @param {import('./index.js').FixtureOptions} [options]
  * @returns {import('./index.js').Cluster}
  */
 function useCluster(options) {
-  const { cluster, tellOfFailure } = fixture(options, { beforeEach, afterAll: after });
-  afterEach((context) => {
+  const { cluster, printReport } = fixture(options, { beforeAll: before, beforeEach, afterAll: after });
+  afterEach(async (context) => {
     // Node.js 18 does not expose the test's error.
-    if ('error' in context && context.error) tellOfFailure();
+    if ('error' in context && context.error) await printReport();
   });
   return cluster;
 }

@@ -83,7 +83,8 @@ test('time passes when it is told to', async () => {
   const kms = cluster.client(KMSClient);
   const KeyId = await makeKey(kms);
   await kms.send(new ScheduleKeyDeletionCommand({ KeyId, PendingWindowInDays: 7 }));
-  await cluster.advance('8d');
+  await cluster.advance('4d');
+  await cluster.advance(4 * 24 * 60 * 60 * 1000);
   await assert.rejects(kms.send(new DescribeKeyCommand({ KeyId })), { name: 'NotFoundException' });
   await cluster.stop();
 });

@@ -1,34 +1,61 @@
-/** The fixture in each test framework: its cluster is empty before each test, and seen where one fails. */
+/** The fixture in each test framework, and under the explorer. */
 'use strict';
 
 const assert = require('node:assert/strict');
 const { spawnSync } = require('node:child_process');
+const fs = require('node:fs');
 const path = require('node:path');
 const { test } = require('node:test');
+
+const { findProgram } = require('../index.js');
+const { isolateEnvironment, temporaryDirectory } = require('./isolation.js');
 
 const ROOT = path.dirname(__dirname);
 
 const FRAMEWORKS = {
-  "Node's": ['--test', 'test/frameworks/node.js'],
-  "Vitest's": ['node_modules/vitest/vitest.mjs', 'run'],
-  "Jest's": ['node_modules/jest/bin/jest.js', '--testMatch', '**/frameworks/jest.js'],
+  'node:test': ['--test', 'test/frameworks/node.js'],
+  Vitest: ['node_modules/vitest/vitest.mjs', 'run'],
+  Jest: ['node_modules/jest/bin/jest.js', '--testMatch', '**/frameworks/jest.js'],
 };
 
+isolateEnvironment();
+
+/**
+ * @param {string} program
+ * @param {string[]} args
+ * @param {Record<string, string>} [variables]
+ */
+function run(program, args, variables) {
+  const env = { ...process.env, ...variables };
+  // With this variable, a nested test runner would send its results to the outer runner.
+  delete env.NODE_TEST_CONTEXT;
+  const { status, stdout, stderr } = spawnSync(program, args, { cwd: ROOT, env, encoding: 'utf8' });
+  return { status, output: stdout + stderr };
+}
+
 for (const [name, args] of Object.entries(FRAMEWORKS)) {
-  test(`${name} tests have a cluster`, () => {
-    const run = (/** @type {Record<string, string>} */ more) => {
-      const env = { ...process.env, ...more };
-      // Set by the runner of this test; with it, the one below would tell its results to that.
-      delete env.NODE_TEST_CONTEXT;
-      const { status, stdout, stderr } = spawnSync(process.execPath, args, { cwd: ROOT, env, encoding: 'utf8' });
-      return { status, said: stdout + stderr };
-    };
-    const well = run({});
-    assert.equal(well.status, 0, well.said);
-    assert.doesNotMatch(well.said, /The cluster's output/);
-    const failed = run({ FAIL: '1' });
-    assert.equal(failed.status, 1, failed.said);
-    assert.match(failed.said, /as told/);
-    assert.match(failed.said, /The cluster's output ends with/);
+  test(`${name} tests get an empty cluster, and a report if they fail`, () => {
+    const passed = run(process.execPath, args, { AWS_IGNORE_CONFIGURED_ENDPOINT_URLS: 'true' });
+    assert.equal(passed.status, 0, passed.output);
+    assert.doesNotMatch(passed.output, /KMS calls|The cluster's output/);
+    const failed = run(process.execPath, args, { FAIL: '1' });
+    assert.equal(failed.status, 1, failed.output);
+    assert.match(failed.output, /the requested failure/);
+    assert.match(failed.output, /KMS calls:\n.* eu-west-1 ListKeys: 503.*\(fault \d+\)/);
+    assert.match(failed.output, /Active faults:\n.*lag/);
+    assert.match(failed.output, /Faults of scopes that have ended:\n.*outage/);
+    assert.match(failed.output, /The cluster's output ends with/);
   });
 }
+
+test('the explorer sees the calls of a test, except its set-up calls', (context) => {
+  const file = path.join(temporaryDirectory(context), 'result.json');
+  const command = [process.execPath, 'test/frameworks/explored.js'];
+  const explored = run(findProgram(), ['lab', 'explore', '--fault', 'throttle', '--json', file, '--', ...command]);
+  assert.equal(explored.status, 1, explored.output);
+  /** @type {{ findings: { cases: unknown }[] }} */
+  const { findings } = JSON.parse(fs.readFileSync(file, 'utf8'));
+  const cases = JSON.stringify(findings.map((finding) => finding.cases));
+  assert.match(cases, /ListKeys/);
+  assert.doesNotMatch(cases, /CreateKey/);
+});

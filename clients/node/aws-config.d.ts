@@ -1,0 +1,7 @@
+/**
+ * Returns the variables that supply a missing Region and missing credentials. `undefined` unsets a variable.
+ * @param {Record<string, string | undefined>} env
+ * @param {string} defaultRegion
+ * @returns {Record<string, string | undefined>}
+ */
+export function missingSettings(env: Record<string, string | undefined>, defaultRegion: string): Record<string, string | undefined>;

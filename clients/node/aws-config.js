@@ -1,0 +1,88 @@
+/** Checks whether AWS clients have a Region and credentials, using only the environment and the shared files. */
+'use strict';
+
+const fs = require('node:fs');
+const os = require('node:os');
+const path = require('node:path');
+
+/** Variables that select a source of credentials. The SDK ignores access key variables while AWS_PROFILE is set. */
+const CREDENTIAL_VARIABLES = [
+  'AWS_PROFILE',
+  'AWS_WEB_IDENTITY_TOKEN_FILE',
+  'AWS_CONTAINER_CREDENTIALS_RELATIVE_URI',
+  'AWS_CONTAINER_CREDENTIALS_FULL_URI',
+];
+
+/** Profile settings that select a source of credentials. */
+const CREDENTIAL_SETTINGS = [
+  'aws_access_key_id',
+  'credential_process',
+  'login_session',
+  'role_arn',
+  'sso_session',
+  'sso_start_url',
+];
+
+/**
+ * Returns the variables that supply a missing Region and missing credentials. `undefined` unsets a variable.
+ * @param {Record<string, string | undefined>} env
+ * @param {string} defaultRegion
+ * @returns {Record<string, string | undefined>}
+ */
+function missingSettings(env, defaultRegion) {
+  const profile = profileSettings(env);
+  /** @type {Record<string, string | undefined>} */
+  const settings = {};
+  if (!profile.has('region')) {
+    // The SDK for JavaScript reads only AWS_REGION, and boto3 reads only AWS_DEFAULT_REGION.
+    if (!env.AWS_REGION) settings.AWS_REGION = env.AWS_DEFAULT_REGION || defaultRegion;
+    if (!env.AWS_DEFAULT_REGION) settings.AWS_DEFAULT_REGION = env.AWS_REGION || defaultRegion;
+  }
+  const hasCredentials =
+    (env.AWS_ACCESS_KEY_ID && env.AWS_SECRET_ACCESS_KEY) ||
+    CREDENTIAL_VARIABLES.some((name) => env[name]) ||
+    CREDENTIAL_SETTINGS.some((name) => profile.has(name));
+  if (hasCredentials) return settings;
+  return { ...settings, AWS_ACCESS_KEY_ID: 'test', AWS_SECRET_ACCESS_KEY: 'test', AWS_SESSION_TOKEN: undefined };
+}
+
+/**
+ * Returns the names of the active profile's settings in the shared config and credentials files.
+ * @param {Record<string, string | undefined>} env
+ */
+function profileSettings(env) {
+  const profile = env.AWS_PROFILE || 'default';
+  const read = (/** @type {string} */ file) => {
+    try {
+      return fs.readFileSync(file.startsWith('~/') ? path.join(env.HOME || os.homedir(), file.slice(2)) : file, 'utf8');
+    } catch {
+      // The SDK also treats an unreadable file as empty.
+      return '';
+    }
+  };
+  const configSections = profile === 'default' ? ['default', 'profile default'] : [`profile ${profile}`];
+  return new Set([
+    ...settingNames(read(env.AWS_CONFIG_FILE || '~/.aws/config'), configSections),
+    ...settingNames(read(env.AWS_SHARED_CREDENTIALS_FILE || '~/.aws/credentials'), [profile]),
+  ]);
+}
+
+/**
+ * Returns the names that have a value in these sections of an INI file.
+ * @param {string} text
+ * @param {string[]} sections
+ */
+function settingNames(text, sections) {
+  const names = [];
+  let selected = false;
+  for (const raw of text.split('\n')) {
+    const line = raw.replace(/(^|\s)[#;].*/, '').trim();
+    const header = /^\[(.*)\]$/.exec(line);
+    if (header) selected = sections.includes(header[1].replace(/["']/g, '').replace(/\s+/g, ' ').trim());
+    const setting = /^(\w+)\s*=\s*\S/.exec(line);
+    if (selected && setting) names.push(setting[1]);
+  }
+  return names;
+}
+
+module.exports = { missingSettings };

@@ -1,0 +1,251 @@
+/**
+ * A Keyrum cluster in a child process. It stops when you call `stop`, or when this process exits or is killed.
+ *
+ * Specify a node by Region and ID, such as `us-east-1/2`. Use `us-east-1/leader` for the Region's current leader.
+ *
+ * `outage`, `lag`, `hold` and `setup` are scopes. With a callback, a scope lasts until the callback has finished, and
+ * returns the callback's result. Without a callback, it returns a handle for `await using` or `clear()`.
+ *
+ * Under `keyrum lab explore`, this class attaches to the explorer's cluster instead of starting a process.
+ */
+export class Cluster {
+    /**
+     * Starts a cluster.
+     * @param {Options} [options]
+     * @returns {Promise<Cluster>}
+     */
+    static start(options?: Options): Promise<Cluster>;
+    /** @param {Options} [options] */
+    constructor(options?: Options);
+    /**
+     * Starts the cluster and waits until it accepts requests.
+     * @returns {Promise<this>}
+     */
+    start(): Promise<this>;
+    /** Stops the cluster and destroys its clients. The cluster's data is deleted unless `flags` includes `--data`. */
+    stop(): Promise<void>;
+    /** Whether the cluster's process is running. */
+    get isRunning(): boolean;
+    /**
+     * The addresses of the cluster's endpoint and nodes.
+     * @returns {Facts}
+     */
+    get facts(): Facts;
+    /** The endpoint URL, which serves all Regions. */
+    get endpoint(): string;
+    /** The names of the cluster's Regions. */
+    get regions(): string[];
+    /** The directory that receives the cluster's audit records, if the cluster was started with `--audit`. */
+    get auditDirectory(): string | undefined;
+    /**
+     * Environment variables that point a child process's AWS clients and `keyrum` commands at this cluster.
+     * @returns {Record<string, string>}
+     */
+    get environment(): Record<string, string>;
+    /**
+     * Creates an AWS SDK client, as in `cluster.client(KMSClient, { region: 'eu-west-1' })`. The client is destroyed
+     * when the cluster stops.
+     * @template {{ destroy(): void }} C
+     * @template {object} S
+     * @param {new (settings: S) => C} Client
+     * @param {Partial<S>} [more] Additional client settings. `region` defaults to the cluster's first Region.
+     * @returns {C}
+     */
+    client<C extends {
+        destroy(): void;
+    }, S extends object>(Client: new (settings: S) => C, more?: Partial<S>): C;
+    /**
+     * Runs a `keyrum` command against this cluster, such as `('fault', 'delay', '50ms', 'us-east-1')`.
+     * @param {...string} args
+     * @returns {Promise<string>} The command's standard output.
+     */
+    command(...args: string[]): Promise<string>;
+    /**
+     * Advances every Region's clock, and waits for the rotations and deletions that become due.
+     * @param {string | number} by A duration such as `8d`, or a number of milliseconds.
+     */
+    advance(by: string | number): Promise<void>;
+    /**
+     * Kills a node as if it had crashed. `restart` or `heal` brings it back with all acknowledged writes.
+     * @param {string} node
+     * @returns {Promise<string>} The name of the killed node, such as `us-east-1/2` for `us-east-1/leader`.
+     */
+    kill(node: string): Promise<string>;
+    /**
+     * Restarts a node.
+     * @param {string} node
+     */
+    restart(node: string): Promise<void>;
+    /**
+     * Pauses a node. Its connections stay open, but it stops responding.
+     * @param {string} node
+     */
+    pause(node: string): Promise<void>;
+    /**
+     * Resumes a paused node.
+     * @param {string} node
+     */
+    resume(node: string): Promise<void>;
+    /**
+     * Partitions a node from all other nodes, a Region from all other Regions, or `party` from `other`.
+     * @param {string} party
+     * @param {string} [other]
+     */
+    cut(party: string, other?: string): Promise<void>;
+    /**
+     * Injects an error, a delay or a broken response into matching requests, until `heal` or `reset`. For example,
+     * `answer('ThrottlingException', { operations: ['Decrypt'], times: 3 })` throttles the next three Decrypt requests.
+     * @param {string} how An error name, a delay such as `slow=300ms`, `silence` for no response, `reset` for a
+     *   connection reset, or `truncate` for half of the response body.
+     * @param {Calls} [calls]
+     */
+    answer(how: string, calls?: Calls): Promise<void>;
+    /**
+     * Makes a Region fail all requests, and partitions it from the other Regions. The default mode is `unavailable`.
+     * @overload
+     * @param {string} region
+     * @param {OutageMode} [mode]
+     * @returns {Promise<FaultScope>}
+     */
+    outage(region: string, mode?: OutageMode | undefined): Promise<FaultScope>;
+    /**
+     * Makes a Region fail all requests, and partitions it from the other Regions. The default mode is `unavailable`.
+     * @template T
+     * @overload
+     * @param {string} region
+     * @param {(scope: FaultScope) => T | Promise<T>} callback
+     * @returns {Promise<T>}
+     */
+    outage<T>(region: string, callback: (scope: FaultScope) => T | Promise<T>): Promise<T>;
+    /**
+     * Makes a Region fail all requests, and partitions it from the other Regions. The default mode is `unavailable`.
+     * @template T
+     * @overload
+     * @param {string} region
+     * @param {OutageMode | undefined} mode
+     * @param {(scope: FaultScope) => T | Promise<T>} callback
+     * @returns {Promise<T>}
+     */
+    outage<T>(region: string, mode: OutageMode | undefined, callback: (scope: FaultScope) => T | Promise<T>): Promise<T>;
+    /**
+     * Hides new writes from reads in one Region, or by default in all Regions.
+     * @overload
+     * @param {string} [region]
+     * @returns {Promise<FaultScope>}
+     */
+    lag(region?: string | undefined): Promise<FaultScope>;
+    /**
+     * Hides new writes from reads in one Region, or by default in all Regions.
+     * @template T
+     * @overload
+     * @param {(scope: FaultScope) => T | Promise<T>} callback
+     * @returns {Promise<T>}
+     */
+    lag<T>(callback: (scope: FaultScope) => T | Promise<T>): Promise<T>;
+    /**
+     * Hides new writes from reads in one Region, or by default in all Regions.
+     * @template T
+     * @overload
+     * @param {string | undefined} region
+     * @param {(scope: FaultScope) => T | Promise<T>} callback
+     * @returns {Promise<T>}
+     */
+    lag<T>(region: string | undefined, callback: (scope: FaultScope) => T | Promise<T>): Promise<T>;
+    /**
+     * Holds the messages between Regions, so that transient states such as `Creating` do not finish.
+     * @overload
+     * @returns {Promise<FaultScope>}
+     */
+    hold(): Promise<FaultScope>;
+    /**
+     * Holds the messages between Regions, so that transient states such as `Creating` do not finish.
+     * @template T
+     * @overload
+     * @param {(scope: FaultScope) => T | Promise<T>} callback
+     * @returns {Promise<T>}
+     */
+    hold<T>(callback: (scope: FaultScope) => T | Promise<T>): Promise<T>;
+    /**
+     * Marks all KMS calls as set-up calls, into which `keyrum lab explore` injects no faults. Outside the explorer, the
+     * scope has no effect.
+     * @overload
+     * @returns {Promise<Scope>}
+     */
+    setup(): Promise<Scope>;
+    /**
+     * Marks all KMS calls as set-up calls, into which `keyrum lab explore` injects no faults. Outside the explorer, the
+     * scope has no effect.
+     * @template T
+     * @overload
+     * @param {(scope: Scope) => T | Promise<T>} callback
+     * @returns {Promise<T>}
+     */
+    setup<T>(callback: (scope: Scope) => T | Promise<T>): Promise<T>;
+    /**
+     * Delivers one of the messages between Regions that `hold` has delayed. Fails without an active hold.
+     * @returns {Promise<Step>}
+     */
+    step(): Promise<Step>;
+    /** Waits until all writes have propagated to every node and Region. Fails under a hold, a lag or an outage. */
+    settle(): Promise<void>;
+    /**
+     * Returns the KMS calls since the last reset or restore, oldest first. Fails if the list would be incomplete.
+     * @param {string} [operation] Return only calls of this operation, such as `Decrypt`.
+     * @param {string} [region] Return only calls in this Region.
+     * @returns {Promise<Call[]>}
+     */
+    calls(operation?: string, region?: string): Promise<Call[]>;
+    /**
+     * Returns the active faults, with one entry for each place where a fault is active. Killed and paused nodes are not
+     * included.
+     * @returns {Promise<ActiveFault[]>}
+     */
+    faults(): Promise<ActiveFault[]>;
+    /**
+     * Saves the cluster's state. The snapshot survives `reset`, and lasts until `discard` or until the cluster stops.
+     * @returns {Promise<string>} An opaque handle for `restore` and `discard`.
+     */
+    snapshot(): Promise<string>;
+    /**
+     * Returns the cluster to a snapshot, and clears all faults and recorded calls. A snapshot can be restored repeatedly.
+     * @param {string} snapshot
+     */
+    restore(snapshot: string): Promise<void>;
+    /**
+     * Deletes a snapshot.
+     * @param {string} snapshot
+     */
+    discard(snapshot: string): Promise<void>;
+    /** Clears all injected faults, restarts killed nodes and resumes paused nodes. */
+    heal(): Promise<void>;
+    /** Restores the cluster's initial state: deletes all keys and calls, clears all faults and starts all nodes. */
+    reset(): Promise<void>;
+    /**
+     * Polls `condition` until it returns a truthy value, and returns that value.
+     *
+     * AWS client errors are retried, because requests can fail until a new leader is elected.
+     * @template T
+     * @param {() => T | Promise<T>} condition
+     * @param {number} [within] The timeout in milliseconds (default: 10,000).
+     * @returns {Promise<T>}
+     */
+    waitFor<T>(condition: () => T | Promise<T>, within?: number): Promise<T>;
+    /** Returns the last 40 lines of the cluster's output. Under `keyrum lab explore`, the output is empty. */
+    output(): string;
+    /**
+     * Returns the text that `useCluster` prints after a failed test: the recent KMS calls, the active faults, the faults
+     * of scopes that have ended, and the end of the cluster's output.
+     * @returns {Promise<string>}
+     */
+    report(): Promise<string>;
+    #private;
+}
+import type { Facts } from './index.js';
+import type { Calls } from './index.js';
+import type { OutageMode } from './index.js';
+import type { FaultScope } from './index.js';
+import type { Scope } from './index.js';
+import type { Step } from './index.js';
+import type { Call } from './index.js';
+import type { ActiveFault } from './index.js';
+import type { Options } from './index.js';

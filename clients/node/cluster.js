@@ -1,0 +1,559 @@
+/** The `Cluster` class, through which tests control Keyrum. */
+'use strict';
+
+const { execFile } = require('node:child_process');
+const path = require('node:path');
+const { setTimeout: sleep } = require('node:timers/promises');
+
+const { hasStatus, request } = require('./control.js');
+const { KeyrumError } = require('./errors.js');
+const { auditDirectory } = require('./flags.js');
+const { findProgram } = require('./program.js');
+const { report } = require('./report.js');
+const { createScope, runScope } = require('./scope.js');
+const { DevServer, ExplorerServer, POLL_INTERVAL, START_LIMIT } = require('./server.js');
+
+/** @import { ActiveFault, Call, Calls, Facts, FaultScope, Options, OutageMode, Scope, Step } from './index.js' */
+
+/** How many ended fault scopes a report shows. */
+const ENDED_FAULTS_SHOWN = 10;
+
+/**
+ * A Keyrum cluster in a child process. It stops when you call `stop`, or when this process exits or is killed.
+ *
+ * Specify a node by Region and ID, such as `us-east-1/2`. Use `us-east-1/leader` for the Region's current leader.
+ *
+ * `outage`, `lag`, `hold` and `setup` are scopes. With a callback, a scope lasts until the callback has finished, and
+ * returns the callback's result. Without a callback, it returns a handle for `await using` or `clear()`.
+ *
+ * Under `keyrum lab explore`, this class attaches to the explorer's cluster instead of starting a process.
+ */
+class Cluster {
+  /** @type {Options} */
+  #options;
+  /** @type {DevServer | ExplorerServer | undefined} */
+  #server;
+  /** @type {Promise<this> | undefined} */
+  #starting;
+  /** @type {Facts | undefined} */
+  #facts;
+  /** @type {{ destroy(): void }[]} */
+  #clients = [];
+  /**
+   * Descriptions of the fault scopes that have ended since the last reset or restore.
+   * @type {string[]}
+   */
+  #endedFaults = [];
+  /** The number of open set-up scopes. */
+  #setupDepth = 0;
+
+  /** @param {Options} [options] */
+  constructor(options = {}) {
+    this.#options = options;
+  }
+
+  /**
+   * Starts a cluster.
+   * @param {Options} [options]
+   * @returns {Promise<Cluster>}
+   */
+  static start(options) {
+    return new Cluster(options).start();
+  }
+
+  /**
+   * Starts the cluster and waits until it accepts requests.
+   * @returns {Promise<this>}
+   */
+  start() {
+    return (this.#starting ??= this.#start().finally(() => (this.#starting = undefined)));
+  }
+
+  async #start() {
+    if (this.isRunning) return this;
+    await this.stop();
+    const readyFile = process.env.KEYRUM_EXPLORE_READY_FILE;
+    this.#server = readyFile ? new ExplorerServer(readyFile) : new DevServer();
+    this.#facts = await this.#server.start(this.#options);
+    return this;
+  }
+
+  /** Stops the cluster and destroys its clients. The cluster's data is deleted unless `flags` includes `--data`. */
+  async stop() {
+    const server = this.#server;
+    this.#server = undefined;
+    this.#facts = undefined;
+    this.#endedFaults = [];
+    this.#clients.splice(0).forEach((client) => client.destroy());
+    await server?.stop();
+  }
+
+  /** Stops the cluster at the end of an `await using` block. */
+  async [Symbol.asyncDispose ?? Symbol.for('Symbol.asyncDispose')]() {
+    await this.stop();
+  }
+
+  /** Whether the cluster's process is running. */
+  get isRunning() {
+    return this.#server?.isRunning ?? false;
+  }
+
+  /** Whether the cluster belongs to `keyrum lab explore`. */
+  get #isAttached() {
+    return this.#server instanceof ExplorerServer;
+  }
+
+  /**
+   * The addresses of the cluster's endpoint and nodes.
+   * @returns {Facts}
+   */
+  get facts() {
+    if (this.#facts) return this.#facts;
+    throw new KeyrumError('the cluster is not started: call `await cluster.start()` first');
+  }
+
+  /** The endpoint URL, which serves all Regions. */
+  get endpoint() {
+    return this.facts.endpoint;
+  }
+
+  /** The names of the cluster's Regions. */
+  get regions() {
+    const running = Object.keys(this.facts.regions);
+    // The explorer chooses its own Regions, but the `regions` option still decides a client's default Region.
+    return this.#isAttached ? [...new Set([...(this.#options.regions ?? []), ...running])] : running;
+  }
+
+  /** The directory that receives the cluster's audit records, if the cluster was started with `--audit`. */
+  get auditDirectory() {
+    return this.#isAttached ? undefined : auditDirectory(this.#options.flags ?? []);
+  }
+
+  /**
+   * Environment variables that point a child process's AWS clients and `keyrum` commands at this cluster.
+   * @returns {Record<string, string>}
+   */
+  get environment() {
+    const region = this.regions[0];
+    // A node's directory is DATA/REGION/node-ID.
+    const data = path.dirname(path.dirname(Object.values(this.facts.regions)[0].nodes[0].data));
+    return {
+      AWS_ENDPOINT_URL_KMS: this.endpoint,
+      AWS_ENDPOINT_URL_STS: this.endpoint,
+      AWS_REGION: region,
+      AWS_DEFAULT_REGION: region,
+      AWS_ACCESS_KEY_ID: 'test',
+      AWS_SECRET_ACCESS_KEY: 'test',
+      KEYRUM_DATA: data,
+    };
+  }
+
+  /**
+   * Creates an AWS SDK client, as in `cluster.client(KMSClient, { region: 'eu-west-1' })`. The client is destroyed
+   * when the cluster stops.
+   * @template {{ destroy(): void }} C
+   * @template {object} S
+   * @param {new (settings: S) => C} Client
+   * @param {Partial<S>} [more] Additional client settings. `region` defaults to the cluster's first Region.
+   * @returns {C}
+   */
+  client(Client, more) {
+    const settings = {
+      endpoint: this.endpoint,
+      region: this.regions[0],
+      credentials: { accessKeyId: 'test', secretAccessKey: 'test' },
+      ...more,
+    };
+    const client = new Client(/** @type {S} */ (/** @type {unknown} */ (settings)));
+    this.#clients.push(client);
+    return client;
+  }
+
+  /**
+   * Runs a `keyrum` command against this cluster, such as `('fault', 'delay', '50ms', 'us-east-1')`.
+   * @param {...string} args
+   * @returns {Promise<string>} The command's standard output.
+   */
+  command(...args) {
+    const program = findProgram(this.#options.program);
+    const env = { ...process.env, ...this.environment };
+    return new Promise((resolve, reject) => {
+      const child = execFile(program, args, { env }, (error, stdout, stderr) => {
+        if (error) reject(new KeyrumError(stderr.trim() || error.message));
+        else resolve(stdout);
+      });
+      child.stdin?.end();
+    });
+  }
+
+  /**
+   * Runs a `keyrum` command that controls the cluster. Under the explorer, the command must use the endpoint.
+   * @param {...string} args
+   */
+  #controlCommand(...args) {
+    return this.command(...args, ...(this.#isAttached ? ['--endpoint', this.endpoint] : []));
+  }
+
+  /**
+   * Sends a request to the control API, and returns the response body.
+   * @param {string} method
+   * @param {string} path
+   * @param {object} [body]
+   */
+  #request(method, path, body) {
+    return request(this.endpoint, method, path, { body });
+  }
+
+  /**
+   * Advances every Region's clock, and waits for the rotations and deletions that become due.
+   * @param {string | number} by A duration such as `8d`, or a number of milliseconds.
+   */
+  async advance(by) {
+    if (typeof by === 'number') await this.#request('POST', 'clock/advance', { by_ms: Math.ceil(by) });
+    else await this.#controlCommand('clock', 'advance', by);
+  }
+
+  /**
+   * Kills a node as if it had crashed. `restart` or `heal` brings it back with all acknowledged writes.
+   * @param {string} node
+   * @returns {Promise<string>} The name of the killed node, such as `us-east-1/2` for `us-east-1/leader`.
+   */
+  async kill(node) {
+    const printed = await this.#controlCommand('cluster', 'kill', node);
+    return /[\w-]+\/\d+/.exec(printed)?.[0] ?? node;
+  }
+
+  /**
+   * Restarts a node.
+   * @param {string} node
+   */
+  async restart(node) {
+    await this.#controlCommand('cluster', 'restart', node);
+  }
+
+  /**
+   * Pauses a node. Its connections stay open, but it stops responding.
+   * @param {string} node
+   */
+  async pause(node) {
+    await this.#controlCommand('cluster', 'pause', node);
+  }
+
+  /**
+   * Resumes a paused node.
+   * @param {string} node
+   */
+  async resume(node) {
+    await this.#controlCommand('cluster', 'resume', node);
+  }
+
+  /**
+   * Partitions a node from all other nodes, a Region from all other Regions, or `party` from `other`.
+   * @param {string} party
+   * @param {string} [other]
+   */
+  async cut(party, other) {
+    await this.#controlCommand('fault', 'cut', party, ...(other ? [other] : []));
+  }
+
+  /**
+   * Injects an error, a delay or a broken response into matching requests, until `heal` or `reset`. For example,
+   * `answer('ThrottlingException', { operations: ['Decrypt'], times: 3 })` throttles the next three Decrypt requests.
+   * @param {string} how An error name, a delay such as `slow=300ms`, `silence` for no response, `reset` for a
+   *   connection reset, or `truncate` for half of the response body.
+   * @param {Calls} [calls]
+   */
+  async answer(how, calls = {}) {
+    const { operations = [], afterChange = false, ...only } = calls;
+    const given = Object.entries(only).filter(([, value]) => value !== undefined);
+    const flags = given.map(([name, value]) => `--${name}=${value}`);
+    if (afterChange) flags.push('--after-change');
+    await this.#controlCommand('fault', 'answer', how, ...operations, ...flags);
+  }
+
+  /**
+   * Makes a Region fail all requests, and partitions it from the other Regions. The default mode is `unavailable`.
+   * @overload
+   * @param {string} region
+   * @param {OutageMode} [mode]
+   * @returns {Promise<FaultScope>}
+   */
+  /**
+   * Makes a Region fail all requests, and partitions it from the other Regions. The default mode is `unavailable`.
+   * @template T
+   * @overload
+   * @param {string} region
+   * @param {(scope: FaultScope) => T | Promise<T>} callback
+   * @returns {Promise<T>}
+   */
+  /**
+   * Makes a Region fail all requests, and partitions it from the other Regions. The default mode is `unavailable`.
+   * @template T
+   * @overload
+   * @param {string} region
+   * @param {OutageMode | undefined} mode
+   * @param {(scope: FaultScope) => T | Promise<T>} callback
+   * @returns {Promise<T>}
+   */
+  /**
+   * @param {string} region
+   * @param {OutageMode | ((scope: FaultScope) => unknown)} [mode]
+   * @param {(scope: FaultScope) => unknown} [callback]
+   */
+  async outage(region, mode, callback) {
+    if (typeof mode === 'function') [mode, callback] = [undefined, mode];
+    mode ??= 'unavailable';
+    return this.#inject({ fault: 'outage', region, mode }, `outage of ${region} (${mode})`, callback);
+  }
+
+  /**
+   * Hides new writes from reads in one Region, or by default in all Regions.
+   * @overload
+   * @param {string} [region]
+   * @returns {Promise<FaultScope>}
+   */
+  /**
+   * Hides new writes from reads in one Region, or by default in all Regions.
+   * @template T
+   * @overload
+   * @param {(scope: FaultScope) => T | Promise<T>} callback
+   * @returns {Promise<T>}
+   */
+  /**
+   * Hides new writes from reads in one Region, or by default in all Regions.
+   * @template T
+   * @overload
+   * @param {string | undefined} region
+   * @param {(scope: FaultScope) => T | Promise<T>} callback
+   * @returns {Promise<T>}
+   */
+  /**
+   * @param {string | ((scope: FaultScope) => unknown)} [region]
+   * @param {(scope: FaultScope) => unknown} [callback]
+   */
+  async lag(region, callback) {
+    if (typeof region === 'function') [region, callback] = [undefined, region];
+    return this.#inject({ fault: 'lag', region }, `lag in ${region ?? 'all Regions'}`, callback);
+  }
+
+  /**
+   * Holds the messages between Regions, so that transient states such as `Creating` do not finish.
+   * @overload
+   * @returns {Promise<FaultScope>}
+   */
+  /**
+   * Holds the messages between Regions, so that transient states such as `Creating` do not finish.
+   * @template T
+   * @overload
+   * @param {(scope: FaultScope) => T | Promise<T>} callback
+   * @returns {Promise<T>}
+   */
+  /**
+   * @param {(scope: FaultScope) => unknown} [callback]
+   */
+  async hold(callback) {
+    return this.#inject({ fault: 'hold' }, 'hold', callback);
+  }
+
+  /**
+   * Injects a fault for the duration of a scope.
+   * @param {object} fault
+   * @param {string} description The fault's name in a report.
+   * @param {((scope: FaultScope) => unknown) | undefined} callback
+   */
+  async #inject(fault, description, callback) {
+    const server = this.#server;
+    const { number } = await this.#request('POST', 'faults', fault);
+    const scope = createScope(async () => {
+      if (this.#server !== server || !this.isRunning) return;
+      try {
+        await this.#request('DELETE', `faults/${number}`);
+      } catch (error) {
+        // `heal`, `reset` or `restore` has already cleared the fault.
+        if (hasStatus(error, 404)) return;
+        throw error;
+      }
+      this.#endedFaults = [...this.#endedFaults, `fault ${number}: ${description}`].slice(-ENDED_FAULTS_SHOWN);
+    });
+    return runScope(Object.assign(scope, { number }), callback);
+  }
+
+  /**
+   * Marks all KMS calls as set-up calls, into which `keyrum lab explore` injects no faults. Outside the explorer, the
+   * scope has no effect.
+   * @overload
+   * @returns {Promise<Scope>}
+   */
+  /**
+   * Marks all KMS calls as set-up calls, into which `keyrum lab explore` injects no faults. Outside the explorer, the
+   * scope has no effect.
+   * @template T
+   * @overload
+   * @param {(scope: Scope) => T | Promise<T>} callback
+   * @returns {Promise<T>}
+   */
+  /**
+   * @param {(scope: Scope) => unknown} [callback]
+   */
+  async setup(callback) {
+    const endpoint = this.#isAttached ? this.endpoint : undefined;
+    const mark = async (/** @type {boolean} */ active) => {
+      if (endpoint) await request(endpoint, 'POST', 'explore/setup', { body: { active } });
+    };
+    await mark(true);
+    this.#setupDepth += 1;
+    let isOpen = true;
+    const scope = createScope(async () => {
+      if (isOpen) this.#setupDepth -= 1;
+      isOpen = false;
+      if (this.#setupDepth === 0) await mark(false);
+    });
+    return runScope(scope, callback);
+  }
+
+  /**
+   * Delivers one of the messages between Regions that `hold` has delayed. Fails without an active hold.
+   * @returns {Promise<Step>}
+   */
+  async step() {
+    return this.#request('POST', 'step');
+  }
+
+  /** Waits until all writes have propagated to every node and Region. Fails under a hold, a lag or an outage. */
+  async settle() {
+    await this.#request('POST', 'settle');
+  }
+
+  /**
+   * Returns the KMS calls since the last reset or restore, oldest first. Fails if the list would be incomplete.
+   * @param {string} [operation] Return only calls of this operation, such as `Decrypt`.
+   * @param {string} [region] Return only calls in this Region.
+   * @returns {Promise<Call[]>}
+   */
+  async calls(operation, region) {
+    const query = new URLSearchParams();
+    if (operation !== undefined) query.set('operation', operation);
+    if (region !== undefined) query.set('region', region);
+    /** @type {{ calls: any[], dropped: number }} */
+    const { calls, dropped } = await this.#request('GET', String(query) ? `calls?${query}` : 'calls');
+    if (dropped > 0) {
+      throw new KeyrumError(`the call log is full and has dropped ${dropped} older calls: reset the cluster sooner`);
+    }
+    return calls.map(({ encryption_context: encryptionContext, access_key: accessKey, ...call }) => ({
+      ...call,
+      encryptionContext,
+      accessKey,
+    }));
+  }
+
+  /**
+   * Returns the active faults, with one entry for each place where a fault is active. Killed and paused nodes are not
+   * included.
+   * @returns {Promise<ActiveFault[]>}
+   */
+  async faults() {
+    /** @type {{ faults: any[] }} */
+    const { faults } = await this.#request('GET', 'faults');
+    return faults.map(({ number, fault, holder, description, effects, effect_count: effectCount }) => ({
+      number,
+      fault,
+      holder,
+      description,
+      effects,
+      effectCount,
+    }));
+  }
+
+  /**
+   * Saves the cluster's state. The snapshot survives `reset`, and lasts until `discard` or until the cluster stops.
+   * @returns {Promise<string>} An opaque handle for `restore` and `discard`.
+   */
+  async snapshot() {
+    return (await this.#request('POST', 'snapshots')).snapshot;
+  }
+
+  /**
+   * Returns the cluster to a snapshot, and clears all faults and recorded calls. A snapshot can be restored repeatedly.
+   * @param {string} snapshot
+   */
+  async restore(snapshot) {
+    await this.#request('POST', `snapshots/${encodeURIComponent(snapshot)}/restore`);
+    this.#endedFaults = [];
+  }
+
+  /**
+   * Deletes a snapshot.
+   * @param {string} snapshot
+   */
+  async discard(snapshot) {
+    await this.#request('DELETE', `snapshots/${encodeURIComponent(snapshot)}`);
+  }
+
+  /** Clears all injected faults, restarts killed nodes and resumes paused nodes. */
+  async heal() {
+    await this.#controlCommand('fault', 'heal');
+  }
+
+  /** Restores the cluster's initial state: deletes all keys and calls, clears all faults and starts all nodes. */
+  async reset() {
+    const deadline = Date.now() + (this.#options.startLimit ?? START_LIMIT);
+    for (;;) {
+      try {
+        await this.#request('POST', 'reset');
+        break;
+      } catch (cause) {
+        // Retry while another reset is in progress.
+        if (!hasStatus(cause, 409) || Date.now() > deadline) {
+          throw new KeyrumError(`failed to reset the cluster: ${/** @type {Error} */ (cause).message}`, { cause });
+        }
+      }
+      await sleep(POLL_INTERVAL);
+    }
+    this.#endedFaults = [];
+  }
+
+  /**
+   * Polls `condition` until it returns a truthy value, and returns that value.
+   *
+   * AWS client errors are retried, because requests can fail until a new leader is elected.
+   * @template T
+   * @param {() => T | Promise<T>} condition
+   * @param {number} [within] The timeout in milliseconds (default: 10,000).
+   * @returns {Promise<T>}
+   */
+  async waitFor(condition, within = 10_000) {
+    const deadline = Date.now() + within;
+    for (;;) {
+      let failed;
+      try {
+        const value = await condition();
+        if (value) return value;
+      } catch (error) {
+        // The AWS SDK adds `$metadata` to every request error.
+        if (!(error instanceof Error && '$metadata' in error)) throw error;
+        failed = error;
+      }
+      if (Date.now() > deadline) {
+        throw Object.assign(new KeyrumError(`the condition was not met within ${within} ms`), { cause: failed });
+      }
+      await sleep(POLL_INTERVAL);
+    }
+  }
+
+  /** Returns the last 40 lines of the cluster's output. Under `keyrum lab explore`, the output is empty. */
+  output() {
+    return this.#server?.output() ?? '';
+  }
+
+  /**
+   * Returns the text that `useCluster` prints after a failed test: the recent KMS calls, the active faults, the faults
+   * of scopes that have ended, and the end of the cluster's output.
+   * @returns {Promise<string>}
+   */
+  async report() {
+    if (!this.#facts) return 'The cluster is not running.\n';
+    return report(this.endpoint, this.#endedFaults, this.output());
+  }
+}
+
+module.exports = { Cluster };

@@ -1,0 +1,18 @@
+/**
+ * Returns whether `error` is a control API response with this HTTP status code.
+ * @param {unknown} error
+ * @param {number} status
+ */
+export function hasStatus(error: unknown, status: number): boolean;
+/**
+ * Sends a request to the control API, and returns the parsed response body.
+ * @param {string} endpoint
+ * @param {string} method
+ * @param {string} path The path below `/_keyrum/`.
+ * @param {{ body?: object, timeout?: number }} [options] `timeout` is in milliseconds (default: none).
+ * @returns {Promise<any>}
+ */
+export function request(endpoint: string, method: string, path: string, { body, timeout }?: {
+    body?: object;
+    timeout?: number;
+}): Promise<any>;

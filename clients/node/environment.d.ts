@@ -1,0 +1,10 @@
+/**
+ * Undoes `setEnvironment`. The original values return once no other cluster uses the environment.
+ * @param {import('./index.js').Cluster} cluster
+ */
+export function restoreEnvironment(cluster: import("./index.js").Cluster): void;
+/**
+ * Points AWS clients at a running cluster, and supplies a Region and credentials if none are configured.
+ * @param {import('./index.js').Cluster} cluster
+ */
+export function setEnvironment(cluster: import("./index.js").Cluster): void;

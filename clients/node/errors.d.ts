@@ -1,0 +1,3 @@
+/** Keyrum failed to start, or a Keyrum command failed. */
+export class KeyrumError extends Error {
+}

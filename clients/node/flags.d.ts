@@ -1,0 +1,15 @@
+/**
+ * Returns the directory in `--audit` or KEYRUM_AUDIT.
+ * @param {string[]} flags
+ */
+export function auditDirectory(flags: string[]): string | undefined;
+/**
+ * Returns whether the cluster can start with keys that a reset does not recreate.
+ * @param {string[]} flags
+ */
+export function startsWithUnseededKeys(flags: string[]): boolean;
+/**
+ * Returns the flags with a unique subdirectory as the audit directory, because two clusters cannot share audit files.
+ * @param {string[]} flags
+ */
+export function withOwnAuditDirectory(flags: string[]): string[];

@@ -1,0 +1,49 @@
+/** Reads and rewrites the flags of `keyrum dev`. */
+'use strict';
+
+const { randomUUID } = require('node:crypto');
+const path = require('node:path');
+
+/**
+ * Returns the value of a flag that is written as `--name VALUE` or `--name=VALUE`, and the other flags.
+ * @param {string[]} flags
+ * @param {string} name
+ * @returns {{ value: string | undefined, others: string[] }}
+ */
+function extract(flags, name) {
+  const others = [...flags];
+  const index = flags.findIndex((flag) => flag === name || flag.startsWith(`${name}=`));
+  if (index < 0) return { value: undefined, others };
+  const [flag] = others.splice(index, 1);
+  return { value: flag === name ? others.splice(index, 1)[0] : flag.slice(name.length + 1), others };
+}
+
+/**
+ * Returns the directory in `--audit` or KEYRUM_AUDIT.
+ * @param {string[]} flags
+ */
+function auditDirectory(flags) {
+  return extract(flags, '--audit').value || process.env.KEYRUM_AUDIT || undefined;
+}
+
+/**
+ * Returns the flags with a unique subdirectory as the audit directory, because two clusters cannot share audit files.
+ * @param {string[]} flags
+ */
+function withOwnAuditDirectory(flags) {
+  const directory = auditDirectory(flags);
+  // Keyrum reports a flag that lacks its value.
+  if (!directory || directory.startsWith('-')) return flags;
+  const own = path.join(directory, `cluster-${process.pid}-${randomUUID().slice(0, 8)}`);
+  return ['--audit', own, ...extract(flags, '--audit').others];
+}
+
+/**
+ * Returns whether the cluster can start with keys that a reset does not recreate.
+ * @param {string[]} flags
+ */
+function startsWithUnseededKeys(flags) {
+  return Boolean(extract(flags, '--data').value || extract(flags, '--init').value || process.env.KEYRUM_INIT);
+}
+
+module.exports = { auditDirectory, startsWithUnseededKeys, withOwnAuditDirectory };

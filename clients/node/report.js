@@ -1,0 +1,56 @@
+/** The report that is printed after a failed test. */
+'use strict';
+
+const { request } = require('./control.js');
+
+/** How many of the most recent calls to show. */
+const CALLS_SHOWN = 50;
+
+/** The timeout of each query, in milliseconds. It is shorter than the default timeout of a Jest hook. */
+const QUERY_LIMIT = 4000;
+
+/**
+ * Returns the cluster's recent calls, its faults and the end of its output. A failed query is reported in the text.
+ * @param {string} endpoint
+ * @param {string[]} endedFaults Descriptions of the faults whose scopes have ended.
+ * @param {string} output
+ */
+async function report(endpoint, endedFaults, output) {
+  const query = (/** @type {string} */ path, /** @type {(body: any) => string[]} */ format) =>
+    request(endpoint, 'GET', path, { timeout: QUERY_LIMIT }).then(format, (error) => [`unknown: ${error.message}`]);
+  const [calls, faults] = await Promise.all([query('calls', callLines), query('faults', faultLines)]);
+  const sections = [section('KMS calls', calls), section('Active faults', faults)];
+  if (endedFaults.length > 0) sections.push(section('Faults of scopes that have ended', endedFaults));
+  if (output) sections.push(`The cluster's output ends with:\n${output}\n`);
+  return sections.join('');
+}
+
+/**
+ * @param {string} title
+ * @param {string[]} lines
+ */
+function section(title, lines) {
+  if (lines.length === 0) return `${title}: none\n`;
+  return `${title}:\n${lines.map((line) => `  ${line}\n`).join('')}`;
+}
+
+/** @param {{ calls: any[], dropped: number }} body */
+function callLines({ calls, dropped }) {
+  const lines = calls.slice(-CALLS_SHOWN).map(({ number, region, operation, key, status, error, fault }) => {
+    const outcome = status === null ? 'no response' : `${status} ${error ?? ''}`.trim();
+    const cause = fault === null ? '' : ` (fault ${fault})`;
+    return `${number}. ${region} ${operation}${key ? ` ${key}` : ''}: ${outcome}${cause}`;
+  });
+  const omitted = dropped + calls.length - lines.length;
+  return omitted > 0 ? [`(${omitted} earlier calls omitted)`, ...lines] : lines;
+}
+
+/** @param {{ faults: any[], nodes: any[] }} body */
+function faultLines({ faults, nodes }) {
+  return [
+    ...faults.map((fault) => `fault ${fault.number}, ${fault.holder}: ${fault.description}; ${fault.effects}`),
+    ...nodes.filter(({ running }) => !running).map(({ node, process }) => `${node}: ${process}`),
+  ];
+}
+
+module.exports = { report };

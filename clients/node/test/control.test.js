@@ -1,0 +1,138 @@
+/** Fault scopes, the call log and snapshots. */
+'use strict';
+
+const assert = require('node:assert/strict');
+const { once } = require('node:events');
+const fs = require('node:fs');
+const http = require('node:http');
+const path = require('node:path');
+const { test } = require('node:test');
+
+const {
+  CreateAliasCommand,
+  CreateKeyCommand,
+  DescribeKeyCommand,
+  GenerateDataKeyCommand,
+  KMSClient,
+  ListKeysCommand,
+  ReplicateKeyCommand,
+} = require('@aws-sdk/client-kms');
+
+const { Cluster, KeyrumError } = require('../index.js');
+const { useCluster } = require('../node-test.js');
+const { isolateEnvironment, temporaryDirectory } = require('./isolation.js');
+
+isolateEnvironment();
+
+const cluster = useCluster();
+
+const client = (region = 'us-east-1') => cluster.client(KMSClient, { region, maxAttempts: 1 });
+const listKeys = async (region = 'us-east-1') => (await client(region).send(new ListKeysCommand({}))).Keys;
+const faultKinds = async () => [...new Set((await cluster.faults()).map(({ fault }) => fault))];
+
+async function createKey(MultiRegion = false) {
+  const created = await client().send(new CreateKeyCommand({ MultiRegion }));
+  return /** @type {string} */ (created.KeyMetadata?.KeyId);
+}
+
+test('an outage affects one Region, and lasts for its callback', async () => {
+  const result = await cluster.outage('us-east-1', async ({ number }) => {
+    await assert.rejects(listKeys());
+    const [call] = await cluster.calls();
+    assert.deepEqual([call.status, call.fault], [503, number]);
+    return listKeys('eu-west-1');
+  });
+  assert.deepEqual(result, []);
+  await cluster.outage('us-east-1', 'refused', () => assert.rejects(listKeys(), { code: 'ECONNRESET' }));
+  await listKeys();
+  await assert.rejects(cluster.outage('nowhere'), { name: 'KeyrumError', message: /nowhere/ });
+});
+
+test('a scope clears only its own fault, also after an error or a reset', async () => {
+  const stale = await cluster.hold();
+  await cluster.reset();
+  const lag = await cluster.lag('eu-west-1');
+  await stale.clear();
+  const error = new Error('in the callback');
+  await assert.rejects(
+    cluster.hold(() => Promise.reject(error)),
+    error,
+  );
+  assert.deepEqual(await faultKinds(), ['lag']);
+  await lag[Symbol.asyncDispose]();
+  await lag.clear();
+  assert.deepEqual(await faultKinds(), []);
+});
+
+test('a lag hides a new key', async () => {
+  const createAlias = (/** @type {string} */ TargetKeyId) =>
+    client().send(new CreateAliasCommand({ AliasName: 'alias/new', TargetKeyId }));
+  const key = await cluster.lag(async () => {
+    const key = await createKey();
+    await assert.rejects(createAlias(key), { name: 'NotFoundException' });
+    return key;
+  });
+  await createAlias(key);
+});
+
+test('a hold keeps a replica in Creating', async () => {
+  const KeyId = await createKey(true);
+  const state = async () => (await client('eu-west-1').send(new DescribeKeyCommand({ KeyId }))).KeyMetadata?.KeyState;
+  await assert.rejects(cluster.step(), KeyrumError);
+  await cluster.hold(async () => {
+    assert.deepEqual(await cluster.step(), { delivered: null, waiting: 0 });
+    await client().send(new ReplicateKeyCommand({ KeyId, ReplicaRegion: 'eu-west-1' }));
+    assert.equal(await state(), 'Creating');
+    await assert.rejects(cluster.settle(), KeyrumError);
+    assert.equal((await cluster.step()).delivered?.key, KeyId);
+  });
+  await cluster.settle();
+  assert.equal(await state(), 'Enabled');
+});
+
+test('calls can be filtered by operation and Region', async () => {
+  const KeyId = await cluster.setup(() => createKey());
+  await client().send(new GenerateDataKeyCommand({ KeyId, NumberOfBytes: 32, EncryptionContext: { tenant: 'a' } }));
+  await listKeys('eu-west-1');
+  assert.equal((await cluster.calls()).length, 3);
+  assert.equal((await cluster.calls(undefined, 'eu-west-1')).length, 1);
+  const [{ key, encryptionContext, accessKey }] = await cluster.calls('GenerateDataKey');
+  assert.deepEqual([key, encryptionContext, accessKey], [KeyId, { tenant: 'a' }, 'test']);
+  await assert.rejects(cluster.calls('Decrpyt'), /Decrpyt/);
+});
+
+test('a snapshot can be restored until it is discarded', async () => {
+  await createKey();
+  const saved = await cluster.snapshot();
+  await createKey();
+  await cluster.restore(saved);
+  assert.deepEqual(await cluster.calls(), []);
+  assert.equal((await listKeys())?.length, 1);
+  await cluster.discard(saved);
+  await assert.rejects(cluster.restore(saved), KeyrumError);
+});
+
+test('a response can be reset or truncated', async () => {
+  await cluster.answer('reset', { operations: ['CreateKey'], times: 1 });
+  await assert.rejects(createKey(), { code: 'ECONNRESET' });
+  await cluster.answer('truncate', { operations: ['CreateKey'], times: 1 });
+  await assert.rejects(createKey());
+  assert.equal((await listKeys())?.length, 1);
+});
+
+test('kill returns the name of the node, and the report lists it', async () => {
+  assert.equal(await cluster.kill('eu-west-1/leader'), 'eu-west-1/1');
+  assert.match(await cluster.report(), /Active faults:\n {2}eu-west-1\/1: killed/);
+});
+
+test('an incomplete call log is an error', async (context) => {
+  const mock = http.createServer((_, response) => response.end('{"calls":[],"dropped":7}')).listen(0, '127.0.0.1');
+  context.after(() => mock.close());
+  await once(mock, 'listening');
+  const { port } = /** @type {import('node:net').AddressInfo} */ (mock.address());
+  const readyFile = path.join(temporaryDirectory(context), 'ready.json');
+  fs.writeFileSync(readyFile, JSON.stringify({ endpoint: `http://127.0.0.1:${port}`, regions: {} }));
+  process.env.KEYRUM_EXPLORE_READY_FILE = readyFile;
+  const attached = await Cluster.start().finally(() => delete process.env.KEYRUM_EXPLORE_READY_FILE);
+  await assert.rejects(attached.calls(), /dropped 7 older calls/);
+});

@@ -1,0 +1,96 @@
+/** The fixture's changes to `process.env`, and its handling of flags. */
+'use strict';
+
+const assert = require('node:assert/strict');
+const fs = require('node:fs');
+const path = require('node:path');
+const { test } = require('node:test');
+
+const { CreateKeyCommand, KMSClient, ListKeysCommand } = require('@aws-sdk/client-kms');
+
+const { missingSettings } = require('../aws-config.js');
+const { fixture } = require('../fixture.js');
+const { isolateEnvironment, temporaryDirectory } = require('./isolation.js');
+
+isolateEnvironment();
+
+/**
+ * Returns a fixture whose hooks the test calls itself.
+ * @param {import('../index.js').FixtureOptions} [options]
+ */
+function manualFixture(options) {
+  /** @type {Record<string, () => Promise<void>>} */
+  const hooks = {};
+  const { cluster } = fixture(
+    { regions: ['eu-west-1'], ...options },
+    {
+      beforeAll: (hook) => (hooks.beforeAll = hook),
+      beforeEach: (hook) => (hooks.beforeEach = hook),
+      afterAll: (hook) => (hooks.afterAll = hook),
+    },
+  );
+  return { cluster, beforeAll: hooks.beforeAll, beforeEach: hooks.beforeEach, afterAll: hooks.afterAll };
+}
+
+test('overlapping fixtures restore the environment, and have their own audit directories', async (context) => {
+  const directory = temporaryDirectory(context);
+  process.env.AWS_ENDPOINT_URL_STS = 'http://127.0.0.1:1';
+  process.env.AWS_SESSION_TOKEN = 'stale';
+  const original = { ...process.env };
+  const fixtures = [['--audit', directory], [`--audit=${directory}`]].map((flags) => manualFixture({ flags }));
+  for (const { cluster, beforeAll } of fixtures) {
+    await beforeAll();
+    assert.equal(process.env.AWS_ENDPOINT_URL_KMS, cluster.endpoint);
+    assert.equal(process.env.AWS_ENDPOINT_URL_STS, cluster.endpoint);
+    assert.equal(process.env.AWS_SESSION_TOKEN, undefined);
+    await new KMSClient().send(new CreateKeyCommand({}));
+  }
+  await fixtures[0].afterAll();
+  assert.equal(process.env.AWS_ENDPOINT_URL_KMS, fixtures[1].cluster.endpoint);
+  await fixtures[1].afterAll();
+  assert.deepEqual({ ...process.env }, original);
+
+  assert.equal(fs.readdirSync(directory).length, 2);
+  for (const { cluster } of fixtures) {
+    assert.match(fs.readFileSync(`${cluster.auditDirectory}/eu-west-1-1.jsonl`, 'utf8'), /CreateKey/);
+  }
+});
+
+test('a fixture can leave the environment unchanged, and its first test sees the keys in --data', async (context) => {
+  const original = { ...process.env };
+  const flags = ['--data', temporaryDirectory(context)];
+  const { cluster, beforeAll, beforeEach, afterAll } = manualFixture({ environment: false, flags });
+  const keyCount = async () => (await cluster.client(KMSClient).send(new ListKeysCommand({}))).Keys?.length;
+  // The Node.js test runner starts all top-level `before` hooks at once.
+  const createKey = () => cluster.client(KMSClient).send(new CreateKeyCommand({}));
+  await Promise.all([beforeAll(), cluster.start().then(createKey)]);
+  await beforeEach();
+  assert.deepEqual({ ...process.env }, original);
+  assert.equal(await keyCount(), 1);
+  await beforeEach();
+  assert.equal(await keyCount(), 0);
+  await afterAll();
+});
+
+test('a Region and credentials are supplied only if none are configured', (context) => {
+  const HOME = temporaryDirectory(context);
+  fs.mkdirSync(path.join(HOME, '.aws'));
+  const supplied = (/** @type {Record<string, string>} */ env, config = '', credentials = '') => {
+    fs.writeFileSync(path.join(HOME, '.aws', 'config'), config);
+    fs.writeFileSync(path.join(HOME, '.aws', 'credentials'), credentials);
+    const settings = missingSettings({ HOME, ...env }, 'eu-west-1');
+    return [settings.AWS_REGION, settings.AWS_ACCESS_KEY_ID];
+  };
+  const both = ['eu-west-1', 'test'];
+  const neither = [undefined, undefined];
+  assert.deepEqual(supplied({}), both);
+  assert.deepEqual(supplied({ AWS_REGION: 'us-west-2', AWS_ACCESS_KEY_ID: 'a', AWS_SECRET_ACCESS_KEY: 'b' }), neither);
+  assert.deepEqual(supplied({ AWS_DEFAULT_REGION: 'us-west-2', AWS_ACCESS_KEY_ID: 'a' }), ['us-west-2', 'test']);
+  assert.deepEqual(supplied({ AWS_WEB_IDENTITY_TOKEN_FILE: 'token' }), ['eu-west-1', undefined]);
+  assert.deepEqual(supplied({}, '[default] # a\r\nregion=us-west-2\r\n', '[default]\naws_access_key_id = a'), neither);
+  assert.deepEqual(supplied({}, '[default]\nsso_session = work'), ['eu-west-1', undefined]);
+  const other = '[default]\n# region = us-east-2\n[profile other]\nregion = us-west-2\nrole_arn = arn';
+  assert.deepEqual(supplied({}, other), both);
+  assert.deepEqual(supplied({ AWS_PROFILE: 'other' }, other), neither);
+  assert.deepEqual(supplied({ AWS_CONFIG_FILE: '~/missing' }, '[default]\nregion = us-west-2'), both);
+});

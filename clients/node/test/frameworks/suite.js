@@ -1,0 +1,35 @@
+/** The tests that run in each framework. The variable FAIL makes the last one fail. */
+'use strict';
+
+const assert = require('node:assert/strict');
+
+const { CreateKeyCommand, KMSClient, ListKeysCommand } = require('@aws-sdk/client-kms');
+
+/**
+ * @param {import('../../index.js').Cluster} cluster
+ * @param {(name: string, body: () => Promise<void>) => void} test
+ */
+function suite(cluster, test) {
+  // An application typically creates its client on import, before the cluster has started.
+  const application = new KMSClient({ maxAttempts: 1 });
+
+  for (const name of ['one', 'two']) {
+    test(name, async () => {
+      assert.equal(process.env.AWS_ENDPOINT_URL_KMS, cluster.endpoint);
+      assert.equal((await application.send(new ListKeysCommand({}))).Keys?.length, 0);
+      await cluster.client(KMSClient).send(new CreateKeyCommand({}));
+      assert.equal((await cluster.calls('ListKeys', 'eu-west-1')).length, 1);
+    });
+  }
+
+  test('fails on request', async () => {
+    if (!process.env.FAIL) return;
+    await cluster.lag();
+    await cluster.outage('eu-west-1', async () => {
+      await assert.rejects(application.send(new ListKeysCommand({})));
+      throw new Error('the requested failure');
+    });
+  });
+}
+
+module.exports = { suite };
