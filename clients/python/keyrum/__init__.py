@@ -6,6 +6,19 @@ with keyrum.Cluster(regions=["us-east-1", "eu-west-1"], nodes=3) as cluster:
 """
 
 from ._program import KeyrumError, find_program
-from .cluster import Cluster, Facts, Node, Nodes
+from ._types import ActiveFault, Call, Facts, Message, Node, Nodes, Snapshot, Step
+from .cluster import Cluster
 
-__all__ = ["Cluster", "Facts", "KeyrumError", "Node", "Nodes", "find_program"]
+__all__ = [
+    "ActiveFault",
+    "Call",
+    "Cluster",
+    "Facts",
+    "KeyrumError",
+    "Message",
+    "Node",
+    "Nodes",
+    "Snapshot",
+    "Step",
+    "find_program",
+]

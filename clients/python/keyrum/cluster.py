@@ -1,63 +1,41 @@
-"""The `Cluster` class, which runs `keyrum dev` as a child process."""
+"""The `Cluster` class, which starts and controls a Keyrum cluster."""
 
 from __future__ import annotations
 
 import contextlib
 import http.client
-import json
 import os
 import subprocess
 import sys
-import tempfile
 import time
 import urllib.parse
-import uuid
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
+from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, Callable, TypedDict, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Callable, Literal, TypeVar, cast
 
+from . import _flags
+from ._attach import explorer_facts, setup_calls
+from ._control import ControlApi, ControlError
+from ._process import POLL_INTERVAL, DevProcess
 from ._program import KeyrumError, find_program
+from ._types import ActiveFault, Call, Facts, Node, Nodes, Snapshot, Step
 
 if TYPE_CHECKING:
     from types import TracebackType
 
+__all__ = ["Cluster", "Facts", "Node", "Nodes"]
+
 T = TypeVar("T")
-
-# How many lines of the cluster's output to show after a failure.
-LINES_SHOWN = 40
-
-# The polling interval, in seconds.
-LOOK_EVERY = 0.005
-
-
-class Node(TypedDict):
-    """One node's ID, addresses, data directory and process ID."""
-
-    id: int
-    api: str
-    peer: str
-    admin: str
-    data: str
-    pid: int
-
-
-class Nodes(TypedDict):
-    """A Region's nodes."""
-
-    nodes: list[Node]
-
-
-class Facts(TypedDict):
-    """The addresses of the cluster's endpoint and nodes."""
-
-    endpoint: str
-    regions: dict[str, Nodes]
 
 
 class Cluster:
     """A Keyrum cluster in a child process. It stops when the `with` block ends or this process exits or is killed.
 
     Specify a node by Region and ID, such as `us-east-1/2`. Use `us-east-1/leader` for the Region's current leader.
+
+    Under `keyrum lab explore`, a `Cluster` attaches to the explorer's cluster and ignores its own configuration.
     """
 
     def __init__(
@@ -80,9 +58,8 @@ class Cluster:
         self._flags = ["--nodes", str(nodes), *(["--regions", ",".join(regions)] if regions else []), *flags]
         self._program = program
         self._start_limit = start_limit
-        self._process: subprocess.Popen[bytes] | None = None
-        # An unlinked temporary file, so that nothing is left behind if this process is killed.
-        self._output: BinaryIO | None = None
+        self._process: DevProcess | None = None
+        self._certificate: Path | None = None
         self._facts: Facts | None = None
         self._session: Any = None
 
@@ -94,7 +71,7 @@ class Cluster:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Stop the cluster, and print the end of its output if the block raised an exception."""
-        if error is not None:
+        if error is not None and not self._is_attached:
             print(f"The cluster's output ends with:\n{self.output()}", file=sys.stderr)
         self.stop()
 
@@ -103,49 +80,28 @@ class Cluster:
         if self.is_running:
             return self
         self.stop()
-        program = find_program(self._program)
-        # Keyrum removes the ready file when it stops.
-        ready = Path(tempfile.gettempdir(), f"keyrum-{uuid.uuid4()}.json")
-        command = [program, "dev", "--port", "0", "--ready-file", str(ready), "--until-stdin-closes"]
-        place = [] if "--data" in self._flags else ["--ephemeral"]
-        self._output = tempfile.TemporaryFile()  # noqa: SIM115
-        # Keyrum stops when its standard input closes, which happens when this process exits.
-        self._process = subprocess.Popen(
-            [*command, *place, *self._flags], stdin=subprocess.PIPE, stdout=self._output, stderr=self._output
-        )
-        deadline = time.monotonic() + self._start_limit
-        while not ready.exists():
-            ended = self._process.poll() is not None
-            if ended or time.monotonic() > deadline:
-                said = self.output()
+        certificate = _flags.setting(self._flags, "--tls-cert")
+        self._certificate = Path(certificate).absolute() if certificate else None
+        self._facts = explorer_facts()
+        if self._facts is None:
+            self._process = DevProcess(find_program(self._program), self._flags)
+            try:
+                self._facts = self._process.wait_until_ready(self._start_limit)
+            except BaseException:
                 self.stop()
-                why = "failed to start" if ended else f"was not ready within {self._start_limit} s (start_limit)"
-                raise KeyrumError(f"the Keyrum cluster {why}. Its output ends with:\n{said}")
-            time.sleep(LOOK_EVERY)
-        self._facts = cast("Facts", json.loads(ready.read_text()))
+                raise
         return self
 
     def stop(self) -> None:
         """Stop the cluster. Its data is deleted unless `flags` includes `--data`."""
         process, self._process, self._facts = self._process, None, None
-        if process is None:
-            return
-        process.terminate()
-        try:
-            process.wait(timeout=10)
-        except subprocess.TimeoutExpired:
-            process.kill()
-            process.wait()
-        if process.stdin:
-            process.stdin.close()
-        if self._output:
-            self._output.close()
-            self._output = None
+        if process is not None:
+            process.stop()
 
     @property
     def is_running(self) -> bool:
         """Whether the cluster's process is running."""
-        return self._process is not None and self._process.poll() is None
+        return self._is_attached or (self._process is not None and self._process.is_running)
 
     @property
     def facts(self) -> Facts:
@@ -208,29 +164,36 @@ class Cluster:
             )
         return done.stdout
 
-    def advance(self, by: str) -> None:
+    def advance(self, by: str | timedelta) -> None:
         """Advance every Region's clock by a duration such as `8d`, and wait for due rotations and deletions."""
-        self.command("clock", "advance", by)
+        if isinstance(by, timedelta):
+            self._control.request("POST", "clock/advance", {"by_ms": _milliseconds(by)})
+        else:
+            self._control_command("clock", "advance", by)
 
-    def kill(self, node: str) -> None:
-        """Kill a node as if it had crashed. `restart` or `heal` brings it back with all acknowledged writes."""
-        self.command("cluster", "kill", node)
+    def kill(self, node: str) -> str:
+        """Kill a node as if it had crashed, and return its name, such as `us-east-1/2` for `us-east-1/leader`.
+
+        `restart` or `heal` brings the node back with all acknowledged writes.
+        """
+        # An older `keyrum` binary does not report the name.
+        return str(self._control.request("POST", "nodes", {"do": "kill", "node": node}).get("node", node))
 
     def restart(self, node: str) -> None:
         """Restart a node."""
-        self.command("cluster", "restart", node)
+        self._control.request("POST", "nodes", {"do": "restart", "node": node})
 
     def pause(self, node: str) -> None:
         """Pause a node. Its connections stay open, but it stops responding."""
-        self.command("cluster", "pause", node)
+        self._control.request("POST", "nodes", {"do": "pause", "node": node})
 
     def resume(self, node: str) -> None:
         """Resume a paused node."""
-        self.command("cluster", "resume", node)
+        self._control.request("POST", "nodes", {"do": "resume", "node": node})
 
     def cut(self, party: str, other: str | None = None) -> None:
         """Partition a node from all other nodes, a Region from all other Regions, or `party` from `other`."""
-        self.command("fault", "cut", party, *([other] if other else []))
+        self._control_command("fault", "cut", party, *([other] if other else []))
 
     def answer(
         self,
@@ -247,32 +210,100 @@ class Cluster:
 
         For example, `answer("ThrottlingException", "Decrypt", times=3)` throttles the next three Decrypt requests.
 
-        how: an error name, a delay such as `slow=300ms`, or `silence` for no response.
+        how: an error name, a delay such as `slow=300ms`, `silence` for no response, `reset` to reset the connection,
+            or `truncate` to execute the request and send only half of the response body.
         operations: the operations to affect. By default, all operations that can return this response.
         times: affect only this many matching requests.
         share: affect only this fraction of matching requests, such as 0.1.
         key, caller, region: affect only requests for this key, from this caller, or in this Region.
         after_change: execute each request before injecting the fault, so that a write takes effect.
         """
-        asked = {"times": times, "share": share, "key": key, "caller": caller, "region": region}
-        flags = [f"--{name}={value}" for name, value in asked.items() if value is not None]
+        filters = {"times": times, "share": share, "key": key, "caller": caller, "region": region}
+        flags = [f"--{name}={value}" for name, value in filters.items() if value is not None]
         flags += ["--after-change"] if after_change else []
-        self.command("fault", "answer", how, *operations, *flags)
+        self._control_command("fault", "answer", how, *operations, *flags)
+
+    def outage(
+        self, region: str, mode: Literal["unavailable", "503", "refused", "hanging"] = "unavailable"
+    ) -> AbstractContextManager[None]:
+        """Take a Region down for the duration of a `with` block, for clients and for the other Regions.
+
+        mode: `unavailable` or `503` responds with HTTP status 503, `refused` resets the connection, and `hanging`
+            sends no response.
+        """
+        return self._control.fault({"fault": "outage", "region": region, "mode": mode})
+
+    def lag(self, region: str | None = None) -> AbstractContextManager[None]:
+        """Keep new writes invisible for the duration of a `with` block, in one Region or in all Regions.
+
+        Requests that depend on a new write fail as they do on AWS. For example, CreateAlias does not find a new key.
+        """
+        return self._control.fault({"fault": "lag", **({} if region is None else {"region": region})})
+
+    def hold(self) -> AbstractContextManager[None]:
+        """Hold the messages between Regions for the duration of a `with` block.
+
+        Keys stay in the Creating and Updating states, and rotations do not finish. `step` delivers one message.
+        """
+        return self._control.fault({"fault": "hold"})
+
+    def step(self) -> Step:
+        """Deliver one message between Regions inside a `hold` block, and return a description of the message."""
+        return cast("Step", self._control.request("POST", "step"))
+
+    def settle(self) -> None:
+        """Wait until every write is visible on all nodes of all Regions. Fail during a hold, a lag or an outage."""
+        self._control.request("POST", "settle")
+
+    def calls(self, operation: str | None = None, region: str | None = None) -> list[Call]:
+        """Return the KMS requests since the last `reset` or `restore`, oldest first. Each retry is one request."""
+        filters = {name: value for name, value in [("operation", operation), ("region", region)] if value is not None}
+        log = self._control.request("GET", f"calls?{urllib.parse.urlencode(filters)}" if filters else "calls")
+        if log["dropped"]:
+            raise KeyrumError(
+                f"the call log is full and has dropped {log['dropped']} matching calls: reset() or restore() empties it"
+            )
+        return cast("list[Call]", log["calls"])
+
+    def faults(self) -> list[ActiveFault]:
+        """Return the active faults. A fault has one entry for each node or endpoint that it was injected into."""
+        return cast("list[ActiveFault]", self._control.request("GET", "faults")["faults"])
 
     def heal(self) -> None:
         """Clear all injected faults, restart killed nodes and resume paused nodes."""
-        self.command("fault", "heal")
+        self._control.request("DELETE", "faults")
 
     def reset(self) -> None:
         """Restore the cluster's initial state: delete all keys, clear all faults and start all nodes."""
         deadline = time.monotonic() + self._start_limit
-        status, answer = self._post("/_keyrum/reset")
-        # Retry while another reset is in progress.
-        while status == http.client.CONFLICT and time.monotonic() < deadline:
-            time.sleep(LOOK_EVERY)
-            status, answer = self._post("/_keyrum/reset")
-        if status != http.client.OK:
-            raise KeyrumError(f"failed to reset the cluster: {answer.strip()}")
+        while True:
+            try:
+                self._control.request("POST", "reset")
+                return
+            except ControlError as error:
+                # Retry while another reset is in progress.
+                if error.status != http.client.CONFLICT or time.monotonic() > deadline:
+                    raise KeyrumError(f"failed to reset the cluster: {error}") from None
+            time.sleep(POLL_INTERVAL)
+
+    def snapshot(self) -> Snapshot:
+        """Save the state of all Regions, and return a handle that is valid until `discard` or `stop`."""
+        return Snapshot(self._control.request("POST", "snapshots")["snapshot"])
+
+    def restore(self, snapshot: Snapshot) -> None:
+        """Return to a saved state, and clear all faults and recorded calls. A snapshot can be restored repeatedly."""
+        self._control.request("POST", f"snapshots/{urllib.parse.quote(snapshot, safe='')}/restore")
+
+    def discard(self, snapshot: Snapshot) -> None:
+        """Delete a snapshot."""
+        self._control.request("DELETE", f"snapshots/{urllib.parse.quote(snapshot, safe='')}")
+
+    def setup(self) -> AbstractContextManager[None]:
+        """Mark the calls of a `with` block as set-up calls, into which `keyrum lab explore` injects no faults.
+
+        The block covers the calls of all threads and processes. It has no effect outside `keyrum lab explore`.
+        """
+        return setup_calls(self._control) if self._is_attached else contextlib.nullcontext()
 
     def wait_for(self, condition: Callable[[], T], within: float = 10) -> T:
         """Poll `condition` until it returns a true value, and return that value. Time out after `within` seconds.
@@ -292,22 +323,27 @@ class Cluster:
                 failed = error
             if time.monotonic() > deadline:
                 raise TimeoutError(f"the condition was not met within {within} s") from failed
-            time.sleep(LOOK_EVERY)
+            time.sleep(POLL_INTERVAL)
 
     def output(self) -> str:
         """Return the last 40 lines of the cluster's output."""
-        if self._output is None:
-            return ""
-        # A positional read leaves the file offset, at which Keyrum writes, unchanged.
-        file = self._output.fileno()
-        said = os.pread(file, os.fstat(file).st_size, 0)
-        return "\n".join(said.decode(errors="replace").splitlines()[-LINES_SHOWN:])
+        return "" if self._process is None else self._process.output()
 
-    def _post(self, path: str) -> tuple[int, str]:
-        # Avoid urllib's opener, which would use a proxy from the environment.
-        address = urllib.parse.urlsplit(self.endpoint).netloc
-        connection = http.client.HTTPConnection(address, timeout=self._start_limit)
-        with contextlib.closing(connection):
-            connection.request("POST", path)
-            answer = connection.getresponse()
-            return answer.status, answer.read().decode()
+    @property
+    def _is_attached(self) -> bool:
+        return self._facts is not None and self._process is None
+
+    @property
+    def _control(self) -> ControlApi:
+        return ControlApi(self.endpoint, self._start_limit, self._certificate)
+
+    def _control_command(self, *arguments: str) -> None:
+        """Run a command whose arguments the CLI parses. The explorer must see the request, so it goes by HTTP there."""
+        self.command(*arguments, *(["--endpoint", self.endpoint] if self._is_attached else []))
+
+
+def _milliseconds(duration: timedelta) -> int:
+    """Return a positive duration in milliseconds, rounded up."""
+    if duration <= timedelta(0):
+        raise KeyrumError(f"the clock can only move forward, but the duration is {duration.total_seconds()} s")
+    return -(-duration // timedelta(milliseconds=1))

@@ -1,0 +1,107 @@
+"""The HTTP client of the control API."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import ssl
+import urllib.parse
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+from ._program import KeyrumError
+from ._types import ActiveFault
+
+# OpenSSL's flag for trusting a certificate that is not a root. The ssl module names it from Python 3.10 on.
+VERIFY_X509_PARTIAL_CHAIN = 0x80000
+
+# The attribute in which an exception carries the faults of the `with` blocks that it left.
+CLEARED_FAULTS = "_keyrum_cleared_faults"
+
+
+class ControlError(KeyrumError):
+    """The control API rejected a request."""
+
+    def __init__(self, message: str, status: int = 0) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+class ControlApi:
+    """The control API at an endpoint. `certificate` is the endpoint's `--tls-cert` file, if it has one."""
+
+    def __init__(self, endpoint: str, timeout: float = 60, certificate: Path | None = None) -> None:
+        self._endpoint = endpoint
+        self._timeout = timeout
+        self._certificate = certificate
+
+    def request(self, method: str, path: str, body: Mapping[str, object] | None = None) -> Any:
+        """Send a request for a path below `/_keyrum/`, and return the decoded response."""
+        content = None if body is None else json.dumps(body).encode()
+        headers = {} if body is None else {"Content-Type": "application/json"}
+        try:
+            with contextlib.closing(self._connect()) as connection:
+                connection.request(method, f"/_keyrum/{path}", content, headers)
+                response = connection.getresponse()
+                text = response.read().decode()
+        except (OSError, http.client.HTTPException) as error:
+            raise KeyrumError(f"cannot reach the cluster at {self._endpoint}: {error}") from error
+        if response.status != http.client.OK:
+            raise ControlError(_error_message(text) or f"HTTP status {response.status}", response.status)
+        return json.loads(text)
+
+    @contextlib.contextmanager
+    def fault(self, fault: Mapping[str, object]) -> Iterator[None]:
+        """Inject a fault for the duration of a `with` block."""
+        number = self.request("POST", "faults", fault)["number"]
+        try:
+            yield
+        except BaseException as error:
+            # A cluster that has stopped must not replace the block's exception with its own.
+            with contextlib.suppress(KeyrumError):
+                active = self.request("GET", "faults")["faults"]
+                vars(error).setdefault(CLEARED_FAULTS, []).extend(f for f in active if f["number"] == number)
+            with contextlib.suppress(KeyrumError):
+                self._clear(number)
+            raise
+        self._clear(number)
+
+    def _clear(self, number: int) -> None:
+        try:
+            self.request("DELETE", f"faults/{number}")
+        except ControlError as error:
+            # A heal, reset or restore inside the block has already cleared the fault.
+            if error.status != http.client.NOT_FOUND:
+                raise
+
+    def _connect(self) -> http.client.HTTPConnection:
+        # Avoid urllib's opener, which would use a proxy from the environment.
+        url = urllib.parse.urlsplit(self._endpoint)
+        if url.scheme != "https":
+            return http.client.HTTPConnection(url.netloc, timeout=self._timeout)
+        context = ssl.create_default_context(cafile=self._certificate)
+        if self._certificate:
+            # Trust the configured certificate itself, whatever its issuer and host names are.
+            context.check_hostname = False
+            context.verify_flags = ssl.VerifyFlags(VERIFY_X509_PARTIAL_CHAIN)
+        return http.client.HTTPSConnection(url.netloc, timeout=self._timeout, context=context)
+
+
+def cleared_faults(error: BaseException | None) -> list[ActiveFault]:
+    """Return the faults of the `with` blocks that an exception, or an exception that led to it, has left."""
+    faults: list[ActiveFault] = []
+    visited = set()
+    while error is not None and id(error) not in visited:
+        visited.add(id(error))
+        faults += vars(error).get(CLEARED_FAULTS, [])
+        error = error.__cause__ or error.__context__
+    return faults
+
+
+def _error_message(body: str) -> str:
+    try:
+        return str(json.loads(body)["error"])
+    except (ValueError, LookupError, TypeError):
+        return body.strip()

@@ -1,0 +1,30 @@
+"""Read and remove command-line flags that have a value, written as `--name VALUE` or `--name=VALUE`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+
+
+def extract(flags: Sequence[str], name: str) -> tuple[str | None, list[str]]:
+    """Return the last value of the flag `name`, and the other flags."""
+    value, others = None, []
+    remaining = iter(flags)
+    for flag in remaining:
+        if flag.startswith(f"{name}="):
+            value = flag[len(name) + 1 :]
+        elif flag == name and (following := next(remaining, None)) is not None:
+            value = following
+        else:
+            others.append(flag)
+    return value, others
+
+
+def variable(name: str) -> str:
+    """Return the environment variable that `keyrum dev` reads in place of the flag `name`."""
+    return "KEYRUM" + name[1:].replace("-", "_").upper()
+
+
+def setting(flags: Sequence[str], name: str) -> str | None:
+    """Return the value that `keyrum dev` uses for the flag `name`, from `flags` or from the environment."""
+    return extract(flags, name)[0] or os.environ.get(variable(name)) or None

@@ -1,0 +1,74 @@
+"""The JSON documents of the ready file and the control API."""
+
+from __future__ import annotations
+
+from typing import Any, NewType, TypedDict
+
+Snapshot = NewType("Snapshot", str)
+
+
+class Node(TypedDict):
+    """One node's ID, addresses, data directory and process ID."""
+
+    id: int
+    api: str
+    peer: str
+    admin: str
+    data: str
+    pid: int
+
+
+class Nodes(TypedDict):
+    """A Region's nodes."""
+
+    nodes: list[Node]
+
+
+class Facts(TypedDict):
+    """The addresses of the cluster's endpoint and nodes."""
+
+    endpoint: str
+    regions: dict[str, Nodes]
+
+
+class Call(TypedDict):
+    """One KMS request that the endpoint received.
+
+    `key` is the key as the request names it. `status` is the HTTP status, or None if no response has been sent.
+    `fault` is the number of the injected fault that affected the request.
+    """
+
+    number: int
+    operation: str
+    region: str
+    key: str | None
+    encryption_context: dict[str, str] | None
+    access_key: str | None
+    status: int | None
+    error: str | None
+    fault: int | None
+
+
+class ActiveFault(TypedDict):
+    """An injected fault on one `holder`, which is a node, the endpoint or a mock key store."""
+
+    number: int
+    fault: str
+    holder: str
+    description: str
+    since_ms: int
+    left_ms: int | None
+    effect_count: int
+    effects: str
+    details: dict[str, Any]
+
+
+# A message between Regions. The class syntax cannot declare a field named `from`.
+Message = TypedDict("Message", {"from": str, "to": str, "message": str, "key": "str | None"})
+
+
+class Step(TypedDict):
+    """The message that a step delivered, if any, and the number of messages that are still held."""
+
+    delivered: Message | None
+    waiting: int

@@ -1,0 +1,169 @@
+"""Faults in blocks, propagation, the call log and snapshots."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from datetime import timedelta
+from pathlib import Path
+from typing import Any, Literal
+
+import pytest
+from botocore.config import Config
+from botocore.exceptions import BotoCoreError, ClientError, ConnectionClosedError, ReadTimeoutError
+
+import keyrum
+from keyrum._control import ControlApi
+
+
+def _client(cluster: keyrum.Cluster, region: str = "us-east-1", timeout: float = 60) -> Any:
+    return cluster.client("kms", region, config=Config(retries={"total_max_attempts": 1}, read_timeout=timeout))
+
+
+def _kinds(cluster: keyrum.Cluster) -> set[str]:
+    return {fault["fault"] for fault in cluster.faults()}
+
+
+@pytest.mark.parametrize(
+    ("mode", "error"), [("unavailable", ClientError), ("refused", ConnectionClosedError), ("hanging", ReadTimeoutError)]
+)
+def test_an_outage_affects_one_region_until_its_block_ends(
+    keyrum_cluster: keyrum.Cluster, mode: Literal["unavailable", "refused", "hanging"], error: type[Exception]
+) -> None:
+    with keyrum_cluster.outage("us-east-1", mode=mode):
+        with pytest.raises(error):
+            _client(keyrum_cluster, timeout=0.2 if mode == "hanging" else 60).list_keys()
+        _client(keyrum_cluster, "eu-west-1").list_keys()
+    _client(keyrum_cluster).list_keys()
+
+
+def test_a_block_clears_only_its_own_fault(keyrum_cluster: keyrum.Cluster) -> None:
+    keyrum_cluster.answer("ThrottlingException", "Sign")
+    with keyrum_cluster.hold():
+        with pytest.raises(ZeroDivisionError), keyrum_cluster.hold(), keyrum_cluster.lag():  # noqa: PT012
+            assert _kinds(keyrum_cluster) == {"answer", "hold", "lag"}
+            raise ZeroDivisionError
+        assert _kinds(keyrum_cluster) == {"answer", "hold"}
+    assert _kinds(keyrum_cluster) == {"answer"}
+
+
+@pytest.mark.parametrize("clear", ["heal", "reset"])
+def test_a_block_tolerates_a_cleared_fault(keyrum_cluster: keyrum.Cluster, clear: str) -> None:
+    with keyrum_cluster.outage("us-east-1"):
+        getattr(keyrum_cluster, clear)()
+        keyrum_cluster.answer("ThrottlingException", "Sign")
+    assert _kinds(keyrum_cluster) == {"answer"}
+
+
+def test_a_stopped_cluster_does_not_hide_the_exception_of_a_block() -> None:
+    with keyrum.Cluster() as cluster, pytest.raises(ZeroDivisionError), cluster.hold():  # noqa: PT012
+        cluster.stop()
+        raise ZeroDivisionError
+
+
+def test_a_lag_hides_new_writes_in_its_region(keyrum_cluster: keyrum.Cluster) -> None:
+    us, eu = _client(keyrum_cluster), _client(keyrum_cluster, "eu-west-1")
+    with keyrum_cluster.lag("us-east-1"):
+        us.create_key()
+        eu.create_key()
+        assert [len(kms.list_keys()["Keys"]) for kms in (us, eu)] == [0, 1]
+    assert len(us.list_keys()["Keys"]) == 1
+
+
+def test_steps_deliver_held_messages(keyrum_cluster: keyrum.Cluster) -> None:
+    us, eu = _client(keyrum_cluster), _client(keyrum_cluster, "eu-west-1")
+    key = us.create_key(MultiRegion=True)["KeyMetadata"]["KeyId"]
+    with keyrum_cluster.hold():
+        us.replicate_key(KeyId=key, ReplicaRegion="eu-west-1")
+        with pytest.raises(keyrum.KeyrumError, match="hold"):
+            keyrum_cluster.settle()
+        assert eu.describe_key(KeyId=key)["KeyMetadata"]["KeyState"] == "Creating"
+        messages = list(iter(lambda: keyrum_cluster.step()["delivered"], None))
+        assert {(message["from"], message["key"]) for message in messages} >= {("us-east-1", key)}
+        assert eu.describe_key(KeyId=key)["KeyMetadata"]["KeyState"] == "Enabled"
+    with pytest.raises(keyrum.KeyrumError, match="hold"):
+        keyrum_cluster.step()
+
+
+def test_calls_are_filtered_and_have_no_secrets(keyrum_cluster: keyrum.Cluster) -> None:
+    us = _client(keyrum_cluster)
+    key = us.create_key()["KeyMetadata"]["KeyId"]
+    us.encrypt(KeyId=key, Plaintext=b"secret", EncryptionContext={"tenant": "a"})
+    _client(keyrum_cluster, "eu-west-1").list_keys()
+    assert [call["operation"] for call in keyrum_cluster.calls()] == ["CreateKey", "Encrypt", "ListKeys"]
+    assert [call["operation"] for call in keyrum_cluster.calls(region="eu-west-1")] == ["ListKeys"]
+    (call,) = keyrum_cluster.calls("Encrypt", "us-east-1")
+    assert (call["key"], call["encryption_context"], call["status"]) == (key, {"tenant": "a"}, 200)
+    assert set(call) == set(keyrum.Call.__annotations__)
+    with pytest.raises(keyrum.KeyrumError, match="Encrpyt"):
+        keyrum_cluster.calls("Encrpyt")
+
+
+def test_an_incomplete_call_log_is_an_error(keyrum_cluster: keyrum.Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ControlApi, "request", lambda *_: {"calls": [], "dropped": 3})
+    with pytest.raises(keyrum.KeyrumError, match="dropped 3"):
+        keyrum_cluster.calls()
+
+
+def test_a_snapshot_is_restored_until_it_is_discarded(keyrum_cluster: keyrum.Cluster) -> None:
+    kms = _client(keyrum_cluster)
+    key = kms.create_key()["KeyMetadata"]["KeyId"]
+    saved = keyrum_cluster.snapshot()
+    for change in (kms.create_key, keyrum_cluster.reset):
+        change()
+        keyrum_cluster.restore(saved)
+        assert keyrum_cluster.calls() == []
+        assert [entry["KeyId"] for entry in kms.list_keys()["Keys"]] == [key]
+    keyrum_cluster.discard(saved)
+    with pytest.raises(keyrum.KeyrumError, match="snapshot"):
+        keyrum_cluster.restore(saved)
+
+
+@pytest.mark.parametrize(("how", "keys"), [("reset", 0), ("truncate", 1)])
+def test_a_response_is_lost(keyrum_cluster: keyrum.Cluster, how: str, keys: int) -> None:
+    kms = _client(keyrum_cluster)
+    keyrum_cluster.answer(how, "CreateKey", times=1)
+    # With urllib3 1.x, boto3 does not detect the truncation and returns an empty response.
+    with pytest.raises((BotoCoreError, KeyError)):
+        kms.create_key()["KeyMetadata"]
+    assert len(kms.list_keys()["Keys"]) == keys
+
+
+def test_kill_returns_the_name_of_the_leader(keyrum_cluster: keyrum.Cluster) -> None:
+    assert keyrum_cluster.kill("eu-west-1/leader") == "eu-west-1/1"
+
+
+def test_the_clock_advances_by_a_timedelta(keyrum_cluster: keyrum.Cluster) -> None:
+    kms = _client(keyrum_cluster)
+    kms.schedule_key_deletion(KeyId=kms.create_key()["KeyMetadata"]["KeyId"], PendingWindowInDays=7)
+    keyrum_cluster.advance(timedelta(microseconds=1))
+    keyrum_cluster.advance(timedelta(days=6))
+    assert len(kms.list_keys()["Keys"]) == 1
+    keyrum_cluster.advance(timedelta(days=2))
+    assert kms.list_keys()["Keys"] == []
+    with pytest.raises(keyrum.KeyrumError, match="forward"):
+        keyrum_cluster.advance(timedelta(days=-1))
+
+
+def test_setup_has_no_effect_without_the_explorer(keyrum_cluster: keyrum.Cluster) -> None:
+    keyrum_cluster.answer("ThrottlingException", "ListKeys")
+    with keyrum_cluster.setup(), keyrum_cluster.setup(), pytest.raises(ClientError, match="ThrottlingException"):
+        _client(keyrum_cluster).list_keys()
+
+
+@pytest.mark.skipif(not shutil.which("openssl"), reason="requires openssl")
+def test_control_works_over_https(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    request = "openssl req -x509 -newkey rsa:2048 -nodes"
+    subprocess.run(f"{request} -subj /CN=ca -keyout ca.key -out ca.pem".split(), check=True, capture_output=True)
+    # The certificate has an unknown issuer, and does not name the endpoint's address.
+    leaf = f"{request} -subj /CN=kms.test -CA ca.pem -CAkey ca.key -keyout tls.key -out tls.pem"
+    subprocess.run(leaf.split(), check=True, capture_output=True)
+    with keyrum.Cluster(flags=["--tls-cert=tls.pem", "--tls-key", "tls.key"]) as cluster:
+        monkeypatch.chdir(tmp_path.parent)
+        assert cluster.endpoint.startswith("https://")
+        with cluster.hold():
+            assert _kinds(cluster) == {"hold"}
+        cluster.reset()
+        with pytest.raises(keyrum.KeyrumError, match="CERTIFICATE_VERIFY_FAILED"):
+            ControlApi(cluster.endpoint).request("GET", "faults")
