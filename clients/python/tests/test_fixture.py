@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-pytest_plugins = ["pytester"]
-
 TESTS = """
 import os
 
@@ -24,6 +22,75 @@ def test_three(keyrum_cluster): use(keyrum_cluster)
 def test_four(keyrum_cluster): use(keyrum_cluster)
 """
 
+ENVIRONMENT = """
+import os
+import boto3
+import pytest
+
+def variables():
+    return {name: value for name, value in os.environ.items() if name.startswith("AWS_")}
+
+BEFORE = variables()
+
+@pytest.fixture
+def earlier(monkeypatch):
+    monkeypatch.setenv("AWS_ENDPOINT_URL_STS", "http://127.0.0.1:1")
+
+def test_own_client(keyrum_cluster, monkeypatch):
+    monkeypatch.undo()
+    kms = boto3.client("kms")
+    assert kms.meta.endpoint_url == keyrum_cluster.endpoint
+    kms.create_key()
+    assert len(keyrum_cluster.calls("CreateKey")) == 1
+
+def test_patched(earlier, keyrum_cluster, monkeypatch):
+    assert os.environ["AWS_ENDPOINT_URL_STS"] == keyrum_cluster.endpoint
+    monkeypatch.setenv("AWS_ENDPOINT_URL_KMS", "http://127.0.0.1:1")
+
+@pytest.mark.keyrum(environment=False)
+def test_opted_out(keyrum_cluster):
+    assert variables() == BEFORE
+
+def test_restored():
+    assert variables() == BEFORE
+    assert boto3.DEFAULT_SESSION is None
+"""
+
+OPTED_OUT = """
+import os
+import pytest
+
+def test_off(keyrum_cluster): assert "AWS_ENDPOINT_URL_KMS" not in os.environ
+
+@pytest.mark.keyrum(environment=True)
+def test_on(keyrum_cluster): assert "AWS_ENDPOINT_URL_KMS" in os.environ
+
+@pytest.mark.keyrum(enviroment=True)
+def test_misspelled(keyrum_cluster): pass
+"""
+
+FAILING = """
+import pytest
+from botocore.config import Config
+
+def test_outage(keyrum_cluster):
+    kms = keyrum_cluster.client(config=Config(retries={"total_max_attempts": 1}))
+    key = kms.create_key()["KeyMetadata"]["KeyId"]
+    with pytest.raises(ZeroDivisionError), keyrum_cluster.hold():
+        1 / 0
+    keyrum_cluster.answer("ThrottlingException", "Sign")
+    keyrum_cluster.kill("eu-west-1/1")
+    try:
+        with keyrum_cluster.outage("us-east-1"):
+            kms.encrypt(KeyId=key, Plaintext=b"hello")
+    except Exception as error:
+        raise RuntimeError from error
+
+def test_stopped(keyrum_cluster):
+    keyrum_cluster.stop()
+    assert False
+"""
+
 
 def _clusters(pytester: pytest.Pytester) -> tuple[int, int]:
     """Count the processes that ran tests, and their clusters."""
@@ -40,11 +107,12 @@ def test_one_cluster_is_empty_before_each_test(pytester: pytest.Pytester) -> Non
 
 def test_each_worker_has_its_own(pytester: pytest.Pytester) -> None:
     pytest.importorskip("xdist")
-    pytester.makeini("[pytest]\nkeyrum_regions = eu-west-1\n")
+    pytester.makeini("[pytest]\nkeyrum_regions = eu-west-1\nkeyrum_flags = --audit audit\n")
     pytester.makepyfile(TESTS)
     pytester.runpytest_subprocess("-n", "2").assert_outcomes(passed=4)
     workers, clusters = _clusters(pytester)
     assert workers == clusters
+    assert sorted(path.name for path in (pytester.path / "audit").iterdir()) == ["gw0", "gw1"]
 
 
 def test_a_failure_shows_what_the_cluster_said(pytester: pytest.Pytester) -> None:
@@ -52,3 +120,35 @@ def test_a_failure_shows_what_the_cluster_said(pytester: pytest.Pytester) -> Non
     result = pytester.runpytest_subprocess()
     result.assert_outcomes(failed=1)
     result.stdout.fnmatch_lines(["*keyrum dev*", "*keyrum is ready*"])
+
+
+def test_a_failure_shows_calls_and_faults(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(FAILING)
+    result = pytester.runpytest_subprocess("--tb=short")
+    result.assert_outcomes(failed=2)
+    result.stdout.fnmatch_lines(
+        [
+            "*- keyrum calls -*",
+            "*1  us-east-1 CreateKey -> 200",
+            "*2  us-east-1 Encrypt * -> 503 *(fault *)",
+            "*- keyrum faults -*",
+            "fault *ThrottlingException*",
+            "fault *us-east-1*(active until the exception left its block)",
+            "eu-west-1/1 is killed",
+            "The calls and faults are not available*",
+        ]
+    )
+    result.stdout.no_fnmatch_line("fault * on *hold*")
+
+
+def test_the_application_uses_the_cluster_during_the_test(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(ENVIRONMENT)
+    pytester.runpytest_subprocess("--strict-markers").assert_outcomes(passed=4)
+
+
+def test_a_marker_overrides_the_environment_option(pytester: pytest.Pytester) -> None:
+    pytester.makeini("[pytest]\nkeyrum_environment = false\n")
+    pytester.makepyfile(OPTED_OUT)
+    result = pytester.runpytest_subprocess()
+    result.assert_outcomes(passed=2, errors=1)
+    result.stdout.fnmatch_lines(["invalid arguments for the keyrum marker*"])

@@ -1,0 +1,112 @@
+"""Point the AWS clients that an application creates at a cluster."""
+
+from __future__ import annotations
+
+import configparser
+import contextlib
+import os
+import shlex
+import sys
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+# Variables and profile settings that each select a source of credentials.
+CREDENTIAL_VARIABLES = (
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+)
+CREDENTIAL_SETTINGS = (
+    "aws_access_key_id",
+    "credential_process",
+    "login_session",
+    "role_arn",
+    "sso_session",
+    "sso_start_url",
+)
+
+
+def client_variables(endpoint: str, region: str) -> dict[str, str | None]:
+    """Return the variables to set, or to unset if their value is None. Only the environment and files are read."""
+    variables: dict[str, str | None] = {
+        "AWS_ENDPOINT_URL_KMS": endpoint,
+        "AWS_ENDPOINT_URL_STS": endpoint,
+        # Unsetting the variable would leave a profile's `ignore_configured_endpoint_urls` in effect.
+        "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "false",
+    }
+    profile = _profile()
+    if not (os.environ.get("AWS_DEFAULT_REGION") or profile.get("region")):
+        # boto3 reads only AWS_DEFAULT_REGION, and most other SDKs read only AWS_REGION.
+        variables["AWS_REGION"] = variables["AWS_DEFAULT_REGION"] = os.environ.get("AWS_REGION") or region
+    has_credentials = (
+        (os.environ.get("AWS_ACCESS_KEY_ID") and os.environ.get("AWS_SECRET_ACCESS_KEY"))
+        or any(os.environ.get(name) for name in CREDENTIAL_VARIABLES)
+        or any(profile.get(name) for name in CREDENTIAL_SETTINGS)
+    )
+    if not has_credentials:
+        variables |= dict.fromkeys(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"], "test")
+        variables |= {name: None for name in ["AWS_SESSION_TOKEN", "AWS_SECURITY_TOKEN"] if name in os.environ}
+    return variables
+
+
+class Override:
+    """Sets environment variables until `undo`. A value of None unsets the variable."""
+
+    def __init__(self, variables: Mapping[str, str | None]) -> None:
+        self._variables = variables
+        self._previous = {name: os.environ.get(name) for name in variables}
+        for name, value in variables.items():
+            _set(name, value)
+
+    def undo(self) -> None:
+        """Restore the previous values, except where other code, such as an outer `monkeypatch`, has replaced ours."""
+        for name, value in self._variables.items():
+            if os.environ.get(name) == value:
+                _set(name, self._previous[name])
+
+
+@contextlib.contextmanager
+def isolated_default_session() -> Iterator[None]:
+    """Keep boto3's default session from caching credentials beyond a `with` block.
+
+    An existing session stays in use, because it may have been configured with `boto3.setup_default_session`. It reads
+    the endpoint and Region variables again for each new client, but resolves its credentials only once.
+    """
+    session = getattr(sys.modules.get("boto3"), "DEFAULT_SESSION", None)
+    # botocore has no public way to read or clear the cached credentials.
+    core = getattr(session, "_session", None)
+    credentials = getattr(core, "_credentials", None)
+    try:
+        yield
+    finally:
+        if core is not None:
+            core._credentials = credentials
+        if boto3 := sys.modules.get("boto3"):
+            vars(boto3)["DEFAULT_SESSION"] = session
+
+
+def _set(name: str, value: str | None) -> None:
+    if value is None:
+        os.environ.pop(name, None)
+    else:
+        os.environ[name] = value
+
+
+def _profile() -> dict[str, str]:
+    """Return the settings of the selected profile, from the shared config and credentials files."""
+    name = os.environ.get("AWS_DEFAULT_PROFILE") or os.environ.get("AWS_PROFILE") or "default"
+    settings: dict[str, str] = {}
+    for title, section in _read("AWS_CONFIG_FILE", "~/.aws/config").items():
+        with contextlib.suppress(ValueError):
+            if title == name == "default" or shlex.split(title) == ["profile", name]:
+                settings |= section
+    return settings | _read("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials").get(name, {})
+
+
+def _read(variable: str, default: str) -> dict[str, dict[str, str]]:
+    """Return the sections of a shared file. A missing or malformed file has none; the SDK reports the latter."""
+    parser = configparser.RawConfigParser()
+    with contextlib.suppress(configparser.Error, UnicodeDecodeError, RuntimeError):
+        parser.read(Path(os.path.expandvars(os.environ.get(variable, default))).expanduser())
+        return {title: dict(parser[title]) for title in parser.sections()}
+    return {}

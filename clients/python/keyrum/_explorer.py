@@ -1,0 +1,89 @@
+"""Run `keyrum lab explore` on a command, and interpret its result."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import tempfile
+import uuid
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal
+
+from . import _flags, _process
+from ._program import KeyrumError, find_program
+
+# Flags of `keyrum dev` that the explorer accepts under the same name.
+SHARED_FLAGS = ("--regions", "--nodes", "--seed", "--identities", "--forward")
+
+# Flags of `keyrum dev` that do not apply to the explorer's cluster. Another cluster is using the directories, and the
+# explorer has its own endpoint.
+OMITTED_FLAGS = ("--audit", "--data", "--tls-cert", "--tls-key")
+OMITTED_SWITCHES = ("--audit-required",)
+
+# Flags that the explorer accepts only once.
+SINGLE_FLAGS = (*SHARED_FLAGS, "--accept", "--budget", "--repeats", "--report", "--setup", "--timeout")
+
+Status = Literal["passed", "failed", "inconclusive", "no-calls"]
+STATUS_BY_EXIT_CODE: Mapping[int, Status] = {0: "passed", 1: "failed", 3: "inconclusive"}
+
+
+@dataclass(frozen=True)
+class Exploration:
+    """The explorer's verdict, a one-line summary, and its output with the matrix, findings and replay commands."""
+
+    status: Status
+    summary: str
+    output: str
+
+
+def cluster_arguments(dev_flags: Sequence[str]) -> list[str]:
+    """Return the explorer arguments that configure its cluster like `keyrum dev` with these flags."""
+    arguments = []
+    for name in (*SHARED_FLAGS, *OMITTED_FLAGS):
+        value, dev_flags = _flags.extract(dev_flags, name)
+        if value is not None and name in SHARED_FLAGS:
+            arguments.append(f"{name}={value}")
+    return arguments + [f"--dev-arg={flag}" for flag in dev_flags if flag not in OMITTED_SWITCHES]
+
+
+def explore(arguments: Sequence[str], command: Sequence[str], directory: Path) -> Exploration:
+    """Explore a command that runs in `directory`. If `arguments` repeats a single-valued flag, the last value wins."""
+    for name in SINGLE_FLAGS:
+        value, others = _flags.extract(arguments, name)
+        arguments = others if value is None else [f"{name}={value}", *others]
+    # The explorer creates the file last, so that nothing is left behind if this process is killed.
+    result_file = Path(tempfile.gettempdir(), f"keyrum-{uuid.uuid4()}.json")
+    explorer = [str(Path(find_program()).absolute()), "lab", "explore", "--until-stdin-closes"]
+    try:
+        code, output, errors = _run([*explorer, f"--json={result_file}", *arguments, "--", *command], directory)
+        if code not in STATUS_BY_EXIT_CODE or not result_file.exists():
+            raise KeyrumError(f"keyrum lab explore exited with status {code}:\n{output}{errors}")
+        result = json.loads(result_file.read_text())
+    finally:
+        result_file.unlink(missing_ok=True)
+    status = "no-calls" if result["baseline"] == "no-calls" else STATUS_BY_EXIT_CODE[code]
+    summary = "; ".join([finding["title"] for finding in result["findings"]] or result["reasons"])
+    return Exploration(status, summary, output)
+
+
+def _run(command: Sequence[str], directory: Path) -> tuple[int, str, str]:
+    """Run the explorer, and return its exit code, standard output and standard error."""
+    omitted = {_flags.variable(name) for name in (*OMITTED_FLAGS, *OMITTED_SWITCHES)}
+    environment = {
+        name: value for name, value in os.environ.items() if not (name in omitted or name.startswith("PYTEST_XDIST_"))
+    }
+    with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
+        # The explorer stops when its standard input closes, which happens when this process exits.
+        process = subprocess.Popen(
+            command, cwd=directory, env=environment, stdin=subprocess.PIPE, stdout=output, stderr=errors
+        )
+        try:
+            code = process.wait()
+        finally:
+            _process.stop(process)
+        output.seek(0)
+        errors.seek(0)
+        return code, output.read().decode(errors="replace"), errors.read().decode(errors="replace")

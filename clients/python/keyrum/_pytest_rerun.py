@@ -1,0 +1,85 @@
+"""The pytest process that `keyrum lab explore` runs: its command line and its hooks."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Generator
+
+import pytest
+
+from ._attach import setup_calls
+from ._control import ControlApi
+
+# Values that override `addopts` in a rerun. These options would distribute, deselect or suspend the test, or overwrite
+# files of the parent process.
+RERUN_OPTIONS = {
+    "basetemp": None,
+    "cacheclear": False,
+    "deselect": None,
+    "dist": "no",
+    "distload": False,
+    "keyrum_explore": False,
+    "keyword": "",
+    "looponfail": False,
+    "markexpr": "",
+    "numprocesses": 0,
+    "usepdb": False,
+    "xmlpath": None,
+}
+
+# The plugins that record results in pytest's cache. The `cache` fixture works without them.
+CACHE_PLUGINS = ("lfplugin", "nfplugin", "stepwiseplugin")
+
+
+def rerun_command(item: pytest.Item) -> list[str]:
+    """Return the command that runs one test with this session's configuration, from the invocation directory."""
+    config = item.config
+
+    def relative(path: os.PathLike[str]) -> str:
+        return os.path.relpath(path, config.invocation_params.dir)
+
+    command = [sys.executable, "-m", "pytest", "--keyrum-rerun", "-q", f"--rootdir={relative(config.rootpath)}"]
+    if config.inipath:
+        command += ["-c", relative(config.inipath)]
+    for flag, option in [("-p", "plugins"), ("-o", "override_ini"), ("-W", "pythonwarnings")]:
+        for value in config.getoption(option, None) or []:
+            command += [flag, value]
+    if config.getoption("importmode") != "prepend":
+        command.append(f"--import-mode={config.getoption('importmode')}")
+    # The node ID is not usable as an argument: it is relative to the root directory, and xdist may append a group.
+    names = [node.name for node in item.listchain() if node.path == item.path and not isinstance(node, pytest.File)]
+    return [*command, *config.getoption("keyrum_explore_pytest_arg"), "::".join([relative(item.path), *names])]
+
+
+def configure_rerun(config: pytest.Config) -> None:
+    """Apply `--keyrum-rerun`."""
+    config.args = config.args[-1:]
+    vars(config.option).update(RERUN_OPTIONS)
+    for name in CACHE_PLUGINS:
+        config.pluginmanager.set_blocked(name)
+
+
+class ExcludeFixtureCalls:
+    """A plugin that keeps the explorer from injecting faults while fixtures are set up or torn down."""
+
+    def __init__(self, endpoint: str) -> None:
+        self._control = ControlApi(endpoint)
+
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_runtest_setup(self) -> Generator[None, object, None]:
+        """Mark the set-up phase."""
+        with setup_calls(self._control):
+            yield
+
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_fixture_setup(self) -> Generator[None, object, None]:
+        """Mark the set-up of a fixture, which a test can also request in its body."""
+        with setup_calls(self._control):
+            yield
+
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_runtest_teardown(self) -> Generator[None, object, None]:
+        """Mark the teardown phase."""
+        with setup_calls(self._control):
+            yield

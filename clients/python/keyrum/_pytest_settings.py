@@ -1,0 +1,99 @@
+"""The pytest options and the marker that configure Keyrum."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from . import _flags
+from .cluster import Cluster
+
+# The cluster of a test that uses the keyrum_cluster fixture.
+USED = pytest.StashKey[Cluster]()
+
+MARKER_HELP = (
+    "keyrum(environment=BOOL, explore=BOOL, explore_args=[ARG, ...]): whether keyrum_cluster sets the AWS environment "
+    "variables, whether --keyrum-explore explores the test, and additional arguments for `keyrum lab explore`"
+)
+
+
+def add_options(parser: pytest.Parser) -> None:
+    """Register the configuration file options and the command-line options."""
+    parser.addini("keyrum_regions", "Regions of the keyrum_cluster fixture", type="args", default=[])
+    parser.addini("keyrum_nodes", "Number of nodes per Region in the keyrum_cluster fixture", default="1")
+    parser.addini("keyrum_flags", "Extra `keyrum dev` flags for the keyrum_cluster fixture", type="args", default=[])
+    parser.addini(
+        "keyrum_environment",
+        "Whether the keyrum_cluster fixture points all KMS and STS clients at its cluster",
+        type="bool",
+        default=True,
+    )
+    parser.addini("keyrum_explore_args", "Extra `keyrum lab explore` arguments", type="args", default=[])
+    group = parser.getgroup("keyrum")
+    group.addoption(
+        "--keyrum-explore",
+        action="store_true",
+        help="Rerun each passing test that uses keyrum_cluster once per KMS call and fault, and fail it on findings",
+    )
+    group.addoption(
+        "--keyrum-explore-arg",
+        action="append",
+        default=[],
+        metavar="ARG",
+        help="Pass an argument to `keyrum lab explore`, as in --keyrum-explore-arg=--budget=2m. May be repeated",
+    )
+    group.addoption(
+        "--keyrum-explore-pytest-arg",
+        action="append",
+        default=[],
+        metavar="ARG",
+        help="Pass an argument to the pytest process that reruns a test. May be repeated",
+    )
+    group.addoption("--keyrum-explore-reports", metavar="DIR", help="Write an HTML report for each explored test")
+    group.addoption(
+        "--keyrum-rerun",
+        action="store_true",
+        help="Run only the last test argument, without xdist, filters or result files. Used by --keyrum-explore",
+    )
+
+
+def xdist_worker(config: pytest.Config) -> str | None:
+    """Return this process's pytest-xdist worker ID, such as `gw0`, if it is a worker."""
+    return str(config.workerinput["workerid"]) if hasattr(config, "workerinput") else None
+
+
+def dev_flags(config: pytest.Config) -> list[str]:
+    """Return the fixture's flags for `keyrum dev`. Each pytest-xdist worker gets its own audit subdirectory."""
+    flags: list[str] = config.getini("keyrum_flags")
+    audit, worker = _flags.setting(flags, "--audit"), xdist_worker(config)
+    if audit and worker:
+        return [*_flags.extract(flags, "--audit")[1], f"--audit={Path(audit, worker)}"]
+    return flags
+
+
+@dataclass(frozen=True)
+class ItemSettings:
+    """The settings of one test."""
+
+    environment: bool
+    explore: bool
+    explore_args: Sequence[str]
+
+
+def item_settings(item: pytest.Item) -> ItemSettings:
+    """Return a test's settings. A marker overrides the options, and a closer marker overrides a more distant one."""
+    config = item.config
+    environment, explore = config.getini("keyrum_environment"), True
+    explore_args = [*config.getini("keyrum_explore_args"), *config.getoption("keyrum_explore_arg")]
+    for marker in [marker for node in item.listchain() for marker in node.own_markers if marker.name == "keyrum"]:
+        values = dict(marker.kwargs)
+        environment = values.pop("environment", environment)
+        explore = values.pop("explore", explore)
+        arguments = values.pop("explore_args", [])
+        if marker.args or values or not isinstance(arguments, (list, tuple)):
+            pytest.fail(f"invalid arguments for the keyrum marker. Usage: {MARKER_HELP}", pytrace=False)
+        explore_args += map(str, arguments)
+    return ItemSettings(environment, explore, explore_args)

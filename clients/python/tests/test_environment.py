@@ -1,0 +1,75 @@
+"""The environment that the fixture gives to the application's own clients."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import boto3
+import pytest
+
+from keyrum._environment import Override, client_variables, isolated_default_session
+
+KEYS = "aws_access_key_id = mine\naws_secret_access_key = secret\n"
+ENDPOINT = "http://127.0.0.1:4599"
+
+
+@pytest.mark.parametrize(
+    ("variables", "config", "credentials", "expected"),
+    [
+        ({}, "", "", ("us-east-1", "test")),
+        ({"AWS_SESSION_TOKEN": "stale"}, "", "", ("us-east-1", "test")),
+        ({"AWS_ACCESS_KEY_ID": "mine", "AWS_SECRET_ACCESS_KEY": "secret"}, "", "", ("us-east-1", "mine")),
+        ({"AWS_DEFAULT_REGION": "eu-west-1"}, "", "", ("eu-west-1", "test")),
+        ({"AWS_REGION": "eu-west-1"}, "", "", ("eu-west-1", "test")),
+        ({"AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "true"}, "", "", ("us-east-1", "test")),
+        ({}, "[default]\nregion = eu-west-1\nignore_configured_endpoint_urls = true\n", "", ("eu-west-1", "test")),
+        ({}, "", f"[default]\n{KEYS}", ("us-east-1", "mine")),
+        ({}, "[profile app]\nregion = eu-west-1\n", f"[app]\n{KEYS}", ("us-east-1", "test")),
+        ({"AWS_PROFILE": "app"}, "[profile app]\nregion = eu-west-1\n", f"[app]\n{KEYS}", ("eu-west-1", "mine")),
+        ({"AWS_PROFILE": "my app"}, f'[profile "my app"]\n{KEYS}', "", ("us-east-1", "mine")),
+    ],
+)
+def test_only_missing_settings_are_supplied(
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    variables: dict[str, str],
+    config: str,
+    credentials: str,
+    expected: tuple[str, str],
+) -> None:
+    (tmp_path / "config").write_text(config)
+    (tmp_path / "credentials").write_text(credentials)
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    override = Override(client_variables(ENDPOINT, "us-east-1"))
+    try:
+        session = boto3.Session()
+        assert session.client("sts").meta.endpoint_url == ENDPOINT
+        assert (session.region_name, session.get_credentials().access_key) == expected
+        assert session.get_credentials().token is None
+    finally:
+        override.undo()
+
+
+@pytest.mark.parametrize("setting", ["role_arn", "credential_process", "sso_session"])
+def test_a_credential_source_counts_without_being_resolved(tmp_path: Path, setting: str) -> None:
+    (tmp_path / "config").write_text(f"[default]\n{setting} = unresolvable\n")
+    assert "AWS_ACCESS_KEY_ID" not in client_variables(ENDPOINT, "us-east-1")
+
+
+def test_a_malformed_file_is_left_to_the_sdk(tmp_path: Path) -> None:
+    (tmp_path / "config").write_text("not a profile")
+    assert client_variables(ENDPOINT, "us-east-1")["AWS_REGION"] == "us-east-1"
+
+
+@pytest.mark.parametrize("exists", [False, True])
+def test_the_default_session_does_not_keep_test_credentials(monkeypatch: pytest.MonkeyPatch, exists: bool) -> None:
+    session = boto3.Session(region_name="eu-west-1") if exists else None
+    monkeypatch.setattr(boto3, "DEFAULT_SESSION", session)
+    override = Override(client_variables(ENDPOINT, "us-east-1"))
+    with isolated_default_session():
+        meta = boto3.client("sts").meta
+    override.undo()
+    assert (meta.endpoint_url, meta.region_name) == (ENDPOINT, "eu-west-1" if exists else "us-east-1")
+    assert boto3.DEFAULT_SESSION is session
+    assert session is None or session.get_credentials() is None

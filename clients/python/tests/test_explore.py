@@ -1,0 +1,198 @@
+"""`pytest --keyrum-explore`, and pytest under `keyrum lab explore`."""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import shlex
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+import keyrum
+from keyrum._explorer import cluster_arguments
+
+# A client without retries. It starts faster than boto3, which matters because each test runs several times.
+CONFTEST = """
+import json, os, urllib.request
+import pytest
+
+def call(operation, **request):
+    headers = {"X-Amz-Target": f"TrentService.{operation}", "Content-Type": "application/x-amz-json-1.1"}
+    request = urllib.request.Request(os.environ["AWS_ENDPOINT_URL_KMS"], json.dumps(request).encode(), headers)
+    return json.load(urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request))
+
+@pytest.fixture
+def kms(keyrum_cluster):
+    call("ListAliases")
+    yield call
+    call("ListAliases")
+"""
+
+VERDICTS = """
+import os
+import pytest
+
+class TestApp:
+    @pytest.mark.parametrize("name", ["a b"])
+    def test_fragile(self, kms, name):
+        kms("ListKeys")
+
+def test_robust(kms, keyrum_cluster):
+    assert keyrum_cluster.regions == ["eu-west-1"]
+    with keyrum_cluster.setup():
+        with keyrum_cluster.setup():
+            kms("CreateKey")
+        kms("DescribeKey", KeyId="alias/seeded")
+    try:
+        kms("ListKeys")
+    except OSError:
+        kms("ListKeys")
+
+def test_only_fixture_calls(kms): pass
+
+def test_unrepeatable(kms):
+    os.mkdir("once")
+    kms("ListKeys")
+
+@pytest.mark.keyrum(explore=False)
+def test_opted_out(kms): kms("ListKeys")
+
+@pytest.mark.keyrum(explore_args=["--no-such-flag"])
+def test_bad_argument(kms): pass
+
+def test_failing(kms): assert False
+
+def test_without_cluster(): pass
+"""
+
+SUITE = """
+import keyrum
+
+def test_first(kms):
+    kms("CreateKey")
+
+def test_second(kms, keyrum_cluster):
+    with keyrum.Cluster() as own:
+        assert (own.endpoint, own.output()) == (keyrum_cluster.endpoint, "")
+        own.advance("1d")
+        own.settle()
+    assert kms("ListKeys")["Keys"] == []
+"""
+
+# The rerun holds a lock for as long as it lives, and records its cluster's endpoint.
+HANGING = """
+import fcntl, os, signal
+
+def test_it(keyrum_cluster):
+    if "KEYRUM_EXPLORE_READY_FILE" in os.environ:
+        signal.signal(signal.SIGINT, signal.SIG_IGN)
+        with open("lock", "w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            print(os.getppid(), keyrum_cluster.facts["regions"]["us-east-1"]["nodes"][0]["pid"], file=lock, flush=True)
+            signal.pause()
+"""
+
+
+def test_the_verdict_becomes_the_outcome(pytester: pytest.Pytester) -> None:
+    pytester.makeini(
+        """
+        [pytest]
+        addopts = -n 2 --junitxml=junit.xml
+        keyrum_regions = eu-west-1
+        keyrum_flags = --seed seed.yaml --audit audit --account 111122223333
+        keyrum_explore_args = --budget 1ms
+        """
+    )
+    pytester.makefile(".yaml", seed="keys: [{id: bc436485-5092-42b8-92a3-0aa8b93536dc, aliases: [alias/seeded]}]")
+    pytester.makeconftest(CONFTEST)
+    pytester.makepyfile(test_app=VERDICTS)
+    result = pytester.runpytest_subprocess(
+        "--keyrum-explore",
+        "--keyrum-explore-arg=--fault=throttle",
+        "--keyrum-explore-arg=--budget=10m",
+        "--keyrum-explore-reports=reports",
+        "-rA",
+    )
+    result.assert_outcomes(passed=3, failed=4, skipped=1)
+    for lines in [
+        ["*_ TestApp.test_fragile*", "keyrum explore found: *", "*ListKeys*", "*keyrum lab explore *test_fragile*"],
+        ["*_ test_unrepeatable _*", "keyrum explore is inconclusive: *"],
+        ["*_ test_bad_argument _*", "*the explorer could not run", "*--no-such-flag*"],
+        ["SKIPPED *nothing to explore*"],
+        ["PASSED *test_robust"],
+        ["keyrum explore: 1 passed, 1 with findings, 2 inconclusive, 1 without KMS calls"],
+    ]:
+        result.stdout.fnmatch_lines(lines)
+    assert len(list(pytester.path.glob("reports/test_app.py-TestApp-test_fragile-a-b-*.html"))) == 1
+    assert '<property name="keyrum_explore" value="failed"' in (pytester.path / "junit.xml").read_text()
+
+    replay = next(line for line in result.outlines if "lab explore " in line and "test_fragile" in line)
+    replayed = pytester.run(keyrum.find_program(), *shlex.split(replay[replay.index("lab explore ") :]))
+    assert replayed.ret == 1
+
+
+def test_a_whole_suite_runs_under_the_explorer(pytester: pytest.Pytester) -> None:
+    pytester.makeconftest(CONFTEST)
+    pytester.makepyfile(SUITE)
+    explorer = [keyrum.find_program(), "lab", "explore", "--fault=throttle", "--call=ListKeys", "--json=result.json"]
+    assert pytester.run(*explorer, "--", sys.executable, "-m", "pytest", "--keyrum-explore").ret == 1
+    (finding,) = json.loads((pytester.path / "result.json").read_text())["findings"]
+    assert "ListKeys" in finding["replay"]
+
+
+def test_xdist_is_rejected_under_the_explorer(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile("def test_it(keyrum_cluster): pass")
+    explorer = [keyrum.find_program(), "lab", "explore"]
+    result = pytester.run(*explorer, "--", sys.executable, "-m", "pytest", "-n", "1")
+    assert result.ret == 3
+    result.stdout.fnmatch_lines(["*workers cannot share the explorer's cluster*"])
+
+
+@pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGKILL], ids=["SIGINT", "SIGKILL"])
+def test_no_process_outlives_pytest(pytester: pytest.Pytester, how: signal.Signals) -> None:
+    pytester.makepyfile(HANGING)
+    lock = pytester.path / "lock"
+    with subprocess.Popen([sys.executable, "-m", "pytest", "--keyrum-explore"], cwd=pytester.path) as parent:
+        try:
+            _wait_until(lambda: lock.exists() and lock.read_text().endswith("\n"))
+        finally:
+            parent.send_signal(how)
+    _wait_until(lambda: not _is_locked(lock) and not any(_is_running(pid) for pid in lock.read_text().split()))
+
+
+def test_dev_flags_become_explorer_arguments() -> None:
+    flags = "--seed s.yaml --audit=a --audit-required --tls-cert c --tls-key k --account 1 --request-quotas=0.1"
+    assert cluster_arguments(flags.split()) == [
+        "--seed=s.yaml",
+        "--dev-arg=--account",
+        "--dev-arg=1",
+        "--dev-arg=--request-quotas=0.1",
+    ]
+
+
+def _wait_until(condition: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline, "the condition was not met"
+        time.sleep(0.02)
+
+
+def _is_locked(path: Path) -> bool:
+    with path.open() as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+    return False
+
+
+def _is_running(pid: str) -> bool:
+    """Return whether a process is alive. An orphan can remain a zombie in a container without an init process."""
+    state = subprocess.run(["ps", "-o", "stat=", "-p", pid], capture_output=True, text=True, check=False).stdout.strip()
+    return bool(state) and not state.startswith("Z")
