@@ -5,6 +5,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
+use keyrum_types::durability;
+
 /// Makes a folder, and those above it, that only this user may enter, durably: what is synced in
 /// it later must not vanish with its name.
 pub fn private_folder(path: &Path) -> io::Result<()> {
@@ -33,7 +35,7 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
         .mode(0o600)
         .open(&temporary)?;
     file.write_all(bytes)?;
-    file.sync_all()?;
+    durability::sync(|| file.sync_all())?;
     std::fs::rename(&temporary, path)?;
     sync_folder_of(path)
 }
@@ -46,7 +48,7 @@ pub fn touch(path: &Path) -> io::Result<()> {
         .truncate(false)
         .mode(0o600)
         .open(path)?;
-    file.sync_all()?;
+    durability::sync(|| file.sync_all())?;
     sync_folder_of(path)
 }
 
@@ -68,7 +70,7 @@ pub fn remove_all(path: &Path) -> io::Result<()> {
 
 /// Sees that the names in a folder are durable.
 pub fn sync_folder(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+    durability::sync(|| File::open(folder)?.sync_all())
 }
 
 fn sync_folder_of(path: &Path) -> io::Result<()> {

@@ -6,6 +6,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use keyrum_types::durability;
+
 use crate::StoreError;
 use crate::database::Rows;
 use crate::disk::{Database, Disk, DiskFile, DiskSpace, Folder};
@@ -136,7 +138,7 @@ impl RealFolder {
 }
 
 fn sync_folder(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+    durability::sync(|| File::open(folder)?.sync_all())
 }
 
 impl Folder for RealFolder {
@@ -216,6 +218,6 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.0.sync_data()
+        durability::sync(|| self.0.sync_data())
     }
 }

@@ -6,6 +6,7 @@
 mod alias;
 mod arn;
 pub mod byte_string;
+pub mod durability;
 #[macro_use]
 mod key;
 mod fingerprint;

@@ -12,6 +12,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use keyrum_types::Entropy;
+use keyrum_types::durability;
 use zeroize::Zeroizing;
 
 use super::error::{KeyFileError, SecretKind};
@@ -253,7 +254,7 @@ fn wipe(path: &Path, kept: &Path) -> io::Result<()> {
 fn overwrite(file: &mut File) -> io::Result<()> {
     let length = usize::try_from(file.metadata()?.len()).unwrap_or(FILE_BYTES_MAX);
     file.write_all(&vec![0; length.min(FILE_BYTES_MAX)])?;
-    file.sync_all()
+    durability::sync(|| file.sync_all())
 }
 
 /// Gives a draft its name unless there is such a file.
@@ -335,9 +336,9 @@ fn write_new(path: &Path, bytes: &[u8]) -> io::Result<()> {
         .mode(0o600)
         .open(path)?;
     file.write_all(bytes)?;
-    file.sync_all()
+    durability::sync(|| file.sync_all())
 }
 
 fn sync_folder(path: &Path) -> io::Result<()> {
-    File::open(folder_of(path))?.sync_all()
+    durability::sync(|| File::open(folder_of(path))?.sync_all())
 }

@@ -6,6 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use keyrum_types::durability;
 use keyrum_types::{NodeId, Region};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -303,7 +304,7 @@ pub(super) fn write_file(path: &Path, text: &str, mode: u32) -> Result<(), Certs
             .mode(mode)
             .open(&temporary)?;
         file.write_all(text.as_bytes())?;
-        file.sync_all()?;
+        durability::sync(|| file.sync_all())?;
         fs::rename(&temporary, path)?;
         // So that a power loss cannot keep a certificate and lose the authority that signed it.
         sync_folder_of(path)
@@ -327,7 +328,7 @@ pub(super) fn remove(path: &Path) -> Result<(), CertsError> {
 }
 
 pub(super) fn sync_folder_of(path: &Path) -> io::Result<()> {
-    File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
+    durability::sync(|| File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all())
 }
 
 pub(super) fn in_file(path: &Path) -> impl FnOnce(io::Error) -> CertsError {

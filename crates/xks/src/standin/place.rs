@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use keyrum_types::durability;
+
 use keyrum_runtime::lock;
 use zeroize::Zeroizing;
 
@@ -61,10 +63,10 @@ impl Place {
                 options.write(true).create(true).truncate(true).mode(0o600);
                 let mut file = options.open(&temporary)?;
                 file.write_all(bytes)?;
-                file.sync_all()?;
+                durability::sync(|| file.sync_all())?;
                 fs::rename(&temporary, &path)?;
                 // A key must survive a power loss once the KMS key that uses it does.
-                fs::File::open(path.parent().unwrap_or(folder))?.sync_all()
+                durability::sync(|| fs::File::open(path.parent().unwrap_or(folder))?.sync_all())
             }
             Self::Memory(files) => {
                 let bytes = Zeroizing::new(bytes.to_vec());

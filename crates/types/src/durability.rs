@@ -1,0 +1,18 @@
+//! The one exception to durability: a process whose data is deleted when it exits need not wait for the disk.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+static IS_DISPOSABLE: AtomicBool = AtomicBool::new(false);
+
+/// Declares that this process's data directory does not outlive it. From now on, [`sync`] does nothing.
+pub fn declare_disposable() {
+    IS_DISPOSABLE.store(true, Ordering::Relaxed);
+}
+
+/// Runs `sync`, which syncs a part of the data directory to disk, unless the data is disposable.
+pub fn sync<E>(sync: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
+    match IS_DISPOSABLE.load(Ordering::Relaxed) {
+        true => Ok(()),
+        false => sync(),
+    }
+}
