@@ -57,6 +57,10 @@ async fn contract(mode: Mode) {
         key_store_faults(&site).await;
         clock(&site).await;
     }
+    for over_http in [false, true] {
+        site.over_http = over_http;
+        test_controls(&site).await;
+    }
     client_faults(&site).await;
     partitions(&site).await;
     processes(&site).await;
@@ -128,6 +132,42 @@ async fn key_store_faults(site: &Site) {
     assert!(error.as_str().unwrap().starts_with("XksProxy"), "{error}");
     site.heal().await;
     site.succeeds("CreateCustomKeyStore", &store).await;
+}
+
+async fn test_controls(site: &Site) {
+    site.run("fault lag").await;
+    let key = site.succeeds("CreateKey", &json!({})).await;
+    let key = json!({ "KeyId": key["KeyMetadata"]["KeyId"] });
+    assert_eq!(
+        error_of(site, "DescribeKey", &key).await,
+        "NotFoundException"
+    );
+    site.rejects("test settle", "(lag in us-east-1) is active")
+        .await;
+    site.run("fault hold").await;
+    assert_eq!(site.run("test step").await, "no message is waiting\n");
+    site.heal().await;
+    site.run("test settle").await;
+    if site.mode == Mode::Standalone {
+        for line in ["test calls", "test snapshot", "fault outage us-east-1"] {
+            site.rejects(line, NEEDS_SUPERVISOR).await;
+        }
+        return;
+    }
+    site.run("fault outage us-east-1").await;
+    assert_eq!(
+        error_of(site, "DescribeKey", &key).await,
+        "ServiceUnavailable"
+    );
+    assert!(
+        site.run("test calls DescribeKey")
+            .await
+            .contains("ServiceUnavailable (fault ")
+    );
+    site.heal().await;
+    if site.mode == Mode::Lab {
+        site.rejects("test snapshot", IN_LAB).await;
+    }
 }
 
 async fn clock(site: &Site) {

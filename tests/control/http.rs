@@ -48,7 +48,14 @@ async fn every_documented_operation_responds_as_documented() {
     let dev = Dev::start(&["--ephemeral", "--regions", HERE]).await;
     let endpoint = &dev.ready.endpoint;
     let (_, api) = send(endpoint, "GET", "openapi.json", "").await;
+    let (_, saved) = send(endpoint, "POST", "snapshots", "").await;
+    let handle = saved["snapshot"].as_str().unwrap();
     let steps = [
+        ("POST", "snapshots", ""),
+        ("POST", "snapshots/{handle}/restore", ""),
+        ("DELETE", "snapshots/{handle}", ""),
+        ("POST", "settle", ""),
+        ("GET", "calls", ""),
         (
             "POST",
             "faults",
@@ -64,6 +71,8 @@ async fn every_documented_operation_responds_as_documented() {
             "faults",
             "\u{feff}{\"fault\":\"store-slow\",\"by_ms\":5,\"for_ms\":600000}\r\n",
         ),
+        ("POST", "faults", r#"{"fault":"hold"}"#),
+        ("POST", "step", ""),
         ("GET", "faults", ""),
         ("DELETE", "faults/{number}", ""),
         ("DELETE", "faults", ""),
@@ -77,7 +86,8 @@ async fn every_documented_operation_responds_as_documented() {
         ("GET", "openapi.json", ""),
     ];
     for (method, path, body) in steps {
-        let (status, response) = send(endpoint, method, &path.replace("{number}", "2"), body).await;
+        let filled = path.replace("{number}", "2").replace("{handle}", handle);
+        let (status, response) = send(endpoint, method, &filled, body).await;
         assert_eq!(status, 200, "{method} {path}: {response}");
         let operation = &api["paths"][format!("/_keyrum/{path}")][method.to_lowercase()];
         let schema = &operation["responses"]["200"]["content"]["application/json"]["schema"];

@@ -1,6 +1,7 @@
 //! The control plane: one contract for every run mode, and the HTTP API's guards.
 
 mod contract;
+mod deterministic;
 mod discovery;
 mod http;
 mod site;

@@ -24,6 +24,13 @@ impl Shared {
 }
 
 impl Group {
+    /// Makes every write that this node has applied visible to its eventual reads.
+    pub fn end_propagation_delay(&self) {
+        if let Some(past) = self.inner.shared.past.get() {
+            past.clear();
+        }
+    }
+
     /// From now on eventual reads here lag behind by up to `delay`. Their past begins once this
     /// node has caught up: what it replays, or missed while it was down, is not news. To be called
     /// once, at the start; 0 does nothing.

@@ -55,6 +55,8 @@ pub(crate) struct Inner {
     pub(crate) lease: Arc<Rounds>,
     /// When this node was started, if it has voted before; it gives no vote for a while.
     pub(crate) restarted: Option<Instant>,
+    /// Whether every node of the group was down when this one started, so that no lease can rest on its promise.
+    pub(crate) restarted_with_all: AtomicBool,
     /// Why this node stopped; set once.
     pub(crate) stop: watch::Sender<Option<StopReason>>,
     /// Tells the tasks to end.
@@ -203,7 +205,8 @@ impl Inner {
 
     /// Says no while an answer that this node gave, also before it was restarted, may count for a lease.
     pub(crate) fn check_lease_forgotten(&self) -> Result<(), String> {
-        match self.restarted {
+        let may_have_promised = !self.restarted_with_all.load(Ordering::Acquire);
+        match self.restarted.filter(|_| may_have_promised) {
             Some(restarted) if restarted.elapsed() < VOTE_HOLD_MAX => {
                 Err("this node has just restarted and does not grant votes yet".to_owned())
             }

@@ -78,6 +78,11 @@ impl Past {
         kept.ended.front().map(|(_, view)| view.clone())
     }
 
+    /// Drops every view, so that reads see all that has been applied so far.
+    pub(crate) fn clear(&self) {
+        lock(&self.kept).ended.clear();
+    }
+
     /// Drops what no read will see; whether nothing is left.
     pub(crate) fn forget(&self) -> bool {
         let mut kept = lock(&self.kept);

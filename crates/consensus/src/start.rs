@@ -1,7 +1,7 @@
 //! Starting a node.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use keyrum_runtime::{BoxFuture, World, spawn};
 use keyrum_store::Store;
 use keyrum_types::NodeId;
 use keyrum_types::planted::{self, Bug};
-use openraft::SnapshotPolicy;
+use openraft::{RaftState, SnapshotPolicy};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -26,7 +26,7 @@ use crate::machine::Machine;
 use crate::monitor::monitor;
 use crate::network::Factory;
 use crate::timing::VOTE_HOLD_MAX;
-use crate::types::{Peer, Runtime};
+use crate::types::{Peer, Runtime, TypeConfig};
 use crate::{digests, domain, lost, quorum, readiness};
 
 /// Entries kept behind a snapshot, so that a node that lags a little needs no snapshot.
@@ -149,6 +149,7 @@ impl Group {
             read_index: Arc::default(),
             lease: Arc::default(),
             restarted: has_voted.then(Instant::now),
+            restarted_with_all: AtomicBool::new(false),
             stop: watch::Sender::new(None),
             closing: watch::Sender::new(false),
             leader: watch::Sender::new(None),
@@ -221,12 +222,43 @@ impl Group {
         Ok(group)
     }
 
+    /// Lets the nodes of a group elect a leader at once, instead of waiting for the leases of their previous runs to
+    /// expire. The caller guarantees that all members were down at the same time before these were started: a lease
+    /// ends with the node that holds it.
+    pub async fn elect_after_full_restart(nodes: &[Self]) {
+        for node in nodes {
+            node.inner.restarted_with_all.store(true, Ordering::Release);
+        }
+        // Only a voter whose log is as recent as the others' can win.
+        let statuses = nodes.iter().map(|node| (node.status(), node));
+        let voters = statuses.filter(|(status, _)| status.voters.contains(&status.node));
+        let best = voters.max_by_key(|(status, _)| (status.last_log_leader, status.last_log));
+        if let Some((status, node)) = best
+            && status.voters.len() > 1
+            && node.inner.restarted.is_some()
+        {
+            // If this fails, the usual election timeout applies.
+            let _ = node.inner.raft.trigger().elect(true).await;
+        }
+    }
+
     /// Bootstraps the group if `founds_alone`, and starts an election if this node is the only voter.
     async fn begin(&self, founds_alone: bool) -> Result<(), StartError> {
         if founds_alone {
             self.found_if_first().await?;
         }
-        if self.inner.voters() == BTreeSet::from([self.node()]) {
+        let voters = match self.inner.config.peers.len() {
+            // Right after a restart, the metrics may not show the membership yet.
+            ..=1 => {
+                let stored = |state: &RaftState<TypeConfig>| {
+                    state.membership_state.effective().voter_ids().collect()
+                };
+                let stored = self.inner.raft.with_raft_state(stored).await;
+                stored.map_err(|error| StartError::Raft(error.to_string()))?
+            }
+            _ => self.inner.voters(),
+        };
+        if voters == BTreeSet::from([self.node()]) {
             // Alone in its group, it need not wait for others to speak up.
             let elected = self.inner.raft.trigger().elect(false).await;
             elected.map_err(|error| StartError::Raft(error.to_string()))?;

@@ -13,6 +13,7 @@ use keyrum_peers::certs::{Errand, Outcome};
 use keyrum_peers::faults::{InForce, Order};
 use keyrum_runtime::World;
 use keyrum_server::Protected;
+use keyrum_service::{Propagation, PropagationQuery};
 use keyrum_types::{LogIndex, NodeId, Region};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -21,6 +22,9 @@ use crate::{http, run_file};
 
 /// How long an answer may take that depends on nobody else.
 const QUICK: Duration = Duration::from_secs(2);
+
+/// How long a response may take that needs a linearizable read, which gives up after 4.5 s.
+const READ: Duration = Duration::from_secs(6);
 
 /// How long an answer may take that needs the whole group; longer than its own limits.
 const SLOW: Duration = Duration::from_secs(90);
@@ -254,6 +258,12 @@ impl Admin {
         let path = format!("/faults{query}");
         let asked = self.ask(Method::DELETE, &path, None, QUICK);
         asked.await.map(|told: Faults| told.faults)
+    }
+
+    /// Returns how far the Region's messages to other Regions have come.
+    pub async fn propagation(&self, query: &PropagationQuery) -> Result<Propagation, AdminError> {
+        self.ask(Method::POST, "/propagation", Some(json!(query)), READ)
+            .await
     }
 
     /// Moves the Region's clock ahead.

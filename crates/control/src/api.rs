@@ -10,14 +10,15 @@ use hyper::body::Bytes;
 use keyrum_node::topology::{Credentials, Topology};
 use keyrum_runtime::BoxFuture;
 use keyrum_server::HookAnswer;
+use keyrum_server::answers::CallFilter;
+use keyrum_server::route::form_pairs;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::Failure;
-use crate::controller::{Controller, LocalCluster};
+use crate::controller::{Controller, LocalCluster, Rejected};
 use crate::faults::{FaultError, FaultRequest};
 use crate::http::{HttpError, invalid_body, parse_body, respond, respond_detached};
-use crate::protocol::{Reply, Request};
 use crate::run_file::{NotRunning, RunFile};
 use crate::running::NoSuchTarget;
 
@@ -25,7 +26,8 @@ const OPENAPI: &str = include_str!("../openapi.json");
 
 /// The operations, for the response to an unknown one.
 const PATHS: &str = "GET health, GET live, GET openapi.json, GET and POST nodes, GET, POST and DELETE faults, DELETE \
-                     faults/NUMBER, POST clock/advance, POST clock/level and POST reset";
+                     faults/NUMBER, POST clock/advance, POST clock/level, POST settle, POST step, GET calls, POST snapshots, \
+                     POST snapshots/HANDLE/restore, DELETE snapshots/HANDLE and POST reset";
 
 /// Serves the control API of one cluster.
 pub struct ControlServer {
@@ -34,7 +36,7 @@ pub struct ControlServer {
     disabled: Option<&'static str>,
     /// Whether it belongs to `keyrum endpoint`, which controls only standalone nodes.
     is_for_standalone_nodes: bool,
-    /// Concurrent injections would choose the same number.
+    /// Concurrent injections would choose the same number, and concurrent steps the same message.
     injecting: tokio::sync::Mutex<()>,
 }
 
@@ -104,6 +106,9 @@ impl ControlServer {
             return Err(HttpError(409, message));
         }
         let controller = Controller::Local(self.cluster.clone());
+        let (path, query) = path.split_once('?').unwrap_or((path, ""));
+        let snapshot = path.strip_prefix("snapshots/");
+        let ok = |()| report(&json!({ "status": "ok" }), None);
         let fault_number = path.strip_prefix("faults/").and_then(|n| n.parse().ok());
         Ok(match (method, path) {
             ("GET", "openapi.json") => HookAnswer {
@@ -132,13 +137,20 @@ impl ControlServer {
                 let moved = controller.level_clocks().await?;
                 report(&moved, moved.error())
             }
-            ("POST", "reset") => match self.cluster.request(Request::Reset).await? {
-                Reply::ResetFailed(cause) => return Err(HttpError(500, cause)),
-                reply => {
-                    reply.into_message().map_err(Failure::from)?;
-                    report(&json!({ "status": "ok" }), None)
-                }
-            },
+            ("POST", "settle") => ok(controller.settle().await?),
+            ("POST", "step") => {
+                let _one_at_a_time = self.injecting.lock().await;
+                report(&controller.step().await?, None)
+            }
+            ("GET", "calls") => report(&controller.calls(call_filter(query)?).await?, None),
+            ("POST", "snapshots") => report(&controller.snapshot().await?, None),
+            ("POST", _)
+                if let Some(handle) = snapshot.and_then(|rest| rest.strip_suffix("/restore")) =>
+            {
+                ok(controller.restore(handle).await?)
+            }
+            ("DELETE", _) if let Some(handle) = snapshot => ok(controller.discard(handle).await?),
+            ("POST", "reset") => ok(controller.reset().await?),
             _ => {
                 let message = format!(
                     "the control API has no such operation; the operations under /_keyrum/ are {PATHS}"
@@ -163,6 +175,31 @@ impl keyrum_server::ControlApi for ControlServer {
     }
 }
 
+fn call_filter(query: &str) -> Result<CallFilter, HttpError> {
+    let mut filter = CallFilter::default();
+    for (name, value) in form_pairs(query) {
+        match name.as_str() {
+            "operation" => filter.operation = Some(value),
+            "region" => {
+                let invalid = |_| {
+                    HttpError(
+                        400,
+                        format!("{value:?} is not a Region name, such as us-east-1"),
+                    )
+                };
+                filter.region = Some(value.parse().map_err(invalid)?);
+            }
+            _ => {
+                return Err(HttpError(
+                    400,
+                    format!("unknown query parameter {name:?}; use operation or region"),
+                ));
+            }
+        }
+    }
+    Ok(filter)
+}
+
 /// Returns a report. After a partial failure it has status 409 and an `error` field.
 fn report(report: &impl Serialize, error: Option<String>) -> HookAnswer {
     let mut body = json!(report);
@@ -182,6 +219,7 @@ impl From<Failure> for HttpError {
             Some(FaultError::Invalid(_) | FaultError::NoSuchTarget(_)) => 400,
             _ if failure.is::<NoSuchTarget>() => 400,
             Some(FaultError::NoSuchFault { .. }) => 404,
+            _ if let Some(Rejected { status, .. }) = failure.downcast_ref() => *status,
             _ if failure.is::<NotRunning>() => 503,
             _ => 409,
         };

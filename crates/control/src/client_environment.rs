@@ -8,6 +8,10 @@ use tokio::process::Command;
 /// The variable that holds the data directory, so that `keyrum` commands find the cluster of their parent process.
 pub const DATA_VARIABLE: &str = "KEYRUM_DATA";
 
+/// The variable that `keyrum lab explore` sets to a ready file of its cluster. Test packages and `keyrum` commands then
+/// use the explorer's endpoint.
+pub const EXPLORE_VARIABLE: &str = "KEYRUM_EXPLORE_READY_FILE";
+
 /// What a command finds in its environment.
 pub struct ClientEnvironment {
     /// The URL of the cluster's endpoint.

@@ -5,6 +5,9 @@ use std::sync::Arc;
 
 use hyper::Method;
 use keyrum_peers::NodeName;
+use keyrum_server::answers::{CallFilter, CallList, operation_named};
+use keyrum_types::Region;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -12,7 +15,10 @@ use crate::Failure;
 use crate::clock::{self, ClockReport};
 use crate::faults::{self, FaultInjector, FaultReport, FaultRequest, Injected};
 use crate::leader::OrLeader;
-use crate::protocol::{HealReport, Reply, Request, RequestHandler};
+use crate::propagation::{self, Step};
+use crate::protocol::{
+    ApiFaultRequest, HealReport, NO_SUCH_SNAPSHOT, Reply, Request, RequestHandler,
+};
 use crate::remote::EndpointUrl;
 use crate::running::RunningCluster;
 use crate::status::{self, NodeReport};
@@ -53,6 +59,19 @@ impl LocalCluster {
         }
     }
 
+    /// Sends a request to the supervisor, and returns its message.
+    async fn execute(&self, request: Request) -> Result<String, Failure> {
+        let reply = self.request(request).await?;
+        let status = match reply {
+            Reply::ResetFailed(_) => 500,
+            Reply::NoSuchSnapshot => 404,
+            _ => 409,
+        };
+        Ok(reply
+            .into_message()
+            .map_err(|message| Rejected { status, message })?)
+    }
+
     async fn injector(&self) -> Result<FaultInjector, Failure> {
         Ok(FaultInjector::new(self.find().await?)?)
     }
@@ -83,11 +102,30 @@ pub struct NodeRequest {
     pub node: OrLeader<NodeName>,
 }
 
-/// The response to a request whose only result is a message.
+/// The response to `POST /_keyrum/nodes`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Done {
     /// What was done, for people.
     pub message: String,
+    /// The node that it was done to, as `REGION/ID`.
+    #[serde(default)]
+    pub node: Option<String>,
+}
+
+/// The response to `POST /_keyrum/snapshots`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Saved {
+    /// The snapshot's handle.
+    pub snapshot: String,
+}
+
+/// An operation of the supervisor that did not succeed. Its message names the cause.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct Rejected {
+    /// The status with which the control API reports it.
+    pub status: u16,
+    message: String,
 }
 
 /// The response to `GET /_keyrum/nodes`.
@@ -127,7 +165,8 @@ impl Controller {
         };
         let node = request.node.resolve(&cluster).await?;
         cluster.check_node(&node)?;
-        let node = node.to_string();
+        let name = node.to_string();
+        let node = name.clone();
         let request = match request.action {
             NodeAction::Kill => Request::Kill { node, for_ms: None },
             NodeAction::Restart => Request::Restart { node },
@@ -135,7 +174,10 @@ impl Controller {
             NodeAction::Resume => Request::Resume { node },
         };
         let message = cluster.execute(request).await?;
-        Ok(Done { message })
+        Ok(Done {
+            message,
+            node: Some(name),
+        })
     }
 
     /// Returns the active faults.
@@ -168,6 +210,97 @@ impl Controller {
         }
     }
 
+    /// Waits until every write has propagated to every node and Region.
+    pub async fn settle(&self) -> Result<(), Failure> {
+        match self {
+            Self::Local(local) => propagation::settle(&local.injector().await?).await,
+            Self::Remote(url) => url
+                .call::<IgnoredAny>(Method::POST, "settle", None)
+                .await
+                .map(drop),
+        }
+    }
+
+    /// Delivers one held message between Regions.
+    pub async fn step(&self) -> Result<Step, Failure> {
+        match self {
+            Self::Local(local) => propagation::step(&local.injector().await?).await,
+            Self::Remote(url) => url.call(Method::POST, "step", None).await,
+        }
+    }
+
+    /// Returns the KMS calls that the endpoint has received since the last reset.
+    pub async fn calls(&self, filter: CallFilter) -> Result<CallList, Failure> {
+        if let Some(operation) = &filter.operation {
+            operation_named(operation).map_err(|error| Rejected {
+                status: 400,
+                message: error.to_string(),
+            })?;
+        }
+        match self {
+            Self::Local(local) => {
+                // An AWS Region may start later, but any other name is a mistake.
+                if let Some(region) = filter
+                    .region
+                    .as_ref()
+                    .filter(|name| Region::of_aws(name.as_str()).is_none())
+                {
+                    local.find().await?.check_region(region)?;
+                }
+                let asked = ApiFaultRequest::Calls(filter);
+                match local.request(Request::Answers { asked }).await? {
+                    Reply::Calls(calls) => Ok(calls),
+                    other => Err(other.into_message().unwrap_or_else(|cause| cause).into()),
+                }
+            }
+            Self::Remote(url) => {
+                let operation = filter.operation.map(|name| format!("operation={name}"));
+                let region = filter.region.map(|name| format!("region={name}"));
+                let query: Vec<_> = operation.into_iter().chain(region).collect();
+                url.call(Method::GET, &format!("calls?{}", query.join("&")), None)
+                    .await
+            }
+        }
+    }
+
+    /// Deletes all keys and history, and clears all faults.
+    pub async fn reset(&self) -> Result<(), Failure> {
+        self.supervise(Request::Reset, Method::POST, "reset").await
+    }
+
+    /// Saves the cluster's state in the memory of its supervisor.
+    pub async fn snapshot(&self) -> Result<Saved, Failure> {
+        match self {
+            Self::Local(local) => Ok(Saved {
+                snapshot: local.execute(Request::Snapshot).await?,
+            }),
+            Self::Remote(url) => url.call(Method::POST, "snapshots", None).await,
+        }
+    }
+
+    /// Returns the cluster to a snapshot, and clears all faults.
+    pub async fn restore(&self, handle: &str) -> Result<(), Failure> {
+        let snapshot = valid_handle(handle)?;
+        let path = format!("snapshots/{snapshot}/restore");
+        self.supervise(Request::Restore { snapshot }, Method::POST, &path)
+            .await
+    }
+
+    /// Frees a snapshot.
+    pub async fn discard(&self, handle: &str) -> Result<(), Failure> {
+        let snapshot = valid_handle(handle)?;
+        let path = format!("snapshots/{snapshot}");
+        self.supervise(Request::Discard { snapshot }, Method::DELETE, &path)
+            .await
+    }
+
+    async fn supervise(&self, request: Request, method: Method, path: &str) -> Result<(), Failure> {
+        match self {
+            Self::Local(local) => local.execute(request).await.map(drop),
+            Self::Remote(url) => url.call::<IgnoredAny>(method, path, None).await.map(drop),
+        }
+    }
+
     /// Moves every Region's clock ahead.
     pub async fn advance_clock(&self, by_ms: u64) -> Result<ClockReport, Failure> {
         match self {
@@ -185,5 +318,16 @@ impl Controller {
             Self::Local(local) => Ok(clock::level(&local.find().await?, None).await),
             Self::Remote(url) => url.call(Method::POST, "clock/level", None).await,
         }
+    }
+}
+
+/// Rejects text that cannot be a snapshot's handle, before it becomes part of a path.
+fn valid_handle(text: &str) -> Result<String, Rejected> {
+    match !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        true => Ok(text.to_owned()),
+        false => Err(Rejected {
+            status: 404,
+            message: NO_SUCH_SNAPSHOT.to_owned(),
+        }),
     }
 }

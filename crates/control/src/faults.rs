@@ -17,5 +17,5 @@ pub use inject::{Injected, inject};
 pub use injector::{FaultInjector, FaultsByNode};
 pub use plan::cuts;
 pub use report::{ActiveFault, FaultReport, NodeFaults, effect_count, heal, list};
-pub use request::{FaultRequest, FaultSpec};
+pub use request::{FaultRequest, FaultSpec, OutageMode};
 pub use stores::{MockStore, MockStores, StoreFault};

@@ -65,9 +65,15 @@ pub trait NodeHost: Send + Sync + 'static {
     /// Updates routing with the Regions and nodes that the data directory records.
     fn route(&self, folder: &DataFolder);
 
-    /// Waits until freshly started nodes can serve, if the host can observe that without polling them.
+    /// Waits until the nodes can serve, if the host can observe that without polling them. All of them were just
+    /// started, after all had been down.
     fn settle(&self) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Makes the initial keys and identities visible in spite of a propagation delay, if the host provisions any.
+    fn end_propagation_delay(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
     }
 
     /// Makes the endpoint route to every ready node.

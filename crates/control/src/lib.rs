@@ -16,6 +16,7 @@ pub mod host;
 pub mod http;
 pub mod leader;
 pub mod membership;
+pub mod propagation;
 pub mod protocol;
 pub mod remote;
 pub mod run_file;

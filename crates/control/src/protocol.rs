@@ -15,7 +15,7 @@ use std::time::Duration;
 use keyrum_consensus::NodeStatus;
 use keyrum_node::data::Stop;
 use keyrum_runtime::BoxFuture;
-use keyrum_server::answers::{AnswerInForce, AnswerOrder, Answers};
+use keyrum_server::answers::{AnswerInForce, AnswerOrder, Answers, CallFilter, CallList};
 use keyrum_types::hex;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -38,6 +38,12 @@ pub enum Request {
     Stop,
     /// Erase all keys and history, clear all faults, and start again.
     Reset,
+    /// Save the cluster's data in memory. The reply's message is the snapshot's handle.
+    Snapshot,
+    /// Like `Reset`, but start again with the data of a snapshot.
+    Restore { snapshot: String },
+    /// Free a snapshot.
+    Discard { snapshot: String },
     /// Kill a node, and restart it after `for_ms` milliseconds if that is set.
     Kill {
         node: String,
@@ -113,6 +119,10 @@ pub enum ApiFaultRequest {
     Lift(Option<u64>),
     /// List the active ones.
     List,
+    /// List the calls that the endpoint has received.
+    Calls(CallFilter),
+    /// Keep the fault numbers through this one from being used again.
+    Reserve(u64),
 }
 
 impl ApiFaultRequest {
@@ -124,6 +134,12 @@ impl ApiFaultRequest {
                  `test_clock = true` in the topology file"
                     .to_owned(),
             ),
+            (Self::Calls(_), None) => Reply::Failed(
+                "only test clusters record their calls; use `keyrum dev`, or set `test_clock = true` in the topology file"
+                    .to_owned(),
+            ),
+            (Self::Calls(filter), Some(faults)) => Reply::Calls(faults.log.list(&filter)),
+            (Self::Reserve(number), Some(faults)) => Reply::Reserved(faults.reserve(number)),
             (_, None) => Reply::Answers(Vec::new()),
             (Self::Put(order), Some(faults)) => match faults.put(order) {
                 Ok(number) => {
@@ -160,6 +176,12 @@ pub enum Reply {
     },
     /// API faults.
     Answers(Vec<AnswerInForce>),
+    /// The endpoint's calls.
+    Calls(CallList),
+    /// The greatest fault number that must not be used again.
+    Reserved(u64),
+    /// The request names a snapshot that does not exist.
+    NoSuchSnapshot,
     /// The outcome of [`Request::Heal`].
     Healed(HealReport),
 }
@@ -168,16 +190,23 @@ pub enum Reply {
 pub const BUSY: &str =
     "nothing was changed: the cluster is starting or being reset; try again when it is ready";
 
+/// The message for [`Reply::NoSuchSnapshot`].
+pub const NO_SUCH_SNAPSHOT: &str = "nothing was changed: there is no such snapshot; a snapshot lasts until it is discarded or its cluster stops";
+
 impl Reply {
     /// Returns the message for the user, or the cause of the failure.
     pub fn into_message(self) -> Result<String, String> {
         match self {
             Self::Failed(cause) | Self::ResetFailed(cause) => Err(cause),
             Self::Busy => Err(BUSY.to_owned()),
+            Self::NoSuchSnapshot => Err(NO_SUCH_SNAPSHOT.to_owned()),
             Self::Done(message) => Ok(message),
-            Self::Processes(_) | Self::Healed(_) | Self::Dark { .. } | Self::Answers(_) => {
-                Ok("done".to_owned())
-            }
+            Self::Processes(_)
+            | Self::Healed(_)
+            | Self::Dark { .. }
+            | Self::Answers(_)
+            | Self::Calls(_)
+            | Self::Reserved(_) => Ok("done".to_owned()),
         }
     }
 }

@@ -20,7 +20,7 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 const RESPONSE_LIMIT: Duration = Duration::from_secs(180);
 
 /// The longest response, in bytes.
-const RESPONSE_BYTES_MAX: usize = 16 << 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// The URL of an endpoint: `http://HOST:PORT`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,6 +59,11 @@ impl fmt::Display for EndpointUrl {
 }
 
 impl EndpointUrl {
+    /// Returns `HOST:PORT`.
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
     /// Sends a request for a path and returns the response, whatever its status.
     pub async fn send(
         &self,

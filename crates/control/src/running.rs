@@ -274,6 +274,18 @@ impl RunningCluster {
         Ok(self.request(request).await?.into_message()?)
     }
 
+    /// Returns the nodes that are neither down nor paused, as far as the supervisor knows.
+    pub async fn running_nodes(&self) -> Result<Vec<NodeName>, Failure> {
+        let processes = self.processes().await?;
+        let names = self.nodes().into_iter().map(|(name, _)| name);
+        let is_running = |name: &NodeName| {
+            processes
+                .get(&name.to_string())
+                .is_none_or(Process::is_running)
+        };
+        Ok(names.filter(is_running).collect())
+    }
+
     /// Returns the nodes' processes by `REGION/ID`. Without a supervisor there are none.
     pub async fn processes(&self) -> Result<BTreeMap<String, Process>, Failure> {
         if self.has_control()

@@ -11,6 +11,7 @@ mod members;
 mod regions;
 mod requests;
 mod slot;
+mod snapshots;
 mod startup;
 
 use std::collections::BTreeMap;
@@ -20,7 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-use keyrum_node::data::DataFolder;
+use keyrum_node::data::{DataFolder, DataSnapshot};
 use keyrum_peers::{NodeName, Operator};
 use keyrum_runtime::{BoxFuture, World, lock};
 use keyrum_server::Protected;
@@ -95,6 +96,8 @@ pub struct Supervisor {
     resetting: RwLock<()>,
     /// The socket of `keyrum lab run`, while a program uses the cluster through its endpoint.
     lab_socket: Mutex<Option<PathBuf>>,
+    /// The saved states of the cluster, by handle.
+    snapshots: Mutex<BTreeMap<String, Arc<DataSnapshot>>>,
     stop_requested: Notify,
     closing: watch::Sender<bool>,
 }
@@ -121,6 +124,7 @@ impl Supervisor {
             joining: tokio::sync::Mutex::new(()),
             resetting: RwLock::new(()),
             lab_socket: Mutex::default(),
+            snapshots: Mutex::default(),
             stop_requested: Notify::new(),
             closing: watch::Sender::new(false),
         })

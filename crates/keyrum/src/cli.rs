@@ -21,6 +21,7 @@ mod key_files;
 mod key_stores;
 mod lab;
 mod policy;
+mod test;
 mod xks;
 
 pub(crate) use bundle::{MakeBundle, UnpackBundle};
@@ -34,6 +35,7 @@ pub(crate) use fault::Fault;
 pub(crate) use key_files::{KeyFiles, Opener};
 pub(crate) use lab::{Lab, LabOutputs, LabReport, LabSim, LabSweep};
 pub(crate) use policy::{Explain, Policy};
+pub(crate) use test::{ListCalls, Test};
 pub(crate) use xks::{Hsm, HsmModule, XksFault, XksProxy, XksRotate, XksRun, XksVerb};
 
 /// The data folder unless one is named.
@@ -66,6 +68,9 @@ pub(crate) fn running_data() -> PathBuf {
 
   # Run a test suite against a temporary cluster
   keyrum dev -- pytest
+
+  # Find the KMS failures that break an application
+  keyrum lab explore -- python3 app.py
 
   # Show the nodes of a running cluster
   keyrum cluster status"
@@ -190,6 +195,19 @@ pub(crate) enum Verb {
   keyrum fault heal")]
     #[command(subcommand)]
     Fault(Fault),
+    /// Control a test cluster without sleeping: wait for propagation, list calls, save and restore its state
+    #[command(after_help = "Examples:
+  # Wait until new replica keys are enabled
+  keyrum test settle
+
+  # List the Decrypt calls since the last reset
+  keyrum test calls Decrypt
+
+  # Save the cluster's state, and return to it later
+  SAVED=$(keyrum test snapshot)
+  keyrum test restore $SAVED")]
+    #[command(subcommand)]
+    Test(Test),
     /// Run a mock external key store (XKS) proxy, to test a KMS against it or to explore the XKS protocol
     #[command(after_help = "Examples:
   # Start the mock proxy on port 8443

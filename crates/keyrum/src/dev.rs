@@ -99,6 +99,7 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
     let identities = args.identities.as_deref().map(IdentitiesFile::read);
     let identities = identities.transpose()?;
     let temporary = if ephemeral {
+        keyrum_types::durability::declare_disposable();
         // Commands must not find the private cluster of a command or a test fixture.
         let discoverable = args.command.is_empty() && !args.until_stdin_closes;
         Some(ephemeral::create(discoverable).map_err(|error| {

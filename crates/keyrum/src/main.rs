@@ -24,6 +24,7 @@ mod maintenance;
 mod node;
 mod place;
 mod policy;
+mod test_control;
 mod traces;
 mod up;
 #[cfg(test)]
@@ -167,6 +168,7 @@ fn start(verb: Verb) -> Result<ExitCode, Failure> {
             }
             Verb::DomainKey(cli::DomainKey::Files(verb)) => maintenance::key_files(verb).await,
             Verb::Fault(verb) => fault::run(verb).await,
+            Verb::Test(verb) => test_control::run(verb).await,
             Verb::XksProxy(args) => xks::run(args).await,
             Verb::Hsm(cli::Hsm::Unlock(place)) => hsm::unlock(&place),
             Verb::HsmModule(args) => xks::serve_module(args).await,

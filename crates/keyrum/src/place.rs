@@ -2,8 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use keyrum_control::client_environment::EXPLORE_VARIABLE;
 use keyrum_control::controller::{Controller, LocalCluster};
 use keyrum_control::ephemeral;
+use keyrum_control::remote::EndpointUrl;
 use keyrum_control::running::RunningCluster;
 use keyrum_node::topology::Topology;
 
@@ -42,8 +44,23 @@ pub(crate) async fn running(place: &cli::Place) -> Result<RunningCluster, Failur
 
 /// Returns the controller of the cluster that the flags name.
 pub(crate) async fn controller(target: &cli::Target) -> Result<Controller, Failure> {
-    Ok(match &target.endpoint {
-        Some(url) => Controller::Remote(url.clone()),
-        None => Controller::Local(LocalCluster::at(running_directory(&target.place).await?)),
-    })
+    let is_named = target.place.data.is_some() || target.place.config.is_some();
+    Ok(
+        match target
+            .endpoint
+            .clone()
+            .or_else(|| explorer().filter(|_| !is_named))
+        {
+            Some(url) => Controller::Remote(url),
+            None => Controller::Local(LocalCluster::at(running_directory(&target.place).await?)),
+        },
+    )
+}
+
+/// Returns the endpoint of `keyrum lab explore`, if that runs this process. It must see control requests to keep its own
+/// faults out of their way.
+fn explorer() -> Option<EndpointUrl> {
+    let ready = std::fs::read(std::env::var_os(EXPLORE_VARIABLE)?).ok()?;
+    let ready: serde_json::Value = serde_json::from_slice(&ready).ok()?;
+    ready["endpoint"].as_str()?.parse().ok()
 }

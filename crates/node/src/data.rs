@@ -49,6 +49,7 @@ mod omitted;
 mod own_keys;
 mod record;
 mod settling;
+mod snapshot;
 mod spread;
 mod unknown;
 
@@ -57,6 +58,7 @@ pub use copying::{Copying, Stop};
 pub use error::DataError;
 pub use exchange::{MembershipGossip, NodePlace};
 pub use record::{NodeRecord, Record, RegionRecord, Unnamed};
+pub use snapshot::DataSnapshot;
 
 use record::{SPARE, mend_record, new_record, newcomers, read_record, write_record};
 
@@ -327,13 +329,18 @@ impl DataFolder {
 
     /// Removes what a reset has left, then makes the cluster anew.
     fn finish_reset(&mut self, entropy: &dyn Entropy) -> Result<(), DataError> {
+        self.remove_keys_and_history()?;
+        self.draw_locked_region_keys_again()?;
+        self.fresh = true;
+        self.establish(entropy)
+    }
+
+    fn remove_keys_and_history(&self) -> Result<(), DataError> {
         let users = crate::key_stores::mock_hsm_users(&self.root);
         for path in self.keys_and_history().into_iter().chain(users) {
             files::remove_all(&path).map_err(io_at(&path))?;
         }
-        self.draw_locked_region_keys_again()?;
-        self.fresh = true;
-        self.establish(entropy)
+        Ok(())
     }
 
     /// A Region's key that is locked opens with the domain key that a reset removes.

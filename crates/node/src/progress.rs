@@ -2,9 +2,11 @@
 
 use std::io::{self, IsTerminal, Write};
 use std::pin::pin;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use keyrum_runtime::lock;
 use tokio::time::{Instant, sleep_until};
 
 use crate::output;
@@ -21,6 +23,7 @@ pub struct Progress {
     what: String,
     of: usize,
     done: AtomicUsize,
+    current: Mutex<Option<String>>,
 }
 
 impl Progress {
@@ -30,6 +33,7 @@ impl Progress {
             what,
             of,
             done: AtomicUsize::new(0),
+            current: Mutex::default(),
         }
     }
 
@@ -43,6 +47,11 @@ impl Progress {
         self.done.store(done, Ordering::Relaxed);
     }
 
+    /// Names the item that is in progress.
+    pub fn working_on(&self, item: String) {
+        *lock(&self.current) = Some(item);
+    }
+
     /// Erases the progress line from a terminal, so that other output can follow.
     pub fn clear(&self) {
         if io::stderr().is_terminal() {
@@ -52,7 +61,11 @@ impl Progress {
 
     fn line(&self) -> String {
         let done = self.done.load(Ordering::Relaxed);
-        format!("keyrum: {done} of {} {}", self.of, self.what)
+        let line = format!("keyrum: {done} of {} {}", self.of, self.what);
+        match &*lock(&self.current) {
+            Some(item) => format!("{line} ({item})"),
+            None => line,
+        }
     }
 
     /// Does the work, and tells of it while it lasts.

@@ -11,6 +11,7 @@
 mod bandwidth;
 mod client_link;
 mod condition;
+mod frozen;
 mod gate;
 mod kinds;
 mod shape;
@@ -32,6 +33,7 @@ use crate::name::NodeName;
 
 pub use bandwidth::{InvalidRate, LinkLimit, Rate, Throttle};
 use condition::{Condition, Counts, Other};
+pub use frozen::{Capture, Frozen};
 pub(crate) use gate::Gate;
 use gate::Gated;
 pub use kinds::{
@@ -50,6 +52,7 @@ struct Entry {
     since: Instant,
     until: Option<Instant>,
     counts: Arc<Counts>,
+    capture: Option<Capture>,
     /// The limits of a bandwidth fault, by link and direction.
     limits: Mutex<BTreeMap<(Other, Direction), Arc<LinkLimit>>>,
     /// The disk's name for it, and this module's: numbers are used again.
@@ -78,6 +81,8 @@ pub struct Faults {
     /// Whether any fault affects clients, and whether one cuts them off. They are read for every request.
     affects_clients: AtomicBool,
     cuts_clients: AtomicBool,
+    /// Whether a `lag` or a `hold` is active.
+    has_captures: AtomicBool,
     table: Mutex<Table>,
 }
 
@@ -93,6 +98,7 @@ impl Faults {
             changed: watch::Sender::new(0),
             affects_clients: AtomicBool::new(false),
             cuts_clients: AtomicBool::new(false),
+            has_captures: AtomicBool::new(false),
             table: Mutex::default(),
         })
     }
@@ -104,6 +110,15 @@ impl Faults {
 
     /// Puts a fault in force and gives its number.
     pub fn put(self: &Arc<Self>, order: Order) -> Result<u64, Unfit> {
+        self.put_with(order, None)
+    }
+
+    /// Injects a fault together with what the service captured for it, and returns its number.
+    pub fn put_with(
+        self: &Arc<Self>,
+        order: Order,
+        capture: Option<Capture>,
+    ) -> Result<u64, Unfit> {
         let Order {
             number,
             fault,
@@ -129,6 +144,7 @@ impl Faults {
             since: now,
             until,
             counts: Arc::default(),
+            capture,
             limits: Mutex::default(),
             id,
         });
@@ -190,12 +206,13 @@ impl Faults {
                 bytes_delayed: count(&entry.counts.bytes_delayed),
                 segments_lost: count(&entry.counts.segments_lost),
                 disk_operations: self.disk.effects(entry.id),
+                operations_delayed: count(&entry.counts.operations_delayed),
             },
         }
     }
 
-    /// Has every connection look again.
-    fn tell(&self) {
+    /// Makes every connection and every receiver of [`Self::changes`] check the faults again.
+    pub fn tell(&self) {
         let version = self.version.fetch_add(1, Ordering::AcqRel) + 1;
         let gates = {
             let mut table = lock(&self.table);
@@ -204,6 +221,8 @@ impl Faults {
             self.affects_clients.store(affects, Ordering::Relaxed);
             let cuts = clients.iter().any(Condition::is_cut);
             self.cuts_clients.store(cuts, Ordering::Relaxed);
+            let has_captures = table.entries.iter().any(|entry| entry.capture.is_some());
+            self.has_captures.store(has_captures, Ordering::Release);
             let gates: Vec<_> = table.gates.iter().filter_map(Weak::upgrade).collect();
             table.gates = gates.iter().map(Arc::downgrade).collect();
             table.gates_seen = table.gates.len();
@@ -231,6 +250,9 @@ impl Faults {
     }
 
     fn add(&self, condition: &mut Condition, entry: &Entry, other: &Other, way: Direction) {
+        if entry.fault == Fault::Outage && self.concerns(&With::OtherRegions, other) {
+            return condition.cut.push(entry.counts.clone());
+        }
         let (Fault::Cut { with, direction }
         | Fault::Delay {
             with, direction, ..
@@ -380,7 +402,13 @@ fn on_disk(fault: &Fault) -> Option<DiskFault> {
         Fault::SlowDisk { by_ms } => DiskFault::Slow {
             by: Duration::from_millis(by_ms),
         },
-        Fault::Cut { .. } | Fault::Delay { .. } | Fault::Lose { .. } | Fault::Bandwidth { .. } => {
+        Fault::Cut { .. }
+        | Fault::Delay { .. }
+        | Fault::Lose { .. }
+        | Fault::Bandwidth { .. }
+        | Fault::Outage
+        | Fault::Lag
+        | Fault::Hold => {
             return None;
         }
     })

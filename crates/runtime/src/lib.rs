@@ -20,7 +20,7 @@ pub use blocking::{Blocking, Slowness};
 pub use kept::Kept;
 pub use limit::{answer_by, apart_from_limit, give_up_at};
 pub use lock::lock;
-pub use network::{BoxStream, Listener, Network, Stream, network_from};
+pub use network::{BoxStream, Listener, Network, Stream, network_from, reset_on_drop};
 pub use spans::{Span, send_spans, span_time};
 pub use tasks::{BegunHere, BoxFuture, Tasks, background_threads, spawn};
 pub use world::World;

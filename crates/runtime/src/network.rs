@@ -1,5 +1,6 @@
 //! Sockets. Nothing else in the workspace opens one (see `clippy.toml`).
 
+use std::any::Any;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -10,12 +11,21 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use crate::tasks::BoxFuture;
 
 /// A connection's two directions.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + Any {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin + Any> Stream for T {}
 
 /// Any connection.
 pub type BoxStream = Box<dyn Stream>;
+
+/// Makes a TCP connection end with a reset when it is dropped. Any other stream is closed as usual.
+pub fn reset_on_drop(stream: &BoxStream) {
+    let stream: &dyn Any = &**stream;
+    if let Some(tcp) = stream.downcast_ref::<TcpStream>() {
+        // It fails only if the connection is gone already.
+        let _ = tcp.set_zero_linger();
+    }
+}
 
 /// Takes connections on one address.
 pub trait Listener: Send {

@@ -25,6 +25,7 @@
 //! | `GET /faults` | the faults in force and what they have done; test clusters only |
 //! | `POST /faults` | puts one in force, an `Order` of `keyrum_peers::faults` |
 //! | `DELETE /faults?number=N` | lifts one, or all |
+//! | `POST /propagation` | reports the messages that wait for other Regions, and releases held ones; the body is a `PropagationQuery` |
 //! | `POST /uses` | has the last uses of keys that the node noted recorded in the log now |
 //! | `POST /snapshot` | takes a snapshot now |
 //!
@@ -275,7 +276,12 @@ impl Admin {
                 done(group.remove(read::<Member>(body)?.id).await)
             }
             (&Method::GET, "/faults") => faults::list(self.faults.as_ref()),
-            (&Method::POST, "/faults") => faults::put(self.faults.as_ref(), body),
+            (&Method::POST, "/faults") => {
+                faults::put(&self.service, self.faults.as_ref(), body).await
+            }
+            (&Method::POST, "/propagation") => {
+                Ok(json!(self.service.propagation(&read(body)?).await?))
+            }
             (&Method::DELETE, "/faults") => {
                 faults::lift(self.faults.as_ref(), request.parts.uri.query())
             }

@@ -41,6 +41,10 @@ use crate::watched::Watched;
 /// How a request reads.
 pub(crate) const CONSISTENCY: HeaderName = HeaderName::from_static("x-keyrum-consistency");
 
+/// Marks a [`CONSISTENCY`] header that the proxy added as the default, and that the client did not choose.
+pub(crate) const CONSISTENCY_IS_DEFAULT: HeaderName =
+    HeaderName::from_static("x-keyrum-consistency-is-default");
+
 /// How long whoever sent the request waits for the answer, in milliseconds.
 pub(crate) const TIME_LEFT: HeaderName = HeaderName::from_static("x-keyrum-time-left-ms");
 
@@ -379,9 +383,12 @@ impl Endpoint {
         details.source_ip = facts.source;
         details.user_agent = facts.user_agent.map(str::to_owned);
         details.secure = facts.tls.is_some();
+        // A client that chooses its read mode is exempt from an injected lag.
+        let lags = chosen.node.lags()
+            && (!headers.contains_key(CONSISTENCY) || headers.contains_key(CONSISTENCY_IS_DEFAULT));
         Ok(RequestContext {
             caller,
-            mode,
+            mode: if lags { ReadMode::Eventual } else { mode },
             request: request.id.bytes(),
             trace: Trace::default(),
             only_asks: false,
@@ -411,9 +418,7 @@ impl Handler for Endpoint {
                     }
                 }
                 (Ok(Route::Kms(operation)), _) => {
-                    let answers = self.answers.as_ref();
-                    let Some(answers) = answers.filter(|answers| answers.any() && !by_console)
-                    else {
+                    let Some(answers) = self.answers.as_ref().filter(|_| !by_console) else {
                         return self.kms_answer(operation, &request).await;
                     };
                     let claim = Claim::of(&request.parts).ok().flatten();
@@ -423,7 +428,15 @@ impl Handler for Endpoint {
                     let region = self.regions.named(region);
                     let names = async { self.names(operation, &request).await.unwrap_or_default() };
                     let pass = self.kms_answer(operation, &request);
-                    answers::meet(answers, (operation, region), &self.calls, names, pass).await
+                    answers::meet(
+                        answers,
+                        (operation, region),
+                        &request,
+                        &self.calls,
+                        names,
+                        pass,
+                    )
+                    .await
                 }
                 (Ok(Route::Sts), _) => {
                     let format = sts::Format::asked(&request.parts.headers);

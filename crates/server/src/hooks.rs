@@ -50,7 +50,7 @@ pub trait RegionGate: Send + Sync + 'static {
 
 /// Serves the paths below `/_keyrum/` other than health, liveness and the console.
 pub trait ControlApi: Send + Sync + 'static {
-    /// Responds to one request. `path` is the part after `/_keyrum/`.
+    /// Responds to one request. `path` is the part after `/_keyrum/`, with its query.
     fn handle(
         self: Arc<Self>,
         method: Method,
@@ -90,6 +90,10 @@ pub(crate) async fn control(
         return error_answer(&no_hooks());
     };
     let is_localstack = request.parts.uri.path() == LOCALSTACK_RESET;
+    let path = match request.parts.uri.query() {
+        Some(query) => format!("{path}?{query}"),
+        None => path,
+    };
     let answer = api.handle(request.parts.method, path, request.body).await;
     hook_answer(if is_localstack {
         spaced(answer)

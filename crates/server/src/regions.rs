@@ -38,6 +38,11 @@ pub(crate) trait Backend: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether a `lag` fault is active on this node.
+    fn lags(&self) -> bool {
+        false
+    }
+
     /// Whether this node can answer at all.
     fn runs(&self) -> bool;
 

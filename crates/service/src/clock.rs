@@ -194,7 +194,7 @@ impl Service {
         let mut applied = group.applied();
         loop {
             applied.borrow_and_update();
-            if advanced(before, &group.state()).rotations_waiting == 0 {
+            if advanced(before, &group.state()).rotations_waiting == 0 || self.is_held() {
                 return Ok(());
             }
             let changed = applied.changed().await;

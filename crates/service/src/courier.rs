@@ -184,6 +184,7 @@ impl Service {
     pub(crate) async fn carry_forever(&self, mut route: Route) {
         let group = &self.inner.group;
         let (mut outbox, mut leader) = (group.outbox_changed(), group.leader());
+        let mut faults = self.fault_changes();
         let mut pause = PAUSE_MIN;
         loop {
             outbox.borrow_and_update();
@@ -201,7 +202,11 @@ impl Service {
                         (route.agrees, route.taken) = (false, None);
                         self.inner.couriers.failed(&route.to, error);
                         // New messages do not end the pause: they wait for the same Region.
-                        sleep(pause).await;
+                        tokio::select! {
+                            biased;
+                            () = faults.changed() => {}
+                            () = sleep(pause) => {}
+                        }
                         pause = (pause * 2).min(PAUSE_MAX);
                         continue;
                     }
@@ -216,10 +221,17 @@ impl Service {
                     None => std::future::pending().await,
                 }
             };
+            let forget_or_release = async {
+                tokio::select! {
+                    biased;
+                    () = forget => {}
+                    () = faults.changed() => {}
+                }
+            };
             let changed = tokio::select! {
                 changed = outbox.changed() => changed,
                 changed = leader.changed() => changed,
-                () = forget => Ok(()),
+                () = forget_or_release => Ok(()),
             };
             if changed.is_err() {
                 return;
@@ -251,7 +263,9 @@ impl Service {
             let channel = state.channel(&to);
             let taken = route.taken.map_or(0, |taken| taken.through);
             let after = taken.max(channel.delivered);
-            let batch = first_batch(state.outbox_after(&to, after));
+            let through = self.deliverable_through(&state, &to);
+            let waiting = state.outbox_after(&to, after);
+            let batch = first_batch(waiting.take_while(|(number, _)| *number <= through));
             (channel, after, batch)
         };
         if let Some(taken) = route.taken {
@@ -341,7 +355,7 @@ impl Service {
         Err(failure)
     }
 
-    /// Waits until another Region's log has all that this one's sent it through an entry.
+    /// Waits until another Region's log has all that this one's sent it through an entry, except what is held.
     pub(crate) async fn heard(&self, region: &Region, index: LogIndex) -> Result<(), ServiceError> {
         self.applied_through(index).await?;
         let sent = self.inner.group.state().channel(region).sent;
@@ -349,6 +363,7 @@ impl Service {
         let mut pause = HEARD_PAUSE_MIN;
         loop {
             let answer = self.bring(&mut route, &nothing()).await;
+            let sent = sent.min(self.deliverable_through(&self.inner.group.state(), region));
             if matches!(answer, Ok(Receipt::Taken(through)) if through >= sent) {
                 return Ok(());
             }

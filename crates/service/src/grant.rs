@@ -271,6 +271,7 @@ impl Service {
             }
         };
         let command = Command::RetireGrant { key, grant };
+        let ctx = &ctx.with_token(by_token);
         let ended = self.end_grant(ctx, command, input.dry_run).await;
         ended.map_err(|error| match error {
             ServiceError::Refused(Refusal::NoSuchGrant { .. } | Refusal::NoSuchKey { .. })

@@ -7,15 +7,22 @@
 //! after it was first brought. What comes behind it on the same channel waits with it, since a
 //! channel has one order. Nothing else is held: a move that is refused ends at once, since a call
 //! waits for that.
+//!
+//! That is the setting `hold_transient`. The `hold` fault, which lasts until it is cleared, is in [`fault`].
+
+mod fault;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use keyrum_runtime::lock;
 use keyrum_state::{Event, Family, FamilyChange, KeyRef, Stamp, State};
 use keyrum_types::{KeyState, Region};
 use tokio::time::Instant;
+
+pub(crate) use fault::HoldCapture;
 
 /// How long it is remembered when a message was first brought, beyond the while.
 const REMEMBERED: Duration = Duration::from_secs(60);
@@ -34,6 +41,8 @@ pub(crate) struct Hold {
     /// How long; 0 holds nothing.
     pub(crate) time: Duration,
     brought: Mutex<BTreeMap<Transient, Instant>>,
+    /// The Region's clock at the last `settle`. Rotations until then are no longer reported as in progress.
+    pub(crate) settled_at_ms: AtomicU64,
 }
 
 impl Hold {
@@ -41,6 +50,7 @@ impl Hold {
         Self {
             time,
             brought: Mutex::default(),
+            settled_at_ms: AtomicU64::new(0),
         }
     }
 

@@ -23,6 +23,7 @@ mod identity;
 mod import;
 mod key_pairs;
 mod key_store;
+mod lag;
 mod last_use;
 mod lifecycle;
 mod managed;
@@ -34,6 +35,7 @@ mod neighbours;
 mod page;
 mod policy;
 mod policy_faults;
+mod propagation;
 mod question;
 mod quota;
 mod recipient;
@@ -54,6 +56,7 @@ use std::time::Duration;
 
 use keyrum_consensus::{Group, KeysTrouble, ReadMode};
 use keyrum_crypto::{DomainKeyring, DomainKeys, MemoryDomainKeys, SessionTokenKey, TokenKey};
+use keyrum_peers::faults::Faults;
 use keyrum_runtime::{Span, World};
 use keyrum_state::{
     AUTHORIZATION_LEVEL, Caller, CallerDetails, Command, Event, Key, KeyRef, Refusal, State,
@@ -105,6 +108,7 @@ pub use metadata::{Expiration, KeyMetadata, MultiRegionConfiguration, RelatedKey
 pub use neighbours::{Addresses, Found, LookUp, Neighbourhood};
 pub use page::{Page, PageRequest};
 pub use policy::{GetKeyPolicyInput, GetKeyPolicyOutput, ListKeyPoliciesInput, PutKeyPolicyInput};
+pub use propagation::{ChannelProgress, NextMessage, Propagation, PropagationQuery};
 pub use question::listening;
 pub use quota::RequestQuotas;
 pub use recipient::{RecipientInput, SecretOutput};
@@ -150,6 +154,8 @@ pub struct Settings {
     pub domain_keys: Option<Arc<dyn DomainKeys>>,
     /// Where what is behind custom key stores is.
     pub key_stores: Arc<StorePlaces>,
+    /// The node's injected faults: test clusters only.
+    pub faults: Option<Arc<Faults>>,
 }
 
 /// Who asks, and how fresh an answer must be.
@@ -288,6 +294,9 @@ impl Service {
         ctx: &RequestContext,
         mode: ReadMode,
     ) -> Result<Arc<State>, ServiceError> {
+        if let Some(state) = self.lagging_state(mode) {
+            return Ok(state);
+        }
         let span = Span::begin("read");
         let state = self.inner.group.read(mode).await?;
         drop(span);
@@ -329,6 +338,7 @@ impl Service {
         if ctx.only_asks {
             return Err(self.foretell(ctx, &command).await);
         }
+        self.check_visible(ctx, &command)?;
         let caller = self.caller_for_log(ctx);
         if planted::is(Bug::AuthorizeBeforeDecide) {
             self.authorized_here(&caller, &command)?;

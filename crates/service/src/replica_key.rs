@@ -220,6 +220,10 @@ impl Service {
         let mut looked_through = requested;
         let mut applied = group.applied();
         self.applied_through(requested).await?;
+        // The request waits behind a held message. The move continues when that is delivered.
+        if self.first_held(&group.state(), to).is_some() && is_moving(&group.state(), key, to) {
+            return Ok(());
+        }
         loop {
             let through = *applied.borrow_and_update();
             while !is_moving(&group.state(), key, to) && looked_through < through {
@@ -259,6 +263,7 @@ impl Service {
         if ctx.only_asks {
             return Err(self.foretell(ctx, &command).await);
         }
+        self.check_visible(ctx, &command)?;
         let state = self.inner.group.read(ReadMode::Linearizable).await?;
         let now = self.inner.world.clock.now();
         Ok(decide(&state, Some(&ctx.caller), now, &command)?)

@@ -2,6 +2,7 @@
 //! has done. Carrying out what is due: see `clock`.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyrum_state::{
@@ -163,7 +164,21 @@ impl Service {
         let state = self.read(ctx).await?;
         let key = permit_key(&state, &ctx.caller, key, "GetKeyRotationStatus", &NoFacts)?;
         let now = state.region_time(self.inner.world.clock.now());
-        rotation_status(&state, key.key(), now, self.inner.hold.time)
+        let mut status = rotation_status(&state, key.key(), now, self.inner.hold.time)?;
+        let key = key.key().reference();
+        let Some(rotation) = state.rotation(key).filter(|row| row.pending.is_none()) else {
+            return Ok(status);
+        };
+        let settled_at = UnixMillis(self.inner.hold.settled_at_ms.load(Ordering::Relaxed));
+        let finished = self.rotations_before_hold(&state, key);
+        let mut held = rotation
+            .rotations
+            .iter()
+            .skip(finished.unwrap_or(usize::MAX));
+        let held = held.find(|done| done.kind == RotationKind::OnDemand);
+        let recent = status.on_demand_started.filter(|at| *at > settled_at);
+        status.on_demand_started = held.map(|done| done.at).or(recent);
+        Ok(status)
     }
 
     /// A key's rotations, oldest first.
@@ -182,7 +197,19 @@ impl Service {
             account: ctx.caller.account,
             filter: format!("{} {:?}", key.key().id, input.include.unwrap_or_default()),
         };
-        list_key_rotations(&state, key.key(), &input, limit, markers)
+        let mut page = list_key_rotations(&state, key.key(), &input, limit, markers)?;
+        let key = key.key().reference();
+        // A rotation that a hold reports as in progress is not listed as completed.
+        if let (Some(finished), Some(rotation)) =
+            (self.rotations_before_hold(&state, key), state.rotation(key))
+        {
+            let held = rotation.rotations.iter().skip(finished);
+            let held: Vec<MaterialId> = held.map(|done| done.material).collect();
+            let is_all = input.include == Some(IncludeKeyMaterial::All);
+            page.items
+                .retain(|entry| is_all || !held.contains(&entry.material));
+        }
+        Ok(page)
     }
 
     /// New material for what is due.

@@ -59,6 +59,7 @@ pub(super) fn node_effects(effects: &Effects) -> String {
         (effects.bytes_delayed, "bytes delayed"),
         (effects.segments_lost, "segments lost"),
         (effects.disk_operations, "disk operations affected"),
+        (effects.operations_delayed, "operations delayed"),
     ];
     let parts: Vec<_> = parts
         .iter()
@@ -105,6 +106,7 @@ fn together<'a>(effects: impl Iterator<Item = &'a Effects>) -> Effects {
         bytes_delayed: sum.bytes_delayed + part.bytes_delayed,
         segments_lost: sum.segments_lost + part.segments_lost,
         disk_operations: sum.disk_operations + part.disk_operations,
+        operations_delayed: sum.operations_delayed + part.operations_delayed,
     })
 }
 
@@ -114,6 +116,8 @@ pub(super) fn api_fault(active: &AnswerInForce) -> String {
         Answer::Error(name) => name.clone(),
         Answer::Silence => "no response".to_owned(),
         Answer::SlowMs(by_ms) => format!("a response delayed by {}", duration(*by_ms)),
+        Answer::Reset => "a connection reset".to_owned(),
+        Answer::Truncate => "a truncated response".to_owned(),
     };
     text += match fault.operations.is_empty() {
         true => " for all operations",
@@ -148,7 +152,7 @@ pub(super) fn api_fault(active: &AnswerInForce) -> String {
 
 fn api_consequence(fault: &AnswerFault) -> &'static str {
     match (&fault.answer, fault.after_change) {
-        (Answer::Error(_), false) => "affected requests are not executed",
+        (Answer::Error(_) | Answer::Reset, false) => "affected requests are not executed",
         (Answer::Error(_), true) => {
             "affected requests are executed, but the caller receives the error"
         }
@@ -156,7 +160,10 @@ fn api_consequence(fault: &AnswerFault) -> &'static str {
             "affected requests are not executed; callers that are still waiting when the fault is cleared receive \
              ServiceUnavailable"
         }
-        (Answer::Silence, true) => {
+        (Answer::Truncate, _) => {
+            "affected requests are executed, but the caller receives only half of the response"
+        }
+        (Answer::Silence | Answer::Reset, true) => {
             "affected requests are executed, but the caller receives no response"
         }
         (Answer::SlowMs(_), _) => "no data is lost: responses arrive late",
@@ -167,6 +174,7 @@ fn api_consequence(fault: &AnswerFault) -> &'static str {
 pub(super) fn api_effects(active: &AnswerInForce) -> String {
     match (active.answered, active.met) {
         (0, 0) => "no effect yet".to_owned(),
+        (1, 1) => "1 request affected".to_owned(),
         (answered, met) if answered == met => format!("{answered} requests affected"),
         (answered, met) => format!("{answered} of {met} requests affected"),
     }

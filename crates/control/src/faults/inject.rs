@@ -2,7 +2,8 @@
 
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::{Direction, Fault, Party};
-use keyrum_server::answers::{AnswerFault, AnswerOrder};
+use keyrum_server::answers::{Answer, AnswerFault, AnswerOrder};
+use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
 
 use super::describe;
@@ -53,6 +54,7 @@ pub async fn inject(injector: &FaultInjector, request: FaultRequest) -> Result<I
             let node = injection.node(&node).await?;
             injection.on_nodes(vec![(node, fault)]).await
         }
+        Effect::Regions(region, fault, answer) => injection.on_regions(region, fault, answer).await,
         Effect::Api(fault, times) => injection.on_api(fault, times).await,
         Effect::Process(node, request) => {
             let node = injection.node(&node).await?.to_string();
@@ -107,6 +109,56 @@ impl Injection<'_> {
         let number = self.injector.number_for(&parts).await?;
         self.injector.put(number, &parts, self.for_ms).await?;
         Ok(self.numbered(number, &describe::injected_on_nodes(number, &parts)))
+    }
+
+    async fn on_regions(
+        &self,
+        region: Option<Region>,
+        fault: Fault,
+        answer: Option<Answer>,
+    ) -> Result<Injected, Failure> {
+        let cluster = &self.injector.cluster;
+        if let Some(region) = &region {
+            cluster.check_region(region)?;
+        }
+        let mut nodes = cluster.running_nodes().await?;
+        nodes.retain(|node| region.as_ref().is_none_or(|region| *region == node.region));
+        let parts: Vec<_> = nodes
+            .into_iter()
+            .map(|node| (node, fault.clone()))
+            .collect();
+        if parts.is_empty() && answer.is_none() {
+            let problem = "no node that this fault would affect is running; restart the nodes with `keyrum fault heal`";
+            return Err(FaultError::Invalid(problem.to_owned()).into());
+        }
+        let number = self.injector.number_for(&parts).await?;
+        self.injector.reserve(number).await;
+        let mut description = describe::injected_on_nodes(number, &parts);
+        if let Some(answer) = answer {
+            let order = AnswerOrder {
+                number,
+                fault: AnswerFault::for_region(answer, region),
+                times: None,
+                for_ms: self.for_ms,
+            };
+            let active = self
+                .injector
+                .api_faults(ApiFaultRequest::Put(order))
+                .await?;
+            for active in active {
+                description = format!(
+                    "fault {number}: {}\n{description}",
+                    describe::api_fault(&active)
+                );
+            }
+        }
+        if let Err(error) = self.injector.put(number, &parts, self.for_ms).await {
+            self.injector
+                .api_faults(ApiFaultRequest::Lift(Some(number)))
+                .await?;
+            return Err(error.into());
+        }
+        Ok(self.numbered(number, description.trim_end()))
     }
 
     async fn on_api(&self, fault: AnswerFault, times: Option<u64>) -> Result<Injected, Failure> {

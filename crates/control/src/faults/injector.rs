@@ -93,7 +93,18 @@ impl FaultInjector {
             .active()?
             .into_iter()
             .map(|fault| fault.number());
-        Ok(of_api.chain(of_nodes).chain(of_stores).max().unwrap_or(0) + 1)
+        let active = of_api.chain(of_nodes).chain(of_stores).max().unwrap_or(0);
+        Ok(active.max(self.reserve(0).await) + 1)
+    }
+
+    /// Keeps the numbers through this one from being used again, and returns the greatest such number. A test that clears
+    /// its fault at the end of a block then cannot hit a later fault. Without a supervisor, numbers are reused.
+    pub(super) async fn reserve(&self, number: u64) -> u64 {
+        let asked = ApiFaultRequest::Reserve(number);
+        match self.cluster.request(Request::Answers { asked }).await {
+            Ok(Reply::Reserved(greatest)) => greatest,
+            _ => 0,
+        }
     }
 
     /// Injects all parts of a fault under one number, or none.

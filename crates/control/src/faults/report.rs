@@ -128,6 +128,7 @@ pub fn effect_count(effects: &Effects) -> u64 {
         + effects.bytes_delayed
         + effects.segments_lost
         + effects.disk_operations
+        + effects.operations_delayed
 }
 
 /// Returns the active faults of nodes, the endpoint and the mock key stores.
@@ -170,6 +171,13 @@ pub async fn heal(injector: &FaultInjector, number: Option<u64>) -> Result<HealR
     }
     let mut of_nodes: BTreeMap<u64, Vec<(NodeName, InForce)>> = BTreeMap::new();
     let mut silent = Vec::new();
+    let processes = injector.cluster.processes().await?;
+    // A node without a process has lost its faults.
+    let is_down = |node: &NodeName| {
+        processes
+            .get(&node.to_string())
+            .is_some_and(|process| process.pid.is_none())
+    };
     for (node, cleared) in injector.clear(number).await {
         match cleared {
             Ok(faults) => {
@@ -178,16 +186,19 @@ pub async fn heal(injector: &FaultInjector, number: Option<u64>) -> Result<HealR
                     parts.push((node.clone(), fault));
                 }
             }
+            Err(_) if number.is_some() && is_down(&node) => {}
             Err(error) => silent.push(format!("{node}: {error}")),
         }
     }
+    let of_api = injector.api_faults(ApiFaultRequest::Lift(number)).await?;
+    // An outage has a part in the nodes and a part in the API, and its effect is that on requests.
+    of_nodes.retain(|number, _| of_api.iter().all(|fault| fault.number != *number));
     let done = &mut report.done;
     done.extend(
         of_nodes
             .iter()
             .map(|(number, parts)| describe::cleared_on_nodes(*number, parts)),
     );
-    let of_api = injector.api_faults(ApiFaultRequest::Lift(number)).await?;
     done.extend(of_api.iter().map(describe::cleared_in_api));
     done.extend(
         injector

@@ -84,6 +84,16 @@ pub enum FaultSpec {
         #[serde(default)]
         after_change: bool,
     },
+    /// Fails all KMS requests of a Region, and cuts it from the other Regions.
+    Outage {
+        region: Region,
+        #[serde(default)]
+        mode: OutageMode,
+    },
+    /// Hides new writes in one Region, or in all.
+    Lag { region: Option<Region> },
+    /// Keeps transient states from ending.
+    Hold {},
     /// Kills a node.
     Kill { node: OrLeader<NodeName> },
     /// Pauses a node.
@@ -127,6 +137,31 @@ pub enum FaultSpec {
         fault: KeyStoreFault,
         only: Option<MockStore>,
     },
+}
+
+/// How the requests of a Region fail during an outage.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OutageMode {
+    /// With status 503.
+    #[default]
+    #[serde(alias = "503")]
+    Unavailable,
+    /// With a connection reset. One port serves all Regions, so the connection cannot be refused before the request.
+    Refused,
+    /// Without any response.
+    Hanging,
+}
+
+impl OutageMode {
+    /// Returns the response that requests get.
+    pub fn answer(self) -> Answer {
+        match self {
+            Self::Unavailable => Answer::Error("ServiceUnavailable".to_owned()),
+            Self::Refused => Answer::Reset,
+            Self::Hanging => Answer::Silence,
+        }
+    }
 }
 
 impl FaultRequest {
@@ -209,6 +244,8 @@ pub(super) enum Effect {
     Shape(Vec<OrLeader<Party>>, Shape),
     /// Inside one node.
     Node(OrLeader<NodeName>, Fault),
+    /// Inside the running nodes of one Region or of all, and at the endpoint if there is a response for it.
+    Regions(Option<Region>, Fault, Option<Answer>),
     /// At the endpoint, for a limited number of requests or for all.
     Api(AnswerFault, Option<u64>),
     /// On a node's process. The function returns the request to the supervisor.
@@ -312,6 +349,11 @@ impl FaultRequest {
                 };
                 Effect::Api(fault, times)
             }
+            FaultSpec::Outage { region, mode } => {
+                Effect::Regions(Some(region), Fault::Outage, Some(mode.answer()))
+            }
+            FaultSpec::Lag { region } => Effect::Regions(region, Fault::Lag, None),
+            FaultSpec::Hold {} => Effect::Regions(None, Fault::Hold, None),
             FaultSpec::Kill { node } => {
                 Effect::Process(node, Box::new(move |node| Request::Kill { node, for_ms }))
             }

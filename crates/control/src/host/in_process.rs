@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::{join_all, try_join_all};
-use keyrum_consensus::NodeStatus;
+use keyrum_consensus::{Group, NodeStatus};
 use keyrum_crypto::Unlock;
 use keyrum_node::assembly::{Figures, Quiet, Running, Storage};
 use keyrum_node::data::DataFolder;
@@ -156,6 +156,13 @@ impl NodeHost for InProcessHost {
     fn settle(&self) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(async {
             let services = self.services();
+            for region in services.chunk_by(|a, b| a.0 == b.0) {
+                let groups: Vec<_> = region
+                    .iter()
+                    .map(|(_, service)| service.group().clone())
+                    .collect();
+                Group::elect_after_full_restart(&groups).await;
+            }
             let ready = services.iter().map(|(_, service)| async move {
                 service.group().wait_for_quorum_contact().await;
                 service.group().ready().await
@@ -163,6 +170,19 @@ impl NodeHost for InProcessHost {
             try_join_all(ready).await?;
             join_all(services.iter().map(|(_, service)| service.rules_are_new())).await;
             Ok(())
+        })
+    }
+
+    fn end_propagation_delay(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            if self.topology.propagation_delay.is_zero() {
+                return;
+            }
+            for (_, service) in self.services() {
+                // A node that has stopped serves no reads.
+                let _ = service.group().ready().await;
+                service.group().end_propagation_delay();
+            }
         })
     }
 

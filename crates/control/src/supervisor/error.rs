@@ -15,6 +15,9 @@ use crate::host::Condition;
 /// How long a node may take from its start to its first response.
 pub(crate) const START_LIMIT: Duration = Duration::from_secs(20);
 
+/// The memory for all snapshots of a cluster, in bytes.
+pub(super) const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
+
 fn names(region: &Region, ids: &[NodeId]) -> String {
     let names: Vec<_> = ids.iter().map(|id| format!("{region}/{id}")).collect();
     names.join(", ")
@@ -39,6 +42,27 @@ pub(crate) enum SupervisorError {
          Region, because the lab checks one continuous history of the scenario's Regions"
     )]
     InLab,
+    #[error(
+        "nothing was changed: only a test cluster has reset and snapshots; use `keyrum dev`, or set `test_clock = true` in \
+         the topology file"
+    )]
+    NoTestCluster,
+    #[error(
+        "no snapshot was taken: {node} is down or has an injected fault, which a snapshot cannot preserve; clear all \
+         faults first (`keyrum fault heal`)"
+    )]
+    SnapshotWithFault { node: NodeName },
+    #[error(
+        "no snapshot was taken: the cluster's snapshots would exceed {} MiB of memory; discard older snapshots",
+        SNAPSHOT_BYTES_MAX >> 20
+    )]
+    SnapshotsTooLarge,
+    #[error("{}", crate::protocol::NO_SUCH_SNAPSHOT)]
+    NoSuchSnapshot,
+    #[error(
+        "nothing was changed: nodes were added or removed after this snapshot; take a new snapshot"
+    )]
+    SnapshotOfOtherNodes,
     #[error("the reset failed: {0}")]
     Reset(Failure),
     #[error("the endpoint that clients use does not respond: {0}")]

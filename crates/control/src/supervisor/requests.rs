@@ -20,6 +20,7 @@ impl RequestHandler for Supervisor {
             match self.execute(request, &abandoned).await {
                 Ok(reply) => reply,
                 Err(SupervisorError::Busy) => Reply::Busy,
+                Err(SupervisorError::NoSuchSnapshot) => Reply::NoSuchSnapshot,
                 Err(error @ SupervisorError::Reset(_)) => Reply::ResetFailed(error.to_string()),
                 Err(error) => Reply::Failed(error.to_string()),
             }
@@ -66,7 +67,12 @@ impl Supervisor {
         abandoned: &Stop,
     ) -> Result<Reply, SupervisorError> {
         let _no_reset = match request {
-            Request::Reset | Request::Processes | Request::Stop | Request::Answers { .. } => None,
+            Request::Reset
+            | Request::Snapshot
+            | Request::Restore { .. }
+            | Request::Processes
+            | Request::Stop
+            | Request::Answers { .. } => None,
             _ => Some(
                 self.resetting
                     .try_read()
@@ -89,7 +95,11 @@ impl Supervisor {
             Request::Heal => return Ok(Reply::Healed(self.heal().await)),
             Request::Answers { asked } => return self.api_faults(asked).await,
             Request::CutPower { nodes, loss } => return self.cut_power(&nodes, loss).await,
-            Request::AddRegion { .. } | Request::Reset | Request::Stop
+            Request::AddRegion { .. }
+            | Request::Reset
+            | Request::Snapshot
+            | Request::Restore { .. }
+            | Request::Stop
                 if lock(&self.lab_socket).is_some() =>
             {
                 return Err(SupervisorError::InLab);
@@ -107,9 +117,21 @@ impl Supervisor {
                 self.stop_requested.notify_one();
                 "stopping".to_owned()
             }
+            Request::Reset if self.settings.api_faults.is_none() => {
+                return Err(SupervisorError::NoTestCluster);
+            }
             Request::Reset => {
                 self.reset().await?;
                 "the cluster is reset".to_owned()
+            }
+            Request::Snapshot => self.snapshot().await?,
+            Request::Restore { snapshot } => {
+                self.restore(&snapshot).await?;
+                "the snapshot is restored".to_owned()
+            }
+            Request::Discard { snapshot } => {
+                self.discard(&snapshot)?;
+                "the snapshot is discarded".to_owned()
             }
             Request::Kill { node, for_ms } => {
                 let slot = self.slot(&self.parse(&node)?)?;

@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use keyrum_consensus::readiness::Cause;
+use keyrum_node::data::DataSnapshot;
 use keyrum_node::key_stores::StandIns;
 use keyrum_node::output;
 use keyrum_peers::NodeName;
+use keyrum_runtime::lock;
 use keyrum_types::Region;
 use tokio::time::{Instant, sleep};
 
@@ -23,13 +25,23 @@ use crate::run_file::{Addresses, remove_ready_file};
 /// How long a Region may have no leader at the start before that is reported.
 const LEADER_WAIT: Duration = Duration::from_secs(10);
 
+/// What happens to the data while all nodes are stopped.
+#[derive(Clone, Copy)]
+pub(super) enum Restart<'a> {
+    Keep,
+    Erase,
+    /// It is kept, and saved as a snapshot with this handle.
+    Save(&'a str),
+    Restore(&'a DataSnapshot),
+}
+
 impl Supervisor {
     /// Starts every node, waits until each Region has a leader, and provisions the cluster.
     pub async fn start(self: &Arc<Self>, listeners: Listeners) -> Result<Addresses, Failure> {
         self.listeners.get_or_init(|| listeners);
         let nodes = self.folder().nodes();
         self.start_nodes(&nodes).await?;
-        self.become_ready().await?;
+        self.become_ready(true).await?;
         self.ready.store(true, Ordering::SeqCst);
         Ok(self.write_run_file()?)
     }
@@ -54,47 +66,72 @@ impl Supervisor {
             self.check_keys(None, "stop the cluster with Ctrl-C, pressed twice")
                 .await?;
         }
-        Ok(self.start_again(erase).await?)
+        let restart = if erase { Restart::Erase } else { Restart::Keep };
+        Ok(self.start_again(restart).await?)
     }
 
     /// Erases all keys and history, clears all faults, and starts the cluster again.
     pub(super) async fn reset(self: &Arc<Self>) -> Result<(), SupervisorError> {
-        self.start_again(true).await
+        self.start_again(Restart::Erase).await
     }
 
-    async fn start_again(self: &Arc<Self>, erase: bool) -> Result<(), SupervisorError> {
+    pub(super) async fn start_again(
+        self: &Arc<Self>,
+        restart: Restart<'_>,
+    ) -> Result<(), SupervisorError> {
         if !self.ready.swap(false, Ordering::SeqCst) {
             return Err(SupervisorError::Busy);
         }
-        let outcome = self.stop_and_start(erase).await;
+        let outcome = self.stop_and_start(restart).await;
         // A failed reset can be retried.
         self.ready.store(true, Ordering::SeqCst);
         outcome.map_err(SupervisorError::Reset)
     }
 
-    async fn stop_and_start(self: &Arc<Self>, erase: bool) -> Result<(), Failure> {
+    async fn stop_and_start(self: &Arc<Self>, restart: Restart<'_>) -> Result<(), Failure> {
         // A slow disk or a partition would hold up the running requests, and then the stop.
         self.unless_closing(self.clear_node_faults()).await?;
         let _exclusive = self.unless_closing(self.resetting.write()).await?;
         self.host.close();
-        // Requests that a fault held back find no node any more.
-        self.api_faults(ApiFaultRequest::Lift(None)).await?;
-        self.stop_nodes().await;
-        for slot in self.all_slots() {
-            slot.lock().await.reset_counters();
-        }
-        let nodes = {
-            let mut folder = self.folder();
-            if erase {
-                folder.reset(&*self.world.entropy)?;
-                StandIns::furnish(&self.world, folder.root())?;
+        if !matches!(restart, Restart::Save(_)) {
+            // Requests that a fault held back find no node any more.
+            self.api_faults(ApiFaultRequest::Lift(None)).await?;
+            for slot in self.all_slots() {
+                slot.lock().await.reset_counters();
             }
-            folder.nodes()
-        };
+        }
+        self.stop_nodes().await;
+        let replaced = self.replace_data(restart);
+        let nodes = self.folder().nodes();
+        // A snapshot that fails must not leave the cluster stopped.
+        if replaced.is_err() && !matches!(restart, Restart::Save(_)) {
+            return replaced;
+        }
         self.start_nodes(&nodes).await?;
-        self.unless_closing(self.become_ready()).await??;
+        let provisions = matches!(restart, Restart::Keep | Restart::Erase);
+        self.unless_closing(self.become_ready(provisions)).await??;
+        if let (Restart::Erase | Restart::Restore(_), Some(endpoint)) =
+            (restart, &self.settings.api_faults)
+        {
+            endpoint.log.clear();
+        }
         self.write_ready_file()?;
-        Ok(())
+        replaced
+    }
+
+    fn replace_data(&self, restart: Restart<'_>) -> Result<(), Failure> {
+        let (mut folder, entropy) = (self.folder(), &*self.world.entropy);
+        match restart {
+            Restart::Keep => return Ok(()),
+            Restart::Save(handle) => {
+                let snapshot = Arc::new(folder.snapshot()?);
+                lock(&self.snapshots).insert(handle.to_owned(), snapshot);
+                return Ok(());
+            }
+            Restart::Erase => folder.reset(entropy)?,
+            Restart::Restore(snapshot) => folder.restore(snapshot, entropy)?,
+        }
+        Ok(StandIns::furnish(&self.world, folder.root())?)
     }
 
     /// Resumes paused nodes, and clears the network and disk faults of those that respond.
@@ -121,20 +158,29 @@ impl Supervisor {
 
     /// Starts nodes of the data directory concurrently. They may not respond yet when this returns.
     pub(super) async fn start_nodes(&self, nodes: &[NodeName]) -> Result<(), SupervisorError> {
-        let mut starts = Vec::new();
-        for node in nodes {
-            let mut slots = self.slots();
-            let slot = slots.entry(node.clone()).or_insert_with(|| {
-                let hosted = self.host.clone().create(&self.folder(), node);
-                Arc::new(tokio::sync::Mutex::new(Slot::new(node.clone(), hosted)))
+        // The node with the lowest id bootstraps its Region and asks for votes at once. If its peers were not listening
+        // yet, the Region would wait for an election timeout.
+        let has_lower_peer = |node: &&NodeName| {
+            let mut peers = nodes.iter().filter(|peer| peer.region == node.region);
+            peers.any(|peer| peer.id < node.id)
+        };
+        let (peers, founders): (Vec<_>, Vec<_>) = nodes.iter().partition(has_lower_peer);
+        for group in [peers, founders] {
+            let starts = group.into_iter().map(|node| {
+                let mut slots = self.slots();
+                let slot = slots.entry(node.clone()).or_insert_with(|| {
+                    let hosted = self.host.clone().create(&self.folder(), node);
+                    Arc::new(tokio::sync::Mutex::new(Slot::new(node.clone(), hosted)))
+                });
+                let slot = slot.clone();
+                async move { slot.lock().await.restart().await }
             });
-            let slot = slot.clone();
-            starts.push(async move { slot.lock().await.restart().await });
+            let starts: Vec<_> = starts.collect();
+            join_all(starts)
+                .await
+                .into_iter()
+                .collect::<Result<(), _>>()?;
         }
-        join_all(starts)
-            .await
-            .into_iter()
-            .collect::<Result<(), _>>()?;
         self.write_run_file()?;
         Ok(())
     }
@@ -161,7 +207,7 @@ impl Supervisor {
         join_all(stops).await;
     }
 
-    async fn become_ready(self: &Arc<Self>) -> Result<(), Failure> {
+    async fn become_ready(self: &Arc<Self>, provisions: bool) -> Result<(), Failure> {
         self.host.settle().await?;
         let regions: Vec<Region> = {
             let folder = self.folder();
@@ -172,7 +218,10 @@ impl Supervisor {
         self.finish_joining().await?;
         let home = regions.first().map(|home| self.nodes_of(home));
         let home = home.iter().flatten().map(|node| self.admin(node));
-        (self.settings.provision)(home.collect()).await?;
+        if provisions {
+            (self.settings.provision)(home.collect()).await?;
+        }
+        self.host.end_propagation_delay().await;
         self.wait_for_readiness(self.node_names()).await;
         Ok(())
     }

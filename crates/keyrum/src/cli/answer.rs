@@ -1,25 +1,16 @@
 //! `keyrum fault answer`: what clients of the API are to be told.
 
-use std::time::Duration;
-
 use clap::Args;
+use keyrum_server::answers::Answer as How;
 use keyrum_types::Region;
 
-use super::fault::{Lasting, share, short};
-
-/// How a call is answered.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum How {
-    Error(String),
-    Silence,
-    Slow(Duration),
-}
+use super::fault::{Lasting, share, short, to_millis};
 
 #[derive(Debug, Args)]
 pub(crate) struct Answer {
-    /// Response to inject: the name of an API error such as ThrottlingException, `silence` for no response, or
-    /// `slow=DURATION` to delay the normal response
-    #[arg(value_parser = how, value_name = "ERROR|silence|slow=DURATION")]
+    /// Response to inject: the name of an API error such as ThrottlingException, `silence` for no response, `reset`
+    /// for a connection reset, `truncate` for half of the response, or `slow=DURATION` to delay the normal response
+    #[arg(value_parser = how, value_name = "ERROR|silence|reset|truncate|slow=DURATION")]
     pub(crate) how: How,
     /// Operations to affect, such as Decrypt [default: all operations that can return this response]
     #[arg(value_name = "OPERATION")]
@@ -52,12 +43,14 @@ pub(crate) struct Answer {
 
 fn how(text: &str) -> Result<How, String> {
     match text.split_once('=') {
-        Some(("slow", by)) => short(by).map(How::Slow),
+        Some(("slow", by)) => short(by).map(to_millis).map(How::SlowMs),
+        None if text == "reset" => Ok(How::Reset),
+        None if text == "truncate" => Ok(How::Truncate),
         None if text == "silence" => Ok(How::Silence),
         None if text.ends_with("Exception") || text.starts_with(|first: char| first.is_uppercase()) => {
             Ok(How::Error(text.to_owned()))
         }
-        _ => Err("expected an error name (such as ThrottlingException), silence, or slow=DURATION (such as \
+        _ => Err("expected an error name (such as ThrottlingException), silence, reset, truncate, or slow=DURATION (such as \
                   slow=300ms)".to_owned()),
     }
 }

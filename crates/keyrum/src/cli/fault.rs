@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use keyrum_control::faults::{FaultRequest, FaultSpec};
+use keyrum_control::faults::{FaultRequest, FaultSpec, OutageMode};
 use keyrum_control::leader::OrLeader;
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::{DELAY_MAX, Direction, Party, Rate, Shape};
-use keyrum_server::answers::Answer;
+use keyrum_types::Region;
 
-use super::answer::{Answer as FaultAnswer, How as AnswerHow};
+use super::answer::Answer as FaultAnswer;
 use super::fault_error::{DiskError, disk_fault};
 use super::fault_store::{MockStoreFault, StoreFault};
 use super::{Status, Target};
@@ -68,6 +68,17 @@ pub(crate) enum Inject {
   # Execute the next CreateKey request, but return an error to the caller
   keyrum fault answer KMSInternalException CreateKey --after-change --times 1")]
     Answer(Box<FaultAnswer>),
+    /// Fail all KMS requests of a Region, and partition it from the other Regions
+    #[command(after_help = "Examples:
+  # Make the requests of us-east-1 hang for 30 seconds
+  keyrum fault outage us-east-1 --mode hanging --for 30s")]
+    Outage(Outage),
+    /// Hide new writes from reads and from dependent writes, as the eventual consistency of AWS KMS can
+    Lag(Lag),
+    /// Keep keys in the states Creating and Updating, and keep rotations in progress
+    ///
+    /// Messages between Regions wait until the fault is cleared. `keyrum test step` delivers them one by one.
+    Hold(Lasting),
     /// Kill a node immediately, to simulate a crash
     Kill(Process),
     /// Pause a node, so that it hangs with its connections open
@@ -144,11 +155,7 @@ impl Inject {
             }
             Self::Answer(args) => {
                 let spec = FaultSpec::Answer {
-                    answer: match args.how {
-                        AnswerHow::Error(name) => Answer::Error(name),
-                        AnswerHow::Silence => Answer::Silence,
-                        AnswerHow::Slow(by) => Answer::SlowMs(to_millis(by)),
-                    },
+                    answer: args.how,
                     operations: args.operations,
                     region: args.region,
                     key: args.key,
@@ -160,6 +167,13 @@ impl Inject {
                 };
                 (spec, args.lasting)
             }
+            Self::Outage(Outage {
+                region,
+                mode,
+                lasting,
+            }) => (FaultSpec::Outage { region, mode }, lasting),
+            Self::Lag(Lag { region, lasting }) => (FaultSpec::Lag { region }, lasting),
+            Self::Hold(lasting) => (FaultSpec::Hold {}, lasting),
             Self::Kill(args) => (FaultSpec::Kill { node: args.node }, args.lasting),
             Self::Pause(args) => (FaultSpec::Pause { node: args.node }, args.lasting),
             Self::SyncFails(FailingDisk {
@@ -200,6 +214,25 @@ impl Inject {
 
 pub(super) fn to_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Outage {
+    /// Region, such as us-east-1
+    region: Region,
+    /// How the Region's requests fail
+    #[arg(long, value_parser = outage_mode(), default_value = "unavailable")]
+    mode: OutageMode,
+    #[command(flatten)]
+    lasting: Lasting,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Lag {
+    /// Region, such as us-east-1 [default: all Regions]
+    region: Option<Region>,
+    #[command(flatten)]
+    lasting: Lasting,
 }
 
 #[derive(Debug, Args)]
@@ -327,6 +360,21 @@ pub(crate) struct Heal {
     pub(crate) number: Option<u64>,
     #[command(flatten)]
     pub(crate) target: Target,
+}
+
+fn outage_mode() -> impl TypedValueParser<Value = OutageMode> {
+    let modes = [
+        PossibleValue::new("unavailable")
+            .alias("503")
+            .help("Respond with status 503"),
+        PossibleValue::new("refused").help("Reset the connection"),
+        PossibleValue::new("hanging").help("Do not respond"),
+    ];
+    PossibleValuesParser::new(modes).map(|name| match &*name {
+        "refused" => OutageMode::Refused,
+        "hanging" => OutageMode::Hanging,
+        _ => OutageMode::Unavailable,
+    })
 }
 
 fn direction() -> impl TypedValueParser<Value = Direction> {

@@ -83,6 +83,7 @@ pub(super) fn read(
         }),
         domain_keys: Some(Arc::new(domain_keys)),
         key_stores: Arc::new(key_stores),
+        faults: storage.faults.clone(),
     };
     let (root, own_region) = (folder.root().to_owned(), name.region.clone());
     let neighbourhood = Neighbourhood {

@@ -68,6 +68,12 @@ impl DataFolder {
         }
     }
 
+    /// Returns the directories that are copied recursively: each node's store, and the mock key stores.
+    pub(super) fn whole_directories(&self) -> Vec<PathBuf> {
+        let stores = self.nodes().into_iter().map(|node| self.store(&node));
+        stores.chain([self.root.join("key-stores")]).collect()
+    }
+
     /// Prepares a copy in a folder that is not there yet.
     pub fn begin_copy(
         &self,
@@ -147,7 +153,7 @@ impl Copying {
                 self.copy_file(&started, &to.started_file(&node))?;
             }
         }
-        for directory in self.whole_directories() {
+        for directory in self.from.whole_directories() {
             if let Ok(relative) = directory.strip_prefix(&from.root)
                 && directory.exists()
             {
@@ -162,13 +168,6 @@ impl Copying {
         // From memory: the file may be gone.
         let original = to.root.join(ORIGINAL);
         files::replace(&original, &from.record.render()).map_err(not_copied(&original))
-    }
-
-    /// Returns the directories that are copied recursively: each node's store, and the mock key stores.
-    fn whole_directories(&self) -> Vec<PathBuf> {
-        let from = &self.from;
-        let stores = from.nodes().into_iter().map(|node| from.store(&node));
-        stores.chain([from.root.join("key-stores")]).collect()
     }
 
     fn go_on(&self) -> Result<(), DataError> {
@@ -233,7 +232,7 @@ impl Copying {
             }
         }
         self.copy.save()?;
-        let whole = self.whole_directories();
+        let whole = self.from.whole_directories();
         let mut unexpected = omitted::unexpected(&self.from.root, &self.copy.root, &whole);
         // A removed node's data must never be started again.
         for region in &self.from.record.regions {

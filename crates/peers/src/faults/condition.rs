@@ -17,6 +17,7 @@ pub(crate) struct Counts {
     pub(super) bytes_held: AtomicU64,
     pub(super) bytes_delayed: AtomicU64,
     pub(super) segments_lost: AtomicU64,
+    pub(super) operations_delayed: AtomicU64,
 }
 
 /// Whom a connection leads to.

@@ -176,6 +176,12 @@ pub enum Fault {
         #[serde(default)]
         after: u64,
     },
+    /// The node is cut from all other Regions. The endpoint fails the Region's requests under the same number.
+    Outage,
+    /// Reads see the node's state as of the injection, and writes that depend on a later write fail.
+    Lag,
+    /// Transient states do not end, because messages to other Regions wait.
+    Hold,
 }
 
 /// A fault as it is asked for.
@@ -205,6 +211,9 @@ pub struct Effects {
     pub segments_lost: u64,
     /// Operations of the disk that failed or took longer.
     pub disk_operations: u64,
+    /// Requests that saw a stale state, or messages to other Regions that had to wait.
+    #[serde(default)]
+    pub operations_delayed: u64,
 }
 
 impl Effects {
@@ -328,6 +337,9 @@ impl Fault {
                 format!("each disk sync takes {} longer", duration(*by_ms))
             }
             Fault::ReadFails { after: n } => format!("disk reads fail{}", after(*n, "reads")),
+            Fault::Outage => "outage: cut from all other Regions".to_owned(),
+            Fault::Lag => "lag: new writes are invisible".to_owned(),
+            Fault::Hold => "hold: transient states do not end".to_owned(),
         }
     }
 
@@ -350,6 +362,15 @@ impl Fault {
              lost"
             }
             Fault::SlowDisk { .. } => "no data is lost: writes take longer to be acknowledged",
+            Fault::Outage => {
+                "no data is lost: the Region's KMS requests fail, and messages between Regions wait"
+            }
+            Fault::Lag => {
+                "no data is lost: writes are applied, but reads and dependent writes do not see them"
+            }
+            Fault::Hold => {
+                "no data is lost: messages between Regions wait; `keyrum test step` delivers the next one"
+            }
         }
     }
 }

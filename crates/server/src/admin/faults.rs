@@ -4,7 +4,8 @@
 
 use std::sync::Arc;
 
-use keyrum_peers::faults::{Faults, InForce, Unfit};
+use keyrum_peers::faults::{Faults, InForce, Order, Unfit};
+use keyrum_service::Service;
 use serde_json::{Value, json};
 
 use super::{Refused, read};
@@ -30,9 +31,15 @@ pub(super) fn list(faults: Option<&Arc<Faults>>) -> Result<Value, Refused> {
 }
 
 /// Puts one in force.
-pub(super) fn put(faults: Option<&Arc<Faults>>, body: &[u8]) -> Result<Value, Refused> {
+pub(super) async fn put(
+    service: &Service,
+    faults: Option<&Arc<Faults>>,
+    body: &[u8],
+) -> Result<Value, Refused> {
     let faults = of(faults)?;
-    let number = faults.put(read(body)?).map_err(|unfit| {
+    let order: Order = read(body)?;
+    let capture = service.capture_for(&order.fault).await;
+    let number = faults.put_with(order, capture).map_err(|unfit| {
         let status = match unfit {
             Unfit::Taken(_) => 409,
             Unfit::Senseless(_) => 400,

@@ -1,4 +1,4 @@
-//! A call on its way through an endpoint that has faults.
+//! A call on its way through an endpoint that can have faults.
 
 use http_body_util::Full;
 use hyper::Response;
@@ -7,54 +7,80 @@ use hyper::header::{HeaderName, HeaderValue};
 use keyrum_types::Region;
 
 use super::{Answered, Answers, FAULT, Names};
-use crate::http::error_answer;
+use crate::http::{Breakage, Incoming, error_answer};
 use crate::metrics::{Call, Calls};
 use crate::model::Operation;
 
-/// Passes a call on, unless a fault answers it. `names` is waited for only if a fault is about them.
+/// Logs a call and passes it on, unless a fault answers it. `names` is waited for only if a fault is about them.
 pub(crate) async fn meet(
     answers: &Answers,
     (operation, region): (&'static Operation, Option<Region>),
+    request: &Incoming,
     calls: &Calls,
     names: impl Future<Output = Names>,
     pass: impl Future<Output = Response<Full<Bytes>>>,
 ) -> Response<Full<Bytes>> {
-    // Who names no Region of ours is told so.
-    let Some(region) = region else {
-        return pass.await;
+    let number = answers.log.begin(operation, region.as_ref(), request);
+    // A request for an unknown Region gets its usual error.
+    let response = match region.filter(|_| answers.any()) {
+        Some(region) => apply(answers, operation, &region, calls, names, pass).await,
+        None => pass.await,
     };
+    answers.log.end(number, &response);
+    response
+}
+
+async fn apply(
+    answers: &Answers,
+    operation: &'static Operation,
+    region: &Region,
+    calls: &Calls,
+    names: impl Future<Output = Names>,
+    pass: impl Future<Output = Response<Full<Bytes>>>,
+) -> Response<Full<Bytes>> {
     let mut call = Call::kms(operation);
-    call.is_for(&region);
-    let names = match answers.wants_names(operation.name, &region) {
+    call.is_for(region);
+    let names = match answers.wants_names(operation.name, region) {
         true => names.await,
         false => Names::default(),
     };
     let name = operation.name;
-    if let Some(answered) = answers.do_to(name, &region, &names, false).await {
+    if let Some(answered) = answers.do_to(name, region, &names, false).await {
         calls.end(&call, Some(answered.error.code));
         calls.faulted(&call, answered.error.code);
-        return answer(&answered);
+        return answered.respond(None);
     }
     let passed = pass.await;
     // What was refused is no change.
     if !passed.status().is_success() {
         return passed;
     }
-    match answers.do_to(name, &region, &names, true).await {
+    match answers.do_to(name, region, &names, true).await {
         Some(answered) => {
             calls.faulted(&call, answered.error.code);
-            answer(&answered)
+            answered.respond(Some(passed))
         }
         None => passed,
     }
 }
 
-fn answer(answered: &Answered) -> Response<Full<Bytes>> {
-    let mut response = error_answer(&answered.error);
-    let headers = response.headers_mut();
-    headers.insert(
-        HeaderName::from_static(FAULT),
-        HeaderValue::from(answered.number),
-    );
-    response
+impl Answered {
+    /// Returns the injected response. `executed` is the real one, if the request was executed.
+    pub fn respond(&self, executed: Option<Response<Full<Bytes>>>) -> Response<Full<Bytes>> {
+        let mut response = error_answer(&self.error);
+        if let Some(executed) = executed.filter(|_| self.breakage == Some(Breakage::Truncate)) {
+            *response.status_mut() = executed.status();
+            *response.body_mut() = executed.into_body();
+        }
+        let number = HeaderValue::from(self.number);
+        response
+            .headers_mut()
+            .insert(HeaderName::from_static(FAULT), number);
+        let extensions = response.extensions_mut();
+        extensions.insert(super::log::ErrorName(self.error.code));
+        if let Some(breakage) = self.breakage {
+            extensions.insert(breakage);
+        }
+        response
+    }
 }

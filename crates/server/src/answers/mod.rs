@@ -5,11 +5,13 @@
 //! silence is not mended by asking another node. What a call is about (its key, its caller) only a node can tell; it is
 //! asked while a fault wants to know. Nothing is kept: an endpoint that is started again has no fault.
 
+mod log;
 mod meet;
 mod names;
 mod order;
 #[cfg(test)]
 mod tests;
+mod texts;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,26 +25,32 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::error::ApiError;
+use crate::http::Breakage;
 use crate::model::Model;
 
+pub use log::{CallFilter, CallList, CallLog, LoggedCall};
 pub(crate) use meet::meet;
 pub(crate) use names::Names;
-pub use order::{Answer, AnswerFault, AnswerInForce, AnswerOrder, UnfitAnswer};
+pub use order::{Answer, AnswerFault, AnswerInForce, AnswerOrder, UnfitAnswer, operation_named};
 
 /// Says which fault an answer is.
 pub const FAULT: &str = "x-keyrum-fault";
 
-/// The faults of an endpoint.
+/// The faults of a test cluster's endpoint, and the calls that it has received.
 #[derive(Default)]
-pub struct Answers(ArcSwap<Vec<Arc<Entry>>>);
+pub struct Answers {
+    entries: ArcSwap<Vec<Arc<Entry>>>,
+    /// No new fault gets a number up to this one.
+    reserved: AtomicU64,
+    /// The calls.
+    pub log: CallLog,
+}
 
 /// A fault that is in force.
 struct Entry {
     number: u64,
     fault: AnswerFault,
     operations: Vec<&'static str>,
-    /// What it answers, if that is an error.
-    error: Option<ApiError>,
     since: Instant,
     until: Option<Instant>,
     /// How many more calls it answers; any number if absent.
@@ -59,6 +67,8 @@ pub struct Answered {
     pub number: u64,
     /// What the client is told.
     pub error: ApiError,
+    /// How the connection breaks instead, if it does.
+    pub breakage: Option<Breakage>,
 }
 
 impl Answers {
@@ -66,12 +76,11 @@ impl Answers {
     pub fn put(self: &Arc<Self>, order: AnswerOrder) -> Result<u64, UnfitAnswer> {
         let operations = order.check()?;
         let now = Instant::now();
-        let taken = self.0.load().iter().map(|entry| entry.number).max();
+        let taken = self.entries.load().iter().map(|entry| entry.number).max();
         let number = order.number.max(taken.map_or(1, |number| number + 1));
         let fault = order.fault;
         let entry = Arc::new(Entry {
             number,
-            error: fault.error(number),
             fault,
             operations,
             since: now,
@@ -81,7 +90,7 @@ impl Answers {
             answered: AtomicU64::new(0),
             lifted: watch::Sender::new(false),
         });
-        self.0.rcu(|entries| {
+        self.entries.rcu(|entries| {
             let mut entries = Vec::clone(entries);
             entries.push(entry.clone());
             entries
@@ -98,13 +107,20 @@ impl Answers {
         Ok(number)
     }
 
+    /// Keeps the numbers through this one from being used again, and returns the greatest such number.
+    pub fn reserve(&self, number: u64) -> u64 {
+        self.reserved
+            .fetch_max(number, Ordering::Relaxed)
+            .max(number)
+    }
+
     /// Lifts one fault, or all, and tells what they have done. Calls that wait for it go on.
     pub fn lift(&self, number: Option<u64>) -> Vec<AnswerInForce> {
         self.lift_where(|entry| number.is_none_or(|number| entry.number == number))
     }
 
     fn lift_where(&self, which: impl Fn(&Arc<Entry>) -> bool) -> Vec<AnswerInForce> {
-        let before = self.0.rcu(|entries| {
+        let before = self.entries.rcu(|entries| {
             let left = entries.iter().filter(|entry| !which(entry));
             left.cloned().collect::<Vec<_>>()
         });
@@ -118,17 +134,21 @@ impl Answers {
 
     /// What is in force, by number.
     pub fn in_force(&self) -> Vec<AnswerInForce> {
-        self.0.load().iter().map(|entry| entry.tell()).collect()
+        self.entries
+            .load()
+            .iter()
+            .map(|entry| entry.tell())
+            .collect()
     }
 
     /// Whether any is in force.
     pub fn any(&self) -> bool {
-        !self.0.load().is_empty()
+        !self.entries.load().is_empty()
     }
 
     /// Whether a node must say what a call is about.
     fn wants_names(&self, operation: &str, region: &Region) -> bool {
-        let entries = self.0.load();
+        let entries = self.entries.load();
         let mut concerned = entries.iter().filter(|e| e.concerns(operation, region));
         concerned.any(|entry| entry.fault.wants_names())
     }
@@ -142,26 +162,24 @@ impl Answers {
         names: &Names,
         done: bool,
     ) -> Option<Answered> {
-        let entries = self.0.load_full();
+        let entries = self.entries.load_full();
         for entry in entries.iter() {
-            let meets = entry.fault.after_change == done
+            let meets = entry.fault.comes_after() == done
                 && entry.concerns(operation, region)
                 && entry.fault.is_about(names);
             if !meets || !entry.answers() {
                 continue;
             }
             match &entry.fault.answer {
-                Answer::Error(_) => {
-                    let error = entry.error.clone()?;
-                    let number = entry.number;
-                    return Some(Answered { number, error });
+                answer @ (Answer::Error(_) | Answer::Reset | Answer::Truncate) => {
+                    return answer.inject_about(entry.number, operation, done, names);
                 }
                 Answer::Silence => {
                     entry.lifted().await;
                     // Whoever sent it may have gone, and must not find later that it was done.
                     if !done {
-                        let (number, error) = (entry.number, order::let_go(entry.number));
-                        return Some(Answered { number, error });
+                        let unavailable = Answer::Error("ServiceUnavailable".to_owned());
+                        return unavailable.inject(entry.number, operation, false);
                     }
                 }
                 Answer::SlowMs(by_ms) => tokio::select! {

@@ -3,8 +3,9 @@
 use keyrum_types::{Arn, KeyId, Region};
 use serde::{Deserialize, Serialize};
 
-use super::Names;
+use super::{Answered, Names, texts};
 use crate::error::ApiError;
+use crate::http::Breakage;
 use crate::model::{Model, Operation};
 
 /// Errors that every operation can answer, though the model lists them with none, and their status.
@@ -19,20 +20,6 @@ const COMMON: [(&str, u16); 7] = [
     ("ValidationException", 400),
 ];
 
-/// What a call is told that waited in vain.
-pub(super) fn let_go(number: u64) -> ApiError {
-    ApiError {
-        status: 503,
-        ..ApiError::fault(
-            "ServiceUnavailable",
-            format!(
-                "Injected fault {number} held this request until the fault was cleared. The request was not \
-                 executed. Nothing was changed."
-            ),
-        )
-    }
-}
-
 /// The longest delay, in milliseconds: far beyond what any client waits for.
 const SLOW_MS_MAX: u64 = 300_000;
 
@@ -46,6 +33,10 @@ pub enum Answer {
     Silence,
     /// As it would be anyway, so many milliseconds later.
     SlowMs(u64),
+    /// With a connection reset.
+    Reset,
+    /// With half of the real response, after which the connection closes. The request is always executed.
+    Truncate,
 }
 
 /// Which calls are answered how.
@@ -124,6 +115,15 @@ fn no<T>(why: impl Into<String>) -> Result<T, UnfitAnswer> {
     Err(UnfitAnswer(why.into()))
 }
 
+/// Returns the KMS operation of this name, or an error that suggests similar ones.
+pub fn operation_named(name: &str) -> Result<&'static Operation, UnfitAnswer> {
+    let model = Model::get();
+    model.operation(name).ok_or_else(|| {
+        let hint = alike(name, model.operations().iter().map(|known| known.name));
+        UnfitAnswer(format!("KMS has no operation {name:?}{hint}"))
+    })
+}
+
 /// The status of an error, if an operation can answer it.
 fn status(operation: &Operation, error: &str) -> Option<u16> {
     let common = COMMON.iter().find(|(name, _)| *name == error);
@@ -146,6 +146,20 @@ impl AnswerOrder {
 }
 
 impl AnswerFault {
+    /// Returns a fault for every request to a Region, or to all Regions.
+    pub fn for_region(answer: Answer, region: Option<Region>) -> Self {
+        Self {
+            answer,
+            after_change: false,
+            operations: Vec::new(),
+            region,
+            key: None,
+            caller: None,
+            share: 1.0,
+            seed: 0,
+        }
+    }
+
     /// Gives the operations that it is for, if it means anything.
     pub fn check(&self) -> Result<Vec<&'static str>, UnfitAnswer> {
         if !(self.share > 0.0 && self.share <= 1.0) {
@@ -168,13 +182,7 @@ impl AnswerFault {
         let model = Model::get();
         let mut named = Vec::new();
         for name in &self.operations {
-            let Some(operation) = model.operation(name) else {
-                return no(format!(
-                    "KMS has no operation {name:?}{}",
-                    alike(name, model.operations().iter().map(|known| known.name))
-                ));
-            };
-            named.push(operation);
+            named.push(operation_named(name)?);
         }
         if named.is_empty() {
             named = model.operations().iter().collect();
@@ -224,33 +232,14 @@ impl AnswerFault {
         Ok(named.into_iter().filter(can).collect())
     }
 
-    /// The error that it answers, as the real service writes it.
-    pub(super) fn error(&self, number: u64) -> Option<ApiError> {
-        let Answer::Error(name) = &self.answer else {
-            return None;
-        };
-        let mut operations = Model::get().operations().iter();
-        let (code, status) = operations.find_map(|operation| {
-            let common = COMMON.iter().map(|(known, _)| *known);
-            let modelled = operation.errors.iter().map(|known| known.name);
-            let code = common.chain(modelled).find(|known| known == name)?;
-            Some((code, status(operation, code)?))
-        })?;
-        if code == "ThrottlingException" {
-            return Some(ApiError::throttled());
-        }
-        Some(ApiError {
-            status,
-            outcome_unknown: self.after_change,
-            ..ApiError::client(
-                code,
-                format!("This error was injected by fault {number} (see keyrum fault status)."),
-            )
-        })
+    /// Returns whether the fault acts after the request was executed.
+    pub fn comes_after(&self) -> bool {
+        self.after_change || self.answer == Answer::Truncate
     }
 
     pub(super) fn wants_names(&self) -> bool {
-        self.key.is_some() || self.caller.is_some()
+        let in_message = matches!(&self.answer, Answer::Error(name) if texts::needs_names(name));
+        self.key.is_some() || self.caller.is_some() || in_message
     }
 
     /// Whether it is for a call of this key and caller.
@@ -259,7 +248,62 @@ impl AnswerFault {
             let wanted = wanted.as_ref();
             wanted.is_none_or(|wanted| names.contains(wanted))
         };
-        among(&self.key, &names.keys) && among(&self.caller, &names.callers)
+        let is_session_of =
+            |role: &String| names.callers.iter().any(|arn| is_session_of(arn, role));
+        among(&self.key, &names.keys)
+            && (among(&self.caller, &names.callers)
+                || self.caller.as_ref().is_some_and(is_session_of))
+    }
+}
+
+/// Returns whether `caller` is the ARN of a session of the role with this ARN. A session's ARN omits the role's path.
+fn is_session_of(caller: &str, role: &str) -> bool {
+    let session_prefix = role.split_once(":role/").map(|(account, path)| {
+        let name = path.rsplit('/').next().unwrap_or(path);
+        format!(
+            "{}:assumed-role/{name}/",
+            account.replacen(":iam:", ":sts:", 1)
+        )
+    });
+    session_prefix.is_some_and(|prefix| caller.starts_with(&prefix))
+}
+
+impl Answer {
+    /// Returns the response to inject into a call that has been `executed` or not. `None` if the call only has to wait.
+    pub fn inject(&self, number: u64, operation: &str, executed: bool) -> Option<Answered> {
+        self.inject_about(number, operation, executed, &Names::default())
+    }
+
+    pub(super) fn inject_about(
+        &self,
+        number: u64,
+        operation: &str,
+        executed: bool,
+        names: &Names,
+    ) -> Option<Answered> {
+        let (code, status, breakage) = match self {
+            Self::Silence | Self::SlowMs(_) => return None,
+            // No client receives these two codes. They name the fault in metrics and in the list of calls.
+            Self::Reset => ("ConnectionReset", 500, Some(Breakage::Reset)),
+            Self::Truncate => ("TruncatedResponse", 500, Some(Breakage::Truncate)),
+            Self::Error(name) => {
+                let operation = Model::get().operation(operation)?;
+                let modelled = operation.errors.iter().map(|known| known.name);
+                let common = COMMON.iter().map(|(known, _)| *known);
+                let code = common.chain(modelled).find(|known| known == name)?;
+                (code, status(operation, code)?, None)
+            }
+        };
+        let error = ApiError {
+            status,
+            outcome_unknown: executed,
+            ..ApiError::client(code, texts::message(code, operation, names))
+        };
+        Some(Answered {
+            number,
+            error,
+            breakage,
+        })
     }
 }
 

@@ -146,3 +146,23 @@ async fn a_seed_fixes_which_calls_are_met() {
     assert_eq!(first, drawn(1).await);
     assert_ne!(first, drawn(2).await);
 }
+
+/// Catches a fault for a role that misses its sessions, or hits those of a role with a longer name.
+#[test]
+fn a_role_stands_for_its_sessions() {
+    let fault = AnswerFault {
+        caller: Some("arn:aws:iam::111122223333:role/team/ops".to_owned()),
+        ..AnswerFault::for_region(Answer::Reset, None)
+    };
+    for (caller, matches) in [
+        ("arn:aws:sts::111122223333:assumed-role/ops/s", true),
+        ("arn:aws:sts::111122223333:assumed-role/ops2/s", false),
+        ("arn:aws:sts::444455556666:assumed-role/ops/s", false),
+    ] {
+        let names = Names {
+            keys: Vec::new(),
+            callers: vec![caller.to_owned()],
+        };
+        assert_eq!(fault.is_about(&names), matches, "{caller}");
+    }
+}

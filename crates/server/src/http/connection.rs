@@ -26,6 +26,7 @@ use tokio::time::timeout;
 use tokio_rustls::LazyConfigAcceptor;
 
 use super::body::{self, Lacking};
+use super::breakage::Breaker;
 use super::facts::{self, Origin, TlsFacts};
 use super::forwarding::{self, Destination};
 use super::request_uid::UidSource;
@@ -61,6 +62,7 @@ struct Activity {
     /// Whether this is HTTP/2, whose control frames must not be taken for heads.
     multiplexed: AtomicBool,
     uids: UidSource,
+    breaker: Arc<Breaker>,
     stages: watch::Receiver<Stage>,
 }
 
@@ -72,6 +74,11 @@ pub(super) async fn serve(
     mut stages: watch::Receiver<Stage>,
 ) {
     let limits = &shared.limits;
+    let breaker = Arc::<Breaker>::default();
+    let stream = Box::new(Breakable {
+        stream,
+        breaker: breaker.clone(),
+    });
     // Where TLS is optional, a client that has sent nothing yet is idle, and not in a handshake.
     let wait = match shared.tls.as_ref().is_some_and(Tls::is_optional) {
         true => limits.idle_wait,
@@ -98,6 +105,7 @@ pub(super) async fn serve(
         partial: AtomicBool::new(false),
         multiplexed: AtomicBool::new(false),
         uids: UidSource::new(&*shared.entropy),
+        breaker: breaker.clone(),
         stages: stages.clone(),
     });
     let io = TokioIo::new(Observed {
@@ -129,6 +137,7 @@ pub(super) async fn serve(
     let look =
         (limits.head_wait.min(limits.idle_wait) / LOOKS_PER_WAIT).max(Duration::from_millis(1));
     let mut timer = std::pin::pin!(tokio::time::sleep(look));
+    let mut broken = std::pin::pin!(breaker.broken());
     let (mut begun, mut quiet, mut ending) = (0, Duration::ZERO, false);
     loop {
         tokio::select! {
@@ -139,6 +148,7 @@ pub(super) async fn serve(
                 }
                 return;
             }
+            () = broken.as_mut() => return,
             changed = stages.changed() => {
                 if changed.is_err() {
                     return; // The server was dropped.
@@ -332,7 +342,8 @@ async fn handle(shared: &Shared, request: Incoming, running: Running) -> Respons
     {
         return live::answer(events, running);
     }
-    shared.handler.handle(request).await.map(Either::Left)
+    let response = shared.handler.handle(request).await;
+    running.0.breaker.apply(response).await
 }
 
 /// Notes that a request is being answered, for as long as it lives.
@@ -421,6 +432,30 @@ macro_rules! passes_writes {
 }
 
 passes_writes!(Observed);
+
+/// A socket that an injected fault can reset.
+struct Breakable {
+    stream: BoxStream,
+    breaker: Arc<Breaker>,
+}
+
+impl AsyncRead for Breakable {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buf)
+    }
+}
+
+passes_writes!(Breakable);
+
+impl Drop for Breakable {
+    fn drop(&mut self) {
+        self.breaker.close(&self.stream);
+    }
+}
 
 /// A stream whose first byte has been looked at.
 struct Begun {

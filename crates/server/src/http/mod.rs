@@ -5,6 +5,7 @@
 //! bytes that are not HTTP at all are answered by hyper itself, without one.
 
 mod body;
+mod breakage;
 mod connection;
 mod facts;
 mod forwarding;
@@ -36,6 +37,7 @@ use keyrum_types::{Clock, Entropy, UnixMillis};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
+pub use breakage::Breakage;
 pub use facts::{Origin, ProxyToken, RequestFacts, TlsFacts};
 pub use forwarding::{Destination, Forwarder, RequestBody};
 pub use live::Live;

@@ -152,14 +152,7 @@ impl Calls {
 
     /// Counts a call by the answer that a node gave to a proxy, or the proxy itself.
     pub(crate) fn end_with(&self, call: &Call, answer: &Response<Full<Bytes>>) {
-        if answer.status().is_success() {
-            self.end(call, None);
-            return;
-        }
-        // All of it is there.
-        let body = answer.body().clone().collect().now_or_never();
-        let body = body.map_or_else(Bytes::new, |Ok(body)| body.to_bytes());
-        self.end(call, Some(error_name(&String::from_utf8_lossy(&body))));
+        self.end(call, error_of(answer).as_deref());
     }
 
     /// Counts a call that was not answered by KMS, but by a fault that somebody put in force.
@@ -214,6 +207,17 @@ fn error_name(body: &str) -> &str {
         rest.split(after).next()
     });
     names.next().unwrap_or(UNKNOWN)
+}
+
+/// Returns the name of a response's error, or `None` if it is a success.
+pub(crate) fn error_of(response: &Response<Full<Bytes>>) -> Option<String> {
+    if response.status().is_success() {
+        return None;
+    }
+    // All of it is there.
+    let body = response.body().clone().collect().now_or_never();
+    let body = body.map_or_else(Bytes::new, |Ok(body)| body.to_bytes());
+    Some(error_name(&String::from_utf8_lossy(&body)).to_owned())
 }
 
 #[cfg(test)]

@@ -19,8 +19,8 @@ use keyrum_types::Region;
 use prometheus::proto::{Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use prometheus::{Registry, TextEncoder};
 
-pub(crate) use calls::Call;
 pub use calls::Calls;
+pub(crate) use calls::{Call, error_of};
 pub use nodes::{DiskFigures, Measured, NodeFigures, SyncHistogram};
 pub use totals::Totals;
 

@@ -492,15 +492,21 @@ impl Handler for Proxy {
             };
             match (route, &self.hooks) {
                 (Ok(Route::Kms(operation)), _) => {
-                    let answers = self.answers.as_ref();
-                    let Some(answers) = answers.filter(|answers| answers.any() && !by_console)
-                    else {
+                    let Some(answers) = self.answers.as_ref().filter(|_| !by_console) else {
                         return self.kms(operation, &request).await;
                     };
                     let region = self.region_of(&request);
                     let names = async { self.names(&request).await.unwrap_or_default() };
                     let pass = self.kms(operation, &request);
-                    answers::meet(answers, (operation, region), &self.calls, names, pass).await
+                    answers::meet(
+                        answers,
+                        (operation, region),
+                        &request,
+                        &self.calls,
+                        names,
+                        pass,
+                    )
+                    .await
                 }
                 (Ok(Route::Sts), _) => {
                     let mut call = Call::unknown();

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::polling::Polled;
 use super::{NodeAt, Protected, ProxyWaits};
-use crate::endpoint::{CONSISTENCY, TIME_LEFT, TRACEPARENT, word};
+use crate::endpoint::{CONSISTENCY, CONSISTENCY_IS_DEFAULT, TIME_LEFT, TRACEPARENT, word};
 use crate::http::{Incoming, Origin};
 use crate::paths::{METRICS, READINESS_PATH};
 use crate::sigv4::Claim;
@@ -48,7 +48,11 @@ pub(super) struct Outgoing {
 impl Outgoing {
     /// Says how to read, unless whoever sent the request did.
     pub(super) fn read_by_default(&mut self, mode: ReadMode) {
-        self.headers.entry(CONSISTENCY).or_insert(word(mode));
+        if !self.headers.contains_key(CONSISTENCY) {
+            self.headers.insert(CONSISTENCY, word(mode));
+            self.headers
+                .insert(CONSISTENCY_IS_DEFAULT, HeaderValue::from_static("true"));
+        }
     }
 
     /// Has what nodes do be a part of a span here. A caller's signature over its own span is left whole.

@@ -35,7 +35,12 @@ pub(super) async fn create_grant(
         name: input.text("Name"),
         dry_run: input.boolean("DryRun").unwrap_or(false),
     };
-    let created = service.create_grant(ctx, request).await?;
+    let has_token = input
+        .texts("GrantTokens")
+        .is_some_and(|tokens| !tokens.is_empty());
+    let created = service
+        .create_grant(&ctx.with_token(has_token), request)
+        .await?;
     let mut answer = ObjectWriter::new();
     answer
         .text("GrantToken", &created.token)

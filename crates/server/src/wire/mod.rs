@@ -96,6 +96,10 @@ impl Backend for Service {
         self
     }
 
+    fn lags(&self) -> bool {
+        Self::lags(self)
+    }
+
     fn has_custom_tags(&self) -> bool {
         Self::has_custom_tags(self)
     }

@@ -157,6 +157,7 @@ impl Service {
             }
         }
         sleep_until(begun + self.inner.settings.hold_transient).await;
+        self.hold_ends().await;
         let command = Command::SettleKeyStore {
             store: store.reference(),
             attempt: store.attempt,

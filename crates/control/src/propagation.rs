@@ -1,0 +1,335 @@
+//! Waits for the messages between Regions (`settle`), and delivers held ones one by one (`step`).
+//!
+//! The Regions' counters cannot be read at one instant. But they only grow, so two equal rounds of readings show that no
+//! message was sent or delivered between the rounds.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use keyrum_peers::NodeName;
+use keyrum_peers::faults::{Fault, With};
+use keyrum_service::{NextMessage, Propagation, PropagationQuery};
+use keyrum_types::Region;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use crate::Failure;
+use crate::faults::FaultInjector;
+
+/// How long the Regions may make no progress.
+const STALL_LIMIT: Duration = Duration::from_secs(30);
+
+/// The first and the longest pause between two rounds.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(25);
+
+/// The response to `POST /_keyrum/step`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Step {
+    /// `None` if no message was held.
+    pub delivered: Option<Delivered>,
+    /// How many messages wait now.
+    pub waiting: usize,
+}
+
+/// A message that a step has delivered.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Delivered {
+    /// The sender.
+    pub from: Region,
+    /// The receiver.
+    pub to: Region,
+    /// The kind of message, such as `confirmation`.
+    pub message: String,
+    /// The ID of its key.
+    pub key: Option<String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum PropagationError {
+    #[error(
+        "the cluster cannot settle while fault {number} ({what}) is active; clear that fault first"
+    )]
+    Faulted { number: u64, what: String },
+    #[error(
+        "nothing was delivered: no hold is active, so messages do not wait for a step; inject `hold` first"
+    )]
+    NoHold,
+    #[error(
+        "{region} has no quorum ({cause}); restart its nodes or clear its faults with `keyrum fault heal`"
+    )]
+    NoQuorum { region: Region, cause: String },
+    #[error(
+        "messages from {from} to {to} cannot be delivered while fault {number} is active; clear that fault first"
+    )]
+    Partitioned {
+        from: Region,
+        to: Region,
+        number: u64,
+    },
+    #[error("nothing has propagated for {} s: {what}; check the Regions with `keyrum cluster status`", STALL_LIMIT.as_secs())]
+    Stalled { what: String },
+}
+
+/// Waits until every message has been delivered and every node has applied and shows every write.
+pub async fn settle(injector: &FaultInjector) -> Result<(), Failure> {
+    let mut watcher = Watcher::new(injector).await?;
+    let blocks = |(_, _, fault): &&(NodeName, u64, Fault)| {
+        matches!(fault, Fault::Hold | Fault::Lag | Fault::Outage)
+    };
+    if let Some((node, number, fault)) = watcher.faults.iter().find(blocks) {
+        let what = match fault {
+            Fault::Hold => "hold".to_owned(),
+            Fault::Lag => format!("lag in {}", node.region),
+            _ => format!("outage of {}", node.region),
+        };
+        return Err(PropagationError::Faulted {
+            number: *number,
+            what,
+        }
+        .into());
+    }
+    watcher.wait_until_quiet(true).await
+}
+
+/// Waits until every message that is not held has been delivered, whatever faults are active.
+pub async fn deliver_all(injector: &FaultInjector) -> Result<(), Failure> {
+    Watcher::new(injector).await?.wait_until_quiet(false).await
+}
+
+/// Delivers the first held message, in the order of the Regions, and waits for its consequences.
+pub async fn step(injector: &FaultInjector) -> Result<Step, Failure> {
+    let mut watcher = Watcher::new(injector).await?;
+    if !watcher
+        .faults
+        .iter()
+        .any(|(_, _, fault)| *fault == Fault::Hold)
+    {
+        return Err(PropagationError::NoHold.into());
+    }
+    watcher.wait_until_quiet(false).await?;
+    let pending: Vec<_> = watcher.pending().collect();
+    let reachable = pending
+        .iter()
+        .find(|(from, to, _)| watcher.partition(from, to).is_ok());
+    let Some(&(from, to, next)) = reachable.or(pending.first()) else {
+        return Ok(Step {
+            delivered: None,
+            waiting: 0,
+        });
+    };
+    watcher.partition(from, to)?;
+    let delivered = Delivered {
+        from: from.clone(),
+        to: to.clone(),
+        message: next.kind.clone(),
+        key: next.key.clone(),
+    };
+    watcher.release = Some((from.clone(), to.clone(), next.number));
+    watcher.wait_until_quiet(false).await?;
+    let channels = watcher
+        .regions
+        .values()
+        .flat_map(|region| region.channels.values());
+    Ok(Step {
+        delivered: Some(delivered),
+        waiting: channels.map(|channel| channel.waiting).sum(),
+    })
+}
+
+struct Watcher<'i> {
+    injector: &'i FaultInjector,
+    /// The active faults, with their nodes and numbers.
+    faults: Vec<(NodeName, u64, Fault)>,
+    /// The nodes that respond.
+    nodes: Vec<NodeName>,
+    /// The sender, receiver and number of a message that the next round releases.
+    release: Option<(Region, Region, u64)>,
+    /// The last round of readings.
+    regions: BTreeMap<Region, Propagation>,
+}
+
+impl<'i> Watcher<'i> {
+    async fn new(injector: &'i FaultInjector) -> Result<Self, Failure> {
+        let running = injector.cluster.running_nodes().await?;
+        let listed = join_all(running.iter().map(|node| injector.nodes[node].faults())).await;
+        let (mut nodes, mut faults) = (Vec::new(), Vec::new());
+        for (node, listed) in running.into_iter().zip(listed) {
+            match listed {
+                Ok(active) => {
+                    faults.extend(
+                        active
+                            .into_iter()
+                            .map(|active| (node.clone(), active.number, active.fault)),
+                    );
+                    nodes.push(node);
+                }
+                Err(error @ crate::admin::AdminError::Refused { .. }) => return Err(error.into()),
+                Err(_) => {}
+            }
+        }
+        // An isolated node cannot catch up, and would delay every round.
+        let is_isolation = |fault: &Fault| {
+            matches!(
+                fault,
+                Fault::Cut {
+                    with: With::Nodes,
+                    ..
+                }
+            )
+        };
+        nodes.retain(|node| {
+            !faults
+                .iter()
+                .any(|(other, _, fault)| other == node && is_isolation(fault))
+        });
+        for region in injector.regions() {
+            let (up, all) = (
+                nodes.iter().filter(|node| node.region == *region).count(),
+                injector.of(region).len(),
+            );
+            if up * 2 <= all {
+                let cause = format!("{up} of its {all} nodes are running and connected");
+                return Err(PropagationError::NoQuorum {
+                    region: region.clone(),
+                    cause,
+                }
+                .into());
+            }
+        }
+        Ok(Self {
+            injector,
+            faults,
+            nodes,
+            release: None,
+            regions: BTreeMap::new(),
+        })
+    }
+
+    /// Waits until only held messages are left. To `settle`, it also waits for key stores and ends propagation delays.
+    async fn wait_until_quiet(&mut self, settle: bool) -> Result<(), Failure> {
+        let (mut pause, mut progressed) = (PAUSE_MIN, Instant::now());
+        loop {
+            let regions = self.read(settle).await?;
+            if regions != self.regions {
+                (self.regions, pause, progressed) = (regions, PAUSE_MIN, Instant::now());
+                continue;
+            }
+            let mut in_flight = None;
+            for (from, to, _) in self.pending().filter(|(_, _, next)| !next.is_held) {
+                self.partition(from, to)?;
+                in_flight = Some(format!("messages from {from} to {to} are waiting"));
+            }
+            let connecting = self
+                .regions
+                .iter()
+                .find(|(_, region)| settle && region.stores_in_transition > 0);
+            let connecting = connecting
+                .map(|(region, _)| format!("a custom key store in {region} is changing its state"));
+            let Some(what) = in_flight.or(connecting) else {
+                return Ok(());
+            };
+            if progressed.elapsed() > STALL_LIMIT {
+                return Err(PropagationError::Stalled { what }.into());
+            }
+            sleep(pause).await;
+            pause = PAUSE_MAX.min(pause * 2);
+        }
+    }
+
+    /// Reads every Region's counters through all of its nodes, so that each of them catches up.
+    async fn read(
+        &mut self,
+        reveal: bool,
+    ) -> Result<BTreeMap<Region, Propagation>, PropagationError> {
+        let release = self.release.take();
+        let reads = self.nodes.iter().map(|node| {
+            let received = |(other, progress): (&Region, &Propagation)| {
+                Some((other.clone(), progress.channels.get(&node.region)?.received))
+            };
+            let release = release.clone().filter(|(from, ..)| *from == node.region);
+            let query = PropagationQuery {
+                committed: self.regions.iter().filter_map(received).collect(),
+                release: release.map(|(_, to, number)| (to, number)),
+                reveal,
+            };
+            let admin = &self.injector.nodes[node];
+            async move { admin.propagation(&query).await }
+        });
+        let responses = join_all(reads.collect::<Vec<_>>()).await;
+        let (mut regions, mut failures, mut failed) =
+            (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        for (node, response) in self.nodes.iter().zip(responses) {
+            match response {
+                Ok(progress) => drop(regions.entry(node.region.clone()).or_insert(progress)),
+                Err(error) => {
+                    failures.insert(node.region.clone(), error.to_string());
+                    failed.push(node.clone());
+                }
+            }
+        }
+        self.nodes.retain(|node| !failed.contains(node));
+        match failures
+            .into_iter()
+            .find(|(region, _)| !regions.contains_key(region))
+        {
+            Some((region, cause)) => Err(PropagationError::NoQuorum { region, cause }),
+            None => Ok(regions),
+        }
+    }
+
+    /// Returns the sender, the receiver and the first message of each channel on which messages wait.
+    fn pending(&self) -> impl Iterator<Item = (&Region, &Region, &NextMessage)> {
+        let order = self.injector.cluster.order.iter();
+        let senders = order.filter_map(|from| Some((from, self.regions.get(from)?)));
+        senders.flat_map(|(from, progress)| {
+            let channels = progress.channels.iter();
+            channels.filter_map(move |(to, channel)| Some((from, to, channel.next.as_ref()?)))
+        })
+    }
+
+    /// Fails if a fault separates two whole Regions.
+    fn partition(&self, from: &Region, to: &Region) -> Result<(), PropagationError> {
+        let separates = |(node, _, fault): &&(NodeName, u64, Fault)| {
+            let other = match &node.region {
+                region if region == from => to,
+                region if region == to => from,
+                _ => return false,
+            };
+            let is_cut = match fault {
+                Fault::Outage
+                | Fault::Cut {
+                    with: With::OtherRegions,
+                    ..
+                } => true,
+                Fault::Cut {
+                    with: With::These(parties),
+                    ..
+                } => parties
+                    .iter()
+                    .any(|party| party.region == *other && party.node.is_none()),
+                _ => false,
+            };
+            let has_it = |peer: &NodeName| {
+                self.faults
+                    .iter()
+                    .any(|(holder, _, held)| holder == peer && held == fault)
+            };
+            is_cut
+                && self
+                    .nodes
+                    .iter()
+                    .filter(|peer| peer.region == node.region)
+                    .all(has_it)
+        };
+        match self.faults.iter().find(separates) {
+            Some((_, number, _)) => Err(PropagationError::Partitioned {
+                from: from.clone(),
+                to: to.clone(),
+                number: *number,
+            }),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Saves the state of a test cluster, and returns to it.
+//!
+//! All nodes stop while their files are read or replaced, so a snapshot is a consistent cut of all Regions.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use keyrum_runtime::lock;
+use keyrum_types::hex;
+
+use super::Supervisor;
+use super::error::{SNAPSHOT_BYTES_MAX, SupervisorError};
+use super::startup::Restart;
+use crate::host::Condition;
+
+impl Supervisor {
+    /// Takes a snapshot and returns its handle.
+    pub(super) async fn snapshot(self: &Arc<Self>) -> Result<String, SupervisorError> {
+        if self.settings.api_faults.is_none() {
+            return Err(SupervisorError::NoTestCluster);
+        }
+        if !self.is_ready() {
+            return Err(SupervisorError::Busy);
+        }
+        // Restarting the nodes would clear their faults and bring back those that are down.
+        let nodes = self.node_names();
+        let checks = nodes.iter().map(|node| async move {
+            self.condition(node).await == Some(Condition::Running)
+                && self
+                    .admin(node)
+                    .faults()
+                    .await
+                    .is_ok_and(|faults| faults.is_empty())
+        });
+        let mut checked = nodes.iter().zip(join_all(checks).await);
+        if let Some((node, _)) = checked.find(|(_, is_healthy)| !is_healthy) {
+            return Err(SupervisorError::SnapshotWithFault { node: node.clone() });
+        }
+        let saved: u64 = lock(&self.snapshots)
+            .values()
+            .map(|snapshot| snapshot.bytes())
+            .sum();
+        if saved + self.folder().snapshot_bytes() > SNAPSHOT_BYTES_MAX {
+            return Err(SupervisorError::SnapshotsTooLarge);
+        }
+        self.check_keys(None, "restore the key file first").await?;
+        let mut random = [0; 12];
+        self.world.entropy.fill(&mut random);
+        let handle = hex(&random);
+        self.start_again(Restart::Save(&handle)).await?;
+        Ok(handle)
+    }
+
+    /// Returns to a snapshot, and clears all faults.
+    pub(super) async fn restore(self: &Arc<Self>, handle: &str) -> Result<(), SupervisorError> {
+        let snapshot = lock(&self.snapshots).get(handle).cloned();
+        let snapshot = snapshot.ok_or(SupervisorError::NoSuchSnapshot)?;
+        if !self.folder().has_nodes_of(&snapshot) {
+            return Err(SupervisorError::SnapshotOfOtherNodes);
+        }
+        self.start_again(Restart::Restore(&snapshot)).await
+    }
+
+    pub(super) fn discard(&self, handle: &str) -> Result<(), SupervisorError> {
+        let removed = lock(&self.snapshots).remove(handle);
+        removed.map(drop).ok_or(SupervisorError::NoSuchSnapshot)
+    }
+}

@@ -1,0 +1,48 @@
+//! `keyrum test`.
+
+use clap::{Args, Subcommand};
+use keyrum_types::Region;
+
+use super::Target;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Test {
+    /// Wait until every write has propagated to all nodes and Regions
+    ///
+    /// This also ends the propagation delay of past writes. It fails at once while a hold, a lag or an outage is active.
+    Settle(Target),
+    /// Deliver one message between Regions that `keyrum fault hold` keeps back
+    Step(Target),
+    /// List the KMS calls that the endpoint has received since the last reset or restore
+    Calls(ListCalls),
+    /// Save the state of all Regions in the cluster's memory, and print the snapshot's handle
+    Snapshot(Target),
+    /// Return all Regions to a snapshot, which deletes every later write, and clear all faults
+    Restore(SnapshotHandle),
+    /// Delete all keys of a test cluster, and clear all faults
+    Reset(Target),
+    /// Free the memory of a snapshot
+    Discard(SnapshotHandle),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ListCalls {
+    /// List only the calls of this operation, such as GenerateDataKey
+    pub(crate) operation: Option<String>,
+    /// List only the calls to this Region
+    #[arg(long)]
+    pub(crate) region: Option<Region>,
+    /// Print JSON instead of a table
+    #[arg(long)]
+    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) target: Target,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SnapshotHandle {
+    /// Handle that `keyrum test snapshot` printed
+    pub(crate) handle: String,
+    #[command(flatten)]
+    pub(crate) target: Target,
+}

@@ -1,0 +1,148 @@
+//! An in-memory image of a stopped cluster's data, to which a test can return any number of times.
+//!
+//! Unlike a copy, it belongs to this cluster: it is restored in place, and keeps the id, ports and certificates.
+
+use std::fs::{self, OpenOptions};
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use keyrum_types::{Entropy, durability};
+use zeroize::Zeroizing;
+
+use super::{DataError, DataFolder, RegionRecord, below, io_at, omitted};
+use crate::files;
+
+/// The data of all Regions and of the mock key stores.
+pub struct DataSnapshot {
+    regions: Vec<RegionRecord>,
+    /// The contents of each file, by its absolute path. Some are secret.
+    files: Vec<(PathBuf, Zeroizing<Vec<u8>>)>,
+}
+
+impl DataSnapshot {
+    /// Returns the memory that it takes, in bytes.
+    pub fn bytes(&self) -> u64 {
+        self.files.iter().map(|(_, bytes)| bytes.len() as u64).sum()
+    }
+}
+
+impl DataFolder {
+    /// Returns the size that a snapshot would have, in bytes.
+    pub fn snapshot_bytes(&self) -> u64 {
+        let sizes = self
+            .data_files()
+            .into_iter()
+            .filter_map(|path| path.metadata().ok());
+        sizes.map(|file| file.len()).sum()
+    }
+
+    /// Reads the cluster's data. No node may run.
+    pub fn snapshot(&self) -> Result<DataSnapshot, DataError> {
+        let read = |path: PathBuf| {
+            let bytes = fs::read(&path).map_err(io_at(&path))?;
+            Ok((path, Zeroizing::new(bytes)))
+        };
+        Ok(DataSnapshot {
+            regions: self.record.regions.clone(),
+            files: self
+                .data_files()
+                .into_iter()
+                .map(read)
+                .collect::<Result<_, DataError>>()?,
+        })
+    }
+
+    /// Returns whether each Region of a snapshot still has the same nodes, which [`restore`](Self::restore) requires.
+    pub fn has_nodes_of(&self, snapshot: &DataSnapshot) -> bool {
+        let ids =
+            |region: &RegionRecord| region.nodes.iter().map(|node| node.id).collect::<Vec<_>>();
+        let mut saved = snapshot.regions.iter();
+        saved.all(|saved| {
+            self.region(&saved.name)
+                .is_some_and(|now| ids(now) == ids(saved))
+        })
+    }
+
+    /// Replaces the cluster's data with a snapshot. A Region that has joined since then becomes empty. No node may run.
+    /// A crash in between leaves an unfinished reset, never a mixture.
+    pub fn restore(
+        &mut self,
+        snapshot: &DataSnapshot,
+        entropy: &dyn Entropy,
+    ) -> Result<(), DataError> {
+        self.begin_reset()?;
+        self.remove_keys_and_history()?;
+        let mock_files = files_below(&self.root, &self.root.join("key-stores"));
+        for path in mock_files
+            .iter()
+            .filter(|path| snapshot.files.iter().all(|(saved, _)| saved != *path))
+        {
+            files::remove_all(path).map_err(io_at(path))?;
+        }
+        // A Region key that is locked now would not open with the restored domain key.
+        self.draw_locked_region_keys_again()?;
+        for (path, bytes) in &snapshot.files {
+            write(path, bytes).map_err(io_at(path))?;
+        }
+        for saved in &snapshot.regions {
+            let region = self.region_mut(&saved.name)?;
+            (region.founded, region.public_key) = (saved.founded, saved.public_key.clone());
+            for (node, saved) in region.nodes.iter_mut().zip(&saved.nodes) {
+                node.started = saved.started;
+            }
+        }
+        self.fresh = true;
+        self.establish(entropy)
+    }
+
+    /// Returns the files that hold the cluster's state.
+    fn data_files(&self) -> Vec<PathBuf> {
+        let regions = self.record.regions.iter();
+        let of_regions = regions.flat_map(|region| below(&self.root.join(region.name.as_str())));
+        let markers = self
+            .nodes()
+            .into_iter()
+            .map(|node| self.started_file(&node));
+        let single = of_regions
+            .chain(markers)
+            .chain([self.root.join("domain-key.rotating")]);
+        let single =
+            single.filter(|path| path.is_file() && !omitted::is_disposable(&self.root, path));
+        let whole = self.whole_directories().into_iter();
+        single
+            .chain(whole.flat_map(|directory| files_below(&self.root, &directory)))
+            .collect()
+    }
+}
+
+/// Returns the files in a directory of the data directory `root` and in its subdirectories, except disposable ones.
+fn files_below(root: &Path, directory: &Path) -> Vec<PathBuf> {
+    let entries = below(directory).into_iter();
+    let entries = entries.filter(|path| !omitted::is_disposable(root, path));
+    let files = entries.flat_map(|path| match path.is_dir() {
+        true => files_below(root, &path),
+        false => vec![path],
+    });
+    files.collect()
+}
+
+/// Writes a file durably, unless it has these contents. It writes through a symbolic link, behind which users may keep
+/// a key file.
+fn write(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+    if fs::read(path).is_ok_and(|present| *Zeroizing::new(present) == bytes) {
+        return Ok(());
+    }
+    let directory = path.parent().unwrap_or(path);
+    files::private_folder(directory)?;
+    let mut options = OpenOptions::new();
+    let mut file = options
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(path)?;
+    file.write_all(bytes)?;
+    durability::sync(|| file.sync_all())?;
+    files::sync_folder(directory)
+}

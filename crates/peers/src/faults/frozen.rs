@@ -1,0 +1,50 @@
+//! The faults that the KMS service applies itself, `lag` and `hold`. Both refer to the moment of their injection.
+
+use std::any::Any;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use keyrum_runtime::lock;
+use tokio::sync::watch;
+
+use super::condition::Counts;
+use super::{Fault, Faults};
+
+/// What the service captured when a fault was injected. It is dropped when the fault is cleared.
+pub type Capture = Arc<dyn Any + Send + Sync>;
+
+/// An active `lag` or `hold`.
+pub struct Frozen {
+    /// What the service captured.
+    pub capture: Capture,
+    counts: Arc<Counts>,
+}
+
+impl Frozen {
+    /// Counts one effect of the fault.
+    pub fn took_effect(&self) {
+        self.counts
+            .operations_delayed
+            .fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl Faults {
+    /// Returns the oldest active fault of this kind, which is [`Fault::Lag`] or [`Fault::Hold`].
+    pub fn frozen(&self, kind: &Fault) -> Option<Frozen> {
+        if !self.has_captures.load(Ordering::Acquire) {
+            return None;
+        }
+        let table = lock(&self.table);
+        let entry = table.entries.iter().find(|entry| entry.fault == *kind)?;
+        Some(Frozen {
+            capture: entry.capture.clone()?,
+            counts: entry.counts.clone(),
+        })
+    }
+
+    /// Returns a receiver that changes when a fault is injected or cleared, and on [`Self::tell`].
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        self.changed.subscribe()
+    }
+}

@@ -1,0 +1,268 @@
+//! The KMS calls that a test cluster's endpoint has received since the last reset, so that tests can count them.
+//!
+//! Unlike the console's feed, it includes the calls that a fault answered, and it never omits a call silently. It keeps
+//! only request members that an audit record has too.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Mutex;
+
+use http_body_util::Full;
+use hyper::Response;
+use hyper::body::Bytes;
+use keyrum_runtime::lock;
+use keyrum_types::Region;
+use serde::{Deserialize, Serialize};
+
+use super::FAULT;
+use crate::http::{Breakage, Incoming};
+use crate::json::{self, Value};
+use crate::model::Operation;
+use crate::sigv4::Claim;
+
+/// The memory for all calls, in bytes. That is about 70,000 typical calls.
+const BYTES_MAX: usize = 16 << 20;
+
+/// The longest key name and access key ID that is kept, in bytes. Longer ones are invalid.
+const NAME_BYTES_MAX: usize = 2048;
+
+/// The request members that name a key, by precedence.
+const KEYS: [&str; 5] = [
+    "KeyId",
+    "SourceKeyId",
+    "TargetKeyId",
+    "AliasName",
+    "DestinationKeyId",
+];
+
+/// One call.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoggedCall {
+    /// Its position since the last reset, from 1.
+    pub number: u64,
+    /// Such as `Decrypt`.
+    pub operation: String,
+    /// `None` if the cluster does not have the Region.
+    pub region: Option<Region>,
+    /// The key as the request names it.
+    pub key: Option<String>,
+    /// The request's encryption context.
+    pub encryption_context: Option<BTreeMap<String, String>>,
+    /// The access key ID that signed it.
+    pub access_key: Option<String>,
+    /// The HTTP status. `None` while the call is in flight, and if no response was sent.
+    pub status: Option<u16>,
+    /// The name of the error.
+    pub error: Option<String>,
+    /// The number of the injected fault that produced the response.
+    pub fault: Option<u64>,
+}
+
+/// Selects calls.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct CallFilter {
+    /// Only this operation.
+    pub operation: Option<String>,
+    /// Only this Region.
+    pub region: Option<Region>,
+}
+
+/// The selected calls.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct CallList {
+    /// Oldest first.
+    pub calls: Vec<LoggedCall>,
+    /// How many older calls matched, but no longer fit into memory.
+    pub dropped: u64,
+}
+
+/// The log of one endpoint.
+#[derive(Default)]
+pub struct CallLog(Mutex<Calls>);
+
+#[derive(Default)]
+struct Calls {
+    /// Each with its size in bytes, oldest first.
+    kept: VecDeque<(LoggedCall, usize)>,
+    bytes: usize,
+    /// How many calls there have been in all, and before the last reset.
+    total: u64,
+    before_reset: u64,
+    dropped: BTreeMap<(String, Option<Region>), u64>,
+}
+
+impl CallFilter {
+    fn matches(&self, operation: &str, region: Option<&Region>) -> bool {
+        self.operation
+            .as_deref()
+            .is_none_or(|wanted| wanted == operation)
+            && self
+                .region
+                .as_ref()
+                .is_none_or(|wanted| Some(wanted) == region)
+    }
+}
+
+impl CallLog {
+    /// Logs the start of a call, and returns a ticket for [`Self::end`].
+    pub(super) fn begin(
+        &self,
+        operation: &Operation,
+        region: Option<&Region>,
+        request: &Incoming,
+    ) -> u64 {
+        let members = match json::parse(&request.body) {
+            Some(Value::Object(members)) => members,
+            _ => Vec::new(),
+        };
+        let name = |text: &str| (text.len() <= NAME_BYTES_MAX).then(|| text.to_owned());
+        let key = KEYS
+            .iter()
+            .find_map(|member| text(json::find(&members, member)?));
+        let claim = Claim::of(&request.parts).ok().flatten();
+        let mut contexts = ["EncryptionContext", "SourceEncryptionContext"].iter();
+        let context = contexts.find_map(|member| json::find(&members, member));
+        self.push(LoggedCall {
+            number: 0,
+            operation: operation.name.to_owned(),
+            region: region.cloned(),
+            key: key.and_then(name),
+            encryption_context: context.and_then(pairs),
+            access_key: claim.and_then(|claim| name(claim.access_key())),
+            status: None,
+            error: None,
+            fault: None,
+        })
+    }
+
+    fn push(&self, mut call: LoggedCall) -> u64 {
+        let context = call.encryption_context.iter().flatten();
+        let texts = context.flat_map(|(name, value)| [name, value]);
+        let texts = texts.chain(&call.key).chain(&call.access_key);
+        let bytes = size_of::<LoggedCall>()
+            + texts
+                .map(|text| size_of::<String>() + text.len())
+                .sum::<usize>();
+        let mut calls = lock(&self.0);
+        calls.total += 1;
+        call.number = calls.total - calls.before_reset;
+        calls.bytes += bytes;
+        calls.kept.push_back((call, bytes));
+        while calls.bytes > BYTES_MAX
+            && let Some((oldest, bytes)) = calls.kept.pop_front()
+        {
+            calls.bytes -= bytes;
+            *calls
+                .dropped
+                .entry((oldest.operation, oldest.region))
+                .or_default() += 1;
+        }
+        calls.total
+    }
+
+    /// Logs the response to a call.
+    pub(super) fn end(&self, ticket: u64, response: &Response<Full<Bytes>>) {
+        let is_sent = response.extensions().get() != Some(&Breakage::Reset);
+        let fault = response.headers().get(FAULT);
+        let fault = fault.and_then(|number| number.to_str().ok()?.parse().ok());
+        let error = match response.extensions().get::<ErrorName>() {
+            Some(injected) => Some(injected.0.to_owned()),
+            None => crate::metrics::error_of(response),
+        };
+        let mut calls = lock(&self.0);
+        // A reset may have removed the call.
+        let from_end = usize::try_from(calls.total - ticket).unwrap_or(usize::MAX);
+        if let Some((call, _)) = calls.kept.iter_mut().nth_back(from_end) {
+            call.status = is_sent.then(|| response.status().as_u16());
+            (call.error, call.fault) = (error, fault);
+        }
+    }
+
+    /// Returns the calls that match.
+    pub fn list(&self, filter: &CallFilter) -> CallList {
+        let calls = lock(&self.0);
+        let kept = calls.kept.iter().map(|(call, _)| call);
+        let kept = kept.filter(|call| filter.matches(&call.operation, call.region.as_ref()));
+        let dropped = calls.dropped.iter();
+        let dropped =
+            dropped.filter(|((operation, region), _)| filter.matches(operation, region.as_ref()));
+        CallList {
+            calls: kept.cloned().collect(),
+            dropped: dropped.map(|(_, count)| count).sum(),
+        }
+    }
+
+    /// Forgets all calls.
+    pub fn clear(&self) {
+        let mut calls = lock(&self.0);
+        *calls = Calls {
+            total: calls.total,
+            before_reset: calls.total,
+            ..Calls::default()
+        };
+    }
+}
+
+/// The name of an injected error, in the extensions of its response.
+#[derive(Clone)]
+pub(super) struct ErrorName(pub(super) &'static str);
+
+fn text<'v>(value: &'v Value<'_>) -> Option<&'v str> {
+    match value {
+        Value::Text(text) => Some(text),
+        _ => None,
+    }
+}
+
+fn pairs(value: &Value<'_>) -> Option<BTreeMap<String, String>> {
+    let Value::Object(members) = value else {
+        return None;
+    };
+    let pairs = members
+        .iter()
+        .map(|(name, value)| Some((name.to_string(), text(value)?.to_owned())));
+    pairs.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a log that grows without bound, a count that is silently too low, and a response that is attributed to a
+    /// call from after a reset.
+    #[test]
+    fn dropped_calls_are_counted() {
+        let log = CallLog::default();
+        let call = |operation: &str| LoggedCall {
+            number: 0,
+            operation: operation.to_owned(),
+            region: None,
+            key: Some("k".repeat(1 << 20)),
+            encryption_context: None,
+            access_key: None,
+            status: None,
+            error: None,
+            fault: None,
+        };
+        let only = |operation: &str| {
+            let operation = Some(operation.to_owned());
+            let list = log.list(&CallFilter {
+                operation,
+                region: None,
+            });
+            (list.calls.len(), list.dropped)
+        };
+        for _ in 0..20 {
+            log.push(call("Encrypt"));
+        }
+        let ticket = log.push(call("Decrypt"));
+        assert_eq!((only("Encrypt"), only("Decrypt")), ((14, 6), (1, 0)));
+        log.clear();
+        log.push(call("Sign"));
+        log.end(ticket, &Response::default());
+        let after = log.list(&CallFilter::default());
+        assert_eq!(
+            (after.calls[0].number, after.calls[0].status, after.dropped),
+            (1, None, 0)
+        );
+    }
+}

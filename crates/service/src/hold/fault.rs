@@ -1,0 +1,144 @@
+//! The `hold` fault: transient states last until the fault is cleared, or until `step` ends them message by message.
+//!
+//! The sending Region's courier stops at the first held message, and later messages on that channel wait behind it. The
+//! messages that ReplicateKey and UpdatePrimaryRegion wait for are not held, so both calls return. Whether a message is
+//! held depends only on its content and its number, never on time.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::{Arc, Mutex};
+
+use keyrum_peers::faults::{Fault, Frozen};
+use keyrum_runtime::lock;
+use keyrum_state::{KeyRef, Message, State};
+use keyrum_types::Region;
+use tokio::sync::watch;
+
+use crate::Service;
+
+/// What a node remembers of one hold.
+pub(crate) struct HoldCapture {
+    /// The state at the injection. Its messages and rotations are not held.
+    before: Arc<State>,
+    /// The number of the last message that `step` has released, for each Region.
+    released: Mutex<BTreeMap<Region, u64>>,
+}
+
+impl HoldCapture {
+    pub(crate) fn new(before: Arc<State>) -> Self {
+        Self {
+            before,
+            released: Mutex::default(),
+        }
+    }
+
+    fn released_through(&self, to: &Region) -> u64 {
+        let stepped = lock(&self.released).get(to).copied();
+        stepped.unwrap_or(0).max(self.before.channel(to).sent)
+    }
+}
+
+/// Returns whether a hold lets a message pass.
+fn passes(message: &Message, to: &Region) -> bool {
+    match message {
+        Message::MoveRequest { .. }
+        | Message::ImportedRecord {
+            request: Some(_), ..
+        }
+        | Message::MoveAnswer { .. }
+        | Message::Identity(_) => true,
+        // A record that creates the replica there. The message type alone would depend on when the outbox was trimmed.
+        Message::Record { record, .. }
+        | Message::FirstRecord { record, .. }
+        | Message::ImportedRecord { record, .. } => {
+            let entry = record.roster.get(to);
+            entry.is_some_and(|entry| entry.initial.is_some())
+        }
+        Message::Confirmation { .. }
+        | Message::Tombstone { .. }
+        | Message::Ended { .. }
+        | Message::ImportReport { .. } => false,
+    }
+}
+
+/// Notifies a task when the node's faults change.
+pub(crate) struct FaultChanges(Option<watch::Receiver<u64>>);
+
+impl FaultChanges {
+    /// Waits for a change since the last call. Outside test clusters there is none.
+    pub(crate) async fn changed(&mut self) {
+        if let Some(changes) = &mut self.0
+            && changes.changed().await.is_ok()
+        {
+            return;
+        }
+        pending().await
+    }
+}
+
+impl Service {
+    fn active_hold(&self) -> Option<(Arc<HoldCapture>, Frozen)> {
+        let hold = self.inner.settings.faults.as_ref()?.frozen(&Fault::Hold)?;
+        Some((hold.capture.clone().downcast().ok()?, hold))
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        self.active_hold().is_some()
+    }
+
+    pub(crate) fn fault_changes(&self) -> FaultChanges {
+        let faults = self.inner.settings.faults.as_ref();
+        FaultChanges(faults.map(|faults| faults.changes()))
+    }
+
+    /// Waits until no hold is active.
+    pub(crate) async fn hold_ends(&self) {
+        let mut changes = self.fault_changes();
+        while self.is_held() {
+            changes.changed().await;
+        }
+    }
+
+    /// Returns the number of the first message to a Region that is held.
+    pub(crate) fn first_held(&self, state: &State, to: &Region) -> Option<u64> {
+        let (hold, fault) = self.active_hold()?;
+        let mut waiting = state.outbox_after(to, hold.released_through(to));
+        let (number, _) = waiting.find(|(_, message)| !passes(message, to))?;
+        fault.took_effect();
+        Some(number)
+    }
+
+    /// Returns the number of the last message to a Region that can be delivered now.
+    pub(crate) fn deliverable_through(&self, state: &State, to: &Region) -> u64 {
+        let Some(held) = self.first_held(state, to) else {
+            return state.channel(to).sent;
+        };
+        let numbers = state.outbox(to).map(|(number, _)| number);
+        numbers
+            .take_while(|number| *number < held)
+            .last()
+            .unwrap_or(0)
+    }
+
+    /// Lets the courier deliver the messages to a Region through this number.
+    pub(crate) fn release(&self, to: &Region, through: u64) {
+        if let (Some((hold, _)), Some(faults)) = (self.active_hold(), &self.inner.settings.faults) {
+            let mut released = lock(&hold.released);
+            let number = released.entry(to.clone()).or_default();
+            *number = through.max(*number);
+            drop(released);
+            faults.tell();
+        }
+    }
+
+    /// Returns how many rotations of a single-Region key count as finished, if a hold hides later ones. Such a rotation
+    /// is one command, so only its report can be held.
+    pub(crate) fn rotations_before_hold(&self, state: &State, key: KeyRef) -> Option<usize> {
+        let (hold, _) = self.active_hold()?;
+        let count = |state: &State| state.rotation(key).map_or(0, |row| row.rotations.len());
+        let has_replicas = state
+            .family(key)
+            .is_some_and(|family| family.roster.len() > 1);
+        Some(count(&hold.before)).filter(|before| !has_replicas && *before < count(state))
+    }
+}

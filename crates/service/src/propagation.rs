@@ -1,0 +1,121 @@
+//! Reports how far this Region's messages have come, for the control operations `settle` and `step`.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+use keyrum_consensus::ReadMode;
+use keyrum_state::{Connection, Message, State};
+use keyrum_types::Region;
+use serde::{Deserialize, Serialize};
+
+use crate::{Service, ServiceError};
+
+/// What a node is told before it reports.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct PropagationQuery {
+    /// The number of this Region's last message that each other Region has committed.
+    pub committed: BTreeMap<Region, u64>,
+    /// Releases the held messages to a Region through this number.
+    pub release: Option<(Region, u64)>,
+    /// Ends the propagation delay of past writes, and the time for which past rotations are reported as in progress.
+    pub reveal: bool,
+}
+
+/// One Region's progress, as of a linearizable read.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Propagation {
+    /// The channels with other Regions.
+    pub channels: BTreeMap<Region, ChannelProgress>,
+    /// How many custom key stores are connecting or disconnecting.
+    pub stores_in_transition: usize,
+}
+
+/// The progress of both directions between this Region and another.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChannelProgress {
+    /// The number of this Region's last message.
+    pub sent: u64,
+    /// The number of the other Region's last message that this Region has committed.
+    pub received: u64,
+    /// How many of this Region's messages the other Region has not committed.
+    pub waiting: usize,
+    /// The first of those messages.
+    pub next: Option<NextMessage>,
+}
+
+/// A message that waits for delivery.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NextMessage {
+    /// Its number in the channel.
+    pub number: u64,
+    /// Its kind, such as `confirmation`.
+    pub kind: String,
+    /// The ID of the key that it concerns.
+    pub key: Option<String>,
+    /// Whether a hold keeps it back.
+    pub is_held: bool,
+}
+
+impl Service {
+    /// Applies the query and returns the Region's progress. Afterwards this node has applied every acknowledged write.
+    pub async fn propagation(&self, query: &PropagationQuery) -> Result<Propagation, ServiceError> {
+        let group = &self.inner.group;
+        let state = group.read(ReadMode::Linearizable).await?;
+        if let Some((to, through)) = &query.release {
+            self.release(to, *through);
+        }
+        if query.reveal && self.inner.settings.test_clock {
+            group.end_propagation_delay();
+            let settled_at = &self.inner.hold.settled_at_ms;
+            settled_at.fetch_max(state.clock().0, Ordering::Relaxed);
+        }
+        let channel = |with: &Region| {
+            let committed = query.committed.get(with).copied().unwrap_or(0);
+            (with.clone(), self.channel_progress(&state, with, committed))
+        };
+        let connections = state.every_key_store().map(|store| &store.connection);
+        let in_transition = connections.filter(|connection| {
+            matches!(
+                connection,
+                Connection::Connecting | Connection::Disconnecting
+            )
+        });
+        Ok(Propagation {
+            channels: state.regions_spoken_to().map(channel).collect(),
+            stores_in_transition: in_transition.count(),
+        })
+    }
+
+    fn channel_progress(&self, state: &State, with: &Region, committed: u64) -> ChannelProgress {
+        let channel = state.channel(with);
+        let next = state.outbox_after(with, committed).next();
+        ChannelProgress {
+            sent: channel.sent,
+            received: channel.cursor,
+            waiting: state.outbox_after(with, committed).count(),
+            next: next.map(|(number, message)| NextMessage {
+                number,
+                kind: kind(message).to_owned(),
+                key: message.key().map(|key| key.id.to_string()),
+                is_held: self.first_held(state, with) == Some(number),
+            }),
+        }
+    }
+}
+
+fn kind(message: &Message) -> &'static str {
+    match message {
+        Message::MoveRequest { .. }
+        | Message::ImportedRecord {
+            request: Some(_), ..
+        } => "move-request",
+        Message::Record { .. } | Message::FirstRecord { .. } | Message::ImportedRecord { .. } => {
+            "record"
+        }
+        Message::Confirmation { .. } => "confirmation",
+        Message::Tombstone { .. } | Message::Ended { .. } => "deletion",
+        Message::MoveAnswer { .. } => "move-response",
+        Message::ImportReport { .. } => "import-report",
+        Message::Identity(_) => "identity",
+    }
+}
