@@ -1,12 +1,15 @@
 #!/usr/bin/env python3
 """Shows a failover bug: the application falls back to a second Region, but uses the first Region's key ARN.
 
-The first command fails because of the bug. The second command runs the fixed failover.
+The first command finds the bug. The second command checks the fixed failover.
 
-    keyrum lab run cluster-config/experiments/silent-region.toml -- python3 examples/failover.py
-    keyrum lab run cluster-config/experiments/silent-region.toml -- python3 examples/failover.py --repaired
+    keyrum lab explore --must-fail-over -- python3 examples/failover.py
+    keyrum lab explore --must-fail-over -- python3 examples/failover.py --repaired
+
+The program also runs under `keyrum lab run cluster-config/experiments/silent-region.toml`.
 """
 
+import os
 import sys
 import time
 
@@ -15,6 +18,9 @@ from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
 HOME, OTHER = "us-east-1", "eu-west-1"
+
+# `keyrum lab run` injects its faults on a schedule, so the program must keep calling until they begin.
+SCHEDULED = "KEYRUM_LAB_SEED" in os.environ
 
 
 def client(region, attempts=1):
@@ -34,7 +40,8 @@ def elsewhere_repaired(arn):
 
 def main():
     name_there = elsewhere_repaired if "--repaired" in sys.argv else elsewhere
-    home = boto3.client("kms", region_name=HOME)
+    # The explorer injects no faults into calls with this user agent.
+    home = boto3.client("kms", region_name=HOME, config=Config(user_agent_extra="keyrum-setup"))
     arn = home.create_key(MultiRegion=True)["KeyMetadata"]["Arn"]
     home.replicate_key(KeyId=arn, ReplicaRegion=OTHER)
     sealed = home.encrypt(KeyId=arn, Plaintext=b"hello")["CiphertextBlob"]
@@ -46,6 +53,9 @@ def main():
             sys.exit("no KMS outage occurred during this run, so nothing was tested; run it again")
         try:
             home.decrypt(KeyId=arn, CiphertextBlob=sealed)
+            if not SCHEDULED:
+                print(f"{HOME} decrypted the ciphertext")
+                return
             time.sleep(0.1)
         except (BotoCoreError, ClientError) as error:
             print(f"{HOME} is not responding: {error}")

@@ -1,6 +1,7 @@
 //! `keyrum lab`, as it is called.
 
 mod examples;
+mod explore;
 #[cfg(target_os = "linux")]
 mod hosts;
 mod kinds;

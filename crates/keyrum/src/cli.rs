@@ -14,6 +14,7 @@ mod cluster;
 mod console;
 mod dev;
 pub(crate) mod environment;
+mod explore;
 mod fault;
 mod fault_error;
 mod fault_store;
@@ -31,6 +32,7 @@ pub(crate) use cluster::{
 };
 pub(crate) use console::Console;
 pub(crate) use dev::Dev;
+pub(crate) use explore::LabExplore;
 pub(crate) use fault::Fault;
 pub(crate) use key_files::{KeyFiles, Opener};
 pub(crate) use lab::{Lab, LabOutputs, LabReport, LabSim, LabSweep};

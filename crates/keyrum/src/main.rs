@@ -175,6 +175,7 @@ fn start(verb: Verb) -> Result<ExitCode, Failure> {
             Verb::Health(args) => health::run(args).await,
             Verb::Lab(cli::Lab::Sim(args)) => lab::runs(&args).await,
             Verb::Lab(cli::Lab::Run(args)) => keyrum_lab::runner::play(&args.into()).await,
+            Verb::Lab(cli::Lab::Explore(args)) => lab::explore(*args).await,
             Verb::Lab(cli::Lab::Sweep(args)) => lab::sweep::run(&args).await,
             Verb::Lab(cli::Lab::Report(args)) => lab::report::write(&args),
             Verb::Completions { shell } => complete(shell),

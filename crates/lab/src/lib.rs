@@ -10,6 +10,7 @@ pub mod checks;
 pub mod conclusion;
 pub mod dice;
 pub mod experiment;
+pub mod exploration;
 pub mod judge;
 pub mod measure;
 pub mod motion;

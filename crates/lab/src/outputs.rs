@@ -59,7 +59,7 @@ pub fn check_writable(
             .or_else(|_| std::path::absolute(file))
             .ok()
     };
-    let mut taken = vec![("the scenario", scenario.and_then(resolved))];
+    let mut taken = vec![("the input", scenario.and_then(resolved))];
     for (flag, file) in files {
         let Some(file) = file else { continue };
         let path = resolved(file).filter(|path| path.is_file() || !path.exists());

@@ -3,6 +3,7 @@
 mod agenda;
 mod contents;
 mod endpoint;
+pub mod explore;
 mod hosts;
 mod inject;
 mod left_behind;
@@ -19,6 +20,7 @@ mod topology;
 mod watch;
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
@@ -283,7 +285,10 @@ async fn experiment(
     let hosts = hosts.unwrap_or_default();
     contents::plant(folder, &scenario.topology).await?;
     let cluster = Cluster::up(folder, &topology, power_loss, &hosts).await?;
-    let seeded_keys = contents::seeded_keys(&cluster.data, &scenario.topology).await?;
+    let seeded_keys = match scenario.topology.seed() {
+        Some(_) => contents::key_ids(&cluster.data).await?,
+        None => BTreeSet::new(),
+    };
     let began = Instant::now();
     let since = move || u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
     let recorder = Recorder::new(since, &*world.entropy);
@@ -502,7 +507,13 @@ impl ActiveRun {
         }
         shown.rests_at_us = Some(recorder.now_us());
         if self.program.is_some() {
-            left_behind::look(&self.left.world, &self.left.directory, &recorder).await;
+            left_behind::look(
+                &self.left.world,
+                &self.left.directory,
+                &recorder,
+                &BTreeSet::new(),
+            )
+            .await;
         }
         self.stage.phase.set(Phase::Look);
         let looked = wait(LOOK_LIMIT, all(|worker| worker.looked.get())).await;

@@ -17,6 +17,17 @@ use keyrum_types::NodeId;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Lab {
+    /// Find the KMS failures that break your application, by rerunning it with each failure at each of its calls
+    ///
+    /// The exit status is 0 if the command survived every transient fault, 1 if there are findings, and 3 if the
+    /// exploration is inconclusive.
+    #[command(after_help = "Examples:
+  # Try every failure at every KMS call of a program
+  keyrum lab explore -- python3 examples/retry.py
+
+  # Require it to survive a Region outage too, and write an HTML report
+  keyrum lab explore --must-fail-over --report explore.html -- python3 examples/failover.py")]
+    Explore(Box<super::LabExplore>),
     /// Simulate up to three Regions of up to five nodes, with a deterministic network, disk and clock
     #[command(after_help = "Examples:
   # Run one simulation with random faults

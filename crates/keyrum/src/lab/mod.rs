@@ -9,8 +9,11 @@ pub(crate) mod sweep;
 
 use std::process::ExitCode;
 
+use keyrum_control::signals::Signals;
+
 use crate::Failure;
-use crate::cli::LabSim;
+use crate::cli::{LabExplore, LabSim};
+use crate::node::orphaned;
 pub(crate) use sim::sim;
 
 /// Runs simulations in processes of their own.
@@ -21,4 +24,16 @@ pub(crate) async fn runs(args: &LabSim) -> Result<ExitCode, Failure> {
         true => shorten::shorten(args).await,
         false => series::run(args).await,
     }
+}
+
+/// Explores a command until that is done or interrupted.
+pub(crate) async fn explore(args: LabExplore) -> Result<ExitCode, Failure> {
+    let (mut signals, watches_stdin) = (Signals::catch()?, args.until_stdin_closes);
+    let interrupted = async {
+        tokio::select! {
+            () = signals.next() => {}
+            () = orphaned(), if watches_stdin => {}
+        }
+    };
+    keyrum_lab::runner::explore::explore(&args.into(), interrupted).await
 }

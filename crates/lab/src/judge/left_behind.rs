@@ -24,7 +24,7 @@ pub const LOOKER: &str = "the lab, afterwards";
 const SHOWN: [&str; 4] = ["Description", "KeySpec", "KeyUsage", "MultiRegion"];
 
 /// Judges `left-behind`.
-pub(super) fn judge(experiment: &Experiment) -> Judgement {
+pub(crate) fn judge(experiment: &Experiment) -> Judgement {
     let mut sight = Sight::new(LEFT_BEHIND);
     let looker = experiment.clients.iter().position(|name| name == LOOKER);
     let calls = || experiment.calls.iter().enumerate();

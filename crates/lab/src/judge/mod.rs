@@ -37,6 +37,7 @@ use std::fmt;
 
 pub(crate) use alone::shows;
 pub use expected::judge;
+pub(crate) use left_behind::judge as left_behind;
 pub use left_behind::{LEFT_BEHIND, LOOKER};
 use model::Object;
 use search::{Entry, Found};

@@ -7,6 +7,7 @@
 
 mod columns;
 mod drawing;
+pub mod exploration;
 mod figures;
 pub mod plot;
 mod said;
@@ -22,7 +23,8 @@ use base64::engine::general_purpose::STANDARD;
 use keyrum_console::COLOURS;
 use ring::digest::{SHA256, digest};
 
-use self::text::{Html, in_script};
+pub(crate) use self::text::Html;
+use self::text::in_script;
 use crate::experiment::Experiment;
 
 const PAGE: &str = include_str!("page.html");

@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::experiment::Outcome;
 
 /// Text as HTML: nothing in it is markup, whether it stands in an element or in a quoted attribute.
-pub(super) struct Html<'a>(pub(super) &'a str);
+pub(crate) struct Html<'a>(pub(crate) &'a str);
 
 impl fmt::Display for Html<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -49,15 +49,9 @@ pub(super) async fn plant(folder: &Path, topology: &Topology) -> Result<(), Fail
     Err(format!("cannot create the keys of the scenario's seed file: {cause}").into())
 }
 
-/// Returns the ids of the keys that the seed file created.
-pub(super) async fn seeded_keys(
-    data: &Path,
-    topology: &Topology,
-) -> Result<BTreeSet<String>, Failure> {
+/// Returns the ids of all keys of the cluster.
+pub(super) async fn key_ids(data: &Path) -> Result<BTreeSet<String>, Failure> {
     let mut ids = BTreeSet::new();
-    if topology.seed().is_none() {
-        return Ok(ids);
-    }
     for node in processes::injector(data)?.nodes.values() {
         let mut from = 0;
         loop {

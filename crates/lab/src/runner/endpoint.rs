@@ -9,7 +9,6 @@ use hyper::Response;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use keyrum_runtime::{BoxFuture, lock};
-use keyrum_server::Proxy;
 use keyrum_server::answers::FAULT;
 use keyrum_server::http::{Handler, Incoming};
 use serde_json::Value;
@@ -20,7 +19,7 @@ use crate::workload::recorder::{Asked, Recorder};
 
 /// Passes on and notes.
 pub(super) struct RecordingEndpoint {
-    proxy: Proxy,
+    next: Box<dyn Handler>,
     recorder: Recorder,
     lanes: Mutex<Vec<Lane>>,
     /// The Region of unsigned calls.
@@ -38,13 +37,13 @@ struct Lane {
 
 impl RecordingEndpoint {
     pub(super) fn new(
-        proxy: Proxy,
+        next: impl Handler,
         recorder: Recorder,
         first: String,
         accounts: BTreeMap<String, String>,
     ) -> Self {
         Self {
-            proxy,
+            next: Box::new(next),
             recorder,
             lanes: Mutex::default(),
             first,
@@ -61,7 +60,7 @@ impl RecordingEndpoint {
 
     /// Passes on a request that is not for KMS, and notes the account of any session that it creates.
     async fn pass_on(&self, request: Incoming) -> Response<Full<Bytes>> {
-        let (parts, body) = self.proxy.handle(request).await.into_parts();
+        let (parts, body) = self.next.handle(request).await.into_parts();
         let body = bytes_of(body).await;
         if let Some((key, account)) = issued_session(&body) {
             lock(&self.accounts).insert(key.to_owned(), account.to_owned());
@@ -112,13 +111,13 @@ impl Drop for UnderWay<'_> {
 }
 
 /// The operation that a request asks for; `None` if it is no call of the KMS API.
-fn operation(parts: &Parts) -> Option<String> {
+pub(super) fn operation(parts: &Parts) -> Option<String> {
     let target = parts.headers.get("x-amz-target")?.to_str().ok()?;
     Some(target.strip_prefix("TrentService.")?.to_owned())
 }
 
 /// Access key id and Region of a request's credentials.
-fn credentials(parts: &Parts) -> Option<(&str, &str)> {
+pub(super) fn credentials(parts: &Parts) -> Option<(&str, &str)> {
     let text = parts.headers.get("authorization")?.to_str().ok()?;
     let (_, scope) = text.split_once("Credential=")?;
     let mut scope = scope.split(['/', ',']);
@@ -136,7 +135,7 @@ fn issued_session(body: &[u8]) -> Option<(&str, &str)> {
     ))
 }
 
-async fn bytes_of(body: Full<Bytes>) -> Bytes {
+pub(super) async fn bytes_of(body: Full<Bytes>) -> Bytes {
     match body.collect().await {
         Ok(body) => body.to_bytes(),
         Err(never) => match never {},
@@ -174,7 +173,7 @@ impl Handler for RecordingEndpoint {
                     outcome: None,
                 }
             };
-            let answer = self.proxy.handle(request).await;
+            let answer = self.next.handle(request).await;
             let (parts, body) = answer.into_parts();
             let body = bytes_of(body).await;
             let unknown = parts

@@ -22,8 +22,14 @@ const ASK_EVERY: Duration = Duration::from_millis(200);
 /// Most keys of a Region that are looked at.
 const KEYS_MAX: usize = 500;
 
-/// Looks at all keys of Regions in which such a call asked for one, and at the grants of keys for which one did.
-pub(super) async fn look(world: &World, directory: &Rc<Directory>, recorder: &Recorder) {
+/// Looks at all keys of Regions in which such a call asked for one, and at the grants of keys for which one did. It
+/// skips the keys that existed `before` the run.
+pub(super) async fn look(
+    world: &World,
+    directory: &Rc<Directory>,
+    recorder: &Recorder,
+    before: &BTreeSet<String>,
+) {
     let mut places = BTreeSet::new();
     for call in recorder.unknown() {
         let key = match &*call.operation {
@@ -54,7 +60,7 @@ pub(super) async fn look(world: &World, directory: &Rc<Directory>, recorder: &Re
         let mut looker = Looker { api, region };
         match key {
             Some(key) => drop(looker.ask("ListGrants", &json!({ "KeyId": key })).await),
-            None => looker.keys(&recorder.created("")).await,
+            None => looker.keys(&recorder.created(""), before).await,
         }
     }
 }
@@ -94,14 +100,14 @@ impl Looker {
         None
     }
 
-    async fn keys(&mut self, told: &[String]) {
+    async fn keys(&mut self, told: &[String], before: &BTreeSet<String>) {
         let mut input = json!({ "Limit": 1000 });
         let mut looked = 0;
         while let Some(page) = self.ask("ListKeys", &input).await {
             let keys = page["Keys"].as_array().into_iter().flatten();
             let ids: Vec<String> = keys
                 .filter_map(|key| Some(key["KeyId"].as_str()?.to_owned()))
-                .filter(|id| !told.contains(id))
+                .filter(|id| !told.contains(id) && !before.contains(id))
                 .collect();
             for id in ids {
                 self.ask("DescribeKey", &json!({ "KeyId": id })).await;

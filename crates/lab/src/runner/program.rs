@@ -105,39 +105,19 @@ impl Program {
         let server = Server::start(world, "127.0.0.1:0", noting, options).await?;
         let url = format!("http://{}", server.local_addr());
         output::remark(&format!("the endpoint for your application is {url}"));
-        let mut started = Command::new(&command[0]);
-        started.args(&command[1..]);
         let surroundings = ClientEnvironment {
             endpoint: url.clone(),
             regions: names,
             data: cluster.data.clone(),
         };
-        surroundings.give_to(&mut started);
-        if std::env::var_os("KEYRUM_BIN").is_none() {
-            started.env("KEYRUM_BIN", std::env::current_exe()?);
-        }
+        let mut started = prepare(command, &surroundings)?;
         started
             .env_remove(namespace::OUTSIDE)
             .env("AWS_ENDPOINT_URL", &url)
             .env("KEYRUM_LAB_SEED", seed.to_string())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .process_group(0)
-            .kill_on_drop(true);
-        let mut child = started.spawn().map_err(|error| {
-            let name = command[0].to_string_lossy();
-            io::Error::new(
-                error.kind(),
-                format!("cannot start {name}: {error}; check the command after `--`"),
-            )
-        })?;
-        let mut ears = OutputCapture::new();
-        if let Some(out) = child.stdout.take() {
-            ears.listen(out, false, recorder.clone());
-        }
-        if let Some(err) = child.stderr.take() {
-            ears.listen(err, true, recorder.clone());
-        }
+            .process_group(0);
+        let mut child = spawn(&mut started)?;
+        let ears = OutputCapture::of(&mut child, recorder, true);
         let (mut tasks, answers) = (JoinSet::new(), answers.clone());
         tasks.spawn(following);
         tasks.spawn(async move { socket.serve(answers).await });
@@ -189,6 +169,33 @@ impl Program {
             None => Ok(()),
         }
     }
+}
+
+/// Prepares the user's command, with an environment that leads its clients to the lab and with its output captured.
+pub(super) fn prepare(
+    command: &[OsString],
+    environment: &ClientEnvironment,
+) -> io::Result<Command> {
+    let mut prepared = Command::new(&command[0]);
+    prepared.args(&command[1..]);
+    environment.give_to(&mut prepared);
+    if std::env::var_os("KEYRUM_BIN").is_none() {
+        prepared.env("KEYRUM_BIN", std::env::current_exe()?);
+    }
+    prepared
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true);
+    Ok(prepared)
+}
+
+/// Starts a prepared command.
+pub(super) fn spawn(command: &mut Command) -> io::Result<Child> {
+    command.spawn().map_err(|error| {
+        let name = command.as_std().get_program().to_string_lossy();
+        let message = format!("cannot start {name}: {error}; check the command after `--`");
+        io::Error::new(error.kind(), message)
+    })
 }
 
 /// Keeps the endpoint's routes up to date with membership changes.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use keyrum_runtime::{lock, spawn};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::process::Child;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -26,6 +27,8 @@ const REST: Duration = Duration::from_millis(500);
 pub(super) struct OutputCapture {
     heard: Arc<Mutex<Heard>>,
     tasks: Vec<JoinHandle<()>>,
+    /// Whether the output is also passed on.
+    echoes: bool,
 }
 
 #[derive(Default)]
@@ -36,27 +39,42 @@ struct Heard {
 }
 
 impl OutputCapture {
-    pub(super) fn new() -> Self {
+    fn new(echoes: bool) -> Self {
         Self {
             heard: Arc::default(),
             tasks: Vec::new(),
+            echoes,
         }
     }
 
+    /// Listens to both outputs of a process.
+    pub(super) fn of(child: &mut Child, recorder: &Recorder, echoes: bool) -> Self {
+        let mut capture = Self::new(echoes);
+        if let Some(out) = child.stdout.take() {
+            capture.listen(out, false, recorder.clone());
+        }
+        if let Some(err) = child.stderr.take() {
+            capture.listen(err, true, recorder.clone());
+        }
+        capture
+    }
+
     /// Passes on what comes, to standard error or output.
-    pub(super) fn listen(
+    fn listen(
         &mut self,
         mut to: impl AsyncRead + Unpin + Send + 'static,
         error: bool,
         recorder: Recorder,
     ) {
-        let heard = self.heard.clone();
+        let (heard, echoes) = (self.heard.clone(), self.echoes);
         self.tasks.push(spawn(async move {
             let mut line = Vec::new();
             let mut chunk = vec![0; LINE_MAX];
             while let Ok(count @ 1..) = to.read(&mut chunk).await {
                 let chunk = &chunk[..count];
-                pass_on(chunk, error);
+                if echoes {
+                    pass_on(chunk, error);
+                }
                 for part in chunk.split_inclusive(|byte| *byte == b'\n') {
                     line.extend_from_slice(part);
                     if part.ends_with(b"\n") || line.len() >= LINE_MAX {

@@ -102,6 +102,13 @@ impl Recorder {
         })
     }
 
+    /// Returns a request or response with fingerprints in place of its secrets.
+    pub fn redact(&self, value: &Value) -> Value {
+        self.0
+            .as_ref()
+            .map_or(Value::Null, |inner| inner.without_secrets(value))
+    }
+
     /// A number for a client of this name.
     pub fn client(&self, name: &str) -> usize {
         let Some(inner) = &self.0 else { return 0 };

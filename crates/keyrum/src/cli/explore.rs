@@ -1,0 +1,124 @@
+//! `keyrum lab explore`.
+
+use std::ffi::OsString;
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use keyrum_lab::exploration::Fault;
+use keyrum_lab::runner::explore::{CRYPTOGRAPHIC, Options, Pattern};
+use keyrum_server::forward::UpstreamUrl;
+use keyrum_types::Region;
+
+#[derive(Debug, Args)]
+pub(crate) struct LabExplore {
+    /// Shell command that prepares KMS once, without faults. Every run of COMMAND starts from the state that it leaves
+    #[arg(long, value_name = "SHELL_COMMAND")]
+    setup: Option<String>,
+    /// Treat these calls as set-up, and do not explore them. A PATTERN is an operation (CreateKey) or a call from the
+    /// matrix (us-east-1/CreateKey/3fa1), with * for any text. May be repeated
+    #[arg(long, value_delimiter = ',', value_name = "PATTERN")]
+    exclude: Vec<Pattern>,
+    /// Explore only these calls. May be repeated
+    #[arg(long = "call", value_delimiter = ',', value_name = "PATTERN")]
+    calls: Vec<Pattern>,
+    /// Inject only these faults. May be repeated
+    #[arg(long = "fault", value_delimiter = ',', value_parser = fault(), value_name = "FAULT")]
+    faults: Vec<Fault>,
+    /// Explore the first N occurrences of a call that the command repeats, for example in a loop
+    #[arg(long, default_value = "1", value_name = "N")]
+    repeats: NonZeroUsize,
+    /// Count it as a finding if the command fails in a Region outage that begins at one of these calls. Without a
+    /// PATTERN, or with the PATTERN `cryptographic`, at any cryptographic operation
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = CRYPTOGRAPHIC,
+          value_delimiter = ',', value_name = "PATTERN")]
+    must_fail_over: Vec<Pattern>,
+    /// File of accepted findings, with a PATTERN and a fault (or *) on each line. `#` starts a comment
+    #[arg(long, value_name = "FILE")]
+    accept: Option<PathBuf>,
+    /// Stop after this time, such as 10m, and report the remaining cases as not run
+    #[arg(long, value_parser = super::whole_millis, value_name = "DURATION")]
+    budget: Option<Duration>,
+    /// How long one run may take before it counts as hanging [default: 30s plus three times a run without faults]
+    #[arg(long, value_parser = super::whole_millis, value_name = "DURATION")]
+    timeout: Option<Duration>,
+    /// Write an HTML report to this file
+    #[arg(long, value_name = "FILE.html")]
+    report: Option<PathBuf>,
+    /// Write a JUnit report to this file
+    #[arg(long, value_name = "FILE.xml")]
+    junit: Option<PathBuf>,
+    /// Write the result as JSON to this file
+    #[arg(long, value_name = "FILE.json")]
+    json: Option<PathBuf>,
+    /// Run only these Regions, as with `keyrum dev`
+    #[arg(long, value_delimiter = ',', value_name = "NAME,...")]
+    regions: Vec<Region>,
+    /// Number of nodes in each Region [default: 1]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=9))]
+    nodes: Option<u64>,
+    /// Create the keys in this seed file first, as with `keyrum dev`
+    #[arg(long, value_name = "FILE")]
+    seed: Option<PathBuf>,
+    /// Create the identities in this file first, as with `keyrum dev`
+    #[arg(long, value_name = "FILE")]
+    identities: Option<PathBuf>,
+    /// Forward the requests of other AWS services to the emulator at this URL. Its state is not restored between runs
+    #[arg(long, value_name = "URL")]
+    forward: Option<UpstreamUrl>,
+    /// Pass another argument to `keyrum dev`, such as --dev-arg=--account=111122223333. May be repeated
+    #[arg(long = "dev-arg", allow_hyphen_values = true, value_name = "ARGUMENT")]
+    dev_args: Vec<OsString>,
+    /// Stop when standard input closes, so that the exploration ends with its parent process
+    #[arg(long)]
+    pub(crate) until_stdin_closes: bool,
+    /// Your application or test suite. It must exit with status 0 on success, and behave the same in every run
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+fn fault() -> impl TypedValueParser<Value = Fault> {
+    let names = Fault::ALL.map(|fault| PossibleValue::new(fault.name()).help(fault.about()));
+    PossibleValuesParser::new(names).try_map(|name| name.parse())
+}
+
+impl From<LabExplore> for Options {
+    fn from(args: LabExplore) -> Self {
+        let regions: Vec<&str> = args.regions.iter().map(Region::as_str).collect();
+        let cluster_flags = [
+            (
+                "--regions=",
+                (!regions.is_empty()).then(|| regions.join(",").into()),
+            ),
+            ("--nodes=", args.nodes.map(|nodes| nodes.to_string().into())),
+            ("--seed=", args.seed.map(PathBuf::into_os_string)),
+            (
+                "--identities=",
+                args.identities.map(PathBuf::into_os_string),
+            ),
+        ];
+        let given = |(name, value): (&str, Option<OsString>)| {
+            Some([name.into(), value?].into_iter().collect::<OsString>())
+        };
+        Self {
+            command: args.command,
+            setup: args.setup,
+            exclude: args.exclude,
+            calls: args.calls,
+            faults: args.faults,
+            repeats: args.repeats.get(),
+            must_fail_over: args.must_fail_over,
+            accept: args.accept,
+            budget: args.budget,
+            timeout: args.timeout,
+            report: args.report,
+            junit: args.junit,
+            json: args.json,
+            forward: args.forward,
+            cluster_flags: cluster_flags.into_iter().filter_map(given).collect(),
+            dev_args: args.dev_args,
+        }
+    }
+}

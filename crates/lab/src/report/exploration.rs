@@ -1,0 +1,106 @@
+//! An exploration as a page: the matrix of calls and faults, and each finding. It has no script.
+
+use std::fmt::Write;
+
+use super::figures::verdict_line;
+use super::text::Html;
+use super::{STYLE, fill, policy};
+use crate::experiment::{Holds, Status};
+use crate::exploration::{Case, Exploration, Fault, Finding, Verdict};
+
+/// Returns the report of an exploration as a whole HTML file.
+pub fn html(exploration: &Exploration) -> String {
+    let holds = match exploration.status() {
+        Status::Passed => Holds::True,
+        Status::Inconclusive => Holds::Unknown,
+        Status::Failed => Holds::False,
+    };
+    let item = |text: &String| format!("<li>{}</li>", Html(text));
+    let reasons = exploration.reasons.iter().chain(&exploration.notes);
+    let verdicts = exploration.unusual_verdicts().into_iter();
+    let legend = verdicts.map(|verdict| item(&format!("{}: {}.", verdict.word(), verdict.about())));
+    let not_applicable = item(&"–: the fault does not apply to this call.".to_owned());
+    let fault = |fault: Fault| {
+        format!(
+            "<tr><th scope=\"row\">{fault}</th><td>{}.</td></tr>",
+            fault.about()
+        )
+    };
+    let parts = [
+        ("policy", policy()),
+        ("style", STYLE.clone()),
+        ("command", Html(&exploration.command).to_string()),
+        ("summary", verdict_line(holds, &exploration.summary())),
+        ("reasons", reasons.map(item).collect()),
+        ("baseline", printed(&exploration.baseline_output)),
+        ("matrix", matrix(exploration)),
+        ("legend", legend.chain([not_applicable]).collect()),
+        (
+            "findings",
+            exploration.findings.iter().map(finding).collect(),
+        ),
+        ("faults", Fault::ALL.map(fault).concat()),
+    ];
+    fill(include_str!("exploration.html"), &parts)
+}
+
+fn matrix(exploration: &Exploration) -> String {
+    let mut html = String::from("<thead><tr><th scope=\"col\">call</th>");
+    for fault in exploration.faults() {
+        let _ = write!(html, "<th scope=\"col\">{fault}</th>");
+    }
+    html += "</tr></thead>\n<tbody>\n";
+    for call in &exploration.calls {
+        let _ = write!(
+            html,
+            "<tr><th scope=\"row\">{}<small>{}</small></th>",
+            Html(&call.id),
+            Html(&call.detail)
+        );
+        for fault in exploration.faults() {
+            html += &call
+                .cases
+                .get(&fault)
+                .map_or_else(|| "<td>–</td>".to_owned(), cell);
+        }
+        html += "</tr>\n";
+    }
+    html + "</tbody>"
+}
+
+fn cell(case: &Case) -> String {
+    let label = case.label();
+    let class = match (case.finding, case.status()) {
+        (Some(number), _) => {
+            return format!("<td class=\"failed\"><a href=\"#finding-{number}\">{label}</a></td>");
+        }
+        _ if case.verdict == Verdict::Passed => "passed",
+        (_, Status::Inconclusive) => "open",
+        _ => "neutral",
+    };
+    format!("<td class=\"{class}\">{label}</td>")
+}
+
+fn finding(finding: &Finding) -> String {
+    format!(
+        "<section class=\"violation\" id=\"finding-{0}\"><h3>Finding {0}: {1}</h3>\n<p class=\"finding\">{2}</p>\n{3}\
+         <p class=\"replay\"><span>Command that replays it</span><code>{4}</code></p>\n\
+         <p class=\"note\">Lines for an <code>--accept</code> file:</p>{5}</section>\n",
+        finding.number,
+        Html(&finding.title),
+        Html(&finding.explanation),
+        printed(&finding.output),
+        Html(&finding.replay),
+        printed(&finding.cases),
+    )
+}
+
+fn printed(lines: &[String]) -> String {
+    match lines.is_empty() {
+        true => String::new(),
+        false => format!(
+            "<pre class=\"printed\" tabindex=\"0\">{}</pre>\n",
+            Html(&lines.join("\n"))
+        ),
+    }
+}

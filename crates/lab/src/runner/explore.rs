@@ -1,0 +1,104 @@
+//! `keyrum lab explore`: runs a command once for each of its KMS calls and each failure that the call can meet.
+//!
+//! A [`session`] runs the command from one snapshot of a private [`cluster`]. Its [`interceptor`] recognizes calls by
+//! their [`identity`] and injects the run's fault. The [`explorer`] decides what to run, and groups failures by [`cause`].
+
+mod cause;
+mod cluster;
+mod command;
+mod dependency;
+mod explorer;
+mod identity;
+mod interceptor;
+mod options;
+mod pattern;
+mod plan;
+mod session;
+
+use std::future::pending;
+use std::process::ExitCode;
+
+use keyrum_control::Failure;
+use keyrum_control::signals::INTERRUPTED;
+use keyrum_node::output;
+use keyrum_runtime::World;
+use tokio::time::{Instant, sleep};
+
+use crate::exploration::Exploration;
+use crate::outputs::{check_writable, put};
+use crate::report;
+use cluster::DevCluster;
+use explorer::Explorer;
+use pattern::Accepted;
+use session::Session;
+
+pub use options::Options;
+pub use pattern::{CRYPTOGRAPHIC, Pattern};
+
+/// Explores a command, prints the result and writes the reports. When `interrupted` completes, it reports what it has.
+pub async fn explore(
+    options: &Options,
+    interrupted: impl Future<Output = ()>,
+) -> Result<ExitCode, Failure> {
+    let began = Instant::now();
+    let accepted = options.accept.as_deref().map(Accepted::read).transpose()?;
+    let files = [
+        ("--report", &options.report),
+        ("--junit", &options.junit),
+        ("--json", &options.json),
+    ];
+    check_writable(&files, options.accept.as_deref())?;
+    let mut interrupted = std::pin::pin!(interrupted);
+    let (world, arguments) = (World::real(), options.dev_arguments());
+    let cluster = tokio::select! {
+        cluster = DevCluster::start(&world, &arguments) => cluster?,
+        () = &mut interrupted => return Ok(ExitCode::from(INTERRUPTED)),
+    };
+    let budget_ends = async {
+        match options.budget {
+            Some(budget) => sleep(budget.saturating_sub(began.elapsed())).await,
+            None => pending().await,
+        }
+    };
+    let explored = async {
+        let mut session = Session::open(&world, &cluster, options.forward.as_ref()).await?;
+        let mut explorer = Explorer::new(options, accepted.unwrap_or_default());
+        let (cut_short, is_interrupted) = tokio::select! {
+            result = explorer.explore(&mut session) => match result {
+                Ok(()) => (None, false),
+                Err(error) if session.overheads.is_empty() => return Err(error),
+                Err(error) => (Some(format!("The exploration stopped early: {error}")), false),
+            },
+            () = budget_ends => (Some("The time budget ran out; raise --budget to run every case.".to_owned()), false),
+            () = interrupted => (Some("The exploration was interrupted.".to_owned()), true),
+        };
+        let result = explorer.finish(cut_short.as_deref(), session.overheads, began.elapsed());
+        Ok::<_, Failure>((result, is_interrupted))
+    };
+    let explored = explored.await;
+    cluster.stop().await;
+    let (result, is_interrupted) = explored?;
+    publish(&result, options)?;
+    Ok(ExitCode::from(match is_interrupted {
+        true => INTERRUPTED,
+        false => result.status().exit_code(),
+    }))
+}
+
+fn publish(result: &Exploration, options: &Options) -> Result<(), Failure> {
+    output::print(&result.to_string())?;
+    if let Some(file) = &options.report {
+        put(
+            "--report",
+            file,
+            report::exploration::html(result).as_bytes(),
+        )?;
+    }
+    if let Some(file) = &options.junit {
+        put("--junit", file, result.junit().as_bytes())?;
+    }
+    if let Some(file) = &options.json {
+        put("--json", file, result.json().as_bytes())?;
+    }
+    Ok(())
+}

@@ -1,0 +1,69 @@
+//! One run of the user's command. No process of it outlives the run, even if the explorer is killed.
+
+use std::io;
+use std::process::{ExitStatus, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::process::{Child, Command};
+
+use crate::experiment::Printed;
+use crate::runner::program;
+use crate::runner::program_output::OutputCapture;
+use crate::workload::recorder::Recorder;
+
+/// Leads the command's process group, and kills it when its standard input closes.
+const GUARD: &str = "trap '' HUP INT TERM; read _; kill -s KILL 0";
+
+/// A running command. Dropping it kills all of its processes.
+pub(super) struct GuardedCommand {
+    child: Child,
+    guard: Child,
+    output: OutputCapture,
+}
+
+impl GuardedCommand {
+    /// Starts a prepared command. If `echoes`, its output is also passed on.
+    pub(super) fn start(
+        mut command: Command,
+        recorder: &Recorder,
+        echoes: bool,
+    ) -> io::Result<Self> {
+        let mut guard = Command::new("/bin/sh");
+        guard.args(["-c", GUARD]).process_group(0);
+        let guard = guard
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()?;
+        let group = guard.id().and_then(|pid| i32::try_from(pid).ok());
+        command
+            .process_group(group.unwrap_or(0))
+            .stdin(Stdio::null());
+        let mut child = program::spawn(&mut command)?;
+        let output = OutputCapture::of(&mut child, recorder, echoes);
+        Ok(Self {
+            child,
+            guard,
+            output,
+        })
+    }
+
+    pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
+        self.child.wait().await
+    }
+
+    /// Kills what is left of the command, and returns its output.
+    pub(super) async fn finish(mut self) -> io::Result<Vec<Printed>> {
+        // This closes its standard input.
+        self.guard.wait().await?;
+        // It may have left the group, as `setsid` and `timeout` do.
+        if self.child.try_wait()?.is_none() {
+            let pid = self.child.id().and_then(|pid| i32::try_from(pid).ok());
+            if let Some(pid) = pid.and_then(Pid::from_raw) {
+                let _ = kill_process_group(pid, Signal::KILL);
+            }
+            self.child.kill().await?;
+        }
+        Ok(self.output.take().await)
+    }
+}

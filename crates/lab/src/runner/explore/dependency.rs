@@ -1,0 +1,97 @@
+//! Which earlier write a call depends on, so that a stale read of it would change the call's result.
+
+use crate::experiment::is_write;
+
+/// The writes that change a key's state.
+const STATE_CHANGES: [&str; 6] = [
+    "CancelKeyDeletion",
+    "DeleteImportedKeyMaterial",
+    "DisableKey",
+    "EnableKey",
+    "ImportKeyMaterial",
+    "ScheduleKeyDeletion",
+];
+
+/// A call, reduced to what its dependencies need.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Access {
+    pub(super) region: String,
+    pub(super) operation: String,
+    /// The id of its key.
+    pub(super) key: Option<String>,
+    /// The alias that it names.
+    pub(super) alias: Option<String>,
+    pub(super) access_key: String,
+    pub(super) has_grant_token: bool,
+}
+
+/// Returns whether an operation uses key material.
+pub(super) fn is_cryptographic(operation: &str) -> bool {
+    let prefixes = [
+        "Decrypt",
+        "Encrypt",
+        "ReEncrypt",
+        "Generate",
+        "Sign",
+        "Verify",
+        "Derive",
+        "Decapsulate",
+        "Encapsulate",
+    ];
+    prefixes.iter().any(|prefix| operation.starts_with(prefix))
+}
+
+/// Returns whether an operation starts a transient state.
+pub(super) fn starts_transition(operation: &str) -> bool {
+    matches!(
+        operation,
+        "ReplicateKey"
+            | "UpdatePrimaryRegion"
+            | "RotateKeyOnDemand"
+            | "ConnectCustomKeyStore"
+            | "DisconnectCustomKeyStore"
+    )
+}
+
+impl Access {
+    /// Returns whether this call's result depends on an earlier write.
+    pub(super) fn depends_on(&self, write: &Self) -> bool {
+        if self.region != write.region || self.has_grant_token {
+            return false;
+        }
+        let (operation, written) = (self.operation.as_str(), write.operation.as_str());
+        if written.ends_with("Alias") {
+            return operation == "ListAliases" || self.alias.is_some() && self.alias == write.alias;
+        }
+        if operation == "ListKeys" {
+            return written == "CreateKey";
+        }
+        if self.key.is_none() || self.key != write.key {
+            return false;
+        }
+        match operation {
+            // A new ciphertext can always be decrypted.
+            _ if written == "CreateKey" => !matches!(operation, "Decrypt" | "ReEncrypt"),
+            "RevokeGrant" | "RetireGrant" => written == "CreateGrant",
+            "CancelKeyDeletion" => written == "ScheduleKeyDeletion",
+            _ if is_write(operation) => false,
+            "DescribeKey" => {
+                STATE_CHANGES.contains(&written)
+                    || matches!(
+                        written,
+                        "UpdateKeyDescription" | "ReplicateKey" | "UpdatePrimaryRegion"
+                    )
+            }
+            "ListResourceTags" => matches!(written, "TagResource" | "UntagResource"),
+            "GetKeyPolicy" => written == "PutKeyPolicy",
+            "ListGrants" => written.ends_with("Grant"),
+            "GetKeyRotationStatus" => written.ends_with("KeyRotation"),
+            _ if is_cryptographic(operation) => {
+                let changes_permissions = written.ends_with("Grant") || written == "PutKeyPolicy";
+                STATE_CHANGES.contains(&written)
+                    || changes_permissions && self.access_key != write.access_key
+            }
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,387 @@
+//! The course of an exploration: the baselines, then one run for each case, and a second one to confirm a failure.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyrum_control::Failure;
+use keyrum_node::output;
+use keyrum_node::progress::Progress;
+
+use super::Options;
+use super::cause::Cause;
+use super::pattern::{Accepted, any_matches};
+use super::plan::{PlannedCall, plan};
+use super::session::{Leftovers, Run, Session};
+use crate::experiment::Status;
+use crate::exploration::{Baseline, Case, Exploration, ExploredCall, Fault, Finding, Verdict};
+use crate::wording::{count, list};
+
+/// The default timeout of a run is this, plus [`TIMEOUT_FACTOR`] times the slower baseline. SDKs back off for up to 20 s.
+const TIMEOUT_BASE: Duration = Duration::from_secs(30);
+const TIMEOUT_FACTOR: u32 = 3;
+
+/// How often a case is run before its call counts as not reached. Some clients choose a Region at random.
+const REACH_ATTEMPTS: usize = 6;
+
+/// How many of a failed run's last lines are shown, and how many characters of each.
+const LINES_SHOWN: usize = 6;
+const LINE_CHARACTERS_MAX: usize = 300;
+
+/// An exploration in progress. Its result is valid at every await, so it can be cut short.
+pub(super) struct Explorer<'o> {
+    options: &'o Options,
+    accepted: Vec<Accepted>,
+    /// The cause of each finding.
+    causes: Vec<Cause>,
+    result: Exploration,
+}
+
+/// What the baselines showed.
+struct Norm {
+    timeout: Duration,
+    /// What the command leaves behind without the explorer's faults.
+    leftovers: Leftovers,
+    /// Whether the command's output is passed on, because only one case runs.
+    echoes: bool,
+}
+
+impl<'o> Explorer<'o> {
+    pub(super) fn new(options: &'o Options, accepted: Vec<Accepted>) -> Self {
+        let result = Exploration {
+            command: options.command_line(),
+            ..Exploration::default()
+        };
+        Self {
+            options,
+            accepted,
+            causes: Vec::new(),
+            result,
+        }
+    }
+
+    pub(super) async fn explore(&mut self, session: &mut Session) -> Result<(), Failure> {
+        let Some([first, second]) = self.run_baselines(session).await? else {
+            return Ok(());
+        };
+        let calls = plan(&first.seen.calls, &second.seen.calls, self.options);
+        self.lay_out(&calls);
+        let mut cases: Vec<_> = (0..)
+            .zip(&calls)
+            .flat_map(|(row, call)| call.faults.iter().map(move |fault| (row, call, *fault)))
+            .collect();
+        if cases.is_empty() {
+            let made: BTreeSet<_> = first
+                .seen
+                .calls
+                .iter()
+                .map(|call| &call.access.operation)
+                .collect();
+            self.result.baseline = Baseline::NoCalls;
+            self.result.reasons.push(format!(
+                "There is no case to explore: no selected fault applies to a selected call. The command called {}.",
+                list(made)
+            ));
+            return Ok(());
+        }
+        // Outages take longest and matter least, so they get what is left of a budget.
+        cases.sort_by_key(|(_, _, fault)| fault.is_outage());
+        let slower = first.took.max(second.took);
+        let norm = Norm {
+            timeout: self
+                .options
+                .timeout
+                .unwrap_or(TIMEOUT_BASE + slower * TIMEOUT_FACTOR),
+            leftovers: Leftovers::most_of(&[&first, &second]),
+            echoes: cases.len() == 1,
+        };
+        output::remark(&format!(
+            "keyrum: the command made {} in {:.1} s; trying {} at {}",
+            count(first.seen.calls.len(), "call", "calls"),
+            slower.as_secs_f64(),
+            count(cases.len(), "fault", "faults"),
+            count(calls.len(), "distinct call", "distinct calls"),
+        ));
+        let progress = Progress::new(cases.len(), "cases explored".to_owned());
+        let all = async {
+            for (row, call, fault) in cases {
+                let findings = self.result.findings.len();
+                progress.working_on(format!("{} {fault}", call.id));
+                self.run_case(session, &norm, row, call, fault).await?;
+                if let Some(new) = self.result.findings.get(findings) {
+                    progress.clear();
+                    output::remark(&format!("keyrum: finding {}: {}", new.number, new.title));
+                }
+                progress.step();
+            }
+            Ok(())
+        };
+        progress.during(all).await
+    }
+
+    /// Runs the set-up, and the command twice without faults. Returns `None` if there is nothing to explore.
+    async fn run_baselines(&mut self, session: &mut Session) -> Result<Option<[Run; 2]>, Failure> {
+        let mut setup = None;
+        if let Some(script) = &self.options.setup {
+            output::remark("keyrum: running the set-up command");
+            let command = ["/bin/sh".into(), "-c".into(), script.into()];
+            let run = session.run(&command, None, None, false).await?;
+            if !run.succeeded() {
+                return Ok(self.fail_baseline(&run, "The set-up command failed"));
+            }
+            setup = Some(run);
+        }
+        session.save(setup).await?;
+        output::remark("keyrum: running the command twice without faults");
+        let first = session
+            .run(&self.options.command, None, self.options.timeout, false)
+            .await?;
+        if !first.succeeded() {
+            return Ok(self.fail_baseline(&first, "The command fails without any fault"));
+        }
+        if first.seen.calls.is_empty() {
+            self.result.baseline = Baseline::NoCalls;
+            self.result.reasons.push(
+                "The command made no KMS call to the explorer, apart from set-up calls. Its clients must use the endpoint in \
+                 AWS_ENDPOINT_URL_KMS. An endpoint in the code overrides that variable, and some old clients ignore it."
+                    .to_owned(),
+            );
+            return Ok(None);
+        }
+        let second = session
+            .run(&self.options.command, None, self.options.timeout, false)
+            .await?;
+        if !second.succeeded() {
+            let what = "The command succeeded once, and then failed without any fault. It is flaky, or it keeps state outside \
+                        KMS, such as a file, which it must remove when it starts";
+            return Ok(self.fail_baseline(&second, what));
+        }
+        self.result.baseline = Baseline::Passed;
+        if second.seen.calls.len() * 2 <= first.seen.calls.len() {
+            self.result.notes.push(format!(
+                "The two runs without faults made {} and {} calls. If the command keeps state outside KMS, make it remove that \
+                 state when it starts.",
+                first.seen.calls.len(),
+                second.seen.calls.len()
+            ));
+        }
+        Ok(Some([first, second]))
+    }
+
+    fn fail_baseline(&mut self, run: &Run, what: &str) -> Option<[Run; 2]> {
+        let how = run.status.map_or_else(
+            || "it exceeded --timeout".to_owned(),
+            |status| status.to_string(),
+        );
+        self.result
+            .reasons
+            .push(format!("{what} ({how}), so nothing was explored."));
+        self.result.baseline_output = last_lines(run, 4 * LINES_SHOWN);
+        None
+    }
+
+    /// Fills the matrix with cases that have not run.
+    fn lay_out(&mut self, calls: &[Arc<PlannedCall>]) {
+        let row = |call: &Arc<PlannedCall>| {
+            let case = |fault: &Fault| Case {
+                verdict: Verdict::NotRun,
+                accepted: false,
+                finding: None,
+                replay: self.options.replay(&call.id, *fault),
+                took_ms: 0,
+            };
+            ExploredCall {
+                id: call.id.clone(),
+                detail: call.identity.detail(),
+                times: call.times,
+                cases: call
+                    .faults
+                    .iter()
+                    .map(|fault| (*fault, case(fault)))
+                    .collect(),
+            }
+        };
+        self.result.calls = calls.iter().map(row).collect();
+    }
+
+    async fn run_case(
+        &mut self,
+        session: &mut Session,
+        norm: &Norm,
+        row: usize,
+        call: &Arc<PlannedCall>,
+        fault: Fault,
+    ) -> Result<(), Failure> {
+        let mut attempt = async |echoes: bool| {
+            let target = Some((call.clone(), fault));
+            let run = session
+                .run(&self.options.command, target, Some(norm.timeout), echoes)
+                .await?;
+            let cause = Cause::of(&run, call, fault, norm.leftovers);
+            let verdict = match &cause {
+                _ if run.seen.faulted.is_none() || run.seen.broken.is_some() => Verdict::NotReached,
+                Some(_)
+                    if fault.is_outage()
+                        && !any_matches(&self.options.must_fail_over, &call.id) =>
+                {
+                    Verdict::NoFailover
+                }
+                Some(cause) => cause.verdict(&run),
+                None if fault == Fault::SlowTransition && !run.seen.met_transition => {
+                    Verdict::NoEffect
+                }
+                None => Verdict::Passed,
+            };
+            Ok::<_, Failure>((verdict, cause, run))
+        };
+        let mut reach = async |echoes: bool| {
+            for _ in 1..REACH_ATTEMPTS {
+                let outcome = attempt(echoes).await?;
+                if outcome.0 != Verdict::NotReached {
+                    return Ok(outcome);
+                }
+            }
+            attempt(echoes).await
+        };
+        let (mut verdict, cause, run) = reach(norm.echoes).await?;
+        let accepted = verdict.status() != Status::Passed
+            && self
+                .accepted
+                .iter()
+                .any(|line| line.matches(&call.id, fault));
+        if verdict.status() == Status::Failed
+            && !accepted
+            && reach(false).await?.0.status() != Status::Failed
+        {
+            verdict = Verdict::Flaky;
+        }
+        if let Some(error) = &run.seen.broken {
+            self.result.notes.push(format!(
+                "The fault {fault} could not be injected at {}: {error}",
+                call.id
+            ));
+        }
+        let cause = cause.filter(|_| verdict.status() == Status::Failed && !accepted);
+        let finding = cause.map(|cause| self.add_to_finding(cause, &run, call, fault));
+        if let Some(case) = self.result.calls[row].cases.get_mut(&fault) {
+            (case.verdict, case.accepted, case.finding) = (verdict, accepted, finding);
+            case.took_ms = millis(run.took);
+        }
+        Ok(())
+    }
+
+    /// Adds a case to the finding with its cause, and returns that finding's number.
+    fn add_to_finding(
+        &mut self,
+        cause: Cause,
+        run: &Run,
+        call: &PlannedCall,
+        fault: Fault,
+    ) -> usize {
+        let known = self.causes.iter().position(|known| *known == cause);
+        let at = known.unwrap_or(self.causes.len());
+        if known.is_none() {
+            self.result.findings.push(Finding {
+                number: at + 1,
+                title: cause.title(),
+                explanation: cause.explanation(run, call, fault),
+                replay: self.options.replay(&call.id, fault),
+                cases: Vec::new(),
+                output: last_lines(run, if run.succeeded() { 0 } else { LINES_SHOWN }),
+            });
+            self.causes.push(cause);
+        }
+        self.result.findings[at]
+            .cases
+            .push(format!("{} {fault}", call.id));
+        at + 1
+    }
+
+    /// Returns the result. `cut_short` says why the exploration did not finish.
+    pub(super) fn finish(
+        mut self,
+        cut_short: Option<&str>,
+        mut overheads: Vec<Duration>,
+        took: Duration,
+    ) -> Exploration {
+        let result = &mut self.result;
+        result.reasons.extend(cut_short.map(str::to_owned));
+        for verdict in [Verdict::Flaky, Verdict::NotReached] {
+            let cases = result
+                .cases()
+                .filter(|(_, _, case)| case.verdict == verdict && !case.accepted);
+            let cases = cases.count();
+            if cases > 0 {
+                result.reasons.push(format!(
+                    "In {}, {}.",
+                    count(cases, "case", "cases"),
+                    verdict.about()
+                ));
+            }
+        }
+        let is_complete = result.reasons.is_empty()
+            && self.options.calls.is_empty()
+            && self.options.faults.is_empty();
+        let is_used = |line: &&Accepted| {
+            result
+                .cases()
+                .any(|(call, fault, case)| case.accepted && line.matches(&call.id, fault))
+        };
+        let unused: Vec<_> = self
+            .accepted
+            .iter()
+            .filter(|line| !is_used(line))
+            .map(|line| line.line)
+            .collect();
+        if is_complete && !unused.is_empty() {
+            result.notes.push(format!(
+                "These lines of the --accept file match no finding: {}.",
+                list(unused)
+            ));
+        }
+        overheads.sort();
+        result.runs = overheads.len();
+        result.overhead_ms = overheads
+            .get(overheads.len() / 2)
+            .map_or(0, |median| millis(*median));
+        result.took_ms = millis(took);
+        self.result
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Returns the end of a run's output. Test runners end with a summary, so it stops shortly after the last error message.
+fn last_lines(run: &Run, most: usize) -> Vec<String> {
+    let lines = run.printed.iter().map(|printed| printed.line.as_str());
+    let lines: Vec<&str> = lines.filter(|line| !line.trim().is_empty()).collect();
+    let last_with = |word: &&str| {
+        lines
+            .iter()
+            .rposition(|line| line.to_lowercase().contains(word))
+    };
+    let error = ["exception", "error", "panicked"]
+        .iter()
+        .find_map(last_with);
+    let end = error.map_or(lines.len(), |at| lines.len().min((at + most / 2).max(most)));
+    let shortened = |line: &&str| {
+        let (characters, half): (Vec<char>, _) = (line.chars().collect(), LINE_CHARACTERS_MAX / 2);
+        match characters.len() > LINE_CHARACTERS_MAX {
+            true => [
+                &characters[..half],
+                &['…'],
+                &characters[characters.len() - half..],
+            ]
+            .concat()
+            .into_iter()
+            .collect(),
+            false => (*line).to_owned(),
+        }
+    };
+    lines[end.saturating_sub(most)..end]
+        .iter()
+        .map(shortened)
+        .collect()
+}

@@ -1,0 +1,343 @@
+//! Recognizes the same call in different runs, whatever ids are generated and in whatever order threads run.
+//!
+//! A call's identity is its Region, its operation, its parameters and the operation that it depends on. A parameter
+//! counts only if it was the same in both baseline runs. A key that the run created stands for its CreateKey request.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyrum_types::hex;
+use ring::digest::{SHA256, digest};
+use serde_json::Value;
+
+use super::dependency::Access;
+use crate::experiment::is_write;
+
+/// The request members that name a key, by precedence.
+const KEY_MEMBERS: [&str; 4] = ["KeyId", "TargetKeyId", "SourceKeyId", "DestinationKeyId"];
+
+/// A request's members, each with the texts in it.
+type Parameters = BTreeSet<(String, String)>;
+
+/// A call as one run saw it. It holds no secrets.
+#[derive(Debug, Clone)]
+pub(super) struct Sketch {
+    pub(super) access: Access,
+    parameters: Parameters,
+    /// The position in the run and the operation of the latest write that it depends on.
+    pub(super) after: Option<(usize, String)>,
+}
+
+impl Sketch {
+    /// Returns whether another call is a retry of this one.
+    pub(super) fn is_retried_by(&self, other: &Self) -> bool {
+        let (own, other) = (&self.access, &other.access);
+        (&own.region, &own.operation, &own.key, &own.alias)
+            == (&other.region, &other.operation, &other.key, &other.alias)
+    }
+}
+
+/// Follows the keys, aliases and writes of one run.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Tracker {
+    /// The parameters with which the run created each key.
+    created: BTreeMap<String, Parameters>,
+    /// The key id of each alias, by Region and name.
+    aliases: BTreeMap<(String, String), String>,
+    /// The successful writes that may not have propagated, with their positions in the run.
+    writes: Vec<(usize, Access)>,
+}
+
+impl Tracker {
+    /// Describes a request whose secrets have been removed.
+    pub(super) fn sketch(
+        &self,
+        region: &str,
+        operation: &str,
+        access_key: &str,
+        input: &Value,
+    ) -> Sketch {
+        let named = KEY_MEMBERS
+            .iter()
+            .find_map(|member| input[member].as_str())
+            .map(resource);
+        let by_alias = named.filter(|name| name.starts_with("alias/"));
+        let key = match by_alias {
+            Some(alias) => self
+                .aliases
+                .get(&(region.to_owned(), alias.to_owned()))
+                .cloned(),
+            None => named.map(str::to_owned),
+        };
+        let access = Access {
+            region: region.to_owned(),
+            operation: operation.to_owned(),
+            key,
+            alias: input["AliasName"].as_str().or(by_alias).map(str::to_owned),
+            access_key: access_key.to_owned(),
+            has_grant_token: input["GrantToken"].is_string() || input["GrantTokens"][0].is_string(),
+        };
+        let mut parameters = Parameters::new();
+        for (member, value) in input.as_object().into_iter().flatten() {
+            parameters.insert((member.clone(), String::new()));
+            match value
+                .as_str()
+                .map(resource)
+                .filter(|_| KEY_MEMBERS.contains(&member.as_str()))
+            {
+                Some(alias) if alias.starts_with("alias/") => {
+                    parameters.insert((member.clone(), alias.to_owned()));
+                }
+                Some(id) => {
+                    let creation = self.created.get(id).into_iter().flatten();
+                    parameters.extend(
+                        creation.map(|(name, text)| (format!("{member}.{name}"), text.clone())),
+                    );
+                }
+                None => collect(member, value, &mut parameters),
+            }
+        }
+        let mut writes = self.writes.iter().rev();
+        let after = writes.find(|(_, write)| access.depends_on(write));
+        Sketch {
+            after: after.map(|(position, write)| (*position, write.operation.clone())),
+            access,
+            parameters,
+        }
+    }
+
+    /// Records a successful call. `position` is `None` for a set-up call, whose write counts as propagated.
+    pub(super) fn succeeded(&mut self, position: Option<usize>, sketch: &Sketch, response: &Value) {
+        let mut access = sketch.access.clone();
+        let returned = response["KeyMetadata"]["KeyId"]
+            .as_str()
+            .or(response["KeyId"].as_str());
+        access.key = returned.map(|key| resource(key).to_owned()).or(access.key);
+        if let (Some(alias), Some(key)) = (&access.alias, &access.key) {
+            self.aliases
+                .insert((access.region.clone(), alias.clone()), key.clone());
+        }
+        if let ("CreateKey", Some(key)) = (access.operation.as_str(), &access.key) {
+            let mut parameters = sketch.parameters.clone();
+            parameters.insert(("new".to_owned(), String::new()));
+            self.created.insert(key.clone(), parameters);
+        }
+        if let Some(position) = position.filter(|_| is_write(&access.operation)) {
+            self.writes.push((position, access));
+        }
+    }
+
+    /// Treats all keys so far as having always existed. Their parameters are not compared between two runs.
+    pub(super) fn forget_creations(&mut self) {
+        self.created.clear();
+        self.settled();
+    }
+
+    /// Records that every write so far has propagated.
+    pub(super) fn settled(&mut self) {
+        self.writes.clear();
+    }
+}
+
+/// Returns the key id or alias name in a key identifier.
+fn resource(text: &str) -> &str {
+    let resource = text.splitn(6, ':').last().unwrap_or(text);
+    resource.strip_prefix("key/").unwrap_or(resource)
+}
+
+/// Adds the names and texts in a member's value. Numbers are left out, because they are often times or sizes.
+fn collect(member: &str, value: &Value, parameters: &mut Parameters) {
+    match value {
+        Value::String(text) => {
+            parameters.insert((member.to_owned(), text.clone()));
+        }
+        Value::Bool(flag) => {
+            parameters.insert((member.to_owned(), flag.to_string()));
+        }
+        Value::Array(items) => items
+            .iter()
+            .for_each(|item| collect(member, item, parameters)),
+        Value::Object(members) => {
+            for (name, value) in members {
+                parameters.insert((member.to_owned(), name.clone()));
+                collect(member, value, parameters);
+            }
+        }
+        Value::Null | Value::Number(_) => {}
+    }
+}
+
+/// What makes a call distinct.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Identity {
+    pub(super) region: String,
+    pub(super) operation: String,
+    parameters: Parameters,
+    /// The operation of the write that it depends on.
+    pub(super) after: Option<String>,
+}
+
+impl Identity {
+    /// Returns the id of the call's `nth` occurrence, from 1.
+    pub(super) fn id(&self, nth: usize) -> String {
+        let mut text = self.after.clone().unwrap_or_default();
+        text.extend(
+            self.parameters
+                .iter()
+                .map(|(member, value)| format!("\0{member}\0{value}")),
+        );
+        let hash = hex(&digest(&SHA256, text.as_bytes()).as_ref()[..2]);
+        let occurrence = if nth > 1 {
+            format!(".{nth}")
+        } else {
+            String::new()
+        };
+        format!("{}/{}/{hash}{occurrence}", self.region, self.operation)
+    }
+
+    /// Describes what tells the call from others of its operation.
+    pub(super) fn detail(&self) -> String {
+        const SHOWN: [&str; 5] = [
+            "AliasName",
+            "KeyId",
+            "Description",
+            "KeyId.Description",
+            "ReplicaRegion",
+        ];
+        const CHARACTERS_MAX: usize = 32;
+        let parameters = self.parameters.iter();
+        let shown = parameters
+            .filter(|(member, value)| SHOWN.contains(&member.as_str()) && value.len() > 1);
+        let shown = shown.map(|(_, value)| {
+            value
+                .chars()
+                .filter(|c| !c.is_control())
+                .take(CHARACTERS_MAX)
+                .collect()
+        });
+        let after = self
+            .after
+            .iter()
+            .map(|operation| format!("after {operation}"));
+        shown.chain(after).collect::<Vec<String>>().join(", ")
+    }
+}
+
+/// The parameter values that do not change from run to run.
+#[derive(Debug, Default)]
+pub(super) struct StableValues(BTreeSet<String>);
+
+impl StableValues {
+    /// Learns them from the calls of two runs.
+    pub(super) fn of(first: &[Sketch], second: &[Sketch]) -> Self {
+        let (first, second) = (values(first), values(second));
+        let common = first.intersection(&second);
+        Self(
+            common
+                .map(|(member, value)| generalized(member, value))
+                .collect(),
+        )
+    }
+
+    pub(super) fn identify(&self, sketch: &Sketch) -> Identity {
+        let stable = |(member, value): &(String, String)| {
+            let value = Some(generalized(member, value)).filter(|value| self.0.contains(value));
+            (member.clone(), value.unwrap_or_default())
+        };
+        Identity {
+            region: sketch.access.region.clone(),
+            operation: sketch.access.operation.clone(),
+            parameters: sketch.parameters.iter().map(stable).collect(),
+            after: sketch
+                .after
+                .as_ref()
+                .map(|(_, operation)| operation.clone()),
+        }
+    }
+}
+
+fn values(calls: &[Sketch]) -> BTreeSet<&(String, String)> {
+    calls.iter().flat_map(|call| &call.parameters).collect()
+}
+
+/// Replaces the words that look like counters, dates or random ids. Two runs can agree on them by chance.
+fn generalized(member: &str, value: &str) -> String {
+    if member.ends_with("Region") {
+        return value.to_owned();
+    }
+    let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
+    let word = |part: &str| {
+        let word = part.trim_end_matches(is_separator);
+        let is_hex = word.len() >= 4 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+        // The API's own constants, such as AES_256, begin with a capital.
+        let has_digit =
+            word.contains(|c: char| c.is_ascii_digit()) && !word.starts_with(char::is_uppercase);
+        match is_hex || has_digit {
+            true => format!("*{}", &part[word.len()..]),
+            false => part.to_owned(),
+        }
+    };
+    value.split_inclusive(is_separator).map(word).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Returns the calls of a run that creates and uses one key for each name, in this order.
+    fn run(random: &str, names: [&str; 2]) -> Vec<Sketch> {
+        let (mut tracker, mut calls) = (Tracker::default(), Vec::new());
+        for name in names {
+            let key = format!("{name}{random}");
+            let arn = format!("arn:aws:kms:us-east-1:000000000000:key/{key}");
+            let mut call = |operation: &str, input: Value, response: Value| {
+                let sketch = tracker.sketch("us-east-1", operation, "test", &input);
+                tracker.succeeded(Some(calls.len()), &sketch, &response);
+                calls.push(sketch);
+            };
+            let tags = json!([{ "TagKey": "run", "TagValue": random }]);
+            call(
+                "CreateKey",
+                json!({ "Description": name, "Tags": tags }),
+                json!({ "KeyMetadata": { "KeyId": key } }),
+            );
+            for item in 0..3 {
+                let context = json!({ "item": format!("item-{item}") });
+                call(
+                    "Encrypt",
+                    json!({ "KeyId": arn, "EncryptionContext": context }),
+                    json!({}),
+                );
+            }
+            call("DescribeKey", json!({ "KeyId": key }), json!({}));
+            call("DisableKey", json!({ "KeyId": key }), json!({}));
+            call("DescribeKey", json!({ "KeyId": key }), json!({}));
+        }
+        calls
+    }
+
+    /// Catches an id that depends on random values or on the order of calls, a loop that counts as many calls, and two
+    /// different calls that count as one.
+    #[test]
+    fn random_values_and_order_do_not_matter() {
+        let (first, second) = (
+            run("xkqz", ["orders", "users"]),
+            run("pwmv", ["users", "orders"]),
+        );
+        let stable = StableValues::of(&first, &second);
+        let ids = |calls: &[Sketch]| -> BTreeSet<String> {
+            calls
+                .iter()
+                .map(|call| stable.identify(call).id(1))
+                .collect()
+        };
+        assert_eq!(ids(&first).len(), 10);
+        assert_eq!(ids(&first), ids(&second));
+        assert_eq!(ids(&first), ids(&run("gghj", ["users", "orders"])));
+        assert_eq!(
+            stable.identify(&first[6]).detail(),
+            "orders, after DisableKey"
+        );
+    }
+}

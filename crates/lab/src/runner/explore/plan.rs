@@ -1,0 +1,86 @@
+//! Decides which faults to inject at which calls, from the two runs without faults.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::Options;
+use super::dependency::starts_transition;
+use super::identity::{Identity, Sketch, StableValues};
+use super::pattern::any_matches;
+use crate::experiment::is_write;
+use crate::exploration::Fault;
+
+/// A distinct call, with the faults that apply to it.
+pub(super) struct PlannedCall {
+    pub(super) id: String,
+    pub(super) identity: Identity,
+    /// Which occurrence of the identity it is, from 1.
+    pub(super) nth: usize,
+    /// How often the first baseline made it.
+    pub(super) times: usize,
+    /// The write that a stale read does not see.
+    pub(super) hidden_write: Option<Identity>,
+    pub(super) faults: Vec<Fault>,
+    pub(super) stable: Arc<StableValues>,
+}
+
+/// Returns the selected calls in the order of the first run, followed by those that only the second run made.
+pub(super) fn plan(
+    first: &[Sketch],
+    second: &[Sketch],
+    options: &Options,
+) -> Vec<Arc<PlannedCall>> {
+    let stable = Arc::new(StableValues::of(first, second));
+    let mut planned: Vec<Arc<PlannedCall>> = Vec::new();
+    for run in [first, second] {
+        let identities: Vec<Identity> = run.iter().map(|call| stable.identify(call)).collect();
+        let mut times: BTreeMap<&Identity, usize> = BTreeMap::new();
+        for identity in &identities {
+            *times.entry(identity).or_default() += 1;
+        }
+        let mut seen: BTreeMap<&Identity, usize> = BTreeMap::new();
+        for (call, identity) in run.iter().zip(&identities) {
+            let nth = seen.entry(identity).or_default();
+            *nth += 1;
+            if *nth > options.repeats {
+                continue;
+            }
+            let id = identity.id(*nth);
+            let is_selected = options.calls.is_empty() || any_matches(&options.calls, &id);
+            let is_planned = planned
+                .iter()
+                .any(|other| other.identity == *identity && other.nth == *nth);
+            if !is_selected || is_planned || any_matches(&options.exclude, &id) {
+                continue;
+            }
+            let hidden_write = call
+                .after
+                .as_ref()
+                .map(|(position, _)| identities[*position].clone());
+            // An excluded write is set-up, and has propagated when the test begins.
+            let hidden_write =
+                hidden_write.filter(|write| !any_matches(&options.exclude, &write.id(1)));
+            let applies = |fault: &Fault| match fault {
+                Fault::Throttle | Fault::ErrorBefore | Fault::Reset | Fault::Outage => true,
+                Fault::OutageRefused => any_matches(&options.must_fail_over, &id),
+                Fault::ErrorAfter => is_write(&identity.operation),
+                Fault::StaleRead => hidden_write.is_some(),
+                Fault::SlowTransition => starts_transition(&identity.operation),
+            };
+            let mut faults: Vec<Fault> = Fault::ALL.into_iter().filter(applies).collect();
+            faults.retain(|fault| options.faults.is_empty() || options.faults.contains(fault));
+            if !faults.is_empty() {
+                planned.push(Arc::new(PlannedCall {
+                    id,
+                    identity: identity.clone(),
+                    nth: *nth,
+                    times: times[identity],
+                    hidden_write,
+                    faults,
+                    stable: stable.clone(),
+                }));
+            }
+        }
+    }
+    planned
+}

@@ -1,0 +1,302 @@
+//! Runs the command again and again from one saved state, behind one endpoint.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::future::pending;
+use std::path::PathBuf;
+use std::process::ExitStatus;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use http_body_util::Full;
+use hyper::Response;
+use hyper::body::Bytes;
+use keyrum_control::Failure;
+use keyrum_control::client_environment::{ClientEnvironment, EXPLORE_VARIABLE};
+use keyrum_control::http::{HttpError, respond};
+use keyrum_runtime::{BoxFuture, World, lock};
+use keyrum_server::forward::{Upstream, UpstreamUrl};
+use keyrum_server::hook_answer;
+use keyrum_server::http::{Handler, Incoming, Options, Server};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use super::cluster::{Address, DevCluster};
+use super::command::GuardedCommand;
+use super::identity::Tracker;
+use super::interceptor::{Interceptor, Observations};
+use super::plan::PlannedCall;
+use crate::experiment::{Call, Experiment, Printed};
+use crate::exploration::Fault;
+use crate::judge;
+use crate::runner::endpoint::RecordingEndpoint;
+use crate::runner::{contents, left_behind, processes, program};
+use crate::workload::api::Directory;
+use crate::workload::recorder::Recorder;
+
+/// How one run went.
+pub(super) struct Run {
+    /// `None` if the command exceeded the timeout.
+    pub(super) status: Option<ExitStatus>,
+    pub(super) took: Duration,
+    pub(super) printed: Vec<Printed>,
+    pub(super) seen: Observations,
+    /// The keys and grants that the command left without knowing of them.
+    pub(super) orphans: Vec<Orphan>,
+    history: Vec<Call>,
+}
+
+/// A key or grant whose creator never learned the outcome of its call.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Orphan {
+    /// CreateKey or CreateGrant.
+    pub(super) operation: String,
+    /// Whether a retry created another one.
+    pub(super) is_duplicate: bool,
+}
+
+/// What a run left behind.
+#[derive(Clone, Copy)]
+pub(super) struct Leftovers {
+    /// The keys and grants that the command does not know of.
+    pub(super) orphans: usize,
+    /// The keys that it knowingly created.
+    pub(super) keys_created: usize,
+    /// Those of them that it did not discard.
+    pub(super) keys_kept: usize,
+}
+
+impl Leftovers {
+    /// Returns the most of each kind that any of these runs left.
+    pub(super) fn most_of(runs: &[&Run]) -> Self {
+        let most = |count: fn(&Run) -> usize| runs.iter().map(|run| count(run)).max().unwrap_or(0);
+        Self {
+            orphans: most(|run| run.orphans.len()),
+            keys_created: most(|run| run.seen.keys_created),
+            keys_kept: most(|run| {
+                run.seen
+                    .keys_created
+                    .saturating_sub(run.seen.keys_discarded)
+            }),
+        }
+    }
+}
+
+impl Run {
+    pub(super) fn succeeded(&self) -> bool {
+        self.status.is_some_and(|status| status.success())
+    }
+}
+
+/// The state from which every run starts.
+#[derive(Default)]
+struct Start {
+    /// `None` until the set-up is done.
+    snapshot: Option<String>,
+    keys: BTreeSet<String>,
+    tracker: Tracker,
+    /// The calls of the set-up command, which name the grants that exist.
+    history: Vec<Call>,
+}
+
+/// Hands each request to the current run. The endpoint's URL stays the same, since a set-up command may store it.
+#[derive(Default)]
+struct CurrentRun(Mutex<Option<Arc<RecordingEndpoint>>>);
+
+impl Handler for CurrentRun {
+    fn handle(&self, request: Incoming) -> BoxFuture<'_, Response<Full<Bytes>>> {
+        let run = lock(&self.0).clone();
+        Box::pin(async move {
+            match run {
+                Some(run) => run.handle(request).await,
+                None => hook_answer(respond(Err(HttpError(503, "the run is over".to_owned())))),
+            }
+        })
+    }
+}
+
+pub(super) struct Session {
+    world: World,
+    cluster: Address,
+    environment: ClientEnvironment,
+    ready_file: PathBuf,
+    current: Arc<CurrentRun>,
+    _server: Server,
+    accounts: BTreeMap<String, String>,
+    start: Start,
+    /// The time that the explorer added to each run.
+    pub(super) overheads: Vec<Duration>,
+}
+
+impl Session {
+    /// Opens the explorer's endpoint in front of a cluster.
+    pub(super) async fn open(
+        world: &World,
+        cluster: &DevCluster,
+        forward: Option<&UpstreamUrl>,
+    ) -> Result<Self, Failure> {
+        let current = Arc::<CurrentRun>::default();
+        let options = Options {
+            forwarder: forward
+                .map(|url| Arc::new(Upstream::new(url.clone(), world.network.clone())) as _),
+            ..Options::default()
+        };
+        let server = Server::start(world, "127.0.0.1:0", current.clone(), options).await?;
+        let environment = ClientEnvironment {
+            endpoint: format!("http://{}", server.local_addr()),
+            regions: cluster.address.regions()?,
+            data: cluster.address.data.clone(),
+        };
+        Ok(Self {
+            world: world.clone(),
+            cluster: cluster.address.clone(),
+            ready_file: cluster.write_ready_file(&environment.endpoint)?,
+            accounts: contents::accounts(&environment.data, environment.regions[0].as_str())
+                .await?,
+            environment,
+            current,
+            _server: server,
+            start: Start::default(),
+            overheads: Vec::new(),
+        })
+    }
+
+    /// Makes the cluster's present state the start of every later run. `setup` is the run that produced it.
+    pub(super) async fn save(&mut self, setup: Option<Run>) -> Result<(), Failure> {
+        let controller = self.cluster.controller();
+        controller.settle().await?;
+        let (mut tracker, history) = setup
+            .map(|run| (run.seen.tracker, run.history))
+            .unwrap_or_default();
+        tracker.forget_creations();
+        self.start = Start {
+            snapshot: Some(controller.snapshot().await?.snapshot),
+            keys: contents::key_ids(&self.cluster.data).await?,
+            tracker,
+            history,
+        };
+        self.overheads.clear();
+        Ok(())
+    }
+
+    /// Runs a command from the saved state, with a fault at one call or without any.
+    pub(super) async fn run(
+        &mut self,
+        command: &[OsString],
+        target: Option<(Arc<PlannedCall>, Fault)>,
+        limit: Option<Duration>,
+        echoes: bool,
+    ) -> Result<Run, Failure> {
+        let began = Instant::now();
+        if self.start.snapshot.is_some() {
+            self.restore().await?;
+        }
+        let since = move || u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let recorder = Recorder::new(since, &*self.world.entropy);
+        let (resets, mut reset_requests) = mpsc::unbounded_channel();
+        let first_region = self.environment.regions[0].to_string();
+        let interceptor = Arc::new(Interceptor {
+            world: self.world.clone(),
+            cluster: self.cluster.clone(),
+            first_region: first_region.clone(),
+            recorder: recorder.clone(),
+            target,
+            resets,
+            seen: Mutex::new(Observations::after(self.start.tracker.clone())),
+            injected: tokio::sync::Mutex::default(),
+        });
+        let endpoint = RecordingEndpoint::new(
+            interceptor.clone(),
+            recorder.clone(),
+            first_region,
+            self.accounts.clone(),
+        );
+        *lock(&self.current.0) = Some(Arc::new(endpoint));
+
+        let mut prepared = program::prepare(command, &self.environment)?;
+        prepared.env(EXPLORE_VARIABLE, &self.ready_file);
+        let mut running = GuardedCommand::start(prepared, &recorder, echoes)?;
+        let started = Instant::now();
+        let mut timed_out = std::pin::pin!(async {
+            match limit {
+                Some(limit) => sleep(limit).await,
+                None => pending().await,
+            }
+        });
+        let status = loop {
+            tokio::select! {
+                status = running.wait() => break Some(status?),
+                () = &mut timed_out => break None,
+                Some(done) = reset_requests.recv() => {
+                    self.look_for_orphans(&recorder).await?;
+                    self.restore().await?;
+                    let _ = done.send(());
+                }
+            }
+        };
+        let took = started.elapsed();
+        let printed = running.finish().await?;
+        *lock(&self.current.0) = None;
+        self.look_for_orphans(&recorder).await?;
+        let (orphans, history) = self.judge(&recorder);
+        self.overheads.push(began.elapsed().saturating_sub(took));
+        let seen = lock(&interceptor.seen).clone();
+        Ok(Run {
+            status,
+            took,
+            printed,
+            seen,
+            orphans,
+            history,
+        })
+    }
+
+    async fn restore(&self) -> Result<(), Failure> {
+        let controller = self.cluster.controller();
+        match &self.start.snapshot {
+            Some(snapshot) => controller.restore(snapshot).await,
+            None => controller.reset().await,
+        }
+    }
+
+    /// Adds to the history what the calls with an unknown outcome may have created.
+    async fn look_for_orphans(&self, recorder: &Recorder) -> Result<(), Failure> {
+        let directory = Directory {
+            regions: self
+                .cluster
+                .regions()?
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+            ..Directory::default()
+        };
+        processes::update(&directory, &self.cluster.data);
+        left_behind::look(&self.world, &Rc::new(directory), recorder, &self.start.keys).await;
+        Ok(())
+    }
+
+    /// Runs the checker `left-behind`. Returns its findings, and the history since the cluster's start.
+    fn judge(&self, recorder: &Recorder) -> (Vec<Orphan>, Vec<Call>) {
+        let (clients, calls) = recorder.take();
+        let of_setup = self.start.history.iter().map(|call| Call {
+            client: clients.len(),
+            ..call.clone()
+        });
+        let experiment = Experiment {
+            calls: of_setup.chain(calls).collect(),
+            clients,
+            seeded_keys: self.start.keys.clone(),
+            ..Experiment::default()
+        };
+        // The evidence is the creating call, its retry if there is one, and the call that found the orphan.
+        let findings = judge::left_behind(&experiment).findings.into_iter();
+        let orphans = findings
+            .filter(|finding| finding.calls.len() > 1)
+            .map(|finding| Orphan {
+                operation: experiment.calls[finding.calls[0]].operation.clone(),
+                is_duplicate: finding.calls.len() > 2,
+            });
+        (orphans.collect(), experiment.calls)
+    }
+}

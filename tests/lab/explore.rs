@@ -1,0 +1,319 @@
+//! `keyrum lab explore`, on small shell programs and on the examples.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use keyrum_tests::{keyrum, wait};
+use rustix::process::{Pid, test_kill_process};
+use serde_json::Value;
+
+/// Defines `kms OPERATION BODY`, which makes one attempt and prints the response, and `retry`, which makes three.
+const PRELUDE: &str = r#"
+kms() {
+  local response
+  exec 3<>"/dev/tcp/127.0.0.1/${KEYRUM_ENDPOINT##*:}"
+  printf 'POST / HTTP/1.0\r\nUser-Agent: %s\r\nX-Amz-Target: TrentService.%s\r\nContent-Type: application/x-amz-json-1.1\r\nContent-Length: %d\r\n\r\n%s' "${AGENT:-sh}" "$1" ${#2} "$2" >&3
+  response=$(cat <&3) && echo "$response" && [[ $response == HTTP/1.?\ 200* ]]
+}
+retry() { kms "$@" || kms "$@" || kms "$@"; }
+id() { grep -o '"KeyId":"[^"]*"' | head -1 | cut -d'"' -f4; }
+"#;
+
+struct Explored {
+    code: i32,
+    text: String,
+    json: Value,
+}
+
+impl Explored {
+    fn titles(&self) -> Vec<&str> {
+        let findings = self.json["findings"].as_array().unwrap().iter();
+        findings
+            .map(|finding| finding["title"].as_str().unwrap())
+            .collect()
+    }
+
+    fn verdict(&self, row: usize, fault: &str) -> &Value {
+        &self.json["calls"][row]["cases"][fault]["verdict"]
+    }
+}
+
+fn explore_command(directory: &Path, flags: &[&str], command: &[&str]) -> Explored {
+    let json = tempfile::NamedTempFile::new().unwrap();
+    let mut explorer = Command::new(keyrum());
+    explorer
+        .current_dir(directory)
+        .args(["lab", "explore", "--json"])
+        .arg(json.path());
+    let output = explorer
+        .args(flags)
+        .arg("--")
+        .args(command)
+        .output()
+        .unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    let json = serde_json::from_slice(&std::fs::read(json.path()).unwrap());
+    Explored {
+        code: output.status.code().unwrap(),
+        json: json.unwrap_or_else(|_| panic!("{text}")),
+        text,
+    }
+}
+
+fn explore(directory: &Path, flags: &[&str], script: &str) -> Explored {
+    std::fs::write(directory.join("app.sh"), format!("{PRELUDE}{script}")).unwrap();
+    explore_command(directory, flags, &["bash", "app.sh"])
+}
+
+/// Catches a bug that is missed, findings of one cause that are not grouped, a replay command that does not reproduce its
+/// finding, and an accept file without effect.
+#[test]
+fn findings_are_grouped_replayed_and_accepted() {
+    let directory = tempfile::tempdir().unwrap();
+    let at = directory.path();
+    let script = r#"
+key=$(retry CreateKey "{\"Description\":\"<b>$RANDOM$RANDOM\"}" | id)
+retry CreateAlias "{\"AliasName\":\"alias/app\",\"TargetKeyId\":\"$key\"}" || exit 1
+for _ in 1 2 3; do kms Encrypt '{"KeyId":"alias/app","Plaintext":"c2VjcmV0"}' >/dev/null || { echo '<script>&'; exit 1; }; done
+"#;
+    let explored = explore(at, &["--report", "r.html", "--junit", "r.xml"], script);
+    let expected = [
+        "a retry of CreateKey leaves a duplicate key",
+        "a retry of CreateAlias fails with AlreadyExistsException",
+        "a transient error is not retried",
+        "the command expects CreateAlias to be visible at once",
+    ];
+    assert_eq!(
+        (explored.code, explored.titles()),
+        (1, expected.to_vec()),
+        "{}",
+        explored.text
+    );
+    assert_eq!(explored.json["calls"].as_array().unwrap().len(), 3);
+    assert_eq!(explored.verdict(1, "stale-read"), "passed");
+    assert_eq!(explored.verdict(2, "outage"), "no-failover");
+    for report in ["r.html", "r.xml"] {
+        let report = std::fs::read_to_string(at.join(report)).unwrap();
+        assert!(
+            report.contains("&lt;script&gt;&amp;")
+                && !report.contains("<script")
+                && !report.contains("c2VjcmV0")
+        );
+    }
+
+    let replay = explored.json["findings"][3]["replay"].as_str().unwrap();
+    let flags: Vec<&str> = replay
+        .split(' ')
+        .skip(3)
+        .take_while(|word| *word != "--")
+        .collect();
+    let replayed = explore(at, &flags, script);
+    assert_eq!(replayed.titles(), expected[3..], "{}", replayed.text);
+    assert!(
+        replayed.text.contains("1 case at 1 distinct call: 1 FAIL"),
+        "{}",
+        replayed.text
+    );
+
+    std::fs::write(
+        at.join("accepted"),
+        "\u{feff}CreateAlias * # known\r\nEncrypt stale-read\r\n",
+    )
+    .unwrap();
+    let flags = [
+        "--accept",
+        "accepted",
+        "--exclude",
+        "CreateKey",
+        "--fault",
+        "error-after,stale-read",
+    ];
+    let accepted = explore(at, &flags, script);
+    assert_eq!(accepted.code, 0, "{}", accepted.text);
+    assert_eq!(
+        accepted.json["calls"][0]["cases"]["error-after"]["accepted"],
+        true
+    );
+}
+
+/// Catches a slow transition that never reaches the command or never ends, and a set-up call that gets a fault.
+#[test]
+fn a_command_must_wait_for_a_rotation() {
+    let directory = tempfile::tempdir().unwrap();
+    let rotate = r#"
+key="{\"KeyId\":\"$(AGENT=keyrum-setup kms CreateKey {} | id)\"}"
+kms RotateKeyOnDemand "$key"
+rotated() { kms ListKeyRotations "$key" | grep -q ON_DEMAND; }
+"#;
+    let flags = ["--fault", "slow-transition,stale-read"];
+    for (rest, code, verdict) in [
+        ("rotated", 1, "failed"),
+        ("until rotated; do :; done", 0, "passed"),
+        ("true", 0, "no-effect"),
+        (r#""$KEYRUM_BIN" test settle && rotated"#, 0, "no-effect"),
+    ] {
+        let explored = explore(directory.path(), &flags, &format!("{rotate}{rest}"));
+        assert_eq!(explored.code, code, "{rest}: {}", explored.text);
+        assert_eq!(explored.verdict(0, "slow-transition"), verdict, "{rest}");
+        assert_eq!(
+            explored.json["calls"].as_array().unwrap().len(),
+            1,
+            "{}",
+            explored.text
+        );
+    }
+}
+
+/// Catches an exploration that tested nothing, or not everything, and passes.
+#[test]
+fn an_incomplete_exploration_is_inconclusive() {
+    let counted = "echo >>runs; runs=$(wc -l <runs);";
+    for (flags, script, reason) in [
+        (
+            "--fault=throttle",
+            "kms ListKeys {}; exit 4".to_owned(),
+            "fails without any fault (exit status: 4)",
+        ),
+        ("--fault=throttle", "true".to_owned(), "made no KMS call"),
+        (
+            "--call=Decrypt",
+            "kms ListKeys {}".to_owned(),
+            "no case to explore",
+        ),
+        ("--setup=exit 1", "true".to_owned(), "set-up command failed"),
+        (
+            "--fault=throttle",
+            format!("{counted} kms ListKeys {{}}; ((runs < 2))"),
+            "succeeded once",
+        ),
+        (
+            "--fault=throttle",
+            format!("{counted} ((runs > 2)) || kms ListKeys {{}}"),
+            "never injected",
+        ),
+        (
+            "--fault=throttle",
+            format!("{counted} kms ListKeys {{}} || ((runs > 3))"),
+            "should confirm it",
+        ),
+        (
+            "--budget=3s",
+            "kms ListKeys {} || sleep 600".to_owned(),
+            "budget ran out",
+        ),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let explored = explore(directory.path(), &[flags], &script);
+        assert!(
+            explored.code == 3 && explored.text.contains(reason),
+            "{script}: {}",
+            explored.text
+        );
+    }
+}
+
+/// Catches a false pass of a command that looks for its key, misses it, and creates another.
+#[test]
+fn a_key_created_after_a_stale_lookup_is_a_duplicate() {
+    let directory = tempfile::tempdir().unwrap();
+    let script = r#"key=$(kms CreateKey {} | id); kms DescribeKey "{\"KeyId\":\"$key\"}" || kms CreateKey {}"#;
+    let explored = explore(directory.path(), &["--fault=stale-read"], script);
+    let title = "a fault in DescribeKey makes the command create a duplicate key";
+    assert_eq!(explored.titles(), [title], "{}", explored.text);
+}
+
+/// Catches a false pass of a command that fails over on status 503, but not on a connection error.
+#[test]
+fn a_failover_must_survive_connection_errors() {
+    let directory = tempfile::tempdir().unwrap();
+    let flags = ["--must-fail-over=ListKeys", "--fault=outage,outage-refused"];
+    let explored = explore(directory.path(), &flags, "kms ListKeys {} | grep HTTP");
+    let verdicts = ["outage", "outage-refused"].map(|fault| explored.verdict(0, fault));
+    assert_eq!(verdicts, ["passed", "failed"], "{}", explored.text);
+}
+
+/// Catches a hanging command that stalls the exploration, and a set-up whose state is lost or applied twice.
+#[test]
+fn a_hang_is_a_finding() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(
+        directory.path().join("setup.sh"),
+        format!("{PRELUDE}kms CreateKey {{}} | id >key"),
+    )
+    .unwrap();
+    let script = r#"kms ScheduleKeyDeletion "{\"KeyId\":\"$(cat key)\"}" || sleep 600"#;
+    let explored = explore(
+        directory.path(),
+        &["--setup=bash setup.sh", "--fault=reset", "--timeout=3s"],
+        script,
+    );
+    assert_eq!(
+        explored.titles(),
+        ["the command hangs after a transient fault in ScheduleKeyDeletion"],
+        "{}",
+        explored.text
+    );
+}
+
+/// Catches a process or a directory that outlives a killed explorer.
+#[tokio::test]
+async fn a_killed_explorer_leaves_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let script = r#"sleep 600 & echo "$$ $! $KEYRUM_DATA" >new; mv new started; wait"#;
+    let mut explorer = Command::new(keyrum());
+    explorer
+        .current_dir(directory.path())
+        .args(["lab", "explore", "--", "bash", "-c", script]);
+    let mut explorer = explorer.stderr(Stdio::null()).spawn().unwrap();
+    let started = async || std::fs::read_to_string(directory.path().join("started")).ok();
+    let started = wait::until("the command", wait::LONG, started).await;
+    explorer.kill().unwrap();
+    explorer.wait().unwrap();
+    let [shell, child, data] = started.split_whitespace().collect::<Vec<_>>()[..] else {
+        panic!("{started}")
+    };
+    let is_gone = |pid: &str| {
+        let is_zombie = std::fs::read_to_string(format!("/proc/{pid}/stat"))
+            .is_ok_and(|stat| stat.contains(") Z "));
+        is_zombie || test_kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap()).is_err()
+    };
+    wait::until_true("the end", wait::LONG, async || {
+        is_gone(shell) && is_gone(child) && !Path::new(data).exists()
+    })
+    .await;
+}
+
+/// Catches an example whose bug the explorer misses, and a repair that it rejects.
+#[test]
+fn the_bugs_of_the_examples_are_found() {
+    if !keyrum_prerequisites::boto3() {
+        return;
+    }
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    for (example, flags, title) in [
+        (
+            "examples/retry.py",
+            "--fault=error-after",
+            "a retry of CreateKey leaves a duplicate key",
+        ),
+        (
+            "examples/failover.py",
+            "--must-fail-over",
+            "after a failover, Decrypt fails with IncorrectKeyException",
+        ),
+    ] {
+        let explored = explore_command(&root, &[flags], &["python3", example]);
+        assert_eq!(
+            (explored.code, explored.titles()),
+            (1, vec![title]),
+            "{}",
+            explored.text
+        );
+        let repaired = explore_command(
+            &root,
+            &["--must-fail-over"],
+            &["python3", example, "--repaired"],
+        );
+        assert_eq!(repaired.code, 0, "{}", repaired.text);
+    }
+}
