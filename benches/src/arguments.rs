@@ -20,6 +20,7 @@ Parts, all of them unless some are named:
   rotations 10,000 families rotated at once, and Encrypt beside it
   missed    a Region back after 100,000 missed messages
   dev       two Regions in one process: start, idle cost
+  fixture   a test cluster: reset, restore, and the overhead of `lab explore`
   peers     `keyrum dev` beside moto's server and MiniStack
   apply     how fast the state machine applies commands
   authorize what it costs to decide whether a caller may
@@ -53,6 +54,7 @@ pub(crate) enum Part {
     Rotations,
     Missed,
     Dev,
+    Fixture,
     Peers,
     Apply,
     Authorize,
@@ -65,7 +67,7 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    const ALL: [Self; 18] = [
+    const ALL: [Self; 19] = [
         Self::Encrypt,
         Self::Create,
         Self::Failover,
@@ -75,6 +77,7 @@ impl Part {
         Self::Rotations,
         Self::Missed,
         Self::Dev,
+        Self::Fixture,
         Self::Peers,
         Self::Apply,
         Self::Authorize,
@@ -99,6 +102,7 @@ impl fmt::Display for Part {
             Self::Rotations => "rotations",
             Self::Missed => "missed",
             Self::Dev => "dev",
+            Self::Fixture => "fixture",
             Self::Peers => "peers",
             Self::Apply => "apply",
             Self::Authorize => "authorize",

@@ -136,11 +136,10 @@ impl Cluster {
         let output = folder.join("output");
         let printed = File::create(&output)?;
         let data = folder.join("data");
-        command
-            .arg("--data")
-            .arg(&data)
-            .arg("--ready-file")
-            .arg(&ready_file);
+        if command.get_args().all(|argument| argument != "--ephemeral") {
+            command.arg("--data").arg(&data);
+        }
+        command.arg("--ready-file").arg(&ready_file);
         command
             .stdin(Stdio::null())
             .stdout(printed.try_clone()?)

@@ -127,6 +127,7 @@ async fn measure(parts: &[Part], setting: &Setting, report: &mut Report) {
             Part::Changes => parts::regions::changes::run(setting, report).await,
             Part::Rotations => parts::regions::rotations::run(setting, report).await,
             Part::Missed => parts::regions::missed::run(setting, report).await,
+            Part::Fixture => parts::fixture::run(setting, report).await,
             Part::Dev => parts::dev::run(setting, report).await,
             Part::Peers => parts::peers::run(setting, report).await,
             Part::Apply => {
