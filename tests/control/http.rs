@@ -25,6 +25,9 @@ fn conforms(value: &Value, schema: &Value, api: &Value) {
     if let Some(reference) = schema["$ref"].as_str() {
         return conforms(value, api.pointer(&reference[1..]).unwrap(), api);
     }
+    if value.is_null() && schema["nullable"] == true {
+        return;
+    }
     for item in value.as_array().into_iter().flatten() {
         conforms(item, &schema["items"], api);
     }

@@ -103,7 +103,13 @@ fn play(wanted: &[(FaultKind, Vec<Setting>)], regions: &[String], lasts_ms: usiz
     let every_ms = lasts_ms + PAUSE_MS;
     let mut faults = String::new();
     for (nth, (kind, settings)) in wanted.iter().enumerate() {
-        let (here, other) = (&regions[nth % 2], &regions[(nth + 1) % 2]);
+        // A ring needs four nodes, and may have to wait until after the removal.
+        let side = match kind {
+            FaultKind::Ring => 0,
+            FaultKind::MemberRemoved => 1,
+            _ => nth % 2,
+        };
+        let (here, other) = (&regions[side], &regions[1 - side]);
         let at = 1_500 + nth * every_ms;
         faults += &format!("[[fault]]\nkind = \"{kind}\"\nregion = {here:?}\nat = \"{at}ms\"\n");
         for setting in settings {

@@ -152,7 +152,7 @@ fn mistakes_are_rejected_before_any_run() {
         (
             "--vary nodes=3 --csv read-modes.toml",
             1,
-            "the scenario is the same file",
+            "the input is the same file",
         ),
         ("--vary election_timeout=300", 1, "a duration with a unit"),
         ("--vary nodes=3,3", 2, "listed twice"),
