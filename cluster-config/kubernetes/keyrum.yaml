@@ -33,7 +33,8 @@ metadata: {name: keyrum-us-east-1, labels: &labels {app: keyrum, region: us-east
 spec:
   serviceName: keyrum-us-east-1
   replicas: 3
-  # Start the pod ordinals at 1, so that pod keyrum-us-east-1-1 runs node 1.
+  # Start the pod ordinals at 1, so that pod keyrum-us-east-1-1 first runs node 1. A pod runs the node in its bundle, so a
+  # pod that loses its volume keeps its name and gets a node with a new ID.
   ordinals: {start: 1}
   # Start all pods together, because a Region bootstraps only when all of its nodes are online.
   podManagementPolicy: Parallel
@@ -55,7 +56,7 @@ spec:
             - |
               bundle=/bundles/${HOSTNAME#keyrum-}
               [ -e $KEYRUM_DATA/cluster.json ] || keyrum cluster unpack $bundle <$bundle.code
-              exec keyrum node --region us-east-1 --node ${HOSTNAME##*-} --config $KEYRUM_DATA/topology.toml --data $KEYRUM_DATA
+              exec keyrum node --region us-east-1 --config $KEYRUM_DATA/topology.toml --data $KEYRUM_DATA
           env: [{name: KEYRUM_DATA, value: /var/lib/keyrum/node}]
           ports: [{name: api, containerPort: 4601}, {name: peer, containerPort: 4701}, {name: admin, containerPort: 4801}]
           readinessProbe: {httpGet: {path: /_keyrum/health, port: api}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 2}
@@ -104,7 +105,7 @@ metadata: {name: keyrum-eu-west-1, labels: &labels {app: keyrum, region: eu-west
 spec:
   serviceName: keyrum-eu-west-1
   replicas: 3
-  # Start the pod ordinals at 1, so that pod keyrum-eu-west-1-1 runs node 1.
+  # Start the pod ordinals at 1, so that pod keyrum-eu-west-1-1 first runs node 1.
   ordinals: {start: 1}
   # Start all pods together, because a Region bootstraps only when all of its nodes are online.
   podManagementPolicy: Parallel
@@ -126,7 +127,7 @@ spec:
             - |
               bundle=/bundles/${HOSTNAME#keyrum-}
               [ -e $KEYRUM_DATA/cluster.json ] || keyrum cluster unpack $bundle <$bundle.code
-              exec keyrum node --region eu-west-1 --node ${HOSTNAME##*-} --config $KEYRUM_DATA/topology.toml --data $KEYRUM_DATA
+              exec keyrum node --region eu-west-1 --config $KEYRUM_DATA/topology.toml --data $KEYRUM_DATA
           env: [{name: KEYRUM_DATA, value: /var/lib/keyrum/node}]
           ports: [{name: api, containerPort: 4601}, {name: peer, containerPort: 4701}, {name: admin, containerPort: 4801}]
           readinessProbe: {httpGet: {path: /_keyrum/health, port: api}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 2}

@@ -2,7 +2,9 @@
 
 mod addresses;
 mod altered;
+mod backups;
 mod certs;
+mod clock_jump;
 mod command;
 mod containers;
 mod copies;

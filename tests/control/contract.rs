@@ -355,8 +355,10 @@ async fn copy(site: &Site) {
     let to = site.cluster.folder().join("copy");
     let copy = format!("cluster copy --to {}", to.display());
     match site.mode {
-        Mode::Dev => site.rejects(&copy, "runs in one process").await,
-        Mode::Standalone => site.rejects(&copy, "stop").await,
+        Mode::Dev | Mode::Standalone => {
+            site.run(&copy).await;
+            assert!(to.join(HERE).join("node-1/restored.state").is_file());
+        }
         Mode::ClusterUp | Mode::Lab => {
             site.run(&copy).await;
             assert!(to.join(HERE).join("node-4/store").is_dir());

@@ -219,6 +219,17 @@ impl Host {
         }
     }
 
+    /// Kills the host's nodes of one Region.
+    pub(crate) fn kill_region(&mut self, region: &str) {
+        for (_, mut node) in self
+            .nodes
+            .extract_if(.., |(name, _)| name.starts_with(region))
+        {
+            let _ = node.kill();
+            let _ = node.wait();
+        }
+    }
+
     /// Takes the host's power: no process gets to say or write anything more.
     pub(crate) fn cut_power(&mut self) {
         for (_, mut node) in self.nodes.drain(..) {

@@ -17,6 +17,7 @@ use crate::hosts::net::{Host, enter, make_network, run};
 /// The hosts are known by an IPv4 address, a name and an IPv6 address.
 const ADDRESSES: [&str; 3] = ["10.77.0.1", "two.example", "fd77::3"];
 
+mod disaster;
 mod distant;
 mod grow;
 mod operate;

@@ -17,6 +17,7 @@ mod month;
 mod older;
 mod provider;
 mod relatives;
+mod removal;
 mod rotation;
 mod storm;
 mod walk;

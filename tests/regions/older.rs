@@ -91,3 +91,90 @@ async fn a_region_that_went_back_is_told_of() {
     }
     cluster.settled().await;
 }
+
+/// Catches a reunion that leaves a replica and its primary with different material, discards material that has encrypted
+/// something, or stops at a Region that is down; and a status that does not name the key.
+#[tokio::test(flavor = "multi_thread")]
+async fn diverged_material_is_merged() {
+    const DOWN: &str = "ap-south-1";
+    let shape = Shape {
+        regions: vec![(HERE, 1), (DOWN, 1), (THERE, 1)],
+        ..Shape::one_region(1)
+    };
+    let mut cluster = Cluster::up(&shape).await;
+    let client = |cluster: &Cluster, region| sdk::client(cluster.endpoint(), region, "test");
+    let created = client(&cluster, HERE)
+        .create_key()
+        .multi_region(true)
+        .send()
+        .await;
+    let key = created.unwrap().key_metadata.unwrap().key_id;
+    let rotate_and_encrypt = async |cluster: &Cluster| {
+        let kms = client(cluster, HERE);
+        kms.rotate_key_on_demand()
+            .key_id(&key)
+            .send()
+            .await
+            .unwrap();
+        let rotations = async || {
+            kms.list_key_rotations()
+                .key_id(&key)
+                .send()
+                .await
+                .unwrap()
+                .rotations()
+                .len()
+        };
+        wait::until_true("the rotation", wait::LONG, async || rotations().await == 1).await;
+        let sealed = kms
+            .encrypt()
+            .key_id(&key)
+            .plaintext(Blob::new("x"))
+            .send()
+            .await;
+        sealed.unwrap().ciphertext_blob.unwrap()
+    };
+    cluster.stop().await;
+    let (folder, older) = (cluster.data().join(HERE), cluster.folder().join("older"));
+    copy(&folder, &older);
+    cluster.start().await;
+    client(&cluster, HERE)
+        .replicate_key()
+        .key_id(&key)
+        .replica_region(THERE)
+        .send()
+        .await
+        .unwrap();
+    let before = rotate_and_encrypt(&cluster).await;
+    cluster.settled().await;
+    cluster.stop().await;
+    fs::remove_dir_all(&folder).unwrap();
+    copy(&older, &folder);
+    cluster.start().await;
+    let after = rotate_and_encrypt(&cluster).await;
+    cluster.command(&["kill", "ap-south-1/1"]).await;
+
+    let status = async || String::from_utf8(cluster.command(&["status"]).await.stdout).unwrap();
+    assert!(status().await.contains(&key), "{}", status().await);
+    let output = cluster.try_command(&["reunite", HERE]).await;
+    let [said, error] =
+        [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert!(
+        said.contains(&key) && error.contains(DOWN) && !output.status.success(),
+        "{output:?}"
+    );
+    assert!(!status().await.contains(&key));
+    for (region, sealed) in [
+        (HERE, &before),
+        (HERE, &after),
+        (THERE, &before),
+        (THERE, &after),
+    ] {
+        client(&cluster, region)
+            .decrypt()
+            .ciphertext_blob(sealed.clone())
+            .send()
+            .await
+            .unwrap();
+    }
+}

@@ -111,12 +111,14 @@ impl Cluster {
     /// A folder for a cluster that does not run yet.
     pub fn prepare(shape: &Shape) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        Self {
+        let cluster = Self {
             folder,
             shape: shape.clone(),
             up: None,
             ready: None,
-        }
+        };
+        std::fs::write(cluster.config(), shape.text()).expect("a topology file");
+        cluster
     }
 
     /// Starts a new cluster and waits until it is ready.

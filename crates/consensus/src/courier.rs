@@ -21,13 +21,22 @@ impl Group {
         *lock(&self.inner.receiver) = Some(receiver);
     }
 
-    /// The other Regions of the cluster.
+    /// Returns the other Regions of the cluster, except those that were removed.
     pub fn neighbours(&self) -> Vec<Region> {
-        lock(&self.inner.neighbours).keys().cloned().collect()
+        let state = self.state();
+        let known = lock(&self.inner.neighbours);
+        known
+            .keys()
+            .filter(|region| !state.is_removed(region))
+            .cloned()
+            .collect()
     }
 
     /// The nodes of one of them, as far as they are known.
     pub fn nodes_of(&self, region: &Region) -> Vec<NodeId> {
+        if self.state().is_removed(region) {
+            return Vec::new();
+        }
         let neighbours = lock(&self.inner.neighbours);
         let nodes = neighbours.get(region).into_iter().flatten();
         nodes.map(|(node, _)| *node).collect()

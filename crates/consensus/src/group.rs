@@ -51,6 +51,8 @@ pub(crate) struct Inner {
     pub(crate) starts: Mutex<BTreeMap<NodeId, u64>>,
     /// The last time a majority's clocks confirmed; held while this node asks them.
     pub(crate) confirmed_clock: tokio::sync::Mutex<UnixMillis>,
+    /// Whether a sole voter distrusts a jump of its clock: see [`crate::clock_guard`].
+    pub(crate) guards_clock: AtomicBool,
     pub(crate) read_index: Arc<Rounds>,
     pub(crate) lease: Arc<Rounds>,
     /// When this node was started, if it has voted before; it gives no vote for a while.

@@ -140,6 +140,7 @@ fn sends(event: &Event) -> bool {
             | Event::IdentityDeleted { .. }
             | Event::IdentitiesShared { .. }
             | Event::RegionsReunited { .. }
+            | Event::IdentitiesMoved { .. }
     )
 }
 
@@ -198,7 +199,7 @@ impl Done {
     }
 }
 
-fn apply_proposal(state: &mut State, proposal: &Proposal) -> Result<Applied, io::Error> {
+pub(crate) fn apply_proposal(state: &mut State, proposal: &Proposal) -> Result<Applied, io::Error> {
     let applied = keyrum_state::apply(state, proposal);
     if state.feature_level() > FEATURE_LEVEL_SUPPORTED {
         return Err(io::Error::new(

@@ -103,12 +103,19 @@ impl Group {
                 Err(Refusal::ClockUnconfirmed { .. }) => {
                     // Decided, and nothing happened. An earlier attempt whose fate is unknown
                     // stays unknown.
-                    proposal.now = self.confirm_clock(proposal.now, deadline).await?;
+                    proposal.now = self.confirm_clock(proposal.now, deadline, false).await?;
                 }
                 Err(Refusal::OutcomeUnknown) => return Err(ProposeError::OutcomeUnknown),
                 outcome => return Ok(Done { index, outcome }),
             }
         }
+    }
+
+    /// Lets the Region's clock follow the voters' clocks however far they have jumped, because an operator says so.
+    pub async fn accept_clock(&self) -> Result<UnixMillis, ProposeError> {
+        let now = self.inner.world.clock.now();
+        self.confirm_clock(now, give_up_at(PROPOSE_LIMIT), true)
+            .await
     }
 
     /// Gets a jump of the Region's clock confirmed by a majority's own clocks, and gives the time
@@ -117,6 +124,7 @@ impl Group {
         &self,
         now: UnixMillis,
         deadline: Instant,
+        is_accepted: bool,
     ) -> Result<UnixMillis, ProposeError> {
         let asking = self.inner.confirmed_clock.lock();
         let Ok(mut last_confirmed) = tokio::time::timeout_at(deadline, asking).await else {
@@ -141,6 +149,9 @@ impl Group {
             }
             tokio::time::sleep_until(pause).await;
         };
+        if let Some(held) = self.held_time(confirmed).filter(|_| !is_accepted) {
+            return Ok(held);
+        }
         let proposal = Proposal {
             request: self.inner.next_request(),
             caller: None,

@@ -29,7 +29,7 @@ pub struct Remains {
     pub last_log_leader: Option<(u64, NodeId)>,
 }
 
-fn unreadable(error: impl std::fmt::Display) -> StartError {
+pub(crate) fn unreadable(error: impl std::fmt::Display) -> StartError {
     StartError::Storage(error.to_string())
 }
 

@@ -146,6 +146,7 @@ impl Group {
             newcomer: AtomicBool::new(newcomer),
             starts: Mutex::default(),
             confirmed_clock: tokio::sync::Mutex::default(),
+            guards_clock: AtomicBool::new(false),
             read_index: Arc::default(),
             lease: Arc::default(),
             restarted: has_voted.then(Instant::now),

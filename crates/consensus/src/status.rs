@@ -110,6 +110,21 @@ pub struct NodeStatus {
     /// How far its machine's clock is ahead of the majority's, in milliseconds; negative if it is behind.
     #[serde(default)]
     pub clock_skew_ms: i64,
+    /// The jump of its clock, in milliseconds, that suspends deletion and expiry until an operator accepts it.
+    #[serde(default)]
+    pub unconfirmed_clock_jump_ms: Option<u64>,
+    /// The version of its binary; `None` from a version that does not report it.
+    #[serde(default)]
+    pub version: Option<String>,
+    /// The highest feature level that its binary supports.
+    #[serde(default)]
+    pub supported_feature_level: Option<u32>,
+    /// Its election timeout, in milliseconds.
+    #[serde(default)]
+    pub election_timeout_ms: Option<u64>,
+    /// The Region's feature level.
+    #[serde(default)]
+    pub feature_level: Option<u32>,
 }
 
 impl NodeStatus {
@@ -220,6 +235,13 @@ impl Group {
             ready: Some(not_ready.is_none()),
             not_ready,
             clock_skew_ms: inner.readiness.clock_skew_ms(),
+            unconfirmed_clock_jump_ms: self
+                .unconfirmed_clock_jump()
+                .map(|jump| jump.as_millis() as u64),
+            version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+            supported_feature_level: Some(keyrum_state::FEATURE_LEVEL_SUPPORTED),
+            election_timeout_ms: Some(inner.config.timing.election_timeout().as_millis() as u64),
+            feature_level: Some(view.state.feature_level()),
             region: inner.config.region.to_string(),
             node: inner.config.node,
             role,

@@ -7,12 +7,12 @@ use std::time::Duration;
 use hyper::body::Bytes;
 use hyper::{Method, Request, StatusCode, header};
 use keyrum_consensus::{KeysTrouble, NodeStatus, Role};
-use keyrum_node::data::MembershipGossip;
-use keyrum_peers::TlsStatus;
+use keyrum_node::data::{MembershipGossip, SecretFilesRequest, WrappedFiles};
 use keyrum_peers::certs::{Errand, Outcome};
 use keyrum_peers::faults::{InForce, Order};
+use keyrum_peers::{Operator, TlsStatus};
 use keyrum_runtime::World;
-use keyrum_server::Protected;
+use keyrum_server::{Protected, RecoveryRequest, recovery_body, recovery_record};
 use keyrum_service::{Propagation, PropagationQuery};
 use keyrum_types::{LogIndex, NodeId, Region};
 use serde::{Deserialize, Serialize};
@@ -40,6 +40,8 @@ pub struct Admin {
 enum Door {
     /// With the token in this file.
     Token(PathBuf),
+    /// With this token.
+    KnownToken(String),
     /// By certificates of the cluster, from any machine.
     Certificate(Protected),
 }
@@ -64,6 +66,15 @@ pub enum AdminError {
         /// What went wrong.
         cause: String,
     },
+    /// The node rejects this host's operator certificate.
+    #[error(
+        "the node at {addr} rejects this host, because all of this host's nodes were removed from the cluster; run the \
+             command on a current host"
+    )]
+    Revoked {
+        /// Its admin address.
+        addr: String,
+    },
     /// The answer is a no.
     #[error("{message}")]
     Refused {
@@ -87,6 +98,15 @@ impl Admin {
             world: world.clone(),
             addr,
             door: Door::Token(token_file),
+        }
+    }
+
+    /// The listener at `addr`, whose token is known.
+    pub fn with_token(world: &World, addr: String, token: String) -> Self {
+        Self {
+            world: world.clone(),
+            addr,
+            door: Door::KnownToken(token),
         }
     }
 
@@ -156,12 +176,45 @@ impl Admin {
     /// Has the node's Region go on with another one, or tell it again of the keys that both have: how many.
     pub async fn reunite(&self, with: &Region, tells: bool) -> Result<usize, AdminError> {
         #[derive(Deserialize)]
-        struct MembershipGossip {
+        struct Told {
             keys: usize,
         }
         let body = json!({ "with": with, "tells": tells });
         let asked = self.ask(Method::POST, "/regions/reunite", Some(body), SLOW);
-        asked.await.map(|told: MembershipGossip| told.keys)
+        asked.await.map(|told: Told| told.keys)
+    }
+
+    /// Sends a request of a backup or a recovery procedure. The request determines the response's type.
+    pub async fn recovery<T: for<'de> Deserialize<'de>>(
+        &self,
+        request: &RecoveryRequest,
+    ) -> Result<T, AdminError> {
+        let limit = if matches!(request, RecoveryRequest::PauseDeliveries(_)) {
+            QUICK
+        } else {
+            SLOW
+        };
+        let body: Value = self
+            .ask(
+                Method::POST,
+                "/recovery",
+                Some(recovery_body(request)),
+                limit,
+            )
+            .await?;
+        recovery_record(&body).map_err(|cause| AdminError::Unknown {
+            addr: self.addr.clone(),
+            cause,
+        })
+    }
+
+    /// Returns secret files of the node's host.
+    pub async fn secret_files(
+        &self,
+        request: &SecretFilesRequest,
+    ) -> Result<WrappedFiles, AdminError> {
+        self.ask(Method::POST, "/secret-files", Some(json!(request)), READ)
+            .await
     }
 
     /// Tells the node's machine which nodes this one knows, and gives those that it knows then.
@@ -345,6 +398,7 @@ impl Admin {
     ) -> Result<(StatusCode, Bytes), AdminError> {
         let token = match &self.door {
             Door::Certificate(_) => None,
+            Door::KnownToken(token) => Some(token.clone()),
             Door::Token(file) => {
                 let read = std::fs::read_to_string(file);
                 Some(read.map_err(|cause| AdminError::Token {
@@ -367,14 +421,19 @@ impl Admin {
             .map_err(|error| self.no_answer(error.to_string()))?;
         let network = &*self.world.network;
         let stream = match &self.door {
-            Door::Token(_) => network.connect(&self.addr).await,
+            Door::Token(_) | Door::KnownToken(_) => network.connect(&self.addr).await,
             Door::Certificate(Protected { by, node }) => {
                 by.connect(network, &self.addr, node).await
             }
         };
         let stream = stream.map_err(|error| self.no_answer(error.to_string()))?;
         let response = http::exchange(stream, request, usize::MAX).await;
-        let response = response.map_err(|error| self.no_answer(error.to_string()))?;
+        let response = response.map_err(|error| match Operator::is_revoked_in(&*error) {
+            true => AdminError::Revoked {
+                addr: self.addr.clone(),
+            },
+            false => self.no_answer(error.to_string()),
+        })?;
         Ok((response.status(), response.into_body()))
     }
 

@@ -1,15 +1,16 @@
-//! Moves the Regions' clocks ahead. Only test clusters allow it.
+//! Moves the Regions' clocks ahead: by any amount in a test cluster, and to the system clock in any other.
 
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use keyrum_runtime::World;
+use keyrum_server::RecoveryRequest;
 use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
 
 use crate::admin::{Admin, ClockMoved};
 use crate::running::RunningCluster;
-use crate::status;
+use crate::{Failure, membership, status};
 
 /// The outcome for each Region. A Region that fails does not hold up the others.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -67,6 +68,23 @@ pub async fn level(cluster: &RunningCluster, only: Option<&Region>) -> ClockRepo
     let mut report = apply(cluster, moves).await;
     report.failed.extend(unknown);
     report
+}
+
+/// Lets a Region's clock follow a jump of its only voter's clock. Returns what happened, for people.
+pub async fn accept(cluster: &RunningCluster, region: &Region) -> Result<String, Failure> {
+    cluster.check_region(region)?;
+    let mut leaders = membership::leaders(cluster, |other| other == region).await;
+    let leader = leaders.pop().ok_or_else(|| unreachable(region))?.1?;
+    let Some(jump_ms) = leader.status().await?.unconfirmed_clock_jump_ms else {
+        return Ok(format!(
+            "{region}: there is no clock jump to accept; nothing was changed"
+        ));
+    };
+    leader.recovery::<()>(&RecoveryRequest::AcceptClock).await?;
+    Ok(format!(
+        "{region}: the clock moved forward by {} hours; deletion, expiry and rotation have resumed",
+        jump_ms / 3_600_000
+    ))
 }
 
 async fn apply(cluster: &RunningCluster, moves: Vec<(&Region, u64)>) -> ClockReport {

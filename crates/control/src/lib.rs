@@ -7,6 +7,7 @@
 
 pub mod admin;
 pub mod api;
+pub mod backup;
 pub mod client_environment;
 pub mod clock;
 pub mod controller;
@@ -18,6 +19,7 @@ pub mod leader;
 pub mod membership;
 pub mod propagation;
 pub mod protocol;
+pub mod reconcile;
 pub mod remote;
 pub mod run_file;
 pub mod running;

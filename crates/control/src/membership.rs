@@ -7,13 +7,56 @@ pub mod gossip;
 pub mod multi_host;
 pub mod multi_host_regions;
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use keyrum_consensus::{NodeStatus, Role};
 use keyrum_peers::NodeName;
+use keyrum_runtime::World;
 use keyrum_types::{NodeId, Region};
+use tokio::time::{Instant, sleep};
 
 use crate::admin::Admin;
+use crate::running::RunningCluster;
 use crate::supervisor::error::SupervisorError;
+
+/// How long to wait for a majority of a Region's nodes to respond, which covers a restart.
+const MAJORITY_WAIT: Duration = Duration::from_secs(5);
+
+/// How long to wait for a majority to elect a leader. It covers two of the longest election timeouts.
+const ELECTION_WAIT: Duration = Duration::from_secs(65);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Returns the leader of each wanted Region, after waiting out an election, or the reason why it has none.
+pub async fn leaders(
+    cluster: &RunningCluster,
+    is_wanted: impl Fn(&Region) -> bool,
+) -> Vec<(Region, Result<Admin, String>)> {
+    let world = &World::real();
+    let leaders =
+        cluster
+            .order
+            .iter()
+            .filter(|region| is_wanted(region))
+            .map(|region| async move {
+                let nodes = cluster.nodes_of(region);
+                let admins = || {
+                    nodes
+                        .iter()
+                        .filter_map(|node| cluster.admin(world, node))
+                        .collect()
+                };
+                let leader = GroupStatus::with_quorum(region, admins, None)
+                    .await
+                    .and_then(GroupStatus::into_leader);
+                (
+                    region.clone(),
+                    leader.map_err(|error| error.to_string().replace("nothing was changed: ", "")),
+                )
+            });
+    join_all(leaders).await
+}
 
 /// The nodes of a Region that respond, and their statuses.
 pub(crate) struct GroupStatus {
@@ -35,6 +78,46 @@ impl GroupStatus {
             admins,
             statuses,
         }
+    }
+
+    /// Queries the nodes of a Region until a quorum follows a leader, and would remain without `leaving`.
+    pub(crate) async fn with_quorum(
+        region: &Region,
+        nodes: impl Fn() -> Vec<Admin>,
+        leaving: Option<&NodeName>,
+    ) -> Result<Self, SupervisorError> {
+        let began = Instant::now();
+        loop {
+            let group = Self::query(region, nodes()).await;
+            let Err(error) = group.check_quorum(leaving) else {
+                return Ok(group);
+            };
+            let timeout = group
+                .statuses
+                .iter()
+                .filter_map(|status| status.election_timeout_ms)
+                .max();
+            let election =
+                Duration::from_millis(timeout.unwrap_or(0) * 4).clamp(MAJORITY_WAIT, ELECTION_WAIT);
+            let limit = if matches!(error, SupervisorError::NoLeader { .. }) {
+                election
+            } else {
+                MAJORITY_WAIT
+            };
+            if began.elapsed() > limit {
+                return Err(error);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn into_leader(mut self) -> Result<Admin, SupervisorError> {
+        let (_, leader) = self.leader()?;
+        let at = self
+            .statuses
+            .iter()
+            .position(|status| status.node == leader.node);
+        Ok(self.admins.swap_remove(at.unwrap_or(0)))
     }
 
     /// Returns a node's own status, if it responded.

@@ -16,7 +16,7 @@ use keyrum_consensus::NodeStatus;
 use keyrum_node::data::Stop;
 use keyrum_runtime::BoxFuture;
 use keyrum_server::answers::{AnswerInForce, AnswerOrder, Answers, CallFilter, CallList};
-use keyrum_types::hex;
+use keyrum_types::{Region, hex};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
@@ -71,6 +71,8 @@ pub enum Request {
     Remove { node: String },
     /// Create a Region with nodes 1 to `nodes`, and introduce it to the others.
     AddRegion { region: String, nodes: u64 },
+    /// Stop the nodes of a Region that the others have fenced, and forget it. With `check`, only fail if that is impossible.
+    RemoveRegion { region: Region, check: bool },
     /// Copy a consistent cut of the cluster to a new directory.
     Copy { to: PathBuf },
     /// Start every node that is down, and resume every paused one.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use keyrum_node::data::{DataFolder, Stop};
-use keyrum_peers::{LinksError, NodeName, Operator};
+use keyrum_peers::{LinksError, NodeName, Operator, certs};
 use keyrum_runtime::World;
 use keyrum_server::Protected;
 use keyrum_types::Region;
@@ -314,6 +314,9 @@ fn protect(regions: &mut BTreeMap<Region, Nodes>, operator: &Arc<Operator>) {
 pub fn operator(data: &DataFolder) -> Result<Option<Arc<Operator>>, Failure> {
     if !data.record().is_spread() {
         return Ok(None);
+    }
+    if certs::are_lost(&data.certs()) || !certs::has_operator(&data.certs()) {
+        data.check_certificates()?;
     }
     let read = Operator::read(&data.certs(), &data.record().cluster_id);
     let operator = read.map_err(|cause| ConnectError::NoOperator { cause })?;

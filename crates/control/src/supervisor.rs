@@ -34,13 +34,13 @@ use crate::admin::Admin;
 use crate::host::{Condition, NodeHost};
 use crate::run_file::Addresses;
 
-pub use copies::describe_copy;
+pub use copies::{describe_copy, start_command};
 pub use keys::in_memory_only;
 
 use error::SupervisorError;
 use slot::Slot;
 
-/// How long to wait for a Region's quorum before a membership change is rejected.
+/// How long a started node may take to become ready before that is reported.
 const QUORUM_LIMIT: Duration = Duration::from_secs(5);
 
 /// How often conditions without a notification are polled.

@@ -5,6 +5,7 @@
 //! that is lost takes every key of the Region with it. Versions are added to it and taken from it, and it
 //! is locked and unlocked, each time by another whole file in its place.
 
+mod archive;
 mod backup;
 mod contents;
 mod disk;
@@ -21,7 +22,8 @@ mod share;
 mod tests;
 mod unlock;
 
-pub use backup::{Backup, Restored};
+pub use archive::{Archive, ArchiveKey};
+pub use backup::{Backup, Restored, unwrap_from_node, wrap_for_operator};
 pub use domain::{DomainKeyFile, OpenedBy, create};
 pub use error::{KeyFileError, SecretKind};
 pub use kept::{NotKept, domain_key_name, missing_version};

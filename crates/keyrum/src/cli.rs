@@ -27,8 +27,8 @@ mod xks;
 
 pub(crate) use bundle::{MakeBundle, UnpackBundle};
 pub(crate) use cluster::{
-    AddRegion, Certs, Cluster, CopyCluster, NewNode, NodeTarget, OneNode, Place, Show, Status,
-    Target, Up,
+    AddRegion, Certs, Cluster, CopyCluster, NewNode, NodeTarget, OneNode, Place, RemoveRegion,
+    RestoreCluster, Show, Status, Target, Up,
 };
 pub(crate) use console::Console;
 pub(crate) use dev::Dev;
@@ -268,9 +268,9 @@ pub(crate) struct Node {
     /// Region that the node belongs to
     #[arg(long, value_name = "NAME")]
     pub(crate) region: Region,
-    /// ID of the node within its Region
+    /// ID of the node within its Region [default: the Region's only node in this data directory]
     #[arg(long, value_name = "ID")]
-    pub(crate) node: NodeId,
+    pub(crate) node: Option<NodeId>,
     /// Data directory [default: the topology file's `data`, or .keyrum]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
@@ -345,6 +345,20 @@ pub(crate) enum Clock {
     /// Use this command if a Region was down during `keyrum clock advance`. Rotations, expirations and deletions that
     /// fall due in the skipped time happen immediately.
     Level(Target),
+    /// Accept a jump of the system clock that has suspended key deletion in a Region with one voter
+    ///
+    /// Check the system clock first. The Region's clock never goes back, and deletions and expirations that fall due in
+    /// the skipped time happen immediately.
+    Accept(ClockAccept),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ClockAccept {
+    #[command(flatten)]
+    pub(crate) place: Place,
+    /// Region whose clock is to follow the system clock
+    #[arg(value_name = "NAME")]
+    pub(crate) region: Region,
 }
 
 #[derive(Debug, Args)]

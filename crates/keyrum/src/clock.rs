@@ -1,4 +1,4 @@
-//! `keyrum clock advance` and `keyrum clock level`.
+//! `keyrum clock advance|level|accept`.
 
 use std::process::ExitCode;
 
@@ -17,6 +17,14 @@ pub(crate) async fn run(verb: cli::Clock) -> Result<ExitCode, Failure> {
             controller.advance_clock(by_ms).await?
         }
         cli::Clock::Level(target) => place::controller(&target).await?.level_clocks().await?,
+        cli::Clock::Accept(args) => {
+            let cluster = place::running(&args.place).await?;
+            output::print(&format!(
+                "{}\n",
+                keyrum_control::clock::accept(&cluster, &args.region).await?
+            ))?;
+            return Ok(ExitCode::SUCCESS);
+        }
     };
     output::print(&describe(&report))?;
     match report.error() {

@@ -1,31 +1,26 @@
-//! `keyrum cluster status|stop|kill|restart|pause|resume|add|remove|add-region|copy`: what speaks to a
-//! running cluster from another terminal.
+//! `keyrum cluster status|stop|kill|restart|pause|resume|add|remove|add-region` and the other commands that
+//! operate on a cluster from another terminal.
 
+mod families;
 mod findings;
 mod live_status;
 mod readiness;
 mod status;
 
-use std::io::ErrorKind;
-use std::pin::pin;
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyrum_control::controller::{NodeAction, NodeRequest};
 use keyrum_control::membership::{multi_host, multi_host_regions};
-use keyrum_control::protocol::{self, Request};
-use keyrum_control::run_file::{NotRunning, RunFile};
-use keyrum_control::running::{RunningCluster, supervisor_gone};
-use keyrum_control::signals::Signals;
-use keyrum_control::supervisor;
-use keyrum_node::data::{DataFolder, NodePlace, Stop};
+use keyrum_control::protocol::Request;
+use keyrum_control::run_file::RunFile;
+use keyrum_control::running::RunningCluster;
+use keyrum_node::data::NodePlace;
 use keyrum_node::output;
-use keyrum_operator::recover;
-use keyrum_operator::rescue;
-use keyrum_operator::reunion;
-use keyrum_runtime::World;
+use keyrum_node::topology::Topology;
+use keyrum_operator::backup::{self, Form, Restore};
+use keyrum_operator::region_removal::{self, Removal};
+use keyrum_operator::{recover, rescue, reunion};
 use tokio::time::Instant;
 
 use crate::cli::{self, Cluster, OneNode};
@@ -42,16 +37,6 @@ enum ClusterError {
          nodes on this machine; omit {flag}"
     )]
     OneMachine { flag: &'static str },
-    #[error(
-        "nothing was copied: the running `keyrum dev` has no control socket; stop it with `kill {pid}`, then run \
-         this command again"
-    )]
-    CopyLater { pid: u32 },
-    #[error(
-        "interrupted before the outcome of the copy was known; check whether the target directory exists before you \
-         run the command again"
-    )]
-    NotWaited,
     #[error("the cluster is still running {} s after the stop request; \
              check its output for the cause", STOP_LIMIT.as_secs())]
     StillThere,
@@ -77,7 +62,9 @@ pub(crate) async fn run(verb: Cluster) -> Result<ExitCode, Failure> {
             reunion::run(place::running(&args.place).await?, &args.region).await?
         }
         Cluster::AddRegion(args) => add_region(args).await?,
-        Cluster::Copy(args) => copy(&args).await?,
+        Cluster::RemoveRegion(args) => remove_region(args).await?,
+        Cluster::Copy(args) => copy(args).await?,
+        Cluster::Restore(args) => restore(args).await?,
         Cluster::Certs(verb) => return maintenance::certs(verb).await,
         Cluster::Bundle(args) => bundle::make(&args)?,
         Cluster::Unpack(args) => bundle::unpack(&args).await?,
@@ -139,49 +126,42 @@ async fn add_region(args: cli::AddRegion) -> Result<(), Failure> {
         .await?)
 }
 
-async fn copy(args: &cli::CopyCluster) -> Result<(), Failure> {
-    let folder = place::directory(&args.place)?;
-    let to = std::path::absolute(&args.to)?;
-    // A copy that is not wanted any more leaves nothing behind.
-    let mut signals = Signals::catch()?;
-    match RunFile::find(&folder) {
-        Ok(running) => {
-            let pid = running.pid;
-            let socket = running.control.ok_or(ClusterError::CopyLater { pid })?;
-            let (request, interrupted) = (Request::Copy { to }, async || signals.next().await);
-            let reply = protocol::send_interruptibly(&socket, &request, interrupted).await;
-            let reply = reply.map_err(|cause| match cause.kind() {
-                ErrorKind::Interrupted => ClusterError::NotWaited.into(),
-                _ => supervisor_gone(&folder, cause),
-            })?;
-            return say(&reply.into_message()?);
-        }
-        Err(NotRunning::Unreadable { file, cause }) => {
-            return Err(NotRunning::Unreadable { file, cause }.into());
-        }
-        // Nobody writes to it.
-        Err(_) => {}
-    }
-    let world = World::real();
-    let (held, _nodes) = DataFolder::hold(&folder)?;
-    let unwanted = Stop::default();
-    let copying = Arc::new(held.begin_copy(&to, &*world.entropy, unwanted.clone())?);
-    let making = copying.clone();
-    let make = move || making.take().and_then(|()| making.finish());
-    let mut making = pin!(world.blocking.run(make));
-    let made = tokio::select! {
-        made = &mut making => made,
-        () = signals.next() => {
-            unwanted.store(true, Ordering::Relaxed);
-            making.await
-        }
+async fn remove_region(args: cli::RemoveRegion) -> Result<(), Failure> {
+    let removal = Removal {
+        directory: place::running_directory(&args.place).await?,
+        regions: args.regions.into_iter().collect(),
+        is_lost: args.lost,
+        promote: args.promote,
+        is_confirmed: args.yes,
     };
-    let warnings = made.inspect_err(|_| copying.give_up())?;
-    say(&supervisor::describe_copy(
-        &copying,
-        Duration::ZERO,
-        &warnings,
-    ))
+    region_removal::run(&removal).await
+}
+
+async fn copy(args: cli::CopyCluster) -> Result<(), Failure> {
+    let form = match args.passphrase_file {
+        None if !args.encrypt && args.archive => Form::File,
+        None if !args.encrypt => Form::Directory,
+        file => Form::Encrypted(file),
+    };
+    backup::copy(&place::directory(&args.place)?, &args.to, form).await
+}
+
+async fn restore(args: cli::RestoreCluster) -> Result<(), Failure> {
+    let topology = args
+        .config
+        .as_deref()
+        .map(Topology::load_with_text)
+        .transpose()?;
+    let directory = place::directory(&cli::Place {
+        config: args.config,
+        data: args.data,
+    })?;
+    let action = match (args.check, args.authority_only) {
+        (true, _) => Restore::Check,
+        (_, true) => Restore::Authority(directory),
+        _ => Restore::Cluster(directory, topology.map(Box::new)),
+    };
+    backup::restore(&args.backup, args.passphrase_file.as_deref(), action).await
 }
 
 fn say(message: &str) -> Result<(), Failure> {

@@ -149,7 +149,10 @@ fn start(verb: Verb) -> Result<ExitCode, Failure> {
     };
     let traces = match &verb {
         Verb::Dev(_) => Traces::start(&world, "dev"),
-        Verb::Node(args) => Traces::start(&world, &format!("{}/{}", args.region, args.node)),
+        Verb::Node(args) => {
+            let id = args.node.map(|id| format!("/{id}")).unwrap_or_default();
+            Traces::start(&world, &format!("{}{id}", args.region))
+        }
         Verb::Endpoint(_) | Verb::Cluster(cli::Cluster::Up(_)) => Traces::start(&world, "endpoint"),
         _ => None,
     };

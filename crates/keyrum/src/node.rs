@@ -23,6 +23,7 @@ use keyrum_operator::unlock;
 use keyrum_peers::NodeName;
 use keyrum_runtime::{Tasks, World};
 use keyrum_server::paths::CONSOLE_PATH;
+use keyrum_types::Region;
 use tokio::io::AsyncReadExt;
 
 use crate::listen::callable;
@@ -44,11 +45,15 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
         false => None,
     };
     let mut topology = Topology::load(&args.config)?;
-    let name = NodeName {
-        region: args.region,
-        id: args.node,
+    let data = place::to_start(args.data.as_deref(), &topology);
+    let name = match args.node {
+        Some(id) => NodeName {
+            region: args.region,
+            id,
+        },
+        None => only_node(&DataFolder::look(&data)?, &args.region)?,
     };
-    let folder = DataFolder::of_node(&place::to_start(args.data.as_deref(), &topology), &name)?;
+    let folder = DataFolder::of_node(&data, &name)?;
     let folder = match args.supervised {
         // The supervisor has seen to that, and holds the folder.
         true => folder,
@@ -132,7 +137,7 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
 
     let told = async {
         tokio::select! {
-            () = follow(&world, folder.root(), &name), if is_spread => {}
+            () = follow(&world, folder.root(), &name), if is_spread || !args.supervised => {}
             () = signals.next() => {}
             () = declaring => {}
             () = orphaned(), if args.supervised => {}
@@ -151,6 +156,18 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
     match failed {
         Some(reason) => Err(format!("node {name} stopped: {reason}").into()),
         None => Ok(ExitCode::SUCCESS),
+    }
+}
+
+/// Returns the only node of a Region that this host runs.
+fn only_node(folder: &DataFolder, region: &Region) -> Result<NodeName, Failure> {
+    folder.check_certificates()?;
+    let (mut nodes, root) = (folder.own_nodes(), folder.root().display());
+    nodes.retain(|node| node.region == *region);
+    match &nodes[..] {
+        [node] => Ok(node.clone()),
+        [] => Err(format!("the data directory {root} has no current node of {region}; see docs/guides/recovery.md to replace a removed node").into()),
+        _ => Err(format!("the data directory {root} has several nodes of {region}; choose one with --node").into()),
     }
 }
 

@@ -19,6 +19,7 @@
 //!                               put back does not know
 //! DIR/<region>/node-<id>/store/ the node's log, snapshots and history
 //! DIR/<region>/node-<id>/started     there once the node has had a store
+//! DIR/<region>/node-<id>/restored.state  the Region's state from a backup, until the node first starts
 //! DIR/<region>/node-<id>/admin.token
 //! DIR/<region>/node-<id>/output what the node's process printed, under `cluster up`
 //! ```
@@ -42,12 +43,16 @@ mod bundle;
 mod copying;
 mod error;
 mod exchange;
+mod file_list;
 mod founding;
+mod image;
 mod joining;
 mod look;
 mod omitted;
 mod own_keys;
 mod record;
+mod restoring;
+mod secret_files;
 mod settling;
 mod snapshot;
 mod spread;
@@ -57,7 +62,12 @@ pub use bundle::{Bundle, BundleError, TOPOLOGY};
 pub use copying::{Copying, Stop};
 pub use error::DataError;
 pub use exchange::{MembershipGossip, NodePlace};
+pub use file_list::FileList;
+pub(crate) use image::read_restored_state;
+pub use image::{BackupFile, ClusterImage};
 pub use record::{NodeRecord, Record, RegionRecord, Unnamed};
+pub use restoring::Layout;
+pub use secret_files::{SecretFiles, SecretFilesRequest, WrappedFiles};
 pub use snapshot::DataSnapshot;
 
 use record::{SPARE, mend_record, new_record, newcomers, read_record, write_record};
@@ -227,10 +237,12 @@ impl DataFolder {
                 folder: folder.root,
             });
         }
+        folder.check_not_removed(&node.region)?;
         if folder.node(node).is_none() {
             return Err(folder.no_such_node(node));
         }
         if !folder.is_own(node) {
+            folder.check_certificates()?;
             let own: Vec<_> = folder.own_nodes().iter().map(NodeName::to_string).collect();
             return Err(DataError::ElsewhereNode {
                 own: own.join(", "),
@@ -364,6 +376,7 @@ impl DataFolder {
             [
                 self.start_file(&node),
                 self.started_file(&node),
+                self.restored_state(&node),
                 self.store(&node),
             ]
         };

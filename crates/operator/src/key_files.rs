@@ -30,9 +30,14 @@ use crate::unlock::{self, Source};
 
 mod error;
 mod lock_with;
+mod other_hosts;
 
 use error::KeyFilesError;
 pub use lock_with::{InvalidCounts, LockWith, ShareCounts};
+use other_hosts::{name_other_hosts, on_this_host};
+
+/// The alternative to a passphrase.
+const OR_SHARES: &str = ", or create shares with --shares K/N --out DIR";
 
 /// Says which Regions' files lack the version that their keys are sealed under, before a cluster starts.
 pub fn name_missing(folder: &DataFolder) {
@@ -60,6 +65,11 @@ fn regions(folder: &DataFolder, named: Option<&Region>) -> Result<Vec<Region>, F
     let have = folder.record().regions.iter();
     let have: Vec<_> = have.map(|region| region.name.clone()).collect();
     match named {
+        // A host has the key files of only some Regions.
+        None if folder.record().is_spread() => Ok(have
+            .into_iter()
+            .filter(|region| folder.domain_key(region).exists())
+            .collect()),
         None => Ok(have),
         Some(region) if have.contains(region) => Ok(vec![region.clone()]),
         Some(region) => Err(KeyFilesError::NoSuchRegion {
@@ -120,7 +130,7 @@ pub async fn lock(args: KeyFiles, with: LockWith) -> Result<(), Failure> {
         Some(_) => None,
         None => {
             let file = with.passphrase_file.as_deref();
-            let what = "the domain key";
+            let what = ("the domain key", OR_SHARES);
             Some(unlock::new_passphrase(&world, file, what, &mut signals).await?)
         }
     };
@@ -129,7 +139,10 @@ pub async fn lock(args: KeyFiles, with: LockWith) -> Result<(), Failure> {
         let passphrase = passphrase.as_ref().map(|text| text.as_str());
         match lock_one(&world, &with, passphrase, &folder, &region, file) {
             Ok(by) => {
-                output::print(&format!("{region}: the domain key is locked; {by}\n"))?;
+                output::print(&format!(
+                    "{region}: the domain key is locked{}; {by}\n",
+                    on_this_host(&folder)
+                ))?;
                 done.push(region);
             }
             Err(cause) => failed.push(format!("{region}: {cause}").into()),
@@ -150,6 +163,7 @@ pub async fn lock(args: KeyFiles, with: LockWith) -> Result<(), Failure> {
              key files are now locked; at a convenient time, stop the cluster and start it with --unlock",
         );
     }
+    name_other_hosts(&folder, args.region.as_ref())?;
     crate::conclude(failed)
 }
 
@@ -298,8 +312,12 @@ pub async fn unlock(args: KeyFiles) -> Result<(), Failure> {
             OpenedBy::Anyone => "is not locked",
             _ => "is now unencrypted; anyone who can read the data directory can read it",
         };
-        output::print(&format!("{region}: the domain key {said}\n"))?;
+        output::print(&format!(
+            "{region}: the domain key{} {said}\n",
+            on_this_host(&folder)
+        ))?;
     }
+    name_other_hosts(&folder, args.region.as_ref())?;
     crate::conclude(failed)
 }
 
@@ -349,7 +367,7 @@ pub async fn back_up(
                 Some(_) => None,
                 None => {
                     let named = with.passphrase_file.as_deref();
-                    let what = "the backup";
+                    let what = ("the backup", OR_SHARES);
                     Some(unlock::new_passphrase(&world, named, what, &mut signals).await?)
                 }
             };

@@ -1,16 +1,18 @@
-//! An operator's maintenance procedures: certificates, domain keys, identities, and recovery from quorum loss.
+//! An operator's maintenance procedures: certificates, domain keys, identities, backups, and recovery from the loss of nodes or Regions.
 //!
 //! Each procedure has several steps, and most are safe to rerun after an interruption. They report progress and prompt
 //! on the terminal, but know nothing of command-line flags.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+pub mod backup;
 pub mod certs;
 pub mod domain_key;
 pub mod exposed;
 pub mod identities;
 pub mod key_files;
 pub mod recover;
+pub mod region_removal;
 pub mod rescue;
 pub mod reunion;
 pub mod unlock;

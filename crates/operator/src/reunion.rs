@@ -1,74 +1,90 @@
-//! `keyrum cluster reunite`: has the other Regions take up with one that has lost a part of its log.
+//! `keyrum cluster reunite`: reconnects a Region that has lost a part of its log, and reconciles its multi-Region keys.
 
-use keyrum_control::admin::Admin;
+use keyrum_control::membership::leaders;
+use keyrum_control::reconcile::{Reconciler, list_keys};
 use keyrum_control::running::RunningCluster;
 use keyrum_node::output;
-use keyrum_runtime::World;
+use keyrum_state::RECOVERY_LEVEL;
 use keyrum_types::Region;
 
-use crate::Failure;
+use crate::{Failure, region_removal};
 
-/// Why nothing was done, or not all.
-#[derive(Debug, thiserror::Error)]
-enum ReuniteError {
-    #[error("nothing was changed: there is no Region {region}; the cluster has {have}")]
-    NoSuchRegion { region: Region, have: String },
-    #[error(
-        "cannot resume replication between {region} and {other}: {cause}. Fix the cause, and run the same command \
-         again to finish"
-    )]
-    NotYet {
-        region: Region,
-        other: Region,
-        cause: String,
-    },
-}
+const RERUN: &str = "Fix the cause, and run the same command again to finish";
 
-/// Does so with each of the other Regions.
-pub async fn run(reached: RunningCluster, region: &Region) -> Result<(), Failure> {
-    let world = World::real();
-    if !reached.regions.contains_key(region) {
-        let (region, have) = (region.clone(), reached.names());
-        return Err(ReuniteError::NoSuchRegion { region, have }.into());
+/// Reconnects the Region with each of the others that is reachable.
+pub async fn run(cluster: RunningCluster, region: &Region) -> Result<(), Failure> {
+    cluster.check_region(region)?;
+    let (mut reconciler, mut failed) = (Reconciler::default(), Vec::<Failure>::new());
+    let not_resumed = |other: &Region, cause: &dyn ToString| -> Failure {
+        let cause = cause.to_string();
+        format!("replication between {region} and {other} has not resumed: {cause}. {RERUN}").into()
+    };
+    for (other, leader) in leaders(&cluster, |_| true).await {
+        match leader {
+            Ok(leader) => drop(reconciler.regions.insert(other, leader)),
+            Err(cause) if other == *region => {
+                return Err(format!("nothing was changed: {cause}").into());
+            }
+            Err(cause) => failed.push(not_resumed(&other, &cause)),
+        }
     }
-    for other in reached.regions.keys().filter(|other| *other != region) {
-        let reunited = async {
-            let own = any_node(&world, &reached, region).await?;
-            let theirs = any_node(&world, &reached, other).await?;
-            let failed = |error: keyrum_control::admin::AdminError| error.to_string();
-            own.reunite(other, false).await.map_err(failed)?;
-            theirs.reunite(region, false).await.map_err(failed)?;
-            theirs.reunite(region, true).await.map_err(failed)
-        };
-        let keys = reunited.await.map_err(|cause| ReuniteError::NotYet {
-            region: region.clone(),
-            other: other.clone(),
-            cause,
-        })?;
-        output::print(&format!(
-            "replication between {region} and {other} has resumed; {other} is resending the state of {keys} shared \
-             keys to {region}\n"
-        ))?;
+    let mut can_reconcile = true;
+    for admin in reconciler.regions.values() {
+        can_reconcile &= admin.status().await?.feature_level >= Some(RECOVERY_LEVEL);
+    }
+    let others: Vec<Region> = reconciler
+        .regions
+        .keys()
+        .filter(|other| *other != region)
+        .cloned()
+        .collect();
+    for other in others {
+        match reconciler.reconnect(region, &other, !can_reconcile).await {
+            Ok(()) => output::print(&format!(
+                "replication between {region} and {other} has resumed\n"
+            ))?,
+            Err(cause) => {
+                failed.push(not_resumed(&other, &cause));
+                reconciler.regions.remove(&other);
+            }
+        }
+    }
+    match can_reconcile {
+        true => failed.extend(
+            reconcile(reconciler, &cluster.order)
+                .await
+                .err()
+                .map(|cause| format!("{cause}. {RERUN}").into()),
+        ),
+        false => output::remark(&format!(
+            "keyrum: a Region is below feature level {RECOVERY_LEVEL}, so multi-Region keys were resent but not reconciled; \
+             upgrade or remove its older nodes, and run this command again"
+        )),
     }
     output::print(&format!(
         "Writes that {region} lost and that no other Region received remain lost. Review the keys and identities \
          that changed around the time of the loss; docs/guides/recovery.md lists what may differ\n"
     ))?;
-    Ok(())
+    crate::conclude(failed)
 }
 
-/// A node of a Region that answers: it passes on what only the leader can do.
-async fn any_node(
-    world: &World,
-    reached: &RunningCluster,
-    region: &Region,
-) -> Result<Admin, String> {
-    for node in reached.nodes_of(region) {
-        if let Some(admin) = reached.admin(world, &node)
-            && admin.status().await.is_ok()
-        {
-            return Ok(admin);
-        }
+async fn reconcile(mut reconciler: Reconciler, order: &[Region]) -> Result<(), Failure> {
+    // The Region may have lost its fence against a Region that was removed.
+    let removed = reconciler
+        .views()
+        .await?
+        .into_values()
+        .flat_map(|view| view.removed);
+    reconciler.removed = removed.filter(|removed| !order.contains(removed)).collect();
+    reconciler.fence(&order[0]).await?;
+    reconciler.drain(|_| true).await?;
+    let outcome = reconciler.reconcile().await?;
+    match outcome.repaired.is_empty() {
+        true => output::print("no multi-Region key was changed\n")?,
+        false => output::print(&format!(
+            "reconciled these multi-Region keys: {}\n",
+            list_keys(&outcome.repaired)
+        ))?,
     }
-    Err(format!("no node of {region} responds"))
+    region_removal::check_finished(&outcome)
 }

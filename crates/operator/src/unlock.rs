@@ -144,26 +144,22 @@ impl<'s> Source<'s> {
     }
 }
 
-/// A new passphrase: from the file that is named, else asked twice.
+/// A new passphrase: from the file that is named, else asked twice. `alternative` ends the advice if there is neither.
 pub(crate) async fn new_passphrase(
     world: &World,
     file: Option<&Path>,
-    what: &str,
+    (what, alternative): (&str, &str),
     signals: &mut Signals,
 ) -> Result<Zeroizing<String>, Failure> {
     if let Some(file) = file {
-        let text = Zeroizing::new(text::decode(&read(file)?).map_err(|error| {
-            let cause = error.into();
-            let file = file.to_owned();
-            UnlockError::Unreadable { file, cause }
-        })?);
-        return Ok(Zeroizing::new(
-            text.trim_end_matches(['\n', '\r']).to_owned(),
-        ));
+        return passphrase_in(file);
     }
     if !io::stdin().is_terminal() {
-        return Err("nothing was changed: there is no terminal to prompt for a passphrase; pass a file to \
-                    --passphrase-file (- for standard input), or create shares with --shares K/N --out DIR".into());
+        return Err(format!(
+            "nothing was changed: there is no terminal to prompt for a passphrase; pass a file to \
+             --passphrase-file (- for standard input){alternative}"
+        )
+        .into());
     }
     // In between nothing is shown either: both lines may be pasted at once.
     let _hidden = Hidden::new().map_err(UnlockError::Terminal)?;
@@ -178,6 +174,34 @@ pub(crate) async fn new_passphrase(
         );
     }
     Ok(first)
+}
+
+fn passphrase_in(file: &Path) -> Result<Zeroizing<String>, Failure> {
+    let text = Zeroizing::new(text::decode(&read(file)?).map_err(|error| {
+        let cause = error.into();
+        let file = file.to_owned();
+        UnlockError::Unreadable { file, cause }
+    })?);
+    Ok(Zeroizing::new(
+        text.trim_end_matches(['\n', '\r']).to_owned(),
+    ))
+}
+
+/// Returns the passphrase of `what`: from the file that is named, else from the terminal.
+pub(crate) async fn passphrase(
+    world: &World,
+    file: Option<&Path>,
+    what: &str,
+    signals: &mut Signals,
+) -> Result<Zeroizing<String>, Failure> {
+    match file {
+        Some(file) => passphrase_in(file),
+        None if io::stdin().is_terminal() => ask(world, &format!("Enter the passphrase of {what} (input is hidden):"), 1, signals).await,
+        None => Err(format!(
+            "nothing was changed: {what} is encrypted; pass a file with its passphrase to --passphrase-file (- for standard input)"
+        )
+        .into()),
+    }
 }
 
 /// A line that nobody is to see: asked on a terminal, else the first of standard input.

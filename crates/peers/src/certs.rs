@@ -8,7 +8,7 @@
 //! authority.key             signs
 //! authority.next.pem, .key  there while the authority is being replaced
 //! REGION-node-ID.pem, .key  a node's own
-//! operator.pem, .key        by which operators are known to nodes on other machines
+//! operator.pem, .key        by which operators are known to nodes on other machines; it names this machine's nodes
 //! REGION-node-ID.next.key   between two renames: the key of the certificate beside it
 //! endpoint.pem, .key        self-signed, for clients of `keyrum dev` that use HTTPS
 //! lock                      held by whoever changes any of these
@@ -28,6 +28,7 @@ pub use changes::{Changes, authorities, is_replacing_authority, node_certificate
 pub use endpoint::ensure_endpoint;
 pub use error::CertsError;
 pub use make::{
-    Validity, are_lost, can_sign, ensure, ensure_operator, files_for, has_node, remove_node,
+    Validity, are_lost, authority_files, can_sign, ensure, ensure_operator, files_for, has_node,
+    has_operator, is_trusted_signer, issue_operator, remove_node,
 };
 pub use remote::{Errand, Machine, Outcome, Whose};

@@ -14,6 +14,7 @@ mod kind;
 mod links;
 mod name;
 mod operator;
+mod removed;
 mod serve;
 mod tls_credentials;
 
@@ -24,5 +25,6 @@ pub use kind::Kind;
 pub use links::{Links, Purpose};
 pub use name::{InvalidNodeName, NodeName};
 pub use operator::Operator;
+pub use removed::Removed;
 pub use serve::{Handler, serve};
 pub use tls_credentials::{LinksError, TlsCredentials, TlsStatus, watch as watch_credentials};

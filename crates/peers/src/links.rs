@@ -236,6 +236,13 @@ impl Links {
                     )));
                 }
             }
+            if self
+                .credentials
+                .as_ref()
+                .is_some_and(|own| own.removed().contains(&peer))
+            {
+                return Err(refused(format!("{peer} was removed from the cluster")));
+            }
             if let Some((faults, gate)) = &gate {
                 faults.admit(gate, &peer).await?;
             }

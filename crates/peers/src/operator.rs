@@ -18,8 +18,10 @@ use rustls::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use crate::certs::facts::read_pem;
 use crate::certs::paths::{authority_path, operator_name, operator_paths, server_name};
 use crate::name::NodeName;
+use crate::removed::{Removed, hosted_nodes};
 use crate::tls_credentials::{Files, LinksError};
 
 /// An operator's side: connects to nodes' admin listeners on any machine of the cluster.
@@ -45,6 +47,24 @@ impl Operator {
         })
     }
 
+    /// Returns the nodes that the operator certificate in `folder` names as those of its host.
+    pub fn hosted_nodes(folder: &Path) -> Vec<NodeName> {
+        let chain = read_pem(&operator_paths(folder).0).unwrap_or_default();
+        chain.first().map(hosted_nodes).unwrap_or_default()
+    }
+
+    /// Returns whether an error, or one of its sources, says that a node rejected this certificate as revoked.
+    pub fn is_revoked_in(error: &(dyn std::error::Error + 'static)) -> bool {
+        let revoked = rustls::Error::AlertReceived(rustls::AlertDescription::CertificateRevoked);
+        let mut causes = std::iter::successors(Some(error), |error| error.source());
+        causes.any(|cause| {
+            let inner = cause
+                .downcast_ref::<io::Error>()
+                .and_then(io::Error::get_ref);
+            inner.and_then(|inner| inner.downcast_ref::<rustls::Error>()) == Some(&revoked)
+        })
+    }
+
     /// Connects to the admin listener of a node at `HOST:PORT`. What answers there proves to be that node before
     /// anything is said; whether it takes this operator shows with its first answer.
     pub async fn connect(
@@ -66,6 +86,7 @@ pub(crate) fn server_config(
     peers: &TlsAcceptor,
     authorities: &[CertificateDer<'static>],
     operator: &str,
+    removed: Arc<Removed>,
 ) -> io::Result<Arc<ServerConfig>> {
     let mut roots = RootCertStore::empty();
     for authority in authorities {
@@ -77,6 +98,7 @@ pub(crate) fn server_config(
     let verifier = Arc::new(Operators {
         of_cluster: verifier.map_err(io::Error::other)?,
         name: ServerName::try_from(operator.to_owned()).map_err(io::Error::other)?,
+        removed,
     });
     let config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -91,6 +113,7 @@ pub(crate) fn server_config(
 struct Operators {
     of_cluster: Arc<dyn ClientCertVerifier>,
     name: ServerName<'static>,
+    removed: Arc<Removed>,
 }
 
 impl ClientCertVerifier for Operators {
@@ -108,6 +131,7 @@ impl ClientCertVerifier for Operators {
         let is_operator = webpki::EndEntityCert::try_from(presented)
             .is_ok_and(|cert| cert.verify_is_valid_for_subject_name(&self.name).is_ok());
         match is_operator {
+            true if self.removed.revokes(presented) => Err(CertificateError::Revoked.into()),
             true => Ok(verified),
             false => Err(CertificateError::NotValidForName.into()),
         }
@@ -163,12 +187,16 @@ mod tests {
         folder
     }
 
-    /// Whether a client gets an answer from node 1 of the cluster in `home`.
+    /// Whether a client gets an answer from node 1 of the cluster in `home`, from which nodes 3 and 4 were removed.
     async fn is_answered(home: &Path, client: &Operator, target: &NodeName) -> bool {
         let world = World::real();
         let own = node(1);
         let credentials =
             TlsCredentials::read(home, CLUSTER, &own.region, own.id, world.clock.clone()).unwrap();
+        credentials.revoke(Removed {
+            nodes: [3, 4].map(node).into(),
+            ..Removed::default()
+        });
         let mut listener = world.network.listen("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         let serve = async {
@@ -184,6 +212,26 @@ mod tests {
             stream.read_u8().await.ok()
         };
         tokio::join!(serve, ask).1.is_some()
+    }
+
+    /// Catches a host that stays an operator after its last node was removed, and one that is locked out before.
+    #[tokio::test]
+    async fn a_host_without_nodes_is_no_operator() {
+        let (home, away) = (made(), tempfile::tempdir().unwrap());
+        std::fs::copy(authority_path(home.path()), authority_path(away.path())).unwrap();
+        for (hosted, is_operator) in [([2, 3], true), ([3, 4], false)] {
+            for (file, text) in
+                certs::issue_operator(home.path(), CLUSTER, &hosted.map(node)).unwrap()
+            {
+                std::fs::write(away.path().join(file), text).unwrap();
+            }
+            assert_eq!(Operator::hosted_nodes(away.path()), hosted.map(node));
+            let operator = Operator::read(away.path(), CLUSTER).unwrap();
+            assert_eq!(
+                is_answered(home.path(), &operator, &node(1)).await,
+                is_operator
+            );
+        }
     }
 
     /// Catches an operator who is refused, one who talks to another node than was meant, one of another cluster, and

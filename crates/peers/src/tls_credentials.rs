@@ -29,6 +29,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use crate::certs::facts::{Certificate, pem_text, read_pem};
 use crate::certs::paths::{authority_path, next_path, node_paths, operator_name, server_name};
 use crate::operator;
+use crate::removed::Removed;
 
 /// How often a node looks whether its files have changed, unless it is asked to.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -80,6 +81,7 @@ pub struct TlsCredentials {
     operator: String,
     clock: Arc<dyn Clock>,
     current: ArcSwap<Set>,
+    removed: ArcSwap<Removed>,
     /// Counts the sets, so that links know that theirs is a former one.
     changes: watch::Sender<u64>,
     look: Mutex<Look>,
@@ -150,6 +152,7 @@ impl TlsCredentials {
             operator: operator_name(cluster_id),
             clock,
             current: ArcSwap::from_pointee(set),
+            removed: ArcSwap::default(),
             changes: watch::Sender::new(0),
             look: Mutex::new(Look {
                 seen,
@@ -168,7 +171,21 @@ impl TlsCredentials {
     /// operators of its cluster are let in.
     pub fn for_operators(&self) -> io::Result<Arc<ServerConfig>> {
         let set = self.current();
-        operator::server_config(&set.acceptor, &set.content.authorities, &self.operator)
+        operator::server_config(
+            &set.acceptor,
+            &set.content.authorities,
+            &self.operator,
+            self.removed(),
+        )
+    }
+
+    /// Rejects new connections from these nodes, and from the operators of hosts that have no other node.
+    pub fn revoke(&self, removed: Removed) {
+        self.removed.store(Arc::new(removed));
+    }
+
+    pub(crate) fn removed(&self) -> Arc<Removed> {
+        self.removed.load_full()
     }
 
     /// Changes whenever there are others.

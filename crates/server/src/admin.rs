@@ -10,6 +10,8 @@
 //! | `POST /clock/advance` `{"by_ms": N}` | moves the Region's clock; test clusters only |
 //! | `POST /regions` | looks which other Regions the cluster has now, and names them |
 //! | `POST /regions/reunite` `{"with": REGION, "tells": BOOL}` | goes on with a Region after one has lost a part of its log, or tells it again what this one knows |
+//! | `POST /recovery` | serves backups, reconciliations and the removal of Regions; see [`recovery`] |
+//! | `POST /secret-files` | returns this machine's key files or its certificate authority for a backup, wrapped for the caller |
 //! | `POST /nodes` | takes what another machine knows of the cluster's nodes, and tells what this one does |
 //! | `POST /certificates` | looks at the node's certificate files now, and tells which ones are in use |
 //! | `POST /certificates` `{"do": WHAT, ...}` | has this machine take part in their replacement, a `keyrum_peers::certs::Errand` |
@@ -37,6 +39,7 @@ mod identities;
 mod keys;
 mod log;
 mod past;
+mod recovery;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,6 +63,7 @@ use tokio::time::timeout;
 pub(crate) use identities::parse_name;
 pub use identities::{IdentitiesForm, WrongIdentities};
 pub use keys::{KeysAsked, page as keys_page};
+pub use recovery::{Chunk, RecoveryRequest, recovery_body, recovery_record};
 
 use crate::audit::Auditor;
 use crate::explain;
@@ -90,6 +94,8 @@ pub struct Machine {
     pub compare_nodes: Answer,
     /// Makes keys, and takes certificates for them.
     pub certificates: Answer,
+    /// Returns secret files for a backup, wrapped for the caller.
+    pub secret_files: Answer,
 }
 
 /// What a request must show.
@@ -244,6 +250,11 @@ impl Admin {
                     false => self.service.reunite(&with).await.map(|()| 0)?,
                 };
                 Ok(json!({ "keys": keys }))
+            }
+            (&Method::POST, "/recovery") => recovery::respond(&self.service, &read(body)?).await,
+            (&Method::POST, "/secret-files") => {
+                let files = (self.machine()?.secret_files)(read(body)?).await;
+                files.map_err(|error| Refused(503, error))
             }
             (&Method::POST, "/nodes") => {
                 let compared = (self.machine()?.compare_nodes)(read(body)?).await;

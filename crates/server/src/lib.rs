@@ -53,7 +53,10 @@ mod signature_tests;
 #[cfg(test)]
 mod testing;
 
-pub use admin::{Admin, Answer, IdentitiesForm, KeysAsked, Machine, WrongIdentities, keys_page};
+pub use admin::{
+    Admin, Answer, Chunk, IdentitiesForm, KeysAsked, Machine, RecoveryRequest, WrongIdentities,
+    keys_page, recovery_body, recovery_record,
+};
 pub use endpoint::{Endpoint, EndpointSettings};
 pub use error::ApiError;
 pub use feed::Feed;

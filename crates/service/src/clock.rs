@@ -104,6 +104,7 @@ impl Service {
         let group = &self.inner.group;
         let (mut applied, mut leader) = (group.applied(), group.leader());
         let mut forget_at = Instant::now();
+        let mut was_suspended = false;
         loop {
             applied.borrow_and_update();
             leader.borrow_and_update();
@@ -116,7 +117,20 @@ impl Service {
                 }
                 false => (self.inner.materials.len() > 0).then_some(FORGET_MS),
             };
-            if group.is_leader() {
+            let is_suspended = group.is_leader() && group.unconfirmed_clock_jump().is_some();
+            if is_suspended && !was_suspended {
+                tracing::warn!(region = %self.region(), "the system clock is more than a day ahead of the Region's clock, and \
+                    no other voter can confirm it, so key deletion, expiry and automatic rotation are suspended. Correct the \
+                    system clock, or run `keyrum clock accept REGION` if it is right");
+            }
+            was_suspended = is_suspended;
+            if is_suspended {
+                wait = Some(RETRY_MS);
+            } else if group.is_leader() {
+                if group.needs_clock_entry() {
+                    // The next look repeats it after a failure.
+                    let _ = self.propose_as_region(Command::Tick).await;
+                }
                 // No view of the state is held while asleep: it would keep what was deleted.
                 let due = due_in_ms(&group.state(), self.inner.world.clock.now());
                 let look = match due {

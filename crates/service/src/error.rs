@@ -395,6 +395,9 @@ pub enum ServiceError {
         /// The other one.
         region: Region,
     },
+    /// The only voter's clock has jumped, and no operator has accepted that. KMSInternalException.
+    #[error("key deletion is suspended after a jump of the system clock; nothing was changed")]
+    ClockJumpUnconfirmed,
     /// What another Region's log answered about its member of the family.
     #[error("{region}: {refusal}")]
     RefusedElsewhere {

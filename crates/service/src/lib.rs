@@ -9,6 +9,7 @@
 mod agreement;
 mod algorithm;
 mod alias;
+mod backup;
 mod clock;
 mod courier;
 mod crypto_ops;
@@ -67,6 +68,7 @@ use keyrum_types::{LogIndex, Region};
 
 pub use algorithm::{Algorithms, DataKeySpec};
 pub use alias::{AliasEntry, AliasTarget, AliasTargetInput, DeleteAliasInput, ListAliasesInput};
+pub use backup::PinnedState;
 pub use clock::{CLOCK_MAX, ClockAdvanced};
 pub use crypto_ops::{
     DecapsulateInput, DecryptInput, DecryptOutput, DeriveSharedSecretInput,
@@ -191,6 +193,7 @@ struct Inner {
     settings: Settings,
     materials: Materials,
     couriers: Couriers,
+    backups: backup::Backups,
     uses: Uses,
     hold: Hold,
     /// Held while what is due is carried out.
@@ -228,6 +231,9 @@ impl Service {
         world: World,
         settings: Settings,
     ) -> Self {
+        if !settings.test_clock {
+            group.guard_clock();
+        }
         let keys = settings.domain_keys.clone();
         let inner = Arc::new(Inner {
             keys: keys.unwrap_or_else(|| Arc::new(MemoryDomainKeys::of(&keyring))),
@@ -240,6 +246,7 @@ impl Service {
             settings,
             materials: Materials::new(MATERIALS_MAX, MATERIALS_BYTES_MAX),
             couriers: Couriers::new(neighbourhood),
+            backups: backup::Backups::default(),
             uses: Uses::default(),
             carrying_out: tokio::sync::Mutex::default(),
             key_pairs: KeyPairs::of_process(),

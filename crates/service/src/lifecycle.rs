@@ -316,6 +316,10 @@ impl Service {
                 return Err(ServiceError::WaitingDaysOutOfRange);
             }
         };
+        // The waiting period would count from a date in the past.
+        if self.inner.group.unconfirmed_clock_jump().is_some() {
+            return Err(ServiceError::ClockJumpUnconfirmed);
+        }
         let events = self
             .propose(ctx, Command::ScheduleKeyDeletion { key, wait })
             .await?;

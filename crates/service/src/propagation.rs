@@ -117,5 +117,6 @@ fn kind(message: &Message) -> &'static str {
         Message::MoveAnswer { .. } => "move-response",
         Message::ImportReport { .. } => "import-report",
         Message::Identity(_) => "identity",
+        Message::Contribution { .. } => "contribution",
     }
 }

@@ -1,9 +1,11 @@
 //! Two Regions go on with each other after one of them has lost a part of its log, at an operator's word.
 //!
-//! First both agree on numbers that neither has used; then the one that knows more tells the other again.
+//! First both agree on message numbers that neither has used. Then recovery steps reconcile their families. Below
+//! feature level 10, the Region that knows more only resends its records.
 
 use keyrum_consensus::{Delivery, ReadMode, Receipt};
-use keyrum_state::{Command, KeyRef, REUNION_LEVEL, Refusal, TOLD_AGAIN_MAX};
+use keyrum_state::recovery::RecoveryStep;
+use keyrum_state::{Command, KeyRef, RECOVERY_LEVEL, REUNION_LEVEL, Refusal, TOLD_AGAIN_MAX};
 use keyrum_types::Region;
 
 use crate::courier::Route;
@@ -29,6 +31,20 @@ impl Service {
         let with = with.clone();
         let reunite = Command::ReuniteRegions { with, heard, told };
         self.propose_as_region(reunite).await.map(drop)
+    }
+
+    /// Commits one step of an operator's recovery procedure.
+    pub async fn recover(&self, step: RecoveryStep) -> Result<(), ServiceError> {
+        // A member with an older binary could not decode the command.
+        if self.inner.group.state().feature_level() < RECOVERY_LEVEL {
+            return Err(Refusal::FeatureLevelTooLow {
+                needed: RECOVERY_LEVEL,
+            }
+            .into());
+        }
+        self.propose_as_region(Command::Recover { step })
+            .await
+            .map(drop)
     }
 
     async fn ask_how_far(&self, region: &Region, after: u64) -> Result<Receipt, ServiceError> {

@@ -25,6 +25,10 @@ pub(crate) fn deliver(
     messages: &[(u64, Message)],
     at: keyrum_types::UnixMillis,
 ) -> Outcome {
+    if state.is_removed(from) {
+        let region = from.clone();
+        return Err(Refusal::RegionRemoved { region });
+    }
     let mut cursor = state.channel(from).cursor;
     if after > cursor {
         return Err(Refusal::MessagesMissing {

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::records::caller::Caller;
 use crate::records::family::Message;
 use crate::records::key::{KeyRef, NewMaterial};
+use crate::records::recovery::RecoveryStep;
 use crate::{
     AutomaticRotation, Backend, DomainKeyConfirmation, GrantTerms, Identity, IdentityName,
     ImportTerms, KeyStoreChanges, KeyStoreRef, KeyUse, Resealed,
@@ -470,6 +471,11 @@ pub enum Command {
         /// Which keys; at most [`crate::TOLD_AGAIN_MAX`].
         keys: Vec<KeyRef>,
     },
+    /// Takes one step of an operator's recovery procedure. The Region's own.
+    Recover {
+        /// The step.
+        step: RecoveryStep,
+    },
 }
 
 impl Command {
@@ -528,6 +534,7 @@ impl Command {
             Self::EndBackingKeys { .. } => "EndBackingKeys",
             Self::ReuniteRegions { .. } => "ReuniteRegions",
             Self::TellAgain { .. } => "TellAgain",
+            Self::Recover { .. } => "Recover",
         }
     }
 }

@@ -26,7 +26,7 @@ use crate::digest::Share;
 use crate::records::channel::Channel;
 use crate::records::domain_key::DomainKeyVersion;
 use crate::records::family::{Awaited, Family, Message, Stamp, Subject};
-use crate::records::feature::ORGANIZATIONS_LEVEL;
+use crate::records::feature::RECOVERY_LEVEL;
 use crate::records::rotation::Rotation;
 use crate::records::row::{Registers, Row, RowName, Window};
 use crate::records::{import, rotation};
@@ -34,7 +34,7 @@ use crate::{Alias, Digest, Imports, Key, KeyRef, LastUse};
 
 /// The newest rules this build knows. A group whose feature level is higher must not be applied
 /// by this build: the node stops.
-pub const FEATURE_LEVEL_SUPPORTED: u32 = ORGANIZATIONS_LEVEL;
+pub const FEATURE_LEVEL_SUPPORTED: u32 = RECOVERY_LEVEL;
 
 /// The state of one Region: keys, aliases, clock and the memory of recent requests.
 ///
@@ -73,6 +73,8 @@ pub struct State {
     identities: Identities,
     domain_key: Map<u32, DomainKeyVersion>,
     key_stores: KeyStores,
+    /// The removed Regions, each with the cluster's first Region after its removal.
+    removed_regions: Map<Region, Region>,
     digest: Digest,
 }
 
@@ -133,6 +135,7 @@ impl State {
             identities: Identities::new(),
             domain_key: Map::new_sync(),
             key_stores: KeyStores::new(),
+            removed_regions: Map::new_sync(),
             digest,
         }
     }
@@ -295,6 +298,13 @@ impl State {
             Row::StoredKey { key, stored } => {
                 let former = self.key_stores.put_key(*key, stored);
                 former.map(|stored| Share::of(&Row::StoredKey { key: *key, stored }))
+            }
+            Row::RemovedRegion { region, first } => {
+                let former = self.removed_regions.get(region).cloned();
+                self.removed_regions
+                    .insert_mut(region.clone(), first.clone());
+                let region = region.clone();
+                former.map(|first| Share::of(&Row::RemovedRegion { region, first }))
             }
         };
         if let Some(former) = former {

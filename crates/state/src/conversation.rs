@@ -13,6 +13,7 @@ mod effects;
 mod hearing;
 mod imports;
 mod membership;
+mod reconciling;
 
 use std::sync::Arc;
 
@@ -30,6 +31,7 @@ pub(crate) use again::tell_again;
 pub(crate) use effects::{bury, deletion_canceled, evolve_family};
 pub(crate) use hearing::hear;
 pub(crate) use imports::{imported_everywhere, tell_imports};
+pub(crate) use reconciling::take_step;
 
 type Sent = Vec<(Region, Message)>;
 
@@ -100,12 +102,15 @@ fn not_creating(key: &Key) -> Result<(), Refusal> {
 pub(crate) fn not_moving(state: &State, key: &Key) -> Result<(), Refusal> {
     match state.family(key.reference()).map(|family| &family.transit) {
         None | Some(Transit::Settled) => Ok(()),
-        Some(Transit::Requested { .. } | Transit::Reserved { .. } | Transit::SteppedDown) => {
-            Err(Refusal::WrongState {
-                key: key.reference(),
-                state: KeyState::Updating,
-            })
-        }
+        Some(
+            Transit::Requested { .. }
+            | Transit::Reserved { .. }
+            | Transit::SteppedDown
+            | Transit::Recovering { .. },
+        ) => Err(Refusal::WrongState {
+            key: key.reference(),
+            state: KeyState::Updating,
+        }),
     }
 }
 
@@ -273,6 +278,10 @@ pub(crate) fn replicate(call: &Call<'_>, key: KeyRef, new: &NewReplica<'_>) -> O
     if new.region == own {
         return Err(Refusal::PrimaryIsThere { key });
     }
+    if call.state.is_removed(new.region) {
+        let region = new.region.clone();
+        return Err(Refusal::RegionRemoved { region });
+    }
     let revised = call.state.is_revised();
     if revised {
         // Whatever else is wrong, as in the real service.
@@ -331,7 +340,7 @@ pub(crate) fn request_move(call: &Call<'_>, key: KeyRef, to: &Region) -> Outcome
         return Ok(vec![]);
     }
     let mut family = of(call.state, present);
-    let Some(entry) = family.roster.get(to) else {
+    let Some(entry) = family.roster.get(to).filter(|_| !call.state.is_removed(to)) else {
         return Err(Refusal::NoReplicaThere {
             key,
             region: to.clone(),

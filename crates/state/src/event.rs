@@ -412,6 +412,29 @@ pub enum Event {
         /// All of its messages through this number count as taken.
         told: u64,
     },
+    /// A Region was removed from the cluster.
+    RegionRemoved {
+        /// The removed Region.
+        region: Region,
+        /// The cluster's first Region after the removal.
+        first: Region,
+    },
+    /// The identities have a new home.
+    IdentitiesMoved {
+        /// The new home.
+        home: Region,
+        /// The other remaining Regions.
+        others: Vec<Region>,
+        /// The identities that were deleted here, because the new home does not have them.
+        forgotten: Vec<IdentityName>,
+    },
+    /// A key's versions were merged with those of a member whose history had diverged.
+    MaterialsMerged {
+        /// The key.
+        key: KeyRef,
+        /// All of its versions, with the current one last.
+        materials: Vec<NewMaterial>,
+    },
 }
 
 impl Event {
@@ -441,6 +464,7 @@ impl Event {
             | Self::KeyStored { key, .. }
             | Self::BackingKeyLeft { key }
             | Self::BackingKeyEnded { key, .. }
+            | Self::MaterialsMerged { key, .. }
             | Self::FamilyChanged { key, .. } => vec![*key],
             Self::GrantCreated { grant } => vec![grant.key],
             Self::MessagesSent { sent } => {
@@ -469,6 +493,8 @@ impl Event {
             | Self::KeyStoreConnectionChanged { .. }
             | Self::KeyStoreDeleted { .. }
             | Self::RegionsReunited { .. }
+            | Self::RegionRemoved { .. }
+            | Self::IdentitiesMoved { .. }
             | Self::MessagesDelivered { .. } => Vec::new(),
             Self::KeyUsesRecorded { uses } => uses.iter().map(|used| used.key).collect(),
         }
@@ -529,4 +555,11 @@ pub enum FamilyChange {
         /// Which.
         region: Region,
     },
+    /// This member has yielded in a reconciliation.
+    Yielded {
+        /// The future primary.
+        to: Region,
+    },
+    /// A reconciliation has made this member the primary.
+    Recovered,
 }

@@ -10,6 +10,7 @@
 //! | 7 | there are custom key stores |
 //! | 8 | Regions can go on with each other after one has lost a part of its log |
 //! | 9 | the rules that [`ORGANIZATIONS_LEVEL`] lists |
+//! | 10 | the rules that [`RECOVERY_LEVEL`](crate::RECOVERY_LEVEL) lists |
 //!
 //! Whether every member supports a level is for the proposer to know. `decide` takes any higher
 //! level, since a build that refused what it does not know would differ from one that does; a

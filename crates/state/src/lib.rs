@@ -47,6 +47,7 @@ mod outbox;
 mod partition;
 mod policy;
 mod records;
+pub mod recovery;
 mod refusal;
 mod rotation;
 mod rotation_steps;
@@ -96,7 +97,7 @@ pub use records::family::{
     Transit,
 };
 pub use records::feature::{
-    AUTHORIZATION_LEVEL, ORGANIZATIONS_LEVEL, REUNION_LEVEL, REVISED_LEVEL,
+    AUTHORIZATION_LEVEL, ORGANIZATIONS_LEVEL, RECOVERY_LEVEL, REUNION_LEVEL, REVISED_LEVEL,
 };
 pub use records::grant::{Grant, GrantConstraints, GrantPrincipal, GrantTerms};
 pub use records::identity::{
@@ -208,6 +209,7 @@ pub fn decide(
         if state.is_revised() && !state.credentials_hold(caller) {
             return Err(Refusal::CredentialsEnded);
         }
+        recovery::not_removed(state, state.region())?;
         Ok(Call {
             state,
             caller,
@@ -325,6 +327,10 @@ pub fn decide(
         Command::TellAgain { to, keys } => {
             region_only(caller, action)?;
             conversation::tell_again(state, to, keys)
+        }
+        Command::Recover { step } => {
+            region_only(caller, action)?;
+            recovery::decide(state, step, at)
         }
         Command::RecordKeyUses { uses } => {
             region_only(caller, action)?;
@@ -509,13 +515,19 @@ fn evolve(state: &mut State, event: &Event) {
         | Event::KeyRotationDisabled { .. }
         | Event::KeyRotated { .. }
         | Event::KeyRotationStarted { .. } => rotation::evolve(state, event),
-        Event::KeyReplicated { .. } | Event::FamilyChanged { .. } | Event::MessagesSent { .. } => {
+        Event::KeyReplicated { .. }
+        | Event::FamilyChanged { .. }
+        | Event::MessagesSent { .. }
+        | Event::MaterialsMerged { .. } => {
             conversation::evolve_family(state, event);
         }
         Event::MessageTaken { .. }
         | Event::MessagesDelivered { .. }
         | Event::RegionsReunited { .. } => {
             channel::evolve_channel(state, event);
+        }
+        Event::RegionRemoved { .. } | Event::IdentitiesMoved { .. } => {
+            recovery::evolve(state, event)
         }
         Event::KeyUsesRecorded { uses } => last_use::recorded(state, uses),
         Event::KeyMaterialImported { .. }

@@ -14,6 +14,10 @@ use crate::shared_imports::take_along;
 /// What waits under a number may have been taken already, by a Region that could do nothing with it
 /// then. So also what says the same gets a new number, to be taken again.
 pub(crate) fn send(state: &mut State, to: &Region, message: &Message) {
+    // A future primary that is still recovering would address itself.
+    if state.is_removed(to) || to == state.region() {
+        return;
+    }
     let imported = take_along(state, message);
     let mut message = imported.unwrap_or_else(|| message.clone());
     if let Some(subject) = message.subject()

@@ -545,4 +545,10 @@ pub enum Refusal {
         /// What the key manager calls it.
         name: String,
     },
+    /// An operator has removed the Region, or is removing it.
+    #[error("the Region {region} has been removed from the cluster")]
+    RegionRemoved {
+        /// The removed Region.
+        region: Region,
+    },
 }

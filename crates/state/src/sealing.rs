@@ -91,6 +91,7 @@ impl Command {
             | Self::SettleKeyStore { .. }
             | Self::ReuniteRegions { .. }
             | Self::TellAgain { .. }
+            | Self::Recover { .. }
             | Self::EndBackingKeys { .. } => Box::new(std::iter::empty()),
         }
     }
@@ -188,6 +189,7 @@ impl Message {
         match self {
             Self::Record { materials, .. }
             | Self::FirstRecord { materials, .. }
+            | Self::Contribution { materials, .. }
             | Self::MoveRequest { materials, .. } => {
                 Box::new(materials.iter().map(|material| &material.sealed))
             }
@@ -205,6 +207,7 @@ impl Message {
     pub fn secrets_mut(&mut self) -> Vec<(SealedAs, &mut SealedMaterial)> {
         match self {
             Self::Record { record, materials }
+            | Self::Contribution { record, materials }
             | Self::FirstRecord {
                 record, materials, ..
             }

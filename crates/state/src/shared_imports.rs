@@ -54,6 +54,7 @@ pub(crate) fn take_along(state: &State, message: &Message) -> Option<Message> {
         | Message::ImportedRecord { .. }
         | Message::ImportReport { .. }
         | Message::FirstRecord { .. }
+        | Message::Contribution { .. }
         | Message::Identity(_) => return None,
     };
     if record.origin != Origin::External {

@@ -65,6 +65,8 @@ pub enum Bug {
     /// A node compares only terms to recognize a deposed leader, and mistakes a late append from an earlier leader of
     /// the same term for data loss.
     TermsCompared,
+    /// After a log loss, the other Regions only resend their records, and nothing merges key material.
+    ReunionOnlyResends,
 }
 
 impl Bug {

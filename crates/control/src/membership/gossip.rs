@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use keyrum_consensus::NodeStatus;
-use keyrum_node::data::DataFolder;
+use keyrum_node::data::{DataError, DataFolder};
 use keyrum_node::output;
-use keyrum_peers::NodeName;
+use keyrum_peers::{NodeName, Operator};
 use keyrum_runtime::World;
 
-use crate::admin::Admin;
+use crate::admin::{Admin, AdminError};
 use crate::running::RunningCluster;
 
 /// How often another machine is asked.
@@ -58,6 +58,13 @@ async fn compare(world: &World, root: &Path, other: &Admin) -> bool {
     };
     let told = match other.compare_nodes(&own).await {
         Ok(told) => told,
+        Err(AdminError::Revoked { .. }) => {
+            let root = root.to_owned();
+            if let Err(error) = world.blocking.run(move || note_revoked(&root)).await {
+                tracing::warn!(%error, "cannot record that this host's nodes were removed");
+            }
+            return true;
+        }
         Err(error) => {
             tracing::debug!(%error, "cannot fetch the list of nodes from another machine");
             return false;
@@ -69,6 +76,17 @@ async fn compare(world: &World, root: &Path, other: &Admin) -> bool {
         tracing::warn!(%error, "cannot save the list of nodes received from another machine");
     }
     true
+}
+
+/// Records the removal of the nodes that this host's operator certificate names, which is why it was revoked.
+fn note_revoked(root: &Path) -> Result<(), DataError> {
+    let folder = DataFolder::look(root)?;
+    for node in Operator::hosted_nodes(&folder.certs()) {
+        if folder.node(&node).is_some() {
+            DataFolder::note_removed(root, &node)?;
+        }
+    }
+    Ok(())
 }
 
 /// How often a node looks whether the cluster has changed.
@@ -92,7 +110,7 @@ pub async fn follow(world: &World, root: &Path, node: &NodeName) {
             ));
             return;
         }
-        let others = folder.neighbours(&node.region);
+        let others = (folder.neighbours(&node.region), folder.removed());
         let is_joining = folder.is_joining(&node.region);
         if !is_joining && known.as_ref() == Some(&others) {
             continue;

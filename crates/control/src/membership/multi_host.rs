@@ -25,10 +25,20 @@ struct AddressMissing {
     node: NodeName,
 }
 
-async fn group_of(cluster: &RunningCluster, node: &NodeName) -> GroupStatus {
+/// Returns the status of a node's group once it has a quorum, which it must keep without the node if that `leaves`.
+async fn group_of(
+    cluster: &RunningCluster,
+    node: &NodeName,
+    leaves: bool,
+) -> Result<GroupStatus, SupervisorError> {
     let (world, nodes) = (World::real(), cluster.nodes_of(&node.region));
-    let admins = nodes.iter().filter_map(|node| cluster.admin(&world, node));
-    GroupStatus::query(&node.region, admins.collect()).await
+    let admins = || {
+        nodes
+            .iter()
+            .filter_map(|node| cluster.admin(&world, node))
+            .collect()
+    };
+    GroupStatus::with_quorum(&node.region, admins, leaves.then_some(node)).await
 }
 
 /// Notes a node, and has it join its group if it runs. What came of it, and what is to be done next.
@@ -42,13 +52,12 @@ pub async fn add(
         folder.check_unused(node)?;
         let place = place.ok_or_else(|| AddressMissing { node: node.clone() })?;
         let cluster = RunningCluster::standalone(&folder)?;
-        group_of(&cluster, node).await.check_quorum(None)?;
+        group_of(&cluster, node, false).await?;
         folder = DataFolder::note_node(root, node, place)?;
     }
     let cluster = RunningCluster::standalone(&folder)?;
     tell_all(&cluster, &folder).await;
-    let group = group_of(&cluster, node).await;
-    group.check_quorum(None)?;
+    let group = group_of(&cluster, node, false).await?;
     group.check_can_join(node)?;
     if group.of(node).is_none() {
         return Ok(next_steps(&folder, node));
@@ -83,25 +92,54 @@ pub async fn remove(root: &Path, node: &NodeName) -> Result<String, Failure> {
     }
     let reached = RunningCluster::standalone(&folder)?;
     check_not_last(node, reached.nodes_of(&node.region).len())?;
-    let group = group_of(&reached, node).await;
-    group.check_quorum(Some(node))?;
+    let group = group_of(&reached, node, true).await?;
     group.remove(node).await?;
-    let runs = group.of(node).is_some();
+    let mut text = match group.of(node) {
+        Some(_) => format!("{node} is removed, and will exit automatically"),
+        None => format!("{node} is removed; if it ever starts again, it will exit automatically"),
+    };
+    let mut remaining = folder.hosted_with(std::slice::from_ref(node));
+    remaining.retain(|other| other != node);
     let folder = DataFolder::note_removed(root, node)?;
-    tell_all(&reached, &folder).await;
-    Ok(match runs {
-        true => format!("{node} is removed, and will exit automatically"),
-        false => format!("{node} is removed; if it ever starts again, it will exit automatically"),
-    })
+    let untold = tell_all(&reached, &folder).await;
+    text += &match remaining.as_slice() {
+        [] => format!("\n{ACCESS_ENDED}"),
+        remaining => format!(
+            "\nIts host remains an operator of the cluster while it runs {}",
+            list(remaining)
+        ),
+    };
+    if !untold.is_empty() {
+        text += &format!(
+            "\nThese nodes do not respond, and learn of the removal when they are back: {}",
+            list(&untold)
+        );
+    }
+    Ok(text)
 }
 
-/// Tells every machine that answers which nodes there are. The others ask when they are back.
-pub(crate) async fn tell_all(reached: &RunningCluster, folder: &DataFolder) {
-    let (world, told) = (World::real(), folder.tell());
-    let nodes = folder.nodes();
-    let tell = nodes.iter().map(async |node| {
-        let admin = reached.admin(&world, node)?;
-        admin.compare_nodes(&told).await.ok()
-    });
-    join_all(tell).await;
+/// Explains what a host loses with its last node.
+pub const ACCESS_ENDED: &str = "A host without nodes is no longer an operator of the cluster, but it still has the keys that it \
+    was given. Run `keyrum domain-key rotate`. If it was the host where the cluster was created, was set up by an earlier \
+    version of Keyrum, or may be compromised, first run `keyrum cluster certs rotate --authority`";
+
+/// Returns the names of nodes, separated by commas.
+pub fn list(nodes: &[NodeName]) -> String {
+    nodes
+        .iter()
+        .map(NodeName::to_string)
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+/// Tells every node of `reached` which nodes there are. Returns the current nodes that did not respond, which ask when
+/// they are back.
+pub async fn tell_all(reached: &RunningCluster, folder: &DataFolder) -> Vec<NodeName> {
+    let (admins, told) = (reached.admins(&World::real()), &folder.tell());
+    // A node that is told may revoke this host's certificate, so each is told once, and all at the same time.
+    let tell = admins
+        .into_iter()
+        .map(async |(node, admin)| admin.compare_nodes(told).await.is_err().then_some(node));
+    let untold = join_all(tell).await.into_iter().flatten();
+    untold.filter(|node| folder.node(node).is_some()).collect()
 }

@@ -88,6 +88,15 @@ impl Drop for Frozen {
     }
 }
 
+/// Returns the command that starts the cluster in a data directory on one host. `keyrum dev` has no topology file.
+pub fn start_command(directory: &Path, has_topology: bool) -> String {
+    let to = directory.display();
+    match has_topology {
+        true => format!("`keyrum cluster up --config {to}/topology.toml --data {to}`"),
+        false => format!("`keyrum dev --data {to}`, plus the flags that the original cluster uses"),
+    }
+}
+
 /// What was copied, and what to do with it.
 pub fn describe_copy(copying: &Copying, stood_still: Duration, warnings: &[String]) -> String {
     let to = copying.to().display();
@@ -95,11 +104,7 @@ pub fn describe_copy(copying: &Copying, stood_still: Duration, warnings: &[Strin
         0 => String::new(),
         ms => format!(" The nodes were paused for {ms} ms."),
     };
-    // `keyrum dev` goes by its flags instead.
-    let start = match copying.to().join("topology.toml").exists() {
-        true => format!("`keyrum cluster up --config {to}/topology.toml --data {to}`"),
-        false => format!("`keyrum dev --data {to}`, plus the flags that the original cluster uses"),
-    };
+    let start = start_command(copying.to(), copying.to().join("topology.toml").exists());
     let mut text = format!(
         "{to} contains a consistent copy of the whole cluster, including its domain keys and every write that was \
          acknowledged before this command started.{stood_still} To start the copy as an independent cluster, run \

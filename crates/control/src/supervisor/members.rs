@@ -6,10 +6,9 @@
 use keyrum_node::data::NodeRecord;
 use keyrum_peers::NodeName;
 use keyrum_types::Region;
-use tokio::time::Instant;
 
+use super::Supervisor;
 use super::error::SupervisorError;
-use super::{POLL_INTERVAL, QUORUM_LIMIT, Supervisor};
 use crate::membership::{GroupStatus, check_not_last};
 
 impl Supervisor {
@@ -163,29 +162,25 @@ impl Supervisor {
         region: &Region,
         leaving: Option<&NodeName>,
     ) -> Result<GroupStatus, SupervisorError> {
-        let deadline = Instant::now() + QUORUM_LIMIT;
-        loop {
-            let group = self.group(region).await;
-            let error = match group.check_quorum(leaving) {
-                Ok(()) => return Ok(group),
-                Err(error) => error,
-            };
-            if let SupervisorError::NoMajority { voters, .. } = error {
-                // No restart would help.
-                let gone = self.folder().gone(region).len();
-                if gone * 2 >= voters {
-                    let region = region.clone();
-                    return Err(SupervisorError::MajorityGone {
-                        region,
-                        gone,
-                        voters,
-                    });
-                }
+        let admins = || {
+            self.nodes_of(region)
+                .iter()
+                .map(|node| self.admin(node))
+                .collect()
+        };
+        let group = GroupStatus::with_quorum(region, admins, leaving).await;
+        let gone = self.folder().gone(region).len();
+        match group {
+            // No restart would help.
+            Err(SupervisorError::NoMajority { voters, .. }) if gone * 2 >= voters => {
+                let region = region.clone();
+                Err(SupervisorError::MajorityGone {
+                    region,
+                    gone,
+                    voters,
+                })
             }
-            if Instant::now() > deadline {
-                return Err(error);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            group => group,
         }
     }
 

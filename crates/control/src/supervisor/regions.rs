@@ -1,4 +1,4 @@
-//! Regions that join a running cluster.
+//! Regions that join or leave a running cluster.
 //!
 //! A Region is founded before anybody else knows it: until then it can be taken back as if nothing
 //! had been asked. A node of another Region that cannot be told now learns of it when it is back:
@@ -69,6 +69,18 @@ impl Supervisor {
                  when they are reachable: {untold}"
             ),
         })
+    }
+
+    /// Forgets a Region that the others have fenced, and stops its nodes.
+    pub(super) async fn remove_region(&self, region: &Region) -> Result<(), SupervisorError> {
+        let _one_at_a_time = self.joining.lock().await;
+        self.folder().remove_region(region)?;
+        self.host.route(&self.folder());
+        for node in self.nodes_of(region) {
+            self.end(&node).await?;
+        }
+        self.write_ready_file()?;
+        Ok(())
     }
 
     /// Starts a Region's nodes and waits until it has a leader.

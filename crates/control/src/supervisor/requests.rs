@@ -80,7 +80,10 @@ impl Supervisor {
             ),
         };
         let message = match request {
-            Request::Add { .. } | Request::Remove { .. } | Request::AddRegion { .. }
+            Request::Add { .. }
+            | Request::Remove { .. }
+            | Request::AddRegion { .. }
+            | Request::RemoveRegion { .. }
                 if self.host.has_fixed_nodes() =>
             {
                 return Err(SupervisorError::HostsStay);
@@ -96,6 +99,7 @@ impl Supervisor {
             Request::Answers { asked } => return self.api_faults(asked).await,
             Request::CutPower { nodes, loss } => return self.cut_power(&nodes, loss).await,
             Request::AddRegion { .. }
+            | Request::RemoveRegion { .. }
             | Request::Reset
             | Request::Snapshot
             | Request::Restore { .. }
@@ -180,6 +184,11 @@ impl Supervisor {
                 format!("{name} is removed; its data remains in {}", data.display())
             }
             Request::AddRegion { region, nodes } => self.add_region(&region, nodes).await?,
+            Request::RemoveRegion { check: true, .. } => "the Region can be removed".to_owned(),
+            Request::RemoveRegion { region, .. } => {
+                self.remove_region(&region).await?;
+                format!("{region} is removed")
+            }
             Request::Copy { to } => self.copy(&to, abandoned).await?,
             Request::Damage { node, harm, file } => {
                 self.damage(&self.parse(&node)?, harm, &file).await?

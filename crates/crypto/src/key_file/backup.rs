@@ -61,6 +61,35 @@ fn at_home(region: &Region) -> Crossing<'_> {
     }
 }
 
+/// Wraps secrets of any length that a node of `region` hands to whoever has the private half of `to`.
+pub fn wrap_for_operator(
+    region: &Region,
+    secrets: &[u8],
+    to: &RegionPublicKey,
+    entropy: &dyn Entropy,
+) -> Result<Vec<SealedMaterial>, WrapError> {
+    let wrapping = to.wrapping(at_home(region), entropy)?;
+    let parts = secrets.chunks(PART_BYTES).enumerate();
+    Ok(parts
+        .map(|(at, text)| wrapping.wrap_identity(&part(at), text, entropy))
+        .collect())
+}
+
+/// Opens what [`wrap_for_operator`] returned, or returns `None` if it was not wrapped for `key`.
+pub fn unwrap_from_node(
+    region: &Region,
+    key: &RegionKey,
+    parts: &[SealedMaterial],
+) -> Option<Zeroizing<Vec<u8>>> {
+    let mut unwrapping = key.unwrapping(at_home(region));
+    // Its final size, so that no copy is left behind by growth.
+    let mut text = Zeroizing::new(Vec::with_capacity(parts.len() * PART_BYTES));
+    for (at, wrapped) in parts.iter().enumerate() {
+        text.extend_from_slice(&unwrapping.unwrap_identity(&part(at), wrapped).ok()?);
+    }
+    Some(text)
+}
+
 impl Backup {
     /// Hands what a running node holds in memory to whoever has the secret half of `to`: a backup, in parts.
     pub fn hand_out(
@@ -85,21 +114,12 @@ impl Backup {
             domain,
             region_key: region_key.copy(),
         };
-        let text = backup.render(entropy);
-        let wrapping = to.wrapping(at_home(region), entropy)?;
-        let parts = text.chunks(PART_BYTES).enumerate();
-        let wrapped = parts.map(|(at, text)| wrapping.wrap_identity(&part(at), text, entropy));
-        Ok(wrapped.collect())
+        wrap_for_operator(region, &backup.render(entropy), to, entropy)
     }
 
     /// Opens what [`Backup::hand_out`] gave for the other half of `key`. `None` if that is not it.
     pub fn take_in(region: &Region, key: &RegionKey, parts: &[SealedMaterial]) -> Option<Self> {
-        let mut unwrapping = key.unwrapping(at_home(region));
-        // Its final size, so that no copy is left behind by growth.
-        let mut text = Zeroizing::new(Vec::with_capacity(parts.len() * PART_BYTES));
-        for (at, wrapped) in parts.iter().enumerate() {
-            text.extend_from_slice(&unwrapping.unwrap_identity(&part(at), wrapped).ok()?);
-        }
+        let text = unwrap_from_node(region, key, parts)?;
         let backup = BackedUp::parse(&text, &Unlock::default()).ok()?;
         (backup.region == *region).then_some(Self(backup))
     }

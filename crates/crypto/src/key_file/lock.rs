@@ -130,6 +130,16 @@ impl fmt::Display for Lock {
 }
 
 impl Lock {
+    /// Returns a new lock for a passphrase, with a random id and salt.
+    pub(super) fn for_passphrase(entropy: &dyn Entropy) -> Self {
+        let mut id = [0; 8];
+        entropy.fill(&mut id);
+        Self {
+            id: LockId(u64::from_be_bytes(id)),
+            way: Way::Passphrase(Stretch::new(entropy)),
+        }
+    }
+
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
         const DAMAGED: &str =
             "the file's lock parameters (its passphrase or key share settings) are corrupt";
@@ -323,19 +333,7 @@ impl FileLock {
         name: Fingerprint,
         entropy: &dyn Entropy,
     ) -> Result<Self, InvalidLock> {
-        if !super::unlock::is_passphrase(passphrase) {
-            return Err(InvalidLock::OddPassphrase);
-        }
-        if passphrase.trim() != passphrase {
-            return Err(InvalidLock::BlankAtEnds);
-        }
-        if passphrase::has_unseen(passphrase) {
-            return Err(InvalidLock::Unseen);
-        }
-        let plain = passphrase::plain(passphrase);
-        if plain.chars().count() < PASSPHRASE_CHARS_MIN {
-            return Err(InvalidLock::ShortPassphrase);
-        }
+        let plain = check_passphrase(passphrase)?;
         Ok(Self::with_text(&plain, region, name, entropy))
     }
 
@@ -371,4 +369,22 @@ impl FileLock {
         let shares = split(&lock, needed, of, entropy);
         Ok((lock, shares))
     }
+}
+
+/// Checks a new passphrase, and returns the form that keys are derived from.
+pub(super) fn check_passphrase(passphrase: &str) -> Result<Zeroizing<String>, InvalidLock> {
+    if !super::unlock::is_passphrase(passphrase) {
+        return Err(InvalidLock::OddPassphrase);
+    }
+    if passphrase.trim() != passphrase {
+        return Err(InvalidLock::BlankAtEnds);
+    }
+    if passphrase::has_unseen(passphrase) {
+        return Err(InvalidLock::Unseen);
+    }
+    let plain = passphrase::plain(passphrase);
+    if plain.chars().count() < PASSPHRASE_CHARS_MIN {
+        return Err(InvalidLock::ShortPassphrase);
+    }
+    Ok(plain)
 }

@@ -15,7 +15,7 @@ use ring::aead::Aad;
 use zeroize::Zeroizing;
 
 use super::contents::{check_of, checked, field, text_of};
-use super::lock::{Lock, LockId, NONCE_AT, SECRET_AT, Stretch, Way};
+use super::lock::{Lock, NONCE_AT, SECRET_AT};
 use crate::ciphertext::nonce_of;
 
 const BEGINS: &str = "keyrum-parcel 1";
@@ -77,13 +77,7 @@ impl Parcel {
     pub fn seal(about: &str, content: &[u8], entropy: &dyn Entropy) -> (String, ParcelCode) {
         assert!(!about.contains('\n'), "it is one line");
         let code = ParcelCode::draw(entropy);
-        let mut id = [0; 8];
-        entropy.fill(&mut id);
-        let stretch = Stretch::new(entropy);
-        let lock = Lock {
-            id: LockId(u64::from_be_bytes(id)),
-            way: Way::Passphrase(stretch),
-        };
+        let lock = Lock::for_passphrase(entropy);
         let key = lock.key(&code.0).expect("Argon2 takes these costs");
         let mut sealed = vec![0; SECRET_AT];
         entropy.fill(&mut sealed);

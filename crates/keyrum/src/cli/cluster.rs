@@ -52,8 +52,8 @@ pub(crate) enum Cluster {
     /// Resume replication between the other Regions and a Region that has lost part of its log
     ///
     /// Use this command after `keyrum cluster rescue`, or after restoring a Region from a backup, if `keyrum cluster
-    /// status` reports that two Regions have diverged. The other Regions resend the state of the multi-Region keys that
-    /// they share with the Region.
+    /// status` reports that two Regions have diverged, or that a multi-Region key needs repair. The members of each such
+    /// key merge their key material and agree on one primary. The command is safe to rerun.
     Reunite(Reunite),
     /// Add a Region to a running cluster
     ///
@@ -61,12 +61,32 @@ pub(crate) enum Cluster {
     /// Regions without restarting them. You can then send requests to the new Region and replicate keys to it. You do
     /// not need to add the Region to the topology file; its nodes use that file's settings.
     AddRegion(AddRegion),
-    /// Copy a consistent snapshot of the whole cluster to a new directory
+    /// Remove a Region permanently, whether it is running or lost (not an AWS feature)
     ///
-    /// The cluster may be running or stopped, but `keyrum dev` must be stopped. Running nodes are paused during the
-    /// copy. The copy contains every acknowledged write and the domain keys. It starts as an independent cluster, and
-    /// can run alongside the original.
+    /// The command shows what will be lost, and asks for confirmation. The remaining Regions then stop exchanging
+    /// messages with the Region, and each multi-Region key that loses its primary gets a new one. Every remaining Region
+    /// needs a quorum. If the command is interrupted, run it again to finish.
+    #[command(after_help = "Examples:
+  # Remove a Region whose hosts are gone, and prefer eu-west-1 for the new primaries
+  keyrum cluster remove-region us-east-1 --lost --promote eu-west-1")]
+    RemoveRegion(RemoveRegion),
+    /// Back up the whole cluster at one point in time, to a new directory or file
+    ///
+    /// The cluster may be running or stopped. On several hosts, run the command on any of them while every Region has a
+    /// quorum. The copy contains every acknowledged write, the domain keys, the certificate authority of a cluster on
+    /// several hosts, and the mock key stores. A copy of a cluster on one host also starts directly, as an independent
+    /// cluster.
+    #[command(after_help = "Examples:
+  # Back up a cluster to one encrypted file
+  keyrum cluster copy --to monday.backup --passphrase-file passphrase")]
     Copy(CopyCluster),
+    /// Create a new cluster from a backup, optionally with other addresses or another number of nodes
+    ///
+    /// The command verifies the whole backup before it writes anything, and prints how to start the new cluster.
+    #[command(after_help = "Examples:
+  # Move a cluster onto three hosts
+  keyrum cluster restore monday.backup --config cluster-config/three-hosts.toml --data restored")]
+    Restore(RestoreCluster),
     /// Show and rotate the TLS certificates with which nodes authenticate each other
     #[command(subcommand)]
     Certs(Certs),
@@ -201,9 +221,61 @@ pub(crate) struct ClusterStatus {
 pub(crate) struct CopyCluster {
     #[command(flatten)]
     pub(crate) place: Place,
-    /// Data directory to create for the copy; it must not exist yet
-    #[arg(long, value_name = "DIR")]
+    /// Data directory to create for the copy, or the file with --archive; it must not exist yet
+    #[arg(long, value_name = "PATH")]
     pub(crate) to: PathBuf,
+    /// Write one file with a checksum instead of a data directory
+    #[arg(long)]
+    pub(crate) archive: bool,
+    /// Write one file, and encrypt it with a passphrase that you enter at a prompt
+    #[arg(long)]
+    pub(crate) encrypt: bool,
+    /// Like --encrypt, but read the passphrase from this file. Use `-` for standard input
+    #[arg(long, value_name = "FILE|-")]
+    pub(crate) passphrase_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RestoreCluster {
+    /// File or directory from `keyrum cluster copy`
+    #[arg(value_name = "BACKUP")]
+    pub(crate) backup: PathBuf,
+    /// Topology file of the new cluster. It must list the backup's Regions [default: the original's nodes and addresses]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+    /// Data directory to create; it must be empty or not exist yet [default: the topology file's `data`, or $KEYRUM_DATA, or .keyrum]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data: Option<PathBuf>,
+    /// File with the passphrase of an encrypted backup. Use `-` for standard input. Without this flag, Keyrum prompts on
+    /// the terminal
+    #[arg(long, value_name = "FILE|-")]
+    pub(crate) passphrase_file: Option<PathBuf>,
+    /// Only verify the backup, and list its contents
+    #[arg(long, conflicts_with = "authority_only")]
+    pub(crate) check: bool,
+    /// Restore only the certificate authority (CA), into this host's existing data directory of the original cluster
+    #[arg(long)]
+    pub(crate) authority_only: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RemoveRegion {
+    #[command(flatten)]
+    pub(crate) place: Place,
+    /// Regions to remove. If several are lost, name them all
+    #[arg(value_name = "NAME", required = true)]
+    pub(crate) regions: Vec<Region>,
+    /// Attest that all nodes of these Regions are stopped permanently. Without this flag, the Regions are drained first
+    #[arg(long)]
+    pub(crate) lost: bool,
+    /// Region whose replica becomes the primary of a key that loses its primary, if the key has a replica there that is
+    /// not pending deletion. The target of an accepted UpdatePrimaryRegion takes precedence
+    /// [default: the first in alphabetical order]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) promote: Option<Region>,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub(crate) yes: bool,
 }
 
 #[derive(Debug, Args)]

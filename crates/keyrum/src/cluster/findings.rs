@@ -38,6 +38,16 @@ pub(super) fn findings(lines: &[NodeReport], now: UnixMillis) -> String {
         for reason in readiness::reasons(status) {
             text.push_str(&format!("{}: {reason}\n", line.node));
         }
+        if let Some(jump_ms) = status.unconfirmed_clock_jump_ms {
+            text.push_str(&format!(
+                "{}: the system clock is {} hours ahead of the Region's clock, and no other voter can confirm that, so key \
+                 deletion, expiry and automatic rotation are suspended. Correct the system clock, or run `keyrum clock accept \
+                 {}` if it is right, as after a long downtime or a restore\n",
+                line.node,
+                jump_ms / 3_600_000,
+                status.region
+            ));
+        }
         // Nodes that share a file say the same of it.
         if let Some(trouble) = &status.keys_trouble
             && keys.insert((&status.region, &trouble.reason))

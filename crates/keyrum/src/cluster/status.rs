@@ -7,7 +7,7 @@ use keyrum_node::output;
 use keyrum_runtime::World;
 
 use super::findings::findings;
-use super::{live_status, readiness};
+use super::{families, live_status, readiness};
 use crate::{Failure, cli, place};
 
 /// Prints the status. With `check`, fails unless every node is ready.
@@ -29,6 +29,9 @@ pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> 
             );
         }
         output::print(&format!("{}{findings}", table(&lines)))?;
+        if let Controller::Local(local) = &controller {
+            output::print(&families::findings(local, &lines).await)?;
+        }
     }
     if check {
         readiness::check(&lines)?;
@@ -36,7 +39,7 @@ pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> 
     Ok(())
 }
 
-const HEADINGS: [&str; 12] = [
+const HEADINGS: [&str; 13] = [
     "NODE",
     "PROCESS",
     "ROLE",
@@ -48,6 +51,7 @@ const HEADINGS: [&str; 12] = [
     "SNAPSHOT",
     "KEYS",
     "DIGEST",
+    "VERSION",
     "READY",
 ];
 
@@ -75,6 +79,10 @@ fn table(lines: &[NodeReport]) -> String {
                     s.digest.get(..12).unwrap_or(&s.digest),
                     s.digest_index
                 )
+            }),
+            of(&|s| match (&s.version, s.supported_feature_level) {
+                (Some(version), Some(level)) => format!("{version}+level{level}"),
+                _ => "older".to_owned(),
             }),
             readiness::cell(line),
         ]);

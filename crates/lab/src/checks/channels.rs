@@ -98,6 +98,7 @@ fn subject(message: &Message) -> Subject {
         Message::Identity(_)
         | Message::MoveRequest { .. }
         | Message::MoveAnswer { .. }
+        | Message::Contribution { .. }
         | Message::ImportedRecord { .. } => Subject::Lasting,
     }
 }

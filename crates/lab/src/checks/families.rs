@@ -91,7 +91,7 @@ fn unfinished(transit: &Transit) -> Option<String> {
         Transit::Reserved { from } => Some(format!(
             "the key is waiting to take over from the primary in {from}"
         )),
-        Transit::SteppedDown => {
+        Transit::SteppedDown | Transit::Recovering { .. } => {
             Some("the key is no longer the primary, and is waiting for the new primary".to_owned())
         }
     }

@@ -31,6 +31,8 @@ pub struct Blueprint {
     pub storage: Arc<Storage>,
     /// How its store is opened.
     pub store: StoreConfig,
+    /// The file with the state from a backup that it starts from, if there is one.
+    pub restored_state: Option<PathBuf>,
     /// The record of its starts.
     pub starts: Arc<dyn StartRecord>,
     /// Whether it is the only node of its Region.

@@ -85,20 +85,30 @@ pub(super) fn read(
         key_stores: Arc::new(key_stores),
         faults: storage.faults.clone(),
     };
+    let is_spread = folder.record().is_spread();
+    let credentials = links.credentials().cloned().filter(|_| is_spread);
+    let revoke = {
+        let credentials = credentials.clone();
+        move |folder: &DataFolder| {
+            credentials
+                .iter()
+                .for_each(|own| own.revoke(folder.removed()))
+        }
+    };
+    revoke(folder);
     let (root, own_region) = (folder.root().to_owned(), name.region.clone());
     let neighbourhood = Neighbourhood {
         own: region_key,
         pinned,
         look_up: Box::new(move || {
             let folder = DataFolder::look(&root).ok()?;
+            revoke(&folder);
             Some(Found {
                 addresses: folder.neighbours(&own_region),
                 pinned: folder.pinned_keys(&own_region).ok()?,
             })
         }),
     };
-    let is_spread = folder.record().is_spread();
-    let credentials = links.credentials().cloned().filter(|_| is_spread);
     let api = Options {
         proxy: Some(ProxyToken::of_node(&token)),
         endpoints: credentials.clone(),
@@ -107,7 +117,7 @@ pub(super) fn read(
     let admin = Options {
         limits: admin_limits(),
         for_operators: true,
-        tls: credentials.map(Tls::for_operators),
+        tls: credentials.clone().map(Tls::for_operators),
         ..Options::default()
     };
     let audit = topology.audit.as_ref();
@@ -117,6 +127,7 @@ pub(super) fn read(
         peers_world: peers_world(world, &record),
         storage,
         store: store_config(topology.history, folder.record().bounded_history),
+        restored_state: Some(folder.restored_state(name)).filter(|file| file.exists()),
         starts: Arc::new(StartFiles {
             store_marker: folder.started_file(name),
             number_file: folder.start_file(name),
@@ -136,7 +147,7 @@ pub(super) fn read(
         api: (record.listens_at(record.api), api),
         admin: (record.listens_at(record.admin), admin),
         admin_token: token,
-        host: is_spread.then(|| folder.answers(world, name)),
+        host: credentials.map(|credentials| folder.answers(world, name, credentials)),
         ports: record.listeners().into_iter().collect(),
     })
 }

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::blueprint::Blueprint;
 use super::{FINGERPRINT, FORMER_LOOK_EVERY, FORMER_WAIT, NodeError};
+use crate::data::{io_at, read_restored_state};
 use crate::files;
 
 /// Records a node's starts outside its store, so that a store that was deleted or restored from a backup is detected.
@@ -62,6 +63,7 @@ pub(super) async fn open_checked(node: &Blueprint) -> Result<Store, NodeError> {
     // First, because another node's data would look out of date.
     check_owner(&store, &name.region, name.id, &node.group.cluster_id)?;
     check_domain_key(&store, path, &node.keyring, &node.key_file)?;
+    install_restored_state(node, &store).await?;
     // The only node of a Region has promised nothing to a peer.
     if !node.is_alone && last_start(&store)? < node.starts.last_start() {
         return Err(NodeError::DataOlder {
@@ -71,6 +73,27 @@ pub(super) async fn open_checked(node: &Blueprint) -> Result<Store, NodeError> {
         });
     }
     Ok(store)
+}
+
+/// Installs the state from a backup in the store of a restored node, and removes its file.
+async fn install_restored_state(node: &Blueprint, store: &Store) -> Result<(), NodeError> {
+    let Some(file) = node.restored_state.clone() else {
+        return Ok(());
+    };
+    let (region, store) = (node.name.region.clone(), store.clone());
+    let install = move || {
+        let (first, state) = read_restored_state(&file, &region)?;
+        state.install(
+            &store,
+            first
+                .nodes
+                .iter()
+                .map(|node| (node.id, node.peer_at()))
+                .collect(),
+        )?;
+        Ok(files::remove_all(&file).map_err(io_at(&file))?)
+    };
+    node.world.blocking.run(install).await
 }
 
 /// Opens the store. Waits for a previous process of the node that is exiting, as after its supervisor was killed.

@@ -1,10 +1,8 @@
 //! Bundles: what another machine needs to run nodes of a cluster, in one sealed file.
 //!
-//! Its content is a list of files as they lie in the data folder: each a line with its path and length, then its
-//! bytes. `cluster.json` is the last one and is written last: before, what there is counts for nothing.
+//! Its content is a [`FileList`]. `cluster.json` is written last: before, what there is counts for nothing.
 
-use std::io::Write;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use keyrum_crypto::{Parcel, ParcelCode};
 use keyrum_peers::{NodeName, certs};
@@ -12,6 +10,7 @@ use keyrum_types::{Clock, Entropy, UnixMillis};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
+use super::file_list::FileList;
 use super::record::{FILE, Record, read_record, write_record};
 use super::{DataError, DataFolder, Unnamed, absolute, has_data, io_at, lock};
 use crate::files;
@@ -152,15 +151,29 @@ impl DataFolder {
             }
         }
         paths.push(PathBuf::from(FILE));
-        let mut content = Zeroizing::new(Vec::with_capacity(CONTENT_BYTES));
-        for path in paths {
-            let from = self.root.join(&path);
-            let bytes = Zeroizing::new(std::fs::read(&from).map_err(io_at(&from))?);
-            let head = format!("{} {}\n", path.display(), bytes.len());
-            for part in [head.as_bytes(), &bytes] {
-                content.write_all(part).map_err(io_at(&from))?;
+        let mut files = FileList::read(&self.root, paths)?;
+        for node in nodes {
+            let restored = self.restored_state(node);
+            let sources = [restored.clone(), self.bundled_state(node)];
+            if let Some(source) = sources.iter().find(|path| path.exists())
+                && let Ok(name) = restored.strip_prefix(&self.root)
+            {
+                let state = std::fs::read(source).map_err(io_at(source))?;
+                files.0.push((name.to_owned(), Zeroizing::new(state)));
             }
         }
+        let operator = certs::issue_operator(
+            &self.certs(),
+            &self.record.cluster_id,
+            &self.hosted_with(nodes),
+        );
+        for (name, text) in operator.map_err(DataError::from)? {
+            files.0.push((
+                Path::new("certs").join(name),
+                Zeroizing::new(text.into_bytes()),
+            ));
+        }
+        let content = files.encode();
         let about = About {
             cluster_id: self.record.cluster_id.clone(),
             nodes: nodes.iter().map(NodeName::to_string).collect(),
@@ -174,14 +187,22 @@ impl DataFolder {
     pub fn hand_over(&self, nodes: &[NodeName]) -> Result<(), DataError> {
         for node in nodes {
             certs::remove_node(&self.certs(), &node.region, node.id)?;
-            self.remove_data(node)?;
+            let (restored, bundled) = (self.restored_state(node), self.bundled_state(node));
+            if restored.exists() {
+                std::fs::rename(&restored, &bundled).map_err(io_at(&restored))?;
+            } else if !bundled.exists() {
+                self.remove_data(node)?;
+            }
         }
         Ok(())
     }
-}
 
-/// Room for what a bundle has, so that no copy is left behind by growth.
-const CONTENT_BYTES: usize = 1 << 20;
+    /// Returns where a restored node's first state stays after it was bundled, in case that bundle is lost. It has
+    /// another name there, so that it never counts as the node's current data.
+    fn bundled_state(&self, node: &NodeName) -> PathBuf {
+        self.node_folder(node).join("bundled.state")
+    }
+}
 
 impl Bundle {
     /// Reads a bundle for the folder `root`, and refuses what no code would make right.
@@ -205,7 +226,9 @@ impl Bundle {
             let begun = |node: &&String| {
                 let node = node.parse::<NodeName>();
                 node.is_ok_and(|node| {
-                    has_data(&folder.node_folder(&node)) || folder.start_file(&node).exists()
+                    let has_begun =
+                        has_data(&folder.node_folder(&node)) || folder.start_file(&node).exists();
+                    has_begun && !folder.lacks_certificates(&node)
                 })
             };
             if let Some(node) = about.nodes.iter().find(begun) {
@@ -253,25 +276,23 @@ impl Bundle {
         files::private_folder(&self.root).map_err(io_at(&self.root))?;
         let _lock = lock(&self.root)?;
         let there = read_record(&self.root)?;
-        let mut rest = &content[..];
-        let mut told = None;
-        while !rest.is_empty() {
-            let (path, bytes, after) = next_file(rest).ok_or_else(damaged)?;
-            rest = after;
-            if path == Path::new(FILE) {
-                told = serde_json::from_slice::<Record>(bytes).ok();
-                continue;
-            }
-            let to = self.root.join(path);
-            if there.is_some() && to.exists() {
-                continue;
-            }
-            if let Some(folder) = to.parent() {
-                files::private_folder(folder).map_err(io_at(folder))?;
-            }
-            files::replace(&to, bytes).map_err(io_at(&to))?;
-        }
+        let files = FileList::decode(&content).ok_or_else(damaged)?;
+        let told = files
+            .get(Path::new(FILE))
+            .and_then(|bytes| serde_json::from_slice::<Record>(bytes).ok());
         let mut record = told.ok_or_else(damaged)?;
+        // The new operator certificate also names the new nodes. It is useless if the CA has been replaced since.
+        let authority = Path::new("certs/authority.pem");
+        let renews_operator = !certs::can_sign(&self.root.join("certs"))
+            && std::fs::read(self.root.join(authority))
+                .ok()
+                .as_deref()
+                .is_none_or(|own| files.get(authority) == Some(own));
+        files.write(&self.root, |path| {
+            let is_operator = path.file_stem().is_some_and(|stem| stem == "operator");
+            let is_missing = there.is_none() || !self.root.join(path).exists();
+            path != Path::new(FILE) && (is_missing || is_operator && renews_operator)
+        })?;
         if let Some(there) = there {
             record = there.with_nodes_of(record);
         }
@@ -283,20 +304,6 @@ impl Bundle {
         write_record(&self.root, &folder.record)?;
         Ok(folder)
     }
-}
-
-/// The first file of a content: its path below the data folder, its bytes, and what follows.
-fn next_file(content: &[u8]) -> Option<(&Path, &[u8], &[u8])> {
-    let end = content.iter().position(|byte| *byte == b'\n')?;
-    let (path, length) = std::str::from_utf8(&content[..end])
-        .ok()?
-        .rsplit_once(' ')?;
-    let (bytes, rest) = content[end + 1..].split_at_checked(length.parse().ok()?)?;
-    let path = Path::new(path);
-    let stays = path
-        .components()
-        .all(|part| matches!(part, Component::Normal(_)));
-    stays.then_some((path, bytes, rest))
 }
 
 #[cfg(test)]

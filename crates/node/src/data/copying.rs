@@ -19,7 +19,7 @@ use super::{Before, DataError, DataFolder, Ports, absolute, io_at, lock, omitted
 use crate::files;
 
 /// The original's record, in case that it is lost there: the copy's own names another cluster.
-const ORIGINAL: &str = "cluster.original.json";
+pub(super) const ORIGINAL: &str = "cluster.original.json";
 
 /// A copy that is being made. Under another name, until it is whole.
 pub struct Copying {
@@ -74,6 +74,15 @@ impl DataFolder {
         stores.chain([self.root.join("key-stores")]).collect()
     }
 
+    /// Returns the absolute path for a copy, unless something is there or it is inside this directory.
+    pub fn check_place_for_copy(&self, to: &Path) -> Result<PathBuf, DataError> {
+        let to = absolute(to)?;
+        match to.starts_with(&self.root) || to.symlink_metadata().is_ok() {
+            true => Err(DataError::NoPlaceForCopy { folder: to }),
+            false => Ok(to),
+        }
+    }
+
     /// Prepares a copy in a folder that is not there yet.
     pub fn begin_copy(
         &self,
@@ -81,10 +90,7 @@ impl DataFolder {
         entropy: &dyn Entropy,
         stop: Stop,
     ) -> Result<Copying, DataError> {
-        let to = absolute(to)?;
-        if to.starts_with(&self.root) || to.symlink_metadata().is_ok() {
-            return Err(DataError::NoPlaceForCopy { folder: to });
-        }
+        let to = self.check_place_for_copy(to)?;
         if self.record.is_spread() {
             return Err(DataError::PartOnly {
                 folder: self.root.clone(),
@@ -108,12 +114,7 @@ impl DataFolder {
                 });
             }
         }
-        let mut name = std::ffi::OsString::from(".");
-        name.push(to.file_name().unwrap_or_default());
-        name.push(".keyrum-copy");
-        let part = to.with_file_name(name);
-        // What an interrupted copy left.
-        files::remove_all(&part).map_err(not_copied(&part))?;
+        let part = staging_path(&to)?;
         files::private_folder(&part).map_err(not_copied(&part))?;
         let mut copy = self.again(&part);
         let mut random = [0; 16];
@@ -148,9 +149,10 @@ impl Copying {
         }
         for node in from.nodes() {
             make_folder(&to.node_folder(&node))?;
-            let started = from.started_file(&node);
-            if started.exists() {
-                self.copy_file(&started, &to.started_file(&node))?;
+            for file in [DataFolder::started_file, DataFolder::restored_state] {
+                if file(from, &node).exists() {
+                    self.copy_file(&file(from, &node), &file(to, &node))?;
+                }
             }
         }
         for directory in self.from.whole_directories() {
@@ -242,6 +244,9 @@ impl Copying {
                 unexpected.retain(|path| *path != removed);
             }
         }
+        for region in &self.from.record.removed_regions {
+            unexpected.retain(|path| *path != self.from.root.join(region.as_str()));
+        }
         for path in unexpected {
             warnings.push(format!(
                 "{} is not in the copy of the data directory, because the cluster does not use it: copy it manually \
@@ -279,8 +284,21 @@ impl Copying {
     }
 }
 
+/// Returns the hidden path at which a copy is made before it gets its name. Removes what an interrupted copy left there.
+pub(super) fn staging_path(to: &Path) -> Result<PathBuf, DataError> {
+    let mut name = std::ffi::OsString::from(".");
+    name.push(to.file_name().unwrap_or_default());
+    name.push(".keyrum-copy");
+    let staging = to.with_file_name(name);
+    let parent = to.parent().unwrap_or(Path::new("/"));
+    files::private_folder(parent)
+        .and_then(|()| files::remove_all(&staging))
+        .map_err(not_copied(&staging))?;
+    Ok(staging)
+}
+
 /// Says where the system refused something.
-fn not_copied(path: &Path) -> impl FnOnce(io::Error) -> DataError {
+pub(super) fn not_copied(path: &Path) -> impl FnOnce(io::Error) -> DataError {
     let path = path.to_owned();
     move |cause| DataError::NotCopied { path, cause }
 }

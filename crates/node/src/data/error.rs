@@ -81,9 +81,8 @@ pub enum DataError {
     #[error("nothing was copied: the command was interrupted, and the partial copy was removed")]
     CopyStopped,
     /// Other machines have the rest of the cluster.
-    #[error("nothing was copied: {} contains only this host's nodes, so the copy could not start. Instead, back up \
-         the key files (with `keyrum domain-key backup`) and the `certs` directory, which the other hosts cannot \
-         supply", folder.display())]
+    #[error("nothing was copied: no node of the cluster responds, and {} has the data of too few nodes to back up every \
+         Region. Start a quorum of each Region, and run the command again", folder.display())]
     PartOnly {
         /// Which folder.
         folder: PathBuf,
@@ -143,9 +142,36 @@ pub enum DataError {
         /// The node asked for.
         node: NodeName,
     },
+    /// This host has lost certificates that only the CA's host can issue.
+    #[error("this host has lost its certificates in {}. To replace them, run `keyrum cluster bundle {nodes} --to FILE` on \
+         the host where the cluster was created, then `keyrum cluster unpack FILE` here, which keeps the nodes' data. If \
+         this is that host, run `keyrum cluster restore BACKUP --authority-only` here; docs/guides/recovery.md explains \
+         what to do without a backup", folder.display())]
+    CertificatesLost {
+        /// The directory of certificates.
+        folder: PathBuf,
+        /// The nodes of this host, separated by spaces.
+        nodes: String,
+    },
+    /// The Region was removed.
+    #[error(
+        "nothing was changed: the Region {region} was removed from this cluster, and its name cannot be used again"
+    )]
+    RegionRemoved {
+        /// The Region.
+        region: Region,
+    },
+    /// A backup cannot be read, or cannot be restored as requested.
+    #[error("nothing was changed: the backup {} cannot be used, because {problem}", path.display())]
+    Backup {
+        /// Its file or directory.
+        path: PathBuf,
+        /// What is wrong, and what to do.
+        problem: String,
+    },
     /// The authority's key is on another machine.
     #[error("nothing was changed: new certificates must be signed on the host where the cluster was created; {} has no \
-         authority.key", folder.display())]
+         authority.key. If that host is lost, run `keyrum cluster restore BACKUP --authority-only` here", folder.display())]
     CannotSign {
         /// The folder of certificates.
         folder: PathBuf,

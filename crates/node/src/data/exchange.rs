@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use keyrum_peers::NodeName;
 use keyrum_peers::certs::{self, Errand};
+use keyrum_peers::{NodeName, TlsCredentials};
 use keyrum_runtime::World;
 use keyrum_server::{Answer, Machine};
 use keyrum_types::Region;
@@ -16,6 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::record::{NodeRecord, Record, RegionRecord, read_record};
+use super::secret_files::SecretFilesRequest;
 use super::{DataError, DataFolder, io_at, lock};
 use crate::files;
 use crate::topology::Address;
@@ -30,6 +31,14 @@ pub struct MembershipGossip {
 }
 
 impl MembershipGossip {
+    /// Returns the nodes that its sender runs.
+    pub fn own_nodes(&self) -> Vec<NodeName> {
+        self.own
+            .iter()
+            .filter_map(|name| name.parse().ok())
+            .collect()
+    }
+
     fn is_own(&self, region: &Region, node: &NodeRecord) -> bool {
         self.own.contains(&format!("{region}/{}", node.id))
     }
@@ -129,12 +138,29 @@ impl DataFolder {
     }
 
     /// What one of its nodes answers operators for this machine.
-    pub(crate) fn answers(&self, world: &World, node: &NodeName) -> Machine {
+    pub(crate) fn answers(
+        &self,
+        world: &World,
+        node: &NodeName,
+        credentials: Arc<TlsCredentials>,
+    ) -> Machine {
         let (root, node, clock) = (self.root.clone(), node.clone(), world.clock.clone());
         Machine {
             compare_nodes: answer(world, {
                 let root = root.clone();
-                move |told: MembershipGossip| Self::hear(&root, &told)
+                move |told: MembershipGossip| {
+                    let known = Self::hear(&root, &told)?;
+                    credentials
+                        .revoke(Self::in_memory(root.clone(), known.record.clone()).removed());
+                    Ok(known)
+                }
+            }),
+            secret_files: answer(world, {
+                let (root, region, entropy) =
+                    (root.clone(), node.region.clone(), world.entropy.clone());
+                move |request: SecretFilesRequest| {
+                    Self::look(&root)?.wrap_secret_files(&region, &request, &*entropy)
+                }
             }),
             certificates: answer(world, move |errand: Errand| {
                 let folder = Self::look(&root)?;
@@ -156,7 +182,11 @@ impl DataFolder {
         }
         let before = self.record.clone();
         let own: Vec<_> = self.own_nodes().iter().map(NodeName::to_string).collect();
-        for region in &told.record.regions {
+        for removed in &told.record.removed_regions {
+            self.record.remove_region(removed);
+        }
+        let regions = told.record.regions.iter();
+        for region in regions.filter(|region| !before.removed_regions.contains(&region.name)) {
             let known = self.record.regions.iter_mut();
             match known.into_iter().find(|known| known.name == region.name) {
                 Some(known) => known.learn(region, told, &own),

@@ -21,6 +21,7 @@ impl DataFolder {
         entropy: &dyn Entropy,
     ) -> Result<Self, DataError> {
         Self::change(root, |folder| {
+            folder.check_not_removed(name)?;
             let ids: Vec<NodeId> = (1..).take(places.len()).collect();
             let mut region = match folder.region(name) {
                 None => RegionRecord::new(name, ids, true),

@@ -62,6 +62,7 @@ impl DataFolder {
         founders: Vec<NodeId>,
         entropy: &dyn Entropy,
     ) -> Result<(), DataError> {
+        self.check_not_removed(name)?;
         if self.region(name).is_some() {
             return Err(DataError::RegionExists {
                 region: name.clone(),
@@ -95,6 +96,26 @@ impl DataFolder {
             }
         }
         Ok(())
+    }
+
+    pub(super) fn check_not_removed(&self, name: &Region) -> Result<(), DataError> {
+        match self.record.removed_regions.contains(name) {
+            true => Err(DataError::RegionRemoved {
+                region: name.clone(),
+            }),
+            false => Ok(()),
+        }
+    }
+
+    /// Records that a Region was removed, in a directory that this process holds. The Region's files stay.
+    pub fn remove_region(&mut self, name: &Region) -> Result<(), DataError> {
+        self.record.remove_region(name);
+        self.save()
+    }
+
+    /// Records that a Region was removed, in a directory that no supervisor holds.
+    pub fn note_region_removed(root: &Path, name: &Region) -> Result<Self, DataError> {
+        Self::change(root, |folder| folder.remove_region(name))
     }
 
     /// Whether a Region joined and is not founded yet.

@@ -78,6 +78,11 @@ impl DataFolder {
         self.node_folder(node).join("started")
     }
 
+    /// Returns the file from which a restored node takes its first state. The node removes it once it has done so.
+    pub fn restored_state(&self, node: &NodeName) -> PathBuf {
+        self.node_folder(node).join("restored.state")
+    }
+
     /// The file with the number of a node's last start. It lies outside the node's folder, so that it
     /// outlives that, and a copy of it that is put back.
     pub fn start_file(&self, node: &NodeName) -> PathBuf {

@@ -34,6 +34,9 @@ pub struct Record {
     pub bounded_history: bool,
     /// In the topology's order.
     pub regions: Vec<RegionRecord>,
+    /// The Regions that an operator removed. Their names are never used again, even if a topology still has them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub removed_regions: BTreeSet<Region>,
 }
 
 /// One Region's part of it.
@@ -192,6 +195,12 @@ impl Record {
         next.map_or_else(localhost, |ip| Address::Ip(ip.into()))
     }
 
+    /// Forgets a Region, but never its name.
+    pub(super) fn remove_region(&mut self, name: &Region) {
+        self.regions.retain(|region| region.name != *name);
+        self.removed_regions.insert(name.clone());
+    }
+
     /// The text of `cluster.json`.
     pub(super) fn render(&self) -> Vec<u8> {
         let mut text = serde_json::to_vec_pretty(self).expect("the record is plain data");
@@ -249,6 +258,7 @@ pub(super) fn new_record(topology: &Topology, entropy: &dyn Entropy) -> Record {
         resetting: false,
         bounded_history: true,
         regions: regions.collect(),
+        removed_regions: BTreeSet::new(),
     }
 }
 
@@ -276,7 +286,8 @@ pub(super) fn newcomers(
         ids
     };
     let held: BTreeMap<_, _> = record.regions.iter().map(|r| (&r.name, r)).collect();
-    let asked: Vec<_> = asked_nodes(topology).collect();
+    let mut asked: Vec<_> = asked_nodes(topology).collect();
+    asked.retain(|(name, _)| !record.removed_regions.contains(*name));
     let names: BTreeSet<_> = asked.iter().map(|(name, _)| *name).collect();
     let optional = |region: &RegionRecord| region.joined && unnamed == Unnamed::Run;
     let mut unnamed_ones = record.regions.iter().filter(|r| !names.contains(&r.name));
@@ -289,7 +300,12 @@ pub(super) fn newcomers(
     let in_order = asked.iter().map(|(name, _)| *name);
     let in_order = in_order.filter(|name| held.get(name).is_some_and(|region| !region.joined));
     let same_order = first.map(|region| &region.name).eq(in_order)
-        && asked.first().map(|(name, _)| *name) == record.regions.first().map(|r| &r.name);
+        && asked.first().is_none_or(|(name, _)| {
+            record
+                .regions
+                .first()
+                .is_some_and(|r| r.name == **name || r.joined)
+        });
     if missing || differs || !same_order {
         let mut words = describe(asked.iter().map(|(name, ids)| (*name, ids.clone())));
         if !missing && !differs {

@@ -117,7 +117,7 @@ impl DataFolder {
 }
 
 /// Returns the files in a directory of the data directory `root` and in its subdirectories, except disposable ones.
-fn files_below(root: &Path, directory: &Path) -> Vec<PathBuf> {
+pub(super) fn files_below(root: &Path, directory: &Path) -> Vec<PathBuf> {
     let entries = below(directory).into_iter();
     let entries = entries.filter(|path| !omitted::is_disposable(root, path));
     let files = entries.flat_map(|path| match path.is_dir() {

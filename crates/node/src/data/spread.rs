@@ -3,8 +3,7 @@
 
 use std::time::Duration;
 
-use keyrum_peers::NodeName;
-use keyrum_peers::certs;
+use keyrum_peers::{NodeName, Removed, certs};
 
 use super::record::Record;
 use super::settling::plan_of;
@@ -36,6 +35,9 @@ impl Record {
     /// This record, with the nodes of an other one that it does not know.
     pub(super) fn with_nodes_of(mut self, other: Self) -> Self {
         for region in other.regions {
+            if self.removed_regions.contains(&region.name) {
+                continue;
+            }
             let Some(known) = self
                 .regions
                 .iter_mut()
@@ -70,9 +72,66 @@ impl DataFolder {
                 && certs::has_node(&self.certs(), &node.region, node.id)
     }
 
+    /// Returns these nodes, and those that have the address of one of them.
+    pub fn hosted_with(&self, nodes: &[NodeName]) -> Vec<NodeName> {
+        let address = |node: &NodeName| self.node(node).map(|record| record.address);
+        let mut all = self.nodes();
+        all.retain(|other| nodes.iter().any(|node| address(node) == address(other)));
+        all
+    }
+
+    /// Returns the nodes that have run on this host.
+    pub(super) fn started_here(&self) -> Vec<NodeName> {
+        let mut nodes = self.nodes();
+        nodes.retain(|node| self.started_file(node).exists());
+        nodes
+    }
+
+    /// Returns whether this host lacks a certificate that it needs to run a node.
+    pub(super) fn lacks_certificates(&self, node: &NodeName) -> bool {
+        let folder = self.certs();
+        certs::are_lost(&folder)
+            || !certs::has_operator(&folder)
+            || !certs::has_node(&folder, &node.region, node.id)
+    }
+
+    /// Fails if this host has lost the certificates of a node that has run here.
+    pub fn check_certificates(&self) -> Result<(), DataError> {
+        let nodes = self.started_here();
+        if !self.record.is_spread()
+            || certs::can_sign(&self.certs())
+            || !nodes.iter().any(|node| self.lacks_certificates(node))
+        {
+            return Ok(());
+        }
+        let nodes: Vec<_> = nodes.iter().map(NodeName::to_string).collect();
+        Err(DataError::CertificatesLost {
+            folder: self.certs(),
+            nodes: nodes.join(" "),
+        })
+    }
+
+    /// Returns the nodes whose certificates are revoked.
+    pub fn removed(&self) -> Removed {
+        let regions = self.record.regions.iter();
+        let nodes = regions.flat_map(|region| {
+            region.removed.iter().map(|&id| NodeName {
+                region: region.name.clone(),
+                id,
+            })
+        });
+        Removed {
+            nodes: nodes.collect(),
+            regions: self.record.removed_regions.clone(),
+        }
+    }
+
     /// Makes what is missing of the certificates of these nodes, and of operators.
     pub(super) fn ensure_certs_of(&self, nodes: &[NodeName]) -> Result<(), DataError> {
         let (folder, cluster_id) = (self.certs(), &*self.record.cluster_id);
+        if certs::are_lost(&folder) {
+            self.check_certificates()?;
+        }
         // The authority's key stays where the cluster was made. Another authority would be nobody's here.
         if self.record.is_spread() && !certs::are_lost(&folder) && !certs::can_sign(&folder) {
             return Err(DataError::CannotSign { folder });

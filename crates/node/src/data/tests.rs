@@ -354,12 +354,13 @@ pub(super) fn used_folder(root: &Path, asked: &Topology) -> (DataFolder, Vec<Pat
         std::fs::write(store.join("mark"), "").unwrap();
         files::touch(&folder.started_file(&node)).unwrap();
         files::replace(&folder.start_file(&node), b"1").unwrap();
+        files::touch(&folder.restored_state(&node)).unwrap();
     }
     folder.note_founded().unwrap();
     let paths = folder.keys_and_history();
     assert!(
         paths.iter().all(|path| path.exists())
-            && paths.len() == 3 * folder.nodes().len() + asked.regions.len()
+            && paths.len() == 4 * folder.nodes().len() + asked.regions.len()
     );
     (folder, paths)
 }
@@ -423,8 +424,8 @@ fn a_reset_that_is_cut_short_is_finished_by_the_next_start() {
     let asked = topology(&["us-east-1", "eu-west-1"], 3);
     // How many things were removed, whether the next one was in part, how many domain keys were
     // made anew.
-    let removing = (0..=20).flat_map(|gone| [(gone, false, 0), (gone, true, 0)]);
-    for (gone, in_part, made) in removing.chain([(20, false, 1), (20, false, 2)]) {
+    let removing = (0..=26).flat_map(|gone| [(gone, false, 0), (gone, true, 0)]);
+    for (gone, in_part, made) in removing.chain([(26, false, 1), (26, false, 2)]) {
         let at = format!("{gone} removed, one more in part: {in_part}, {made} keys made");
         let root = tempfile::tempdir().unwrap();
         let (mut folder, paths) = used_folder(root.path(), &asked);

@@ -15,7 +15,10 @@ pub(super) fn adopt(root: &Path, record: &mut Record) -> Result<(), DataError> {
     }
     for folder in below(root) {
         let region = name(&folder).and_then(|name| name.parse::<Region>().ok());
-        let known = |region: &Region| record.regions.iter().any(|known| known.name == *region);
+        let known = |region: &Region| {
+            record.removed_regions.contains(region)
+                || record.regions.iter().any(|known| known.name == *region)
+        };
         if let Some(region) = region.filter(|region| !known(region))
             && data_in_region(root, &region)
         {

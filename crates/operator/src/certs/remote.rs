@@ -79,8 +79,12 @@ impl ClusterCerts {
         let Outcome::Key(key) = self.send(node, &Errand::Key { whose }).await? else {
             return Err(CertsError::OldProgram { node: node.clone() }.into());
         };
-        let (made, certificate) =
-            changes.sign(&node.region, node.id, whose, key, self.validity(days))?;
+        let hosted = self
+            .admin(node)
+            .compare_nodes(&self.folder.tell())
+            .await?
+            .own_nodes();
+        let (made, certificate) = changes.sign(node, &hosted, whose, key, self.validity(days))?;
         let take = Errand::Take { whose, certificate };
         self.send(node, &take).await?;
         Ok(made)

@@ -16,9 +16,10 @@ use rcgen::{
 use super::error::CertsError;
 use super::facts::{Certificate, pem_text};
 use super::paths::{
-    authority_key_path, authority_path, next_path, node_paths, operator_name, operator_paths,
-    server_name,
+    authority_key_path, authority_path, host_name, next_path, node_paths, operator_name,
+    operator_paths, server_name,
 };
+use crate::name::NodeName;
 
 /// Whether nobody can tell any more whom nodes are to trust.
 pub fn are_lost(folder: &Path) -> bool {
@@ -31,15 +32,65 @@ pub fn has_node(folder: &Path, region: &Region, node: NodeId) -> bool {
     cert.exists() && key.exists()
 }
 
-/// The names of the files that another machine needs to run these nodes, and to steer others.
+/// The names of the files that another machine needs to run these nodes.
 pub fn files_for(nodes: &[(Region, NodeId)]) -> Vec<PathBuf> {
     let here = Path::new("");
     let pairs = nodes
         .iter()
         .map(|(region, node)| node_paths(here, region, *node));
-    let pairs = pairs.chain([operator_paths(here)]);
     let files = pairs.flat_map(|(cert, key)| [cert, key]);
     files.chain([authority_path(here)]).collect()
+}
+
+/// Returns whether the operator certificate and its key are there.
+pub fn has_operator(folder: &Path) -> bool {
+    let (cert, key) = operator_paths(folder);
+    cert.exists() && key.exists()
+}
+
+/// Issues an operator certificate for another host, which is valid until all of `nodes` have been removed. Returns the
+/// name and text of the certificate's file and the key's.
+pub fn issue_operator(
+    folder: &Path,
+    cluster_id: &str,
+    nodes: &[NodeName],
+) -> Result<[(PathBuf, String); 2], CertsError> {
+    let make = |error: rcgen::Error| CertsError::Make(error.to_string());
+    let key = KeyPair::generate().map_err(make)?;
+    let cert = operator_leaf(cluster_id, nodes)?.signed_by(&key, &signer(folder, cluster_id)?);
+    let (cert_path, key_path) = operator_paths(Path::new(""));
+    Ok([
+        (cert_path, cert.map_err(make)?.pem()),
+        (key_path, key.serialize_pem()),
+    ])
+}
+
+/// Returns the contents of an operator certificate for the host of `nodes`.
+pub(super) fn operator_leaf(
+    cluster_id: &str,
+    nodes: &[NodeName],
+) -> Result<CertificateParams, CertsError> {
+    let mut params = leaf(operator_name(cluster_id), OPERATOR_USAGES, None)?;
+    for node in nodes {
+        let name = host_name(cluster_id, node).try_into();
+        let name = name.map_err(|error: rcgen::Error| CertsError::Make(error.to_string()))?;
+        params.subject_alt_names.push(rcgen::SanType::DnsName(name));
+    }
+    Ok(params)
+}
+
+/// Returns the names of the files that make a host the certificate authority.
+pub fn authority_files() -> [PathBuf; 4] {
+    let (cert, key) = (
+        authority_path(Path::new("")),
+        authority_key_path(Path::new("")),
+    );
+    [next_path(&cert), next_path(&key), cert, key]
+}
+
+/// Returns whether the CA's private key in `folder` belongs to a CA that `folder` trusts.
+pub fn is_trusted_signer(folder: &Path, cluster_id: &str) -> bool {
+    signer(folder, cluster_id).is_ok()
 }
 
 /// Removes a node's certificate and key.
@@ -56,8 +107,7 @@ pub fn can_sign(folder: &Path) -> bool {
 
 /// Makes the certificate of the cluster's operators, unless it is there.
 pub fn ensure_operator(folder: &Path, cluster_id: &str) -> Result<(), CertsError> {
-    let (cert, key) = operator_paths(folder);
-    if cert.exists() && key.exists() {
+    if has_operator(folder) {
         return Ok(());
     }
     let _lock = lock(folder)?;

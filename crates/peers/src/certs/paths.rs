@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use keyrum_types::{NodeId, Region};
 
+use crate::name::NodeName;
+
 /// The name a node's certificate is valid for.
 pub(crate) fn server_name(cluster_id: &str, region: &Region, node: NodeId) -> String {
     format!("node-{node}.{region}.{cluster_id}.keyrum.internal")
@@ -12,6 +14,30 @@ pub(crate) fn server_name(cluster_id: &str, region: &Region, node: NodeId) -> St
 /// The name that certificates of operators are valid for. No node has it, so no operator is a peer.
 pub(crate) fn operator_name(cluster_id: &str) -> String {
     format!("operator.{cluster_id}.keyrum.internal")
+}
+
+/// Begins the names with which an operator certificate lists the nodes of its host.
+const HOST_OF: &str = "host-of.";
+
+/// Returns the name that ties an operator certificate to a node of its host.
+pub(crate) fn host_name(cluster_id: &str, node: &NodeName) -> String {
+    format!(
+        "{HOST_OF}{}",
+        server_name(cluster_id, &node.region, node.id)
+    )
+}
+
+/// Returns the node in a name that [`host_name`] made.
+pub(crate) fn hosted_node(name: &str) -> Option<NodeName> {
+    let mut labels = name
+        .strip_prefix(HOST_OF)?
+        .strip_prefix("node-")?
+        .split('.');
+    let id = labels.next()?.parse().ok()?;
+    Some(NodeName {
+        region: labels.next()?.parse().ok()?,
+        id,
+    })
 }
 
 /// The name in what an authority signs to say which is the next one.

@@ -14,13 +14,13 @@ use super::changes::Changes;
 use super::error::CertsError;
 use super::facts::{Certificate, ders, pem_text, read_pem};
 use super::make::{
-    NODE_USAGES, OPERATOR_USAGES, Validity, finish_former, in_file, leaf, lock, read_key, remove,
+    NODE_USAGES, Validity, finish_former, in_file, leaf, lock, operator_leaf, read_key, remove,
     rename, signer, write_file,
 };
 use super::paths::{
-    authority_path, next_authority_name, next_path, node_paths, operator_name, operator_paths,
-    server_name,
+    authority_path, next_authority_name, next_path, node_paths, operator_paths, server_name,
 };
+use crate::name::NodeName;
 use crate::tls_credentials;
 
 /// Whose certificate is meant.
@@ -83,11 +83,12 @@ impl PublicKeyData for RemotePublicKey {
 }
 
 impl Changes {
-    /// Signs for a key that another machine has made: by the next authority if it is being replaced.
+    /// Signs for a key that another machine has made: by the next authority if it is being replaced. An operator
+    /// certificate names all of that machine's nodes, which are `hosted`.
     pub fn sign(
         &self,
-        region: &Region,
-        node: NodeId,
+        node: &NodeName,
+        hosted: &[NodeName],
         whose: Whose,
         public_key: Vec<u8>,
         validity: Option<Validity>,
@@ -96,12 +97,16 @@ impl Changes {
             true => self.next_issuer()?,
             false => signer(&self.folder, &self.cluster_id)?,
         };
-        let (name, usages) = match whose {
-            Whose::Node => (server_name(&self.cluster_id, region, node), NODE_USAGES),
-            Whose::Operators => (operator_name(&self.cluster_id), OPERATOR_USAGES),
+        let params = match whose {
+            Whose::Node => leaf(
+                server_name(&self.cluster_id, &node.region, node.id),
+                NODE_USAGES,
+                validity,
+            )?,
+            Whose::Operators => operator_leaf(&self.cluster_id, hosted)?,
         };
         let make = |error: rcgen::Error| CertsError::Make(error.to_string());
-        let cert = leaf(name, usages, validity)?.signed_by(&RemotePublicKey(public_key), &issuer);
+        let cert = params.signed_by(&RemotePublicKey(public_key), &issuer);
         let cert = cert.map_err(make)?;
         let made = Certificate::of(cert.der()).map_err(CertsError::Make)?;
         Ok((made, cert.pem()))
@@ -265,7 +270,10 @@ mod tests {
             ensure_operator(folder, "c").unwrap();
         }
         fs::create_dir(&away).unwrap();
-        for file in files_for(&names[1..]) {
+        for file in files_for(&names[1..])
+            .into_iter()
+            .chain(<[PathBuf; 2]>::from(operator_paths(Path::new(""))))
+        {
             fs::copy(home.join(&file), away.join(&file)).unwrap();
         }
         let machine = Machine {
@@ -279,7 +287,9 @@ mod tests {
                 panic!("no key")
             };
             let changes = Changes::begin(by, "c").unwrap();
-            let (_, certificate) = changes.sign(&region, 2, whose, key, None).unwrap();
+            let (_, certificate) = changes
+                .sign(&"us-east-1/2".parse().unwrap(), &[], whose, key, None)
+                .unwrap();
             machine.run(&Errand::Take { whose, certificate }, NOW)
         };
         for whose in [Whose::Node, Whose::Operators] {

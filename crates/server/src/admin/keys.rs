@@ -132,6 +132,7 @@ fn show_family(key: &Key, family: &Family) -> Value {
         Transit::Requested { to, .. } => (Some("requested"), Some(to.as_str())),
         Transit::Reserved { from } => (Some("reserved"), Some(from.as_str())),
         Transit::SteppedDown => (Some("stepped-down"), Some(family.primary.as_str())),
+        Transit::Recovering { .. } => (Some("recovering"), Some(family.primary.as_str())),
     };
     json!({
         "primary": family.primary.as_str(),

@@ -406,6 +406,21 @@ fn show_event(event: &Event) -> Value {
             "cluster": cluster,
             "destroyed": destroyed,
         }),
+        Event::RegionRemoved { region, .. } => {
+            json!({ "event": "RegionRemoved", "region": region.as_str() })
+        }
+        Event::IdentitiesMoved {
+            home, forgotten, ..
+        } => json!({
+            "event": "IdentitiesMoved",
+            "home": home.as_str(),
+            "forgotten": forgotten.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        }),
+        Event::MaterialsMerged { key, materials } => json!({
+            "event": "MaterialsMerged",
+            "key": name(key),
+            "materials": materials.iter().map(|material| material.id.to_string()).collect::<Vec<_>>(),
+        }),
         Event::RegionsReunited { with, heard, told } => json!({
             "event": "RegionsReunited",
             "with": with.as_str(),
@@ -457,6 +472,8 @@ fn show_change(change: &FamilyChange) -> (&'static str, Option<&Region>) {
         FamilyChange::RotationChanged => ("FamilyRotationChanged", None),
         FamilyChange::ImportsChanged => ("FamilyImportsChanged", None),
         FamilyChange::ImportReported { region } => ("ReplicaReportedImport", Some(region)),
+        FamilyChange::Yielded { to } => ("MemberYielded", Some(to)),
+        FamilyChange::Recovered => ("FamilyRecovered", None),
     }
 }
 
@@ -484,6 +501,9 @@ fn show_sent(sent: &[(Region, Message)]) -> Vec<String> {
             format!("{to}: request to become primary")
         }
         Message::Identity(news) => format!("{to}: {}", news.name),
+        Message::Contribution { materials, .. } => {
+            format!("{to}: contribution of {} materials", materials.len())
+        }
         Message::ImportReport { here: true, .. } => format!("{to}: has the imported material"),
         Message::ImportReport { here: false, .. } => format!("{to}: lacks the imported material"),
         Message::MoveAnswer { refusal: None, .. } => format!("{to}: ready to become primary"),

@@ -275,6 +275,11 @@ pub(super) fn api_error(error: ServiceError, scene: Scene<'_>) -> ApiError {
                  Nothing was changed. Run keyrum cluster status for recovery steps."
             ),
         ),
+        ServiceError::ClockJumpUnconfirmed => ApiError::fault(
+            "KMSInternalException",
+            "Key deletion is suspended, because the system clock of the Region's only voter has jumped. Nothing was \
+             changed. Run keyrum cluster status for recovery steps.",
+        ),
         ServiceError::RefusedElsewhere { region, refusal } => {
             let region = &region;
             refused(refusal, Scene { region, ..scene })

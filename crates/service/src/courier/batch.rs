@@ -28,6 +28,7 @@ pub(super) const SMALL: usize = 128;
 pub(super) fn bytes_of(message: &Message) -> usize {
     match message {
         Message::Record { record, materials }
+        | Message::Contribution { record, materials }
         | Message::MoveRequest {
             record, materials, ..
         } => bytes_of_record(record) + SMALL * materials.len(),

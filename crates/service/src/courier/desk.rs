@@ -40,6 +40,12 @@ impl Service {
             after,
             mut messages,
         } = delivery;
+        if group.state().is_removed(&from) {
+            return Err(Refusal::RegionRemoved { region: from }.to_string());
+        }
+        if !messages.is_empty() && self.inner.backups.pauses_deliveries() {
+            return Err("deliveries are paused for a moment, while a backup begins".to_owned());
+        }
         if messages.is_empty() {
             // Asked whether this Region is there: it is if it has a quorum.
             let channel = self.newest_channel(&from).await?;

@@ -46,6 +46,7 @@ fn passes(message: &Message, to: &Region) -> bool {
             request: Some(_), ..
         }
         | Message::MoveAnswer { .. }
+        | Message::Contribution { .. }
         | Message::Identity(_) => true,
         // A record that creates the replica there. The message type alone would depend on when the outbox was trimmed.
         Message::Record { record, .. }

@@ -118,8 +118,15 @@ impl Service {
     /// The Region whose log changes identities.
     pub fn identity_home(&self) -> Region {
         let book = |book: &IdentityBook| book.home.clone();
-        let known = self.inner.group.state().identity_book().map(book);
-        let chosen = || self.inner.settings.identity_home.clone();
+        let state = self.inner.group.state();
+        let known = state.identity_book().map(book);
+        let chosen = || {
+            Some(
+                state
+                    .first_region_since(self.inner.settings.identity_home.as_ref()?)
+                    .clone(),
+            )
+        };
         known
             .or_else(chosen)
             .unwrap_or_else(|| self.region().clone())

@@ -129,6 +129,7 @@ impl Machine {
             peers_world: world.clone(),
             world,
             store: StoreConfig::default(),
+            restored_state: None,
             starts: self.last_start.borrow().clone(),
             is_alone: roster.of(self.place.region).len() == 1,
             keyring: self.kept_domain_key(),

@@ -172,7 +172,7 @@ impl Run {
                     Transit::SteppedDown => {
                         add(&family.primary, What::Move(family.transit.clone()));
                     }
-                    Transit::Settled | Transit::Reserved { .. } => {}
+                    Transit::Settled | Transit::Reserved { .. } | Transit::Recovering { .. } => {}
                 }
                 let pending = state.rotation(name).and_then(|row| row.pending.as_ref());
                 if let Some(pending) = pending.filter(|_| family.primary == *own) {

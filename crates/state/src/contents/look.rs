@@ -253,6 +253,36 @@ impl State {
         shared.map(|(key, _)| *key)
     }
 
+    /// Returns the keys that have a family here, in order, starting after `after`.
+    pub(crate) fn families_after(
+        &self,
+        after: Option<KeyRef>,
+    ) -> impl Iterator<Item = (KeyRef, &Arc<Family>)> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let range = self.families.range((start, Bound::Unbounded));
+        range.map(|(key, kept)| (*key, &kept.value))
+    }
+
+    /// Returns whether an operator has removed a Region, which may be this one.
+    pub fn is_removed(&self, region: &Region) -> bool {
+        self.removed_regions.contains_key(region)
+    }
+
+    /// Returns the Regions that an operator has removed.
+    pub fn removed_regions(&self) -> impl Iterator<Item = &Region> {
+        self.removed_regions.keys()
+    }
+
+    /// Returns the cluster's first Region, given one that was the first at some time.
+    pub fn first_region_since<'s>(&'s self, former: &'s Region) -> &'s Region {
+        let firsts =
+            std::iter::successors(Some(former), |region| self.removed_regions.get(*region));
+        firsts
+            .take(self.removed_regions.size() + 1)
+            .last()
+            .unwrap_or(former)
+    }
+
     /// Of each family that had a key's id, the greatest incarnation that was really deleted here.
     pub fn buried(&self, key: KeyRef) -> impl Iterator<Item = Stamp> {
         let range = self.buried.range((key, 0)..=(key, u64::MAX));
@@ -394,6 +424,13 @@ impl State {
             let stored = Arc::clone(stored);
             Row::StoredKey { key, stored }
         });
+        let removed = self
+            .removed_regions
+            .iter()
+            .map(|(region, first)| Row::RemovedRegion {
+                region: region.clone(),
+                first: first.clone(),
+            });
         registers
             .chain(keys)
             .chain(aliases)
@@ -414,6 +451,7 @@ impl State {
             .chain(domain_key)
             .chain(stores)
             .chain(stored)
+            .chain(removed)
     }
 
     /// The versions of the domain key, oldest first; none before it is first rotated.

@@ -47,6 +47,9 @@ pub(crate) fn evolve_family(state: &mut State, event: &Event) {
             sent
         }
         Event::MessagesSent { sent } => sent,
+        Event::MaterialsMerged { key, materials } => {
+            return state.edit_key(*key, |key| key.materials.clone_from(materials));
+        }
         other => unreachable!("not an event of a family: {other:?}"),
     };
     for (to, message) in sent {

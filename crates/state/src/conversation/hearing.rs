@@ -1,13 +1,13 @@
 //! What a message from another Region leads to. Nothing here refuses: what says nothing new changes
 //! nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{KeyState, MaterialId, MultiRegionRole, Origin, Region, UnixMillis};
 
-use super::{Leading, after, again, changed, confirm_own, imports, led, only_enabled};
+use super::{Leading, after, again, changed, confirm_own, imports, led, only_enabled, reconciling};
 use crate::event::FamilyChange;
 use crate::facts::PrimaryRegion;
 use crate::records::family::{
@@ -16,8 +16,8 @@ use crate::records::family::{
 use crate::records::rotation::Rotation;
 use crate::rotation_steps::rotation_of;
 use crate::{
-    Caller, Event, Key, KeyRef, NewMaterial, REUNION_LEVEL, Refusal, State, StoredPolicy, identity,
-    key_state, permit_key,
+    Caller, Event, Key, KeyRef, NewMaterial, RECOVERY_LEVEL, REUNION_LEVEL, Refusal, State,
+    StoredPolicy, identity, key_state, permit_key,
 };
 
 /// What a message leads to. Never refuses: what says nothing new changes nothing.
@@ -130,6 +130,9 @@ fn first_effect(state: &State, from: &Region, message: &Message, at: UnixMillis)
             .into_iter()
             .collect(),
         Message::Identity(news) => identity::hear(state, from, news),
+        Message::Contribution { record, materials } => {
+            reconciling::hear(state, record, materials, at)
+        }
     }
 }
 
@@ -322,19 +325,22 @@ fn has_a_stranger(
     state.key(record.key).is_some() && !member.is_some_and(related)
 }
 
-/// The family of the key's member here. A primary may have lost all that it knew of its replicas.
+/// The family of the key's member here. A primary may have lost all that it knew of its replicas, including that one of
+/// them has taken over.
 fn member(state: &State, record: &FamilyRecord) -> Option<Arc<Family>> {
     if let Some(family) = state.family(record.key) {
         return Some(Arc::clone(family));
     }
-    let may_be_lost = state.feature_level() >= REUNION_LEVEL && record.primary == *state.region();
+    let level = state.feature_level();
+    let is_named = level >= RECOVERY_LEVEL && record.stamp.family() != 0;
+    let may_be_lost = is_named || level >= REUNION_LEVEL && record.primary == *state.region();
     let key = state.key(record.key).filter(|_| may_be_lost)?;
     let is_primary = key.multi_region == Some(MultiRegionRole::Primary);
     is_primary.then(|| Arc::new(Family::founded(state, key)))
 }
 
 /// A replica key is there from now on.
-fn arrival(
+pub(super) fn arrival(
     state: &State,
     record: &FamilyRecord,
     entry: &Entry,
@@ -362,7 +368,12 @@ fn arrival(
         primary: record.primary.clone(),
         roster: record.roster.clone(),
         incarnation: entry.incarnation,
-        transit: Transit::Settled,
+        transit: match record.stamp.version {
+            0 => Transit::Recovering {
+                since: Stamp::default(),
+            },
+            _ => Transit::Settled,
+        },
         refused: None,
         wait_days: None,
     };
@@ -414,7 +425,8 @@ fn confirmation(
 ) -> Option<(Region, Message)> {
     let own = family.roster.get(state.region())?;
     let held = held(key, rotation);
-    if family.is_led_by(state.region()) || held.is_subset(&own.confirmed) {
+    if family.is_led_by(state.region()) || family.is_recovering() || held.is_subset(&own.confirmed)
+    {
         return None;
     }
     let confirmation = Message::Confirmation {
@@ -426,7 +438,7 @@ fn confirmation(
 }
 
 /// A newer record than the last one here.
-fn take_record(
+pub(super) fn take_record(
     state: &State,
     key: &Key,
     family: &Family,
@@ -438,7 +450,24 @@ fn take_record(
     let own = state.region();
     let mut key = key.clone();
     let present = rotation_of(state, record.key);
-    let known: BTreeSet<_> = key.materials.iter().map(|material| material.id).collect();
+    let can_recover =
+        state.feature_level() >= RECOVERY_LEVEL && !planted::is(Bug::ReunionOnlyResends);
+    // Only a primary that has lost a part of its log writes a record without a version that is here.
+    let merged = can_recover
+        .then(|| record.merged_with(&family.record(&key, &present)))
+        .flatten();
+    let record = merged.as_ref().unwrap_or(record);
+    let known: Vec<_> = key.materials.iter().map(|material| material.id).collect();
+    let was_recovering = family.is_recovering();
+    let transit = match record.stamp.version {
+        0 => Transit::Recovering {
+            since: family.last_written(),
+        },
+        _ if was_recovering || can_recover && record.stamp.epoch > family.stamp.epoch => {
+            Transit::Settled
+        }
+        _ => family.transit.clone(),
+    };
     let imported = state
         .imports(record.key)
         .and_then(|row| row.pending.as_ref());
@@ -451,6 +480,7 @@ fn take_record(
         stamp: record.stamp,
         primary: record.primary.clone(),
         roster: record.roster.clone(),
+        transit,
         ..family.clone()
     };
     let change;
@@ -460,18 +490,35 @@ fn take_record(
         family.stamp = family.stamp.next();
         confirm_own(&mut family, own, &key, &rotation);
         imports::report_own(&mut awaited, own, family.incarnation, &imports);
-        change = FamilyChange::SteppedUp;
+        change = match was_recovering {
+            true => FamilyChange::Recovered,
+            false => FamilyChange::SteppedUp,
+        };
     } else {
         if family.transit == Transit::SteppedDown {
             family.transit = Transit::Settled;
         }
         change = FamilyChange::RecordTaken;
     }
-    let created = key.state == KeyState::Creating && !entry.confirmed.is_empty();
+    // After a log loss, the primary may not resend versions that this Region once confirmed.
+    let is_complete = !can_recover || key.materials.len() == record.materials.len();
+    let created = key.state == KeyState::Creating && !entry.confirmed.is_empty() && is_complete;
+    let is_refilled = can_recover
+        && is_complete
+        && key.state == KeyState::PendingImport
+        && key.origin != Origin::External;
     let moved = key.state == KeyState::Updating && family.transit == Transit::Settled;
     let rotating_to = rotation.pending.as_ref().map(|pending| pending.material.id);
     let has_all = key_state::all_here(&key, rotating_to, Some(&imports));
-    if created || moved {
+    let is_demoted = can_recover && family.primary != *own && !family.is_recovering();
+    if is_demoted && family.wait_days.take().is_some() {
+        // Only a primary waits for its replicas, so the deletion is canceled.
+        key.state = if has_all {
+            KeyState::Disabled
+        } else {
+            KeyState::PendingImport
+        };
+    } else if created || moved || is_refilled {
         key.state = settled(has_all);
     } else if !has_all && key.origin == Origin::External {
         // What the family is rotated to is this member's for good from here on.
@@ -485,16 +532,34 @@ fn take_record(
         answer.into_iter().chain(report).collect()
     };
     let arrived = key.materials.iter().filter(|m| !known.contains(&m.id));
+    let mut arrived: Vec<_> = arrived.cloned().collect();
+    let is_appended = key
+        .materials
+        .iter()
+        .map(|material| &material.id)
+        .take(known.len())
+        .eq(&known);
+    let reordered = (can_recover && !is_appended).then(|| {
+        arrived.clear();
+        Event::MaterialsMerged {
+            key: key.reference(),
+            materials: key.materials.clone(),
+        }
+    });
     let changed = Event::FamilyChanged {
         key: key.reference(),
         change,
         family,
         state: key.state,
-        materials: arrived.cloned().collect(),
+        materials: arrived,
         rotation: (rotation != present).then_some(rotation),
         sent,
     };
     // First: what is sent takes it along.
     let shared = imports::if_changed(state, record.key, imports, awaited);
-    shared.into_iter().chain([changed]).collect()
+    shared
+        .into_iter()
+        .chain(reordered)
+        .chain([changed])
+        .collect()
 }

@@ -39,6 +39,10 @@ fn leads(state: &State) -> Result<(), Refusal> {
             needed: AUTHORIZATION_LEVEL,
         });
     }
+    if state.is_removed(state.region()) {
+        let region = state.region().clone();
+        return Err(Refusal::RegionRemoved { region });
+    }
     match state.identity_book() {
         Some(book) if book.home != *state.region() => Err(Refusal::IdentitiesLedElsewhere {
             home: book.home.clone(),

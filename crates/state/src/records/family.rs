@@ -17,7 +17,7 @@ use keyrum_types::{KeySpec, KeyUsage, MaterialId, Origin, Region, RotationKind, 
 use serde::{Deserialize, Serialize};
 
 use crate::records::caller::Caller;
-use crate::records::feature::{AUTHORIZATION_LEVEL, REVISED_LEVEL};
+use crate::records::feature::{AUTHORIZATION_LEVEL, RECOVERY_LEVEL, REVISED_LEVEL};
 use crate::records::identity::{IdentityName, IdentityNews};
 use crate::records::key::{Key, KeyRef, NewMaterial};
 use crate::records::rotation::{AutomaticRotation, CompletedRotation, PendingRotation, Rotation};
@@ -47,6 +47,11 @@ impl Stamp {
     /// Which primary of its family wrote it, counted from 1.
     pub fn primacy(self) -> u64 {
         self.epoch & ((1 << PRIMACY_BITS) - 1)
+    }
+
+    /// Returns the stamp of the members that have yielded in a reconciliation. No primary writes version 0.
+    pub(crate) fn of_recovery(epoch: u64) -> Self {
+        Self { epoch, version: 0 }
     }
 
     pub(crate) fn next(self) -> Self {
@@ -126,6 +131,11 @@ pub enum Transit {
     },
     /// No longer primary; the new one has not been heard of.
     SteppedDown,
+    /// An operator is reconciling the family. No member is the primary, not even the one that the family names.
+    Recovering {
+        /// The stamp of the last record that this member had from a primary.
+        since: Stamp,
+    },
 }
 
 /// Everything a family shares, as it travels.
@@ -319,6 +329,13 @@ pub enum Message {
         /// When ReplicateKey made the key, by the sending Region's clock: what it answered.
         created: UnixMillis,
     },
+    /// To the future primary of a family that is being reconciled: everything that a member has.
+    Contribution {
+        /// The family as the member knows it.
+        record: Arc<FamilyRecord>,
+        /// Every version that the member holds, unless the material is imported.
+        materials: Vec<NewMaterial>,
+    },
 }
 
 /// Messages of one kind about one key or identity, of which a newer one replaces an older one that
@@ -341,6 +358,7 @@ impl Message {
                 None => AUTHORIZATION_LEVEL,
             },
             Self::Ended { .. } | Self::FirstRecord { .. } => REVISED_LEVEL,
+            Self::Contribution { .. } => RECOVERY_LEVEL,
             Self::Record { .. }
             | Self::Confirmation { .. }
             | Self::Tombstone { .. }
@@ -377,6 +395,7 @@ impl Message {
             Self::Record { record, .. }
             | Self::MoveRequest { record, .. }
             | Self::ImportedRecord { record, .. }
+            | Self::Contribution { record, .. }
             | Self::FirstRecord { record, .. } => record.key,
             Self::Confirmation { key, .. }
             | Self::Tombstone { key, .. }
@@ -401,9 +420,10 @@ impl Message {
             Self::Tombstone { key, .. } | Self::Ended { key, .. } => Some(Subject::Tombstone(*key)),
             Self::ImportReport { key, .. } => Some(Subject::ImportReport(*key)),
             Self::Identity(news) => Some(Subject::Identity(news.name.folded())),
-            Self::MoveRequest { .. } | Self::MoveAnswer { .. } | Self::ImportedRecord { .. } => {
-                None
-            }
+            Self::MoveRequest { .. }
+            | Self::MoveAnswer { .. }
+            | Self::ImportedRecord { .. }
+            | Self::Contribution { .. } => None,
         }
     }
 }
@@ -416,7 +436,20 @@ impl Family {
 
     /// Whether this Region's log writes the family's records.
     pub(crate) fn is_led_by(&self, region: &Region) -> bool {
-        self.primary == *region
+        self.primary == *region && !self.is_recovering()
+    }
+
+    /// Returns whether the member has yielded in a reconciliation that is not finished.
+    pub fn is_recovering(&self) -> bool {
+        matches!(self.transit, Transit::Recovering { .. })
+    }
+
+    /// Returns the stamp of the last record that a primary wrote, as far as this member knows.
+    pub(crate) fn last_written(&self) -> Stamp {
+        match self.transit {
+            Transit::Recovering { since } => since,
+            _ => self.stamp,
+        }
     }
 
     /// The record for a Region, with the material that it has not confirmed. Imported material never
@@ -444,7 +477,7 @@ impl Family {
         }
     }
 
-    fn record(&self, key: &Key, rotation: &Rotation) -> Arc<FamilyRecord> {
+    pub(crate) fn record(&self, key: &Key, rotation: &Rotation) -> Arc<FamilyRecord> {
         Arc::new(FamilyRecord {
             key: key.reference(),
             spec: key.spec,

@@ -13,3 +13,7 @@ pub const REUNION_LEVEL: u32 = 8;
 /// The level that adds organizations, sessions of undeclared roles and keys that are created with imported material.
 /// It also rejects key policies that test the key's tags or aliases, and corrects two partitions.
 pub const ORGANIZATIONS_LEVEL: u32 = 9;
+
+/// The level that adds the recovery steps: families can be reconciled, and Regions can be removed. From this level on,
+/// a member also keeps material that a newer record does not name.
+pub const RECOVERY_LEVEL: u32 = 10;

@@ -95,6 +95,11 @@ pub(crate) enum Row {
         key: KeyRef,
         stored: Arc<StoredKey>,
     },
+    /// One for each Region that an operator removed, with the cluster's first Region after the removal.
+    RemovedRegion {
+        region: Region,
+        first: Region,
+    },
 }
 
 impl Row {

@@ -2,6 +2,7 @@
 //! commands, deliveries, repeated and late deliveries, ends of waits, and installed snapshots, in three
 //! Regions.
 
+mod disasters;
 mod print;
 mod world;
 
@@ -37,12 +38,16 @@ impl Model for Families {
             Property::always(ONE_PRIMARY, |_, world: &World| world.primaries() <= 1),
             Property::always(DECRYPTS, |_, world: &World| world.all_decrypt()),
             Property::always(AGREES, |_, world: &World| world.rests_in_agreement()),
+            Property::always(NO_ALARM, |_, world: &World| {
+                disasters::raises_no_alarm(world)
+            }),
         ]
     }
 }
 
 const ONE_PRIMARY: &str = "no cut has two primaries";
 const DECRYPTS: &str = "what one usable member encrypts, every other decrypts";
+const NO_ALARM: &str = "without a disaster, no family needs repair";
 const AGREES: &str = "when all messages have arrived, all members agree";
 
 /// Changes a message on its way, as a protocol with that flaw would have it.
@@ -113,7 +118,7 @@ fn forge(flaw: Flaw, receiver: &State, message: &mut Message) {
 fn explore(starts: Vec<World>, flaw: Option<Flaw>) -> (usize, Option<(&'static str, String)>) {
     let model = Families { starts, flaw };
     let checker = model.checker().threads(2).spawn_bfs().join();
-    let failure = [ONE_PRIMARY, DECRYPTS, AGREES]
+    let failure = [ONE_PRIMARY, DECRYPTS, AGREES, NO_ALARM]
         .into_iter()
         .find_map(|name| {
             let path = checker.discovery(name)?;

@@ -33,7 +33,9 @@ fn stamps_of_awaited(awaited: Option<&Awaited>, stamps: &mut BTreeSet<Stamp>) {
 
 fn stamps_of_message(message: &Message, stamps: &mut BTreeSet<Stamp>) {
     match message {
-        Message::Record { record, .. } | Message::MoveRequest { record, .. } => {
+        Message::Record { record, .. }
+        | Message::MoveRequest { record, .. }
+        | Message::Contribution { record, .. } => {
             stamps_of_record(record, stamps);
         }
         Message::Confirmation { incarnation, .. }
@@ -130,8 +132,8 @@ fn write_record(text: &mut String, ranks: &Ranks, record: &FamilyRecord) {
 
 fn write_message(text: &mut String, ranks: &Ranks, message: &Message) {
     match message {
-        Message::Record { record, materials } => {
-            text.push('R');
+        Message::Record { record, materials } | Message::Contribution { record, materials } => {
+            text.push(if record.stamp.version == 0 { 'Y' } else { 'R' });
             write_record(text, ranks, record);
             write_materials(text, materials);
         }
@@ -207,7 +209,7 @@ pub(crate) fn of(world: &World) -> u128 {
     let mut text = String::with_capacity(512);
     write!(text, "{:?}", world.asks).unwrap();
     for (at, state) in world.regions.iter().enumerate() {
-        write!(text, "/{at}").unwrap();
+        write!(text, "/{at}x{}", state.removed_regions().count()).unwrap();
         for buried in state.buried(key_ref()) {
             write!(text, "b{}", ranks.of(buried)).unwrap();
         }
@@ -235,6 +237,7 @@ pub(crate) fn of(world: &World) -> u128 {
                 }
                 Transit::Reserved { from } => write!(text, "r{from}").unwrap(),
                 Transit::SteppedDown => text.push('d'),
+                Transit::Recovering { .. } => text.push('y'),
             }
             write!(text, "w{}", family.wait_days.is_some()).unwrap();
         }

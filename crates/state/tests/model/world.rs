@@ -120,6 +120,8 @@ pub(crate) struct World {
     pub(crate) links: BTreeMap<(usize, usize), Link>,
     /// Commands that clients may still give, in any order.
     pub(crate) asks: Asks,
+    /// The Region that is lost permanently. What it has sent may still arrive.
+    pub(crate) lost: Option<usize>,
     /// Versions of the material made so far.
     materials: u8,
     /// Proposals so far: names the next one.
@@ -183,7 +185,18 @@ impl World {
     /// Each of the channels `unheard` once fails to say that a message was taken, and delivers it
     /// again late.
     pub(crate) fn new(replicas: &[usize], asks: Asks, unheard: &[(usize, usize)]) -> Self {
-        Self::of_origin(Origin::AwsKms, replicas, asks, unheard)
+        Self::of_origin(
+            Origin::AwsKms,
+            replicas,
+            asks,
+            unheard,
+            FEATURE_LEVEL_SUPPORTED,
+        )
+    }
+
+    /// Like [`World::new`], with the rules of an earlier feature level.
+    pub(crate) fn at_level(level: u32, replicas: &[usize], asks: Asks) -> Self {
+        Self::of_origin(Origin::AwsKms, replicas, asks, &[], level)
     }
 
     /// A family whose first version was imported everywhere. In the Regions `having` a second
@@ -194,7 +207,13 @@ impl World {
         asks: Asks,
         unheard: &[(usize, usize)],
     ) -> Self {
-        let mut world = Self::of_origin(Origin::External, replicas, asks, unheard);
+        let mut world = Self::of_origin(
+            Origin::External,
+            replicas,
+            asks,
+            unheard,
+            FEATURE_LEVEL_SUPPORTED,
+        );
         for &at in having {
             let ask = match at {
                 0 => Ask::ImportNew(2),
@@ -212,6 +231,7 @@ impl World {
         replicas: &[usize],
         asks: Asks,
         unheard: &[(usize, usize)],
+        level: u32,
     ) -> Self {
         let mut links = BTreeMap::new();
         for from in 0..REGIONS.len() {
@@ -229,12 +249,12 @@ impl World {
                 .collect(),
             links,
             asks,
+            lost: None,
             materials: 1,
             proposals: 0,
             print: 0,
         };
         for at in 0..REGIONS.len() {
-            let level = FEATURE_LEVEL_SUPPORTED;
             assert!(world.propose(at, None, Command::RaiseFeatureLevel { level }));
         }
         let created = world.propose(
@@ -276,8 +296,10 @@ impl World {
 
     /// Channels on which something waits.
     pub(crate) fn talking(&self) -> impl Iterator<Item = (usize, usize)> {
-        let waits =
-            |&(from, to): &(usize, usize)| self.regions[from].outbox(&region(to)).next().is_some();
+        let waits = |&(from, to): &(usize, usize)| {
+            let is_open = self.lost != Some(to) && !self.regions[to].is_removed(&region(from));
+            is_open && self.regions[from].outbox(&region(to)).next().is_some()
+        };
         self.links.keys().copied().filter(waits)
     }
 
@@ -286,7 +308,7 @@ impl World {
     }
 
     /// Whether the command did anything.
-    fn propose(&mut self, at: usize, caller: Option<Caller>, command: Command) -> bool {
+    pub(crate) fn propose(&mut self, at: usize, caller: Option<Caller>, command: Command) -> bool {
         self.proposals += 1;
         let proposal = Proposal {
             // A boot of its own, so that the memory of requests stays small.
@@ -455,7 +477,7 @@ impl World {
                 steps.push(Step::DeliverLate(from, to));
             }
         }
-        for at in 0..REGIONS.len() {
+        for at in self.remaining() {
             if self.regions[at].next_due().is_some() {
                 steps.push(Step::Expire(at));
             }
@@ -496,8 +518,14 @@ impl World {
         self.talking().next().is_none()
     }
 
-    fn members(&self) -> impl Iterator<Item = (usize, &Key)> {
-        (0..REGIONS.len()).filter_map(|at| Some((at, self.key(at)?)))
+    /// Returns the Regions that are not lost.
+    pub(crate) fn remaining(&self) -> impl Iterator<Item = usize> + use<> {
+        let lost = self.lost;
+        (0..REGIONS.len()).filter(move |at| lost != Some(*at))
+    }
+
+    pub(crate) fn members(&self) -> impl Iterator<Item = (usize, &Key)> {
+        self.remaining().filter_map(|at| Some((at, self.key(at)?)))
     }
 
     pub(crate) fn primaries(&self) -> usize {

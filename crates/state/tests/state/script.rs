@@ -422,6 +422,7 @@ impl Script {
                 | Command::EndBackingKeys { .. }
                 | Command::ReuniteRegions { .. }
                 | Command::TellAgain { .. }
+                | Command::Recover { .. }
         );
         let mut caller = match line.option("as") {
             Some("region") => None,
@@ -769,6 +770,23 @@ fn command(line: &Line<'_>, state: &State) -> Command {
             with: line.words[0].parse().unwrap(),
             heard: line.option("heard").unwrap().parse().unwrap(),
             told: line.option("told").unwrap().parse().unwrap(),
+        },
+        "RemoveRegion" => Command::Recover {
+            step: keyrum_state::recovery::RecoveryStep::RemoveRegion {
+                region: line.words[0].parse().unwrap(),
+                first: line.option("first").unwrap().parse().unwrap(),
+            },
+        },
+        "MoveIdentities" => Command::Recover {
+            step: keyrum_state::recovery::RecoveryStep::MoveIdentities {
+                home: line.to(),
+                others: line
+                    .words
+                    .iter()
+                    .map(|word| word.parse().unwrap())
+                    .collect(),
+                forget: Vec::new(),
+            },
         },
         "TellAgain" => Command::TellAgain {
             to: line.words[0].parse().unwrap(),

@@ -328,6 +328,17 @@ pub(crate) fn event_text(event: &Event) -> String {
         Event::MessagesSent { sent } => format!("{name} {}", sent_text(sent)),
         Event::MessageTaken { from, number } => format!("{name} {number} of {from}"),
         Event::MessagesDelivered { to, through } => format!("{name} {to} through={through}"),
+        Event::RegionRemoved { region, first } => format!("{name} {region} first={first}"),
+        Event::IdentitiesMoved {
+            home, forgotten, ..
+        } => format!("{name} {home} forgotten={}", forgotten.len()),
+        Event::MaterialsMerged { key, materials } => {
+            let names: Vec<_> = materials
+                .iter()
+                .map(|material| material_name(&material.id))
+                .collect();
+            format!("{name} {} {}", key.id, names.join(" "))
+        }
         Event::RegionsReunited { with, heard, told } => {
             format!("{name} {with} heard={heard} told={told}")
         }
@@ -365,6 +376,12 @@ pub(crate) fn family_text(family: &Family) -> String {
                 at: Stamp {
                     epoch: at.primacy(),
                     ..*at
+                },
+            },
+            Transit::Recovering { since } => Transit::Recovering {
+                since: Stamp {
+                    epoch: since.primacy(),
+                    ..*since
                 },
             },
             other => other.clone(),
@@ -411,6 +428,9 @@ pub(crate) fn message_text(message: &Message) -> String {
     match message {
         Message::Record { record, materials } => {
             format!("record {}", family_record_text(record, materials))
+        }
+        Message::Contribution { record, materials } => {
+            format!("contribution {}", family_record_text(record, materials))
         }
         Message::Confirmation {
             key,
@@ -542,6 +562,9 @@ variant_names!(
         MessageTaken,
         MessagesDelivered,
         RegionsReunited,
+        RegionRemoved,
+        IdentitiesMoved,
+        MaterialsMerged,
         KeyUsesRecorded,
         KeyMaterialImported,
         KeyMaterialDeleted,
@@ -652,5 +675,6 @@ variant_names!(
         ProxyEndpointInUse,
         VpcServiceInUse,
         ExternalKeyInUse,
+        RegionRemoved,
     }
 );

@@ -259,6 +259,7 @@ pub(super) fn refused(refusal: Refusal, scene: Scene<'_>) -> ApiError {
              them."
                 .to_owned(),
         ),
+        Refusal::RegionRemoved { region } => unsupported(format!("The Region {region} has been removed from this cluster.")),
         // Only operators' commands are refused so, and they have no API.
         refusal @ (Refusal::FeatureLevelTooLow { .. }
         | Refusal::IdentitiesLedElsewhere { .. }

@@ -1,0 +1,54 @@
+//! Protects a Region with one voter from that voter's clock.
+//!
+//! With several voters, a majority of their clocks must confirm a jump. A sole voter would confirm its own, and delete
+//! keys before their time. So while a deletion or an expiry is scheduled, the Region's clock does not follow a large
+//! jump until an operator accepts it. If the system clock is corrected instead, the Region continues on its own.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use keyrum_types::UnixMillis;
+
+use crate::group::Group;
+
+/// The largest jump that a sole voter follows.
+const JUMP_MAX_MS: u64 = UnixMillis::DAY_MS;
+
+/// How far the Region's clock may fall behind before an idle sole voter logs the time, so that it never has to jump.
+const IDLE_MAX_MS: u64 = 3_600_000;
+
+impl Group {
+    /// Turns the guard on. Test clusters leave it off.
+    pub fn guard_clock(&self) {
+        self.inner.guards_clock.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the time at which the Region's clock stands, if the guard applies and `now` is over `by_ms` later.
+    fn guarded_time(&self, now: UnixMillis, by_ms: u64) -> Option<UnixMillis> {
+        if !self.inner.guards_clock.load(Ordering::Relaxed) {
+            return None;
+        }
+        let state = self.state();
+        let base = UnixMillis(state.clock().0.saturating_sub(state.clock_offset_ms()));
+        let is_behind = state.next_due().is_some() && now > base.plus_ms(by_ms);
+        (is_behind && self.inner.voters().len() == 1).then_some(base)
+    }
+
+    /// Returns the time at which the Region's clock stays instead of jumping to `now`.
+    pub(crate) fn held_time(&self, now: UnixMillis) -> Option<UnixMillis> {
+        self.guarded_time(now, JUMP_MAX_MS)
+    }
+
+    /// Returns the jump of the system clock that the Region does not follow, if there is one.
+    pub fn unconfirmed_clock_jump(&self) -> Option<Duration> {
+        let now = self.inner.world.clock.now();
+        self.held_time(now)
+            .map(|base| Duration::from_millis(now.0 - base.0))
+    }
+
+    /// Returns whether any command should be proposed to keep the Region's clock current.
+    pub fn needs_clock_entry(&self) -> bool {
+        self.guarded_time(self.inner.world.clock.now(), IDLE_MAX_MS)
+            .is_some()
+    }
+}

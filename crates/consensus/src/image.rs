@@ -1,0 +1,134 @@
+//! A Region's state without its log or its members. A backup holds one for each Region, and any set of new nodes can
+//! start from it.
+
+use std::collections::BTreeMap;
+
+use keyrum_peers::codec;
+use keyrum_state::codec::{StateDecoder, decode_proposal, encode_state};
+use keyrum_state::{Digest, State};
+use keyrum_store::Store;
+use keyrum_types::{LogIndex, NodeId, Region};
+use openraft::EntryPayload;
+use openraft::vote::RaftLeaderId as _;
+use serde::{Deserialize, Serialize};
+
+use crate::config::StartError;
+use crate::machine::apply_proposal;
+use crate::rescue::unreadable;
+use crate::snapshot::{StoredMeta, read_state};
+use crate::types::{Entry, LogId, Membership, Peer, SnapshotMeta, StoredMembership, Vote};
+use crate::{format, lost};
+
+/// How many bytes of a log are replayed at a time.
+const REPLAY_BYTES: usize = 8 << 20;
+
+/// Describes a state.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct StateSummary {
+    /// A log index that the Region had reached.
+    pub index: LogIndex,
+    /// The state's digest.
+    pub digest: Digest,
+    /// The number of its keys.
+    pub keys: u64,
+}
+
+impl StateSummary {
+    /// Describes a state that a log has led to.
+    pub fn of(state: &State, index: LogIndex) -> Self {
+        Self {
+            index,
+            digest: state.digest(),
+            keys: state.total_keys(),
+        }
+    }
+}
+
+/// An encoded state. Its secrets are sealed under the Region's domain key.
+pub struct StateImage {
+    /// Describes it.
+    pub summary: StateSummary,
+    /// The chunks of its snapshot encoding.
+    pub chunks: Vec<Vec<u8>>,
+}
+
+impl StateImage {
+    /// Replays a stopped node's whole log. In the most recent log of a majority, every entry would be committed.
+    pub fn of_store(store: &Store, region: &Region) -> Result<Self, StartError> {
+        let (mut state, mut next) = (State::new(region.clone()), 0);
+        if let Some(mut reader) = store.latest_snapshot()? {
+            next = reader.index() + 1;
+            state = read_state(&mut reader).map_err(unreadable)?;
+        }
+        loop {
+            let rows = store.read_log(next, u64::MAX, REPLAY_BYTES)?;
+            if rows.is_empty() {
+                let summary = StateSummary::of(&state, next.saturating_sub(1));
+                return Ok(Self {
+                    summary,
+                    chunks: encode_state(&state).collect(),
+                });
+            }
+            for row in rows {
+                let entry: Entry = format::decode(&row.bytes).map_err(unreadable)?;
+                if let EntryPayload::Normal(proposal) = entry.payload {
+                    let proposal = decode_proposal(&proposal.0).map_err(unreadable)?;
+                    apply_proposal(&mut state, &proposal).map_err(unreadable)?;
+                }
+                next = row.index + 1;
+            }
+        }
+    }
+
+    /// Decodes every row, and fails unless the result is this Region's state with the recorded digest.
+    pub fn verify(&self, region: &Region) -> Result<(), String> {
+        let mut decoder = StateDecoder::new();
+        let decoded = self.chunks.iter().try_for_each(|chunk| decoder.push(chunk));
+        let state = decoded
+            .and_then(|()| decoder.finish())
+            .map_err(|error| error.to_string())?;
+        if state.feature_level() > keyrum_state::FEATURE_LEVEL_SUPPORTED {
+            return Err("a newer version of Keyrum wrote it".to_owned());
+        }
+        match state.region() == region && state.digest() == self.summary.digest {
+            true => Ok(()),
+            false => Err("it is not the state that was saved".to_owned()),
+        }
+    }
+
+    /// Makes this the first snapshot of a node that has never run, in a group with these voters. The vote is written
+    /// last, so an interrupted call is repeated and a finished one is not.
+    pub fn install(
+        self,
+        store: &Store,
+        voters: BTreeMap<NodeId, String>,
+    ) -> Result<(), StartError> {
+        if store.vote()?.is_some() {
+            return Ok(());
+        }
+        let vote = Vote::new(1, voters.keys().next().copied().unwrap_or_default());
+        let id = LogId::new(vote.leader_id.to_committed(), self.summary.index.max(1));
+        let members: BTreeMap<_, _> = voters
+            .into_iter()
+            .map(|(node, addr)| (node, Peer { addr }))
+            .collect();
+        let membership = Membership::new(vec![members.keys().copied().collect()], members)
+            .map_err(unreadable)?;
+        let header = StoredMeta {
+            meta: SnapshotMeta {
+                last_log_id: Some(id),
+                last_membership: StoredMembership::new(Some(id), membership),
+            },
+            digest: self.summary.digest,
+            received: true,
+        };
+        store.write_snapshot(
+            id.index,
+            &codec::encode(&header),
+            &mut self.chunks.into_iter(),
+        )?;
+        store.reset_log_to_snapshot(id.index, format::encode(&id))?;
+        lost::begin(store)?;
+        Ok(store.save_vote(format::encode(&vote))?)
+    }
+}

@@ -1,0 +1,333 @@
+//! Finds the multi-Region keys whose members disagree, and repairs them with the steps that the state machine's planner
+//! chooses. `cluster status`, `cluster reunite` and `cluster remove-region` all use it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use keyrum_node::progress::Progress;
+use keyrum_server::RecoveryRequest;
+use keyrum_state::KeyRef;
+use keyrum_state::recovery::{
+    FAMILY_STEPS_MAX, FamilyStep, KEY_VIEWS_MAX, KeyQuery, KeyView, Plan, Problem, RecoveryStep,
+    RegionView, Situation,
+};
+use keyrum_types::Region;
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep};
+
+use crate::Failure;
+use crate::admin::{Admin, AdminError};
+
+/// How long to wait while no message arrives and no key makes progress.
+const STALL_LIMIT: Duration = Duration::from_secs(60);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A key takes three rounds of steps. One that needs more than this keeps changing under them.
+const ROUNDS_MAX: usize = 30;
+
+/// The views of several keys, by key and Region.
+type Views = BTreeMap<KeyRef, BTreeMap<Region, KeyView>>;
+
+/// The Regions that take part.
+#[derive(Default)]
+pub struct Reconciler {
+    /// A node of each reachable Region.
+    pub regions: BTreeMap<Region, Admin>,
+    /// The Regions that all of them have fenced.
+    pub removed: BTreeSet<Region>,
+    /// The Region to promote where a primary is gone.
+    pub preferred: Option<Region>,
+    /// Whether to omit the progress line.
+    pub is_quiet: bool,
+}
+
+/// The outcome of a reconciliation.
+#[derive(Debug, Default)]
+pub struct Reconciled {
+    /// The keys that were repaired.
+    pub repaired: BTreeSet<KeyRef>,
+    /// The keys that still need repair, because their primary's Region is unreachable or their messages do not arrive.
+    pub unfinished: BTreeSet<KeyRef>,
+}
+
+impl Reconciler {
+    async fn ask_all<T: DeserializeOwned>(
+        &self,
+        request: &RecoveryRequest,
+    ) -> Result<Vec<(Region, T)>, Failure> {
+        let responses = self.regions.iter().map(|(region, admin)| async move {
+            let response = admin.recovery(request).await;
+            Ok::<_, Failure>((
+                region.clone(),
+                response.map_err(|error| format!("{region}: {error}"))?,
+            ))
+        });
+        try_join_all(responses).await
+    }
+
+    /// Returns the view of each Region.
+    pub async fn views(&self) -> Result<BTreeMap<Region, RegionView>, Failure> {
+        Ok(self
+            .ask_all(&RecoveryRequest::Region)
+            .await?
+            .into_iter()
+            .collect())
+    }
+
+    /// Commits a step in one Region.
+    pub async fn step(&self, region: &Region, step: RecoveryStep) -> Result<(), Failure> {
+        let admin = self
+            .regions
+            .get(region)
+            .ok_or_else(|| format!("{region} is unreachable"))?;
+        let committed = admin.recovery(&RecoveryRequest::Step(step)).await;
+        Ok(committed.map_err(|error| format!("{region}: {error}"))?)
+    }
+
+    /// Commits the fence against every removed Region in every other Region. `first` is the cluster's first Region.
+    pub async fn fence(&self, first: &Region) -> Result<(), Failure> {
+        for remaining in self.regions.keys() {
+            for region in &self.removed {
+                self.step(
+                    remaining,
+                    RecoveryStep::RemoveRegion {
+                        region: region.clone(),
+                        first: first.clone(),
+                    },
+                )
+                .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Renumbers the channels between two of the Regions. If it `resends`, the second then resends the records that they
+    /// share.
+    pub async fn reconnect(
+        &self,
+        region: &Region,
+        other: &Region,
+        resends: bool,
+    ) -> Result<(), AdminError> {
+        let (own, theirs) = (&self.regions[region], &self.regions[other]);
+        own.reunite(other, false).await?;
+        theirs.reunite(region, false).await?;
+        if resends {
+            theirs.reunite(region, true).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until every message that `senders` have written so far has been delivered.
+    pub async fn drain(&self, senders: impl Fn(&Region) -> bool) -> Result<(), Failure> {
+        let before = self.views().await?;
+        let (mut fewest, mut progressed) = (u64::MAX, Instant::now());
+        loop {
+            let now = self.views().await?;
+            let channels = now.iter().filter(|(from, _)| senders(from));
+            let channels = channels.flat_map(|(from, view)| {
+                view.channels
+                    .iter()
+                    .map(move |(to, channel)| (from, to, channel))
+            });
+            let waiting = channels
+                .filter(|(_, to, _)| self.regions.contains_key(to))
+                .map(|(from, to, channel)| {
+                    let sent = before[from]
+                        .channels
+                        .get(to)
+                        .map_or(0, |channel| channel.sent);
+                    (sent.saturating_sub(channel.delivered), from, to)
+                });
+            let Some((count, from, to)) = waiting.max().filter(|(count, ..)| *count > 0) else {
+                return Ok(());
+            };
+            if count < fewest {
+                (fewest, progressed) = (count, Instant::now());
+            } else if progressed.elapsed() > STALL_LIMIT {
+                return Err(format!("messages from {from} do not reach {to}; `keyrum cluster status` shows the cause").into());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Reads key views from every Region. Also returns the last key that all of them have covered, if there are more.
+    async fn read(&self, query: KeyQuery) -> Result<(Views, Option<KeyRef>), Failure> {
+        let pages: Vec<(Region, BTreeMap<KeyRef, KeyView>)> =
+            self.ask_all(&RecoveryRequest::Keys(query)).await?;
+        let full = pages.iter().filter(|(_, page)| page.len() == KEY_VIEWS_MAX);
+        let end = full
+            .filter_map(|(_, page)| page.keys().next_back().copied())
+            .min();
+        let absent = || {
+            self.regions
+                .keys()
+                .map(|region| (region.clone(), KeyView::default()))
+                .collect()
+        };
+        let mut views = Views::new();
+        for (region, page) in pages {
+            for (key, view) in page
+                .into_iter()
+                .filter(|(key, _)| end.is_none_or(|end| *key <= end))
+            {
+                views
+                    .entry(key)
+                    .or_insert_with(absent)
+                    .insert(region.clone(), view);
+            }
+        }
+        Ok((views, end))
+    }
+
+    fn plan(&self, views: &BTreeMap<Region, KeyView>, is_steady: bool) -> Plan {
+        Situation {
+            views,
+            removed: &self.removed,
+            preferred: self.preferred.as_ref(),
+            is_steady,
+        }
+        .plan()
+    }
+
+    /// Returns the keys that do not look consistent. Most of them usually just have a message in flight.
+    pub async fn suspects(&self) -> Result<Vec<(KeyRef, BTreeMap<Region, KeyView>)>, Failure> {
+        let (mut suspects, mut after) = (Vec::new(), None);
+        loop {
+            let (listed, end) = self.read(KeyQuery::After(after)).await?;
+            // A Region does not list a primary that knows of no replica, so each is asked about all of these keys.
+            for keys in listed.into_keys().collect::<Vec<_>>().chunks(KEY_VIEWS_MAX) {
+                let (views, _) = self.read(KeyQuery::These(keys.to_vec())).await?;
+                suspects.extend(
+                    views
+                        .into_iter()
+                        .filter(|(_, views)| self.plan(views, false) != Plan::Consistent),
+                );
+            }
+            match end {
+                None => return Ok(suspects),
+                end => after = end,
+            }
+        }
+    }
+
+    /// Returns the plan for each key, from two readings. If `is_diverged`, waiting messages will never arrive.
+    async fn plans(
+        &self,
+        keys: &[KeyRef],
+        is_diverged: bool,
+    ) -> Result<Vec<(KeyRef, Plan)>, Failure> {
+        let (first, _) = self.read(KeyQuery::These(keys.to_vec())).await?;
+        let (second, _) = self.read(KeyQuery::These(keys.to_vec())).await?;
+        let plans = second.into_iter().map(|(key, mut views)| {
+            let is_steady = first.get(&key) == Some(&views);
+            views
+                .values_mut()
+                .filter(|_| is_diverged)
+                .for_each(|view| view.sending_to.clear());
+            (key, self.plan(&views, is_steady))
+        });
+        Ok(plans.collect())
+    }
+
+    async fn suspect_keys(&self) -> Result<Vec<KeyRef>, Failure> {
+        Ok(self
+            .suspects()
+            .await?
+            .into_iter()
+            .map(|(key, _)| key)
+            .collect())
+    }
+
+    /// Returns the keys that need repair, and changes nothing.
+    pub async fn inspect(&self, is_diverged: bool) -> Result<Vec<(KeyRef, Problem)>, Failure> {
+        let mut found = Vec::new();
+        for keys in self.suspect_keys().await?.chunks(KEY_VIEWS_MAX) {
+            for (key, plan) in self.plans(keys, is_diverged).await? {
+                if let Plan::Repair(problem, _) = plan {
+                    found.push((key, problem));
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Repairs every key that needs it. Keys go in batches, so that few are without a primary at a time.
+    pub async fn reconcile(&self) -> Result<Reconciled, Failure> {
+        let (suspects, mut outcome) = (self.suspect_keys().await?, Reconciled::default());
+        let progress = Progress::new(suspects.len(), "multi-Region keys reconciled".to_owned());
+        let all = async {
+            for batch in suspects.chunks(KEY_VIEWS_MAX / 4) {
+                self.reconcile_batch(batch.to_vec(), &mut outcome, &progress)
+                    .await?;
+            }
+            Ok::<_, Failure>(())
+        };
+        match self.is_quiet {
+            true => all.await?,
+            false => progress.during(all).await?,
+        }
+        outcome.repaired = &outcome.repaired - &outcome.unfinished;
+        Ok(outcome)
+    }
+
+    async fn reconcile_batch(
+        &self,
+        mut keys: Vec<KeyRef>,
+        outcome: &mut Reconciled,
+        progress: &Progress,
+    ) -> Result<(), Failure> {
+        let (mut rounds, mut progressed) = (BTreeMap::<KeyRef, usize>::new(), Instant::now());
+        while !keys.is_empty() && progressed.elapsed() < STALL_LIMIT {
+            let mut steps: BTreeMap<Region, Vec<(KeyRef, FamilyStep)>> = BTreeMap::new();
+            for (key, plan) in self.plans(&std::mem::take(&mut keys), false).await? {
+                let taken = rounds.entry(key).or_default();
+                match plan {
+                    Plan::InFlight => {
+                        keys.push(key);
+                        continue;
+                    }
+                    Plan::Consistent => progress.step(),
+                    Plan::Repair(_, next) if *taken < ROUNDS_MAX => {
+                        *taken += 1;
+                        next.into_iter().for_each(|(region, step)| {
+                            steps.entry(region).or_default().push((key, step))
+                        });
+                        outcome.repaired.insert(key);
+                        keys.push(key);
+                    }
+                    Plan::Repair(..) | Plan::Blocked => drop(outcome.unfinished.insert(key)),
+                }
+                progressed = Instant::now();
+            }
+            let commits = steps.iter().map(|(region, steps)| async move {
+                for steps in steps.chunks(FAMILY_STEPS_MAX) {
+                    self.step(
+                        region,
+                        RecoveryStep::Families(steps.iter().cloned().collect()),
+                    )
+                    .await?;
+                }
+                Ok::<_, Failure>(())
+            });
+            try_join_all(commits).await?;
+            sleep(POLL_INTERVAL).await;
+        }
+        outcome.unfinished.extend(keys);
+        Ok(())
+    }
+}
+
+/// Returns the ids of the first few keys, and how many more there are.
+pub fn list_keys(keys: &BTreeSet<KeyRef>) -> String {
+    const SHOWN: usize = 10;
+    let mut ids: Vec<String> = keys
+        .iter()
+        .take(SHOWN)
+        .map(|key| key.id.to_string())
+        .collect();
+    ids.extend((keys.len() > SHOWN).then(|| format!("and {} more", keys.len() - SHOWN)));
+    ids.join(", ")
+}

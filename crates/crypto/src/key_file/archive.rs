@@ -1,0 +1,228 @@
+//! Archives: a sequence of frames in one file, optionally encrypted under a passphrase.
+//!
+//! ```text
+//! keyrum-archive 1
+//! lock none, or: lock ID passphrase argon2id MEMORY_KIB PASSES LANES SALT
+//! for each frame: its length in 4 bytes, big-endian, and its bytes
+//! 4 bytes of 0xff, and the SHA-256 of everything before it
+//! ```
+//!
+//! An encrypted frame is AES-256-GCM with its number as the nonce and the two lines as associated data. The salt makes
+//! the key unique to the file. The checksum tells damage from a wrong passphrase, and is not a MAC: the first frame must
+//! say how many follow.
+
+use std::io::{self, BufRead, Read, Write};
+
+use keyrum_types::Entropy;
+use ring::aead::{Aad, LessSafeKey, NONCE_LEN, Nonce};
+use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+use zeroize::Zeroizing;
+
+use super::lock::{InvalidLock, Lock, check_passphrase};
+use super::passphrase;
+
+const FIRST_LINE: &str = "keyrum-archive 1\n";
+const NO_LOCK: &str = "lock none\n";
+const END: u32 = u32::MAX;
+
+/// No header line is longer.
+const LINE_BYTES_MAX: u64 = 256;
+
+/// The key of one archive. It must encrypt only one.
+pub struct ArchiveKey {
+    lock: Lock,
+    cipher: LessSafeKey,
+}
+
+impl ArchiveKey {
+    /// Derives a new key from a passphrase, if that is acceptable.
+    pub fn new(passphrase: &str, entropy: &dyn Entropy) -> Result<Self, InvalidLock> {
+        let passphrase = check_passphrase(passphrase)?;
+        Ok(Self::derive(Lock::for_passphrase(entropy), &passphrase)
+            .expect("Argon2 takes these costs"))
+    }
+
+    fn derive(lock: Lock, passphrase: &str) -> Option<Self> {
+        let cipher = lock.key(passphrase)?.cipher(FIRST_LINE.as_bytes());
+        Some(Self { lock, cipher })
+    }
+}
+
+fn header(lock: Option<&Lock>) -> String {
+    match lock {
+        Some(lock) => format!("{FIRST_LINE}lock {lock}\n"),
+        None => format!("{FIRST_LINE}{NO_LOCK}"),
+    }
+}
+
+fn nonce(number: u64) -> Nonce {
+    let mut bytes = [0; NONCE_LEN];
+    bytes[NONCE_LEN - 8..].copy_from_slice(&number.to_be_bytes());
+    Nonce::assume_unique_for_key(bytes)
+}
+
+/// An archive whose checksum was correct.
+pub struct Archive {
+    lock: Option<Lock>,
+    frames: Vec<Vec<u8>>,
+}
+
+impl Archive {
+    /// Writes frames as an archive.
+    pub fn write<'f>(
+        mut to: impl Write,
+        key: Option<ArchiveKey>,
+        frames: impl Iterator<Item = io::Result<&'f [u8]>>,
+    ) -> io::Result<()> {
+        let header = header(key.as_ref().map(|key| &key.lock));
+        let mut checksum = Context::new(&SHA256);
+        let mut put = |bytes: &[u8]| {
+            checksum.update(bytes);
+            to.write_all(bytes)
+        };
+        put(header.as_bytes())?;
+        for (number, frame) in (0..).zip(frames) {
+            let frame = frame?;
+            // With room for the tag, so that growth leaves no copy behind.
+            let mut bytes = Zeroizing::new(Vec::with_capacity(frame.len() + 16));
+            bytes.extend_from_slice(frame);
+            if let Some(key) = &key {
+                let sealed = key.cipher.seal_in_place_append_tag(
+                    nonce(number),
+                    Aad::from(&header),
+                    &mut *bytes,
+                );
+                sealed.map_err(|_| io::Error::other("a frame is too large to encrypt"))?;
+            }
+            put(&u32::try_from(bytes.len())
+                .map_err(io::Error::other)?
+                .to_be_bytes())?;
+            put(&bytes)?;
+        }
+        put(&END.to_be_bytes())?;
+        to.write_all(checksum.finish().as_ref())
+    }
+
+    /// Reads a whole archive into memory. The error's text says what is wrong with a damaged one.
+    pub fn read(mut from: impl BufRead) -> io::Result<Self> {
+        let damaged = |problem: &'static str| io::Error::new(io::ErrorKind::InvalidData, problem);
+        let mut line = || {
+            let mut bytes = Vec::new();
+            from.by_ref()
+                .take(LINE_BYTES_MAX)
+                .read_until(b'\n', &mut bytes)?;
+            io::Result::Ok(String::from_utf8_lossy(&bytes).into_owned())
+        };
+        let lock = match (line()?, line()?) {
+            (first, _) if !first.starts_with("keyrum-archive ") => {
+                return Err(damaged("it is not a backup file"));
+            }
+            (first, _) if first != FIRST_LINE => {
+                return Err(damaged(
+                    "it is damaged, or a newer version of Keyrum wrote it",
+                ));
+            }
+            (_, second) if second == NO_LOCK => None,
+            (_, second) => {
+                let lock = second
+                    .strip_prefix("lock ")
+                    .and_then(|lock| lock.strip_suffix('\n'));
+                Some(Lock::parse(lock.unwrap_or_default()).map_err(damaged)?)
+            }
+        };
+        let mut next = |length: u32| {
+            let mut bytes = Vec::with_capacity(length.min(1 << 20) as usize);
+            from.by_ref().take(length.into()).read_to_end(&mut bytes)?;
+            match bytes.len() == length as usize {
+                true => Ok(bytes),
+                false => Err(damaged("it is truncated or damaged")),
+            }
+        };
+        let (mut checksum, mut frames) = (Context::new(&SHA256), Vec::new());
+        checksum.update(header(lock.as_ref()).as_bytes());
+        loop {
+            let length = next(4)?;
+            checksum.update(&length);
+            match length
+                .iter()
+                .fold(0, |sum, byte| sum << 8 | u32::from(*byte))
+            {
+                END => break,
+                length => frames.push(next(length).inspect(|frame| checksum.update(frame))?),
+            }
+        }
+        match next(SHA256_OUTPUT_LEN as u32)? == checksum.finish().as_ref() {
+            true => Ok(Self { lock, frames }),
+            false => Err(damaged("it is damaged: its checksum does not match")),
+        }
+    }
+
+    /// Returns whether opening it takes a passphrase.
+    pub fn is_encrypted(&self) -> bool {
+        self.lock.is_some()
+    }
+
+    /// Returns its frames, or `None` if the passphrase is wrong or the file was tampered with.
+    pub fn open(mut self, passphrase: &str) -> Option<Vec<Vec<u8>>> {
+        if let Some(lock) = self.lock {
+            let (key, header) = (
+                ArchiveKey::derive(lock, &passphrase::plain(passphrase))?,
+                header(Some(&lock)),
+            );
+            for (number, frame) in (0..).zip(&mut self.frames) {
+                let length = key
+                    .cipher
+                    .open_in_place(nonce(number), Aad::from(&header), frame)
+                    .ok()?
+                    .len();
+                frame.truncate(length);
+            }
+        }
+        Some(self.frames)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::CountingEntropy;
+
+    const PASSPHRASE: &str = "twelve or more characters";
+
+    fn written(key: Option<ArchiveKey>) -> Vec<u8> {
+        let (mut bytes, frames) = (Vec::new(), [&b"first secret"[..], b"", b"other secret"]);
+        Archive::write(&mut bytes, key, frames.into_iter().map(Ok)).unwrap();
+        bytes
+    }
+
+    /// Catches damage that goes unnoticed at any position, and a truncated file that is accepted.
+    #[test]
+    fn every_damage_is_detected() {
+        let bytes = written(None);
+        assert_eq!(
+            Archive::read(&bytes[..]).unwrap().open("").unwrap().len(),
+            3
+        );
+        for at in 0..bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 1;
+            assert!(
+                Archive::read(&damaged[..]).is_err() && Archive::read(&bytes[..at]).is_err(),
+                "{at}"
+            );
+        }
+    }
+
+    /// Catches plaintext in an encrypted archive, and one that opens with another passphrase or with swapped frames.
+    #[test]
+    fn only_the_passphrase_opens_an_archive() {
+        let bytes = written(ArchiveKey::new(PASSPHRASE, &CountingEntropy(1.into())).ok());
+        assert!(!bytes.windows(6).any(|part| part == b"secret"));
+        let read = || Archive::read(&bytes[..]).unwrap();
+        assert_eq!(read().open(PASSPHRASE).unwrap()[2], b"other secret");
+        assert!(read().open("another passphrase").is_none());
+        let mut swapped = read();
+        swapped.frames.swap(0, 2);
+        assert!(swapped.open(PASSPHRASE).is_none());
+    }
+}

@@ -1,0 +1,103 @@
+//! Files of a data directory in memory, as bundles and backups carry them.
+//!
+//! In the encoding, each file is a line with its path and length, followed by its bytes.
+
+use std::path::{Component, Path, PathBuf};
+
+use zeroize::Zeroizing;
+
+use super::{DataError, io_at};
+use crate::files;
+
+/// Files by their paths relative to a data directory. Some are secret.
+#[derive(Default)]
+pub struct FileList(pub(super) Vec<(PathBuf, Zeroizing<Vec<u8>>)>);
+
+impl FileList {
+    /// Reads files below `root`, which must exist.
+    pub(super) fn read(
+        root: &Path,
+        paths: impl IntoIterator<Item = PathBuf>,
+    ) -> Result<Self, DataError> {
+        let read = |path: PathBuf| {
+            let from = root.join(&path);
+            Ok((
+                path,
+                Zeroizing::new(std::fs::read(&from).map_err(io_at(&from))?),
+            ))
+        };
+        paths
+            .into_iter()
+            .map(read)
+            .collect::<Result<_, _>>()
+            .map(Self)
+    }
+
+    /// Adds the files of another list.
+    pub fn extend(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+
+    /// Returns whether there is no file.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn get(&self, path: &Path) -> Option<&[u8]> {
+        self.0
+            .iter()
+            .find(|(known, _)| known == path)
+            .map(|(_, bytes)| &bytes[..])
+    }
+
+    pub(super) fn encode(&self) -> Zeroizing<Vec<u8>> {
+        let heads = self
+            .0
+            .iter()
+            .map(|(path, bytes)| format!("{} {}\n", path.display(), bytes.len()));
+        let heads: Vec<String> = heads.collect();
+        let parts = heads
+            .iter()
+            .zip(&self.0)
+            .flat_map(|(head, (_, bytes))| [head.as_bytes(), bytes]);
+        // One allocation, so that growth leaves no copy behind.
+        Zeroizing::new(parts.collect::<Vec<&[u8]>>().concat())
+    }
+
+    /// Returns `None` if the encoding is damaged, or a path leads out of the directory.
+    pub(super) fn decode(mut content: &[u8]) -> Option<Self> {
+        let mut files = Vec::new();
+        while !content.is_empty() {
+            let end = content.iter().position(|byte| *byte == b'\n')?;
+            let (path, length) = std::str::from_utf8(&content[..end])
+                .ok()?
+                .rsplit_once(' ')?;
+            let (bytes, rest) = content[end + 1..].split_at_checked(length.parse().ok()?)?;
+            let path = PathBuf::from(path);
+            if !path
+                .components()
+                .all(|part| matches!(part, Component::Normal(_)))
+            {
+                return None;
+            }
+            files.push((path, Zeroizing::new(bytes.to_vec())));
+            content = rest;
+        }
+        Some(Self(files))
+    }
+
+    /// Writes the files that `is_wanted` selects below `root`, durably.
+    pub(super) fn write(
+        &self,
+        root: &Path,
+        is_wanted: impl Fn(&Path) -> bool,
+    ) -> Result<(), DataError> {
+        for (path, bytes) in self.0.iter().filter(|(path, _)| is_wanted(path)) {
+            let to = root.join(path);
+            let directory = to.parent().unwrap_or(root);
+            files::private_folder(directory).map_err(io_at(directory))?;
+            files::replace(&to, bytes).map_err(io_at(&to))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,127 @@
+//! The files that a backup holds beside the Regions' states, and how a node hands them to another host.
+
+use std::path::{Path, PathBuf};
+
+use keyrum_crypto::{RegionKey, RegionPublicKey, unwrap_from_node, wrap_for_operator};
+use keyrum_peers::certs;
+use keyrum_types::{Entropy, Region, SealedMaterial};
+use serde::{Deserialize, Serialize};
+
+use super::file_list::FileList;
+use super::snapshot::files_below;
+use super::{DataError, DataFolder, REGION_KEY, TOPOLOGY};
+
+/// Where a backup keeps the CA of the cluster that it was taken from. A restored cluster has a CA of its own.
+pub(super) const ORIGINAL_AUTHORITY: &str = "certs.original";
+
+/// Which of a host's secret files are meant.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SecretFiles {
+    /// The key files of the node's Region. Locked files stay locked.
+    Keys,
+    /// The CA's certificate and private key, or nothing if the host is not the CA.
+    Authority,
+}
+
+/// The body of `POST /secret-files`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SecretFilesRequest {
+    /// Which files.
+    pub files: SecretFiles,
+    /// The public key to wrap them for.
+    pub to: String,
+}
+
+/// The response: a [`FileList`], wrapped in parts.
+#[derive(Serialize, Deserialize)]
+pub struct WrappedFiles(Vec<Vec<u8>>);
+
+impl WrappedFiles {
+    /// Returns the files that a node of `region` wrapped for `key`.
+    pub fn open(self, region: &Region, key: &RegionKey) -> Option<FileList> {
+        let parts: Vec<_> = self
+            .0
+            .into_iter()
+            .map(|part| SealedMaterial(part.into()))
+            .collect();
+        FileList::decode(&unwrap_from_node(region, key, &parts)?)
+    }
+}
+
+impl DataFolder {
+    /// Reads a Region's key files, and fails unless they can open its secrets.
+    pub fn key_files(&self, region: &Region) -> Result<FileList, DataError> {
+        self.check_whole_key_files(region)?;
+        if let Some(version) = self.check_key_files(region)? {
+            let problem = format!(
+                "the file lacks version {version} of the domain key; run `keyrum domain-key status`"
+            );
+            return Err(DataError::Backup {
+                path: self.domain_key(region),
+                problem,
+            });
+        }
+        let names = ["domain.key", REGION_KEY, ".domain.key.seals"];
+        self.existing(names.map(|name| Path::new(region.as_str()).join(name)))
+    }
+
+    /// Reads the CA's files, or returns an empty list if this host is not the CA of a cluster on several hosts.
+    pub fn authority_files(&self) -> Result<FileList, DataError> {
+        if !self.record.is_spread()
+            || !certs::is_trusted_signer(&self.certs(), &self.record.cluster_id)
+        {
+            return Ok(FileList::default());
+        }
+        let mut files =
+            self.existing(certs::authority_files().map(|name| Path::new("certs").join(name)))?;
+        for (path, _) in &mut files.0 {
+            *path = Path::new(ORIGINAL_AUTHORITY).join(path.file_name().unwrap_or_default());
+        }
+        Ok(files)
+    }
+
+    /// Reads the topology, the mock key stores and the note of an unfinished domain key rotation.
+    pub fn shared_files(&self) -> Result<FileList, DataError> {
+        let named = [TOPOLOGY, "domain-key.rotating"].map(PathBuf::from);
+        self.existing(named.into_iter().chain(self.relative_files("key-stores")))
+    }
+
+    /// Returns the files in a subdirectory, relative to the data directory.
+    pub(super) fn relative_files(&self, directory: &str) -> Vec<PathBuf> {
+        let files = files_below(&self.root, &self.root.join(directory)).into_iter();
+        files
+            .filter_map(|path| Some(path.strip_prefix(&self.root).ok()?.to_owned()))
+            .collect()
+    }
+
+    fn existing(&self, paths: impl IntoIterator<Item = PathBuf>) -> Result<FileList, DataError> {
+        FileList::read(
+            &self.root,
+            paths
+                .into_iter()
+                .filter(|path| self.root.join(path).exists()),
+        )
+    }
+
+    pub(super) fn wrap_secret_files(
+        &self,
+        region: &Region,
+        request: &SecretFilesRequest,
+        entropy: &dyn Entropy,
+    ) -> Result<WrappedFiles, DataError> {
+        let files = match request.files {
+            SecretFiles::Keys => self.key_files(region)?,
+            SecretFiles::Authority => self.authority_files()?,
+        };
+        let to = request.to.parse::<RegionPublicKey>().ok();
+        let parts = to.and_then(|to| wrap_for_operator(region, &files.encode(), &to, entropy).ok());
+        let parts = parts.ok_or_else(|| DataError::Backup {
+            path: self.root.clone(),
+            problem: "the request has no valid public key".to_owned(),
+        })?;
+        Ok(WrappedFiles(
+            parts.iter().map(|part| part.0.to_vec()).collect(),
+        ))
+    }
+}

@@ -1,0 +1,296 @@
+//! `keyrum cluster copy` and `keyrum cluster restore`.
+//!
+//! Where one host has the files of all nodes and can stop them from changing, a copy is made of those files and keeps
+//! the history. Every other backup goes through a [`ClusterImage`], which has only the Regions' states.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use keyrum_control::protocol::{self, Request};
+use keyrum_control::run_file::{NotRunning, RunFile};
+use keyrum_control::running::{RunningCluster, supervisor_gone};
+use keyrum_control::signals::Signals;
+use keyrum_control::{backup, supervisor};
+use keyrum_crypto::ArchiveKey;
+use keyrum_node::data::{BackupFile, ClusterImage, DataError, DataFolder, Layout, Stop, TOPOLOGY};
+use keyrum_node::output;
+use keyrum_node::topology::Topology;
+use keyrum_runtime::World;
+
+use crate::{Failure, unlock};
+
+mod next_steps;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+
+/// What a copy is written as.
+pub enum Form {
+    /// A data directory.
+    Directory,
+    /// One file.
+    File,
+    /// One file, encrypted with the passphrase in this file or from the terminal.
+    Encrypted(Option<PathBuf>),
+}
+
+/// Runs blocking work, and asks it to stop on Ctrl-C. Reports that it is `doing` something if it takes long.
+async fn interruptibly<T: Send + 'static>(
+    signals: &mut Signals,
+    doing: &str,
+    work: impl FnOnce(&Stop) -> Result<T, DataError> + Send + 'static,
+) -> Result<T, DataError> {
+    let (stop, world) = (Stop::default(), World::real());
+    let flag = stop.clone();
+    let mut work = pin!(world.blocking.run(move || work(&flag)));
+    loop {
+        tokio::select! {
+            done = &mut work => return done,
+            () = signals.next() => stop.store(true, Ordering::Relaxed),
+            () = tokio::time::sleep(PROGRESS_INTERVAL) => output::remark(&format!("keyrum: {doing}")),
+        }
+    }
+}
+
+/// Runs blocking work that writes nothing, and discards its result after Ctrl-C.
+async fn read<T: Send + 'static>(
+    signals: &mut Signals,
+    doing: &str,
+    work: impl FnOnce() -> Result<T, DataError> + Send + 'static,
+) -> Result<T, Failure> {
+    let unless_stopped =
+        |stop: &Stop| work().map(|done| (!stop.load(Ordering::Relaxed)).then_some(done));
+    let done = interruptibly(signals, doing, unless_stopped).await?;
+    Ok(done.ok_or("interrupted; nothing was changed")?)
+}
+
+fn say(message: &str) -> Result<(), Failure> {
+    Ok(output::print(&format!("{message}\n"))?)
+}
+
+/// Copies a cluster, whether or not it runs.
+pub async fn copy(directory: &Path, to: &Path, form: Form) -> Result<(), Failure> {
+    let (world, mut signals) = (World::real(), Signals::catch()?);
+    let to = std::path::absolute(to)?;
+    let is_directory = matches!(form, Form::Directory);
+    let socket = match RunFile::find(directory) {
+        Ok(run) if is_directory && !run.is_one_process() => run.control,
+        Err(error @ NotRunning::Unreadable { .. }) => return Err(error.into()),
+        Ok(_) | Err(_) => None,
+    };
+    if let Some(socket) = socket {
+        return copy_paused(directory, &socket, to, &mut signals).await;
+    }
+    let folder = DataFolder::look(directory)?;
+    folder.check_place_for_copy(&to)?;
+    let key = match form {
+        Form::Directory | Form::File => None,
+        Form::Encrypted(file) => {
+            let passphrase =
+                unlock::new_passphrase(&world, file.as_deref(), ("the backup", ""), &mut signals)
+                    .await?;
+            Some(
+                ArchiveKey::new(&passphrase, &*world.entropy)
+                    .map_err(|error| format!("nothing was copied: {error}"))?,
+            )
+        }
+    };
+    let image = tokio::select! {
+        image = read_running(&folder) => image.map_err(|cause| format!("nothing was copied: {cause}"))?,
+        () = signals.next() => return Err(DataError::CopyStopped.into()),
+    };
+    let image = match image {
+        Some(image) => image,
+        None if is_directory && !folder.record().is_spread() => {
+            return copy_stopped(directory, &to, &mut signals).await;
+        }
+        None => read_directory(directory, &mut signals).await?,
+    };
+    let mut text = format!(
+        "{} contains a consistent copy of {}, including the domain keys and every write that was acknowledged before this \
+         command started, but no history.",
+        to.display(),
+        image.describe()
+    );
+    text += &match (is_directory && !image.record.is_spread(), key.is_some()) {
+        (true, _) => format!(
+            " To start the copy as an independent cluster, run {}",
+            supervisor::start_command(&to, image.has_topology())
+        ),
+        (false, true) => format!(
+            " It is encrypted. To restore it, run `keyrum cluster restore {}`",
+            to.display()
+        ),
+        (false, false) => format!(
+            " It is not encrypted. To restore it, run `keyrum cluster restore {}`",
+            to.display()
+        ),
+    };
+    if image.record.is_spread() && !image.has_authority() {
+        text += "\nThe copy lacks the certificate authority (CA), because no node that responds is on the host where the cluster \
+                 was created. It can be restored as a new cluster, but not with --authority-only";
+    }
+    let write = move |stop: &Stop| match is_directory {
+        true => image
+            .restore(&to, &to, Layout::Copy, &*world.entropy, stop)
+            .map(drop),
+        false => image.write_file(&to, key, stop),
+    };
+    interruptibly(&mut signals, "writing the copy", write).await?;
+    say(&text)
+}
+
+/// Returns the cluster as its running nodes have it, or `None` if no node responds.
+async fn read_running(folder: &DataFolder) -> Result<Option<ClusterImage>, Failure> {
+    let cluster = match RunningCluster::supervised(folder.root()) {
+        Ok(cluster) => cluster,
+        Err(_) => RunningCluster::standalone(folder)?,
+    };
+    let nodes = backup::responding(&cluster).await;
+    match nodes.is_empty() {
+        true => Ok(None),
+        false => backup::read(&cluster, folder, &nodes).await.map(Some),
+    }
+}
+
+async fn read_directory(directory: &Path, signals: &mut Signals) -> Result<ClusterImage, Failure> {
+    let directory = directory.to_owned();
+    read(signals, "reading the nodes' data", move || {
+        DataFolder::hold(&directory).and_then(|(folder, nodes)| {
+            // Opening a store takes its lock again.
+            drop(nodes);
+            folder.image()
+        })
+    })
+    .await
+}
+
+/// Has `keyrum cluster up` pause its nodes and copy their files.
+async fn copy_paused(
+    directory: &Path,
+    socket: &Path,
+    to: PathBuf,
+    signals: &mut Signals,
+) -> Result<(), Failure> {
+    let reply =
+        protocol::send_interruptibly(socket, &Request::Copy { to }, async || signals.next().await)
+            .await;
+    let reply = reply.map_err(|cause| match cause.kind() {
+        ErrorKind::Interrupted => "interrupted before the outcome of the copy was known; check whether the target directory \
+                                   exists before you run the command again".into(),
+        _ => supervisor_gone(directory, cause),
+    })?;
+    say(&reply.into_message()?)
+}
+
+async fn copy_stopped(directory: &Path, to: &Path, signals: &mut Signals) -> Result<(), Failure> {
+    let (directory, to) = (directory.to_owned(), to.to_owned());
+    let copy = move |stop: &Stop| {
+        let (held, _nodes) = DataFolder::hold(&directory)?;
+        let copying = held.begin_copy(&to, &*World::real().entropy, stop.clone())?;
+        let warnings = copying
+            .take()
+            .and_then(|()| copying.finish())
+            .inspect_err(|_| copying.give_up())?;
+        Ok(supervisor::describe_copy(
+            &copying,
+            Duration::ZERO,
+            &warnings,
+        ))
+    };
+    say(&interruptibly(signals, "copying the nodes' files", copy).await?)
+}
+
+/// What to do with a backup.
+pub enum Restore {
+    /// Only verify it.
+    Check,
+    /// Create a new cluster in a data directory, with the nodes of a topology and its text, or else the original's.
+    Cluster(PathBuf, Option<Box<(Topology, String)>>),
+    /// Put its CA into the data directory of the cluster that it was taken from.
+    Authority(PathBuf),
+}
+
+/// Verifies a backup, and restores it.
+pub async fn restore(
+    backup: &Path,
+    passphrase_file: Option<&Path>,
+    action: Restore,
+) -> Result<(), Failure> {
+    let (world, mut signals) = (World::real(), Signals::catch()?);
+    if let Restore::Cluster(to, _) = &action
+        && to.symlink_metadata().is_ok()
+        && !std::fs::read_dir(to).is_ok_and(|mut entries| entries.next().is_none())
+    {
+        let to = to.display();
+        return Err(format!("nothing was changed: {to} exists and is not empty; move it away, or pass a new directory with --data").into());
+    }
+    let path = backup.to_owned();
+    let image = match backup.is_dir() {
+        true => read_directory(backup, &mut signals).await?,
+        false => {
+            let file = read(&mut signals, "reading the backup", move || {
+                BackupFile::read(&path)
+            })
+            .await?;
+            let passphrase = match file.is_encrypted() {
+                true => {
+                    unlock::passphrase(&world, passphrase_file, "the backup", &mut signals).await?
+                }
+                false => String::new().into(),
+            };
+            read(&mut signals, "decrypting the backup", move || {
+                file.open(&passphrase)
+            })
+            .await?
+        }
+    };
+    let (image, path) = (Arc::new(image), backup.to_owned());
+    let verify = {
+        let (image, path) = (image.clone(), path.clone());
+        move || image.verify(&path)
+    };
+    read(&mut signals, "verifying the backup", verify).await?;
+    let contents = image.describe();
+    match action {
+        Restore::Check => say(&format!(
+            "{} is intact, and contains {contents}",
+            backup.display()
+        )),
+        Restore::Authority(directory) => {
+            let nodes = image.restore_authority(backup, &DataFolder::look(&directory)?)?;
+            nodes
+                .iter()
+                .try_for_each(|node| say(&format!("{node}: issued a new certificate")))?;
+            say(
+                "this host now has the cluster's certificate authority (CA), and can create bundles and rotate certificates",
+            )
+        }
+        Restore::Cluster(to, topology) => {
+            let write = move |stop: &Stop| {
+                let layout = topology
+                    .as_deref()
+                    .map_or(Layout::Original, |(topology, text)| {
+                        Layout::Topology(topology, text)
+                    });
+                image.restore(&path, &to, layout, &*world.entropy, stop)
+            };
+            let folder = interruptibly(&mut signals, "writing the data directory", write).await?;
+            let root = folder.root();
+            let next = match folder.record().is_spread() {
+                true => next_steps::on_several_hosts(&folder),
+                false => format!(
+                    "To start it, run {}",
+                    supervisor::start_command(root, root.join(TOPOLOGY).exists())
+                ),
+            };
+            say(&format!(
+                "restored {contents} as a new cluster in {}. {next}",
+                root.display()
+            ))
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! Tells an operator how to bring up a restored cluster on several hosts.
+
+use std::fmt::Write as _;
+
+use keyrum_node::data::{DataFolder, TOPOLOGY};
+
+/// Returns the commands for each host.
+pub(super) fn on_several_hosts(folder: &DataFolder) -> String {
+    let root = folder.root().display();
+    let mut text =
+        "Create a bundle for each host other than this one, which includes its nodes' data:\n\n"
+            .to_owned();
+    let mut nodes = folder.nodes();
+    while let Some(first) = nodes.first().cloned() {
+        let hosted = folder.hosted_with(std::slice::from_ref(&first));
+        nodes.retain(|node| !hosted.contains(node));
+        let names: Vec<_> = hosted.iter().map(ToString::to_string).collect();
+        let host = folder
+            .node(&first)
+            .map(|node| node.address.to_string())
+            .unwrap_or_default();
+        let _ = writeln!(
+            text,
+            "  keyrum cluster bundle {} --to {host}.bundle --data {root}",
+            names.join(" ")
+        );
+    }
+    let _ = write!(
+        text,
+        "\nRun `keyrum cluster unpack FILE` on each of those hosts, and start the nodes with the commands that it prints. Start \
+         this host's nodes with `keyrum node --region NAME --config {root}/{TOPOLOGY} --data {root}`"
+    );
+    text
+}

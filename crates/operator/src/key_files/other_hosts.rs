@@ -1,0 +1,46 @@
+//! Each host of a cluster has its own copy of the key files, and a command changes only this host's.
+
+use std::collections::BTreeMap;
+
+use keyrum_control::membership::multi_host::list;
+use keyrum_node::data::DataFolder;
+use keyrum_node::output;
+use keyrum_types::Region;
+
+/// Returns the words that limit a statement about key files to this host.
+pub(super) fn on_this_host(folder: &DataFolder) -> &'static str {
+    if folder.record().is_spread() {
+        " on this host"
+    } else {
+        ""
+    }
+}
+
+/// Names the other hosts that have key files of a Region, or of any Region.
+pub(super) fn name_other_hosts(
+    folder: &DataFolder,
+    region: Option<&Region>,
+) -> std::io::Result<()> {
+    let mut hosts = BTreeMap::<String, Vec<_>>::new();
+    for node in folder
+        .nodes()
+        .into_iter()
+        .filter(|node| !folder.is_own(node))
+    {
+        if let Some(record) = folder
+            .node(&node)
+            .filter(|_| region.is_none_or(|region| *region == node.region))
+        {
+            hosts
+                .entry(record.address.to_string())
+                .or_default()
+                .push(node);
+        }
+    }
+    hosts.iter().try_for_each(|(host, nodes)| {
+        output::print(&format!(
+            "host {host} ({}): not changed; run the same command on that host\n",
+            list(nodes)
+        ))
+    })
+}

@@ -1,0 +1,286 @@
+//! `keyrum cluster remove-region`: retires Regions, whether they still run or are lost.
+//!
+//! A running Region first rejects writes and delivers what it has sent. Then every remaining Region fences it, the
+//! families are reconciled, and the identities get a new home. The Region leaves `cluster.json` last, and every step
+//! can be repeated, so an interrupted removal is finished by running the command again.
+
+mod identities;
+mod preview;
+
+use std::collections::BTreeSet;
+use std::io::{self, IsTerminal};
+use std::path::PathBuf;
+
+use keyrum_control::backup::responding;
+use keyrum_control::membership::{leaders, multi_host};
+use keyrum_control::protocol::Request;
+use keyrum_control::reconcile::{Reconciled, Reconciler, list_keys};
+use keyrum_control::running::RunningCluster;
+use keyrum_node::data::DataFolder;
+use keyrum_node::output;
+use keyrum_runtime::World;
+use keyrum_state::RECOVERY_LEVEL;
+use keyrum_state::recovery::RecoveryStep;
+use keyrum_types::Region;
+
+use crate::Failure;
+
+/// What to remove.
+pub struct Removal {
+    /// The cluster's data directory.
+    pub directory: PathBuf,
+    /// The Regions.
+    pub regions: BTreeSet<Region>,
+    /// Whether the operator attests that their nodes are stopped permanently.
+    pub is_lost: bool,
+    /// The Region whose replicas become primaries, where it has one.
+    pub promote: Option<Region>,
+    /// Whether the operator has already confirmed the removal.
+    pub is_confirmed: bool,
+}
+
+fn unchanged(problem: impl std::fmt::Display) -> Failure {
+    format!("nothing was changed: {problem}").into()
+}
+
+/// Removes the Regions, after showing what will be lost.
+pub async fn run(removal: &Removal) -> Result<(), Failure> {
+    let folder = DataFolder::look(&removal.directory)?;
+    let first = removal.check_names(&folder)?;
+    let cluster = match RunningCluster::find(folder.root()).await {
+        Ok(cluster) => cluster,
+        Err(_) if removal.is_lost => return removal.forget_while_stopped(&folder).await,
+        Err(error) => return Err(error),
+    };
+    let mut reconciler = removal.reach(&cluster).await?;
+    output::print(&preview::describe(&reconciler, removal, &first).await?)?;
+    removal.confirm().await?;
+    let removed = async {
+        removal.drain(&mut reconciler, &first).await?;
+        reconciler.fence(&first).await?;
+        for region in reconciler.regions.keys() {
+            output::print(&format!("{region}: fenced {}\n", removal.names()))?;
+        }
+        let outcome = reconciler.reconcile().await?;
+        output::print(&format!(
+            "multi-Region keys reconciled: {}\n",
+            outcome.repaired.len()
+        ))?;
+        check_finished(&outcome)?;
+        identities::move_home(&reconciler, &first).await?;
+        removal.forget(&cluster).await
+    };
+    let removed: Result<(), Failure> = removed.await;
+    Ok(removed.map_err(|cause| {
+        format!("the removal is unfinished: {cause}. Run the same command again to finish it")
+    })?)
+}
+
+/// Fails if a key still needs repair.
+pub(crate) fn check_finished(outcome: &Reconciled) -> Result<(), Failure> {
+    match outcome.unfinished.is_empty() {
+        true => Ok(()),
+        false => Err(format!(
+            "these multi-Region keys could not be reconciled, because they keep changing or a Region does not receive their \
+             messages (see `keyrum cluster status`): {}",
+            list_keys(&outcome.unfinished)
+        )
+        .into()),
+    }
+}
+
+impl Removal {
+    fn names(&self) -> String {
+        self.regions
+            .iter()
+            .map(Region::as_str)
+            .collect::<Vec<_>>()
+            .join(", ")
+    }
+
+    /// Returns the cluster's first Region after the removal.
+    fn check_names(&self, folder: &DataFolder) -> Result<Region, Failure> {
+        let record = folder.record();
+        let is_known = |region: &Region| {
+            folder.region(region).is_some() || record.removed_regions.contains(region)
+        };
+        if let Some(region) = self.regions.iter().find(|region| !is_known(region)) {
+            return Err(unchanged(format_args!(
+                "there is no Region {region}; the cluster has {}",
+                record.describe_now()
+            )));
+        }
+        let remains =
+            |region: &Region| folder.region(region).is_some() && !self.regions.contains(region);
+        if let Some(region) = self.promote.as_ref().filter(|region| !remains(region)) {
+            return Err(unchanged(format_args!(
+                "--promote {region} is not one of the remaining Regions"
+            )));
+        }
+        let first = record
+            .regions
+            .iter()
+            .map(|region| &region.name)
+            .find(|region| remains(region));
+        first
+            .cloned()
+            .ok_or_else(|| unchanged("a cluster needs at least one Region"))
+    }
+
+    /// Finds the leaders of the Regions that take part, and checks that the removal can finish.
+    async fn reach(&self, cluster: &RunningCluster) -> Result<Reconciler, Failure> {
+        let mut reconciler = Reconciler {
+            removed: self.regions.clone(),
+            preferred: self.promote.clone(),
+            ..Reconciler::default()
+        };
+        if !cluster.is_standalone() {
+            for region in self.regions.iter().cloned() {
+                cluster
+                    .execute(Request::RemoveRegion {
+                        region,
+                        check: true,
+                    })
+                    .await?;
+            }
+        }
+        let mut running = responding(cluster).await.into_keys();
+        if let Some(node) = running.find(|node| self.is_lost && self.regions.contains(&node.region))
+        {
+            return Err(unchanged(format_args!(
+                "{node} responds, so its Region is not lost. Omit --lost to drain the Region, or stop all of its nodes first"
+            )));
+        }
+        let takes_part = |region: &Region| !self.is_lost || !self.regions.contains(region);
+        for (region, leader) in leaders(cluster, takes_part).await {
+            let advice =
+                "If that Region is permanently lost, stop its nodes, and remove it with --lost";
+            let leader = leader.map_err(|cause| unchanged(format_args!("{cause}. {advice}")))?;
+            if leader.status().await?.feature_level < Some(RECOVERY_LEVEL) {
+                return Err(unchanged(format_args!(
+                    "{region} is below feature level {RECOVERY_LEVEL}; upgrade its nodes, and remove those that are lost"
+                )));
+            }
+            reconciler.regions.insert(region, leader);
+        }
+        for removed in reconciler
+            .views()
+            .await?
+            .into_values()
+            .flat_map(|view| view.removed)
+        {
+            if cluster.regions.contains_key(&removed) && !self.regions.contains(&removed) {
+                return Err(unchanged(format_args!(
+                    "the removal of {removed} is unfinished; name that Region too"
+                )));
+            }
+            reconciler.removed.insert(removed);
+        }
+        Ok(reconciler)
+    }
+
+    async fn confirm(&self) -> Result<(), Failure> {
+        if self.is_confirmed {
+            return Ok(());
+        }
+        if !io::stdin().is_terminal() {
+            return Err(unchanged(
+                "there is no terminal to ask for confirmation; pass --yes to remove the Region",
+            ));
+        }
+        output::remark(&format!(
+            "To remove {} permanently, type yes:",
+            self.names()
+        ));
+        let answer = World::real()
+            .blocking
+            .run(|| io::stdin().lines().next())
+            .await;
+        match answer
+            .transpose()?
+            .is_some_and(|answer| answer.trim() == "yes")
+        {
+            true => Ok(()),
+            false => Err(unchanged("the removal was not confirmed")),
+        }
+    }
+
+    /// Makes the running Regions among those to remove reject writes, and waits for their messages.
+    async fn drain(&self, reconciler: &mut Reconciler, first: &Region) -> Result<(), Failure> {
+        let views = reconciler.views().await?;
+        for region in self
+            .regions
+            .iter()
+            .filter(|region| views.contains_key(region))
+        {
+            let step = RecoveryStep::RemoveRegion {
+                region: region.clone(),
+                first: first.clone(),
+            };
+            reconciler.step(region, step).await?;
+            // After an interruption, a Region may have fenced it already. It was drained before that.
+            if !views
+                .iter()
+                .any(|(other, view)| other != region && view.removed.contains(region))
+            {
+                reconciler.drain(|sender| sender == region).await?;
+            }
+            output::print(&format!(
+                "{region}: rejects writes, and has delivered its messages\n"
+            ))?;
+        }
+        reconciler
+            .regions
+            .retain(|region, _| !self.regions.contains(region));
+        Ok(())
+    }
+
+    /// Takes the Regions out of `cluster.json`, which ends their nodes.
+    async fn forget(&self, cluster: &RunningCluster) -> Result<(), Failure> {
+        let root = cluster.directory();
+        for region in self.regions.iter().cloned() {
+            match cluster.is_standalone() {
+                true => drop(DataFolder::note_region_removed(root, &region)?),
+                false => drop(
+                    cluster
+                        .execute(Request::RemoveRegion {
+                            region,
+                            check: false,
+                        })
+                        .await?,
+                ),
+            }
+        }
+        output::print(&format!(
+            "removed {}. Its nodes exit, and its name cannot be used again. Its directory in each data directory still has \
+             its keys; delete that when you no longer need it\n",
+            self.names()
+        ))?;
+        if cluster.is_spread() {
+            let untold = multi_host::tell_all(cluster, &DataFolder::look(root)?).await;
+            if !untold.is_empty() {
+                let untold = multi_host::list(&untold);
+                output::print(&format!(
+                    "These nodes do not respond, and learn of the removal when they are back: {untold}\n"
+                ))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A cluster on one host does not start while a Region's data is lost, so the Region must leave `cluster.json` first.
+    async fn forget_while_stopped(&self, folder: &DataFolder) -> Result<(), Failure> {
+        output::print(&format!(
+            "The cluster is not running. The keys that exist only in {} will be lost.\n",
+            self.names()
+        ))?;
+        self.confirm().await?;
+        for region in &self.regions {
+            DataFolder::note_region_removed(folder.root(), region)?;
+        }
+        Ok(output::print(&format!(
+            "The cluster now starts without {}. Start it, and run the same command again to finish the removal\n",
+            self.names()
+        ))?)
+    }
+}

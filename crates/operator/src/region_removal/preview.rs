@@ -1,0 +1,88 @@
+//! Says what the removal of Regions will cost, before the operator confirms it.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+
+use keyrum_control::reconcile::{Reconciler, list_keys};
+use keyrum_types::Region;
+
+use super::Removal;
+use crate::Failure;
+
+pub(super) async fn describe(
+    reconciler: &Reconciler,
+    removal: &Removal,
+    first: &Region,
+) -> Result<String, Failure> {
+    let views = reconciler.views().await?;
+    let (mut primaries, mut replicas, mut lost) =
+        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for (key, views) in reconciler.suspects().await? {
+        let members = views.values().filter_map(|view| view.member.as_ref());
+        let Some(family) = members
+            .map(|member| &member.family)
+            .max_by_key(|family| family.stamp)
+        else {
+            continue;
+        };
+        let is_removed = |region: &Region| removal.regions.contains(region);
+        match () {
+            () if family.roster.keys().all(is_removed) && family.roster.len() > 1 => {
+                lost.insert(key)
+            }
+            () if family.roster.keys().all(is_removed) || !family.roster.keys().any(is_removed) => {
+                continue;
+            }
+            () if is_removed(&family.primary) => primaries.insert(key),
+            () => replicas.insert(key),
+        };
+    }
+    let mut text = format!("Removing {} cannot be undone:\n", removal.names());
+    for region in &removal.regions {
+        let count = views.get(region).map_or_else(
+            || "an unknown number".to_owned(),
+            |view| view.own_keys.to_string(),
+        );
+        writeln!(
+            text,
+            "- The keys that exist only in {region} ({count}) are lost, with everything that they encrypted."
+        )?;
+    }
+    let promoted = removal.promote.as_ref().map_or_else(
+        || "a replica".to_owned(),
+        |region| format!("their replica in {region}, or else another"),
+    );
+    for (keys, fate) in [
+        (lost, "exist only in these Regions, and are lost".to_owned()),
+        (
+            primaries,
+            format!("lose their primary, and promote {promoted}"),
+        ),
+        (replicas, "lose a replica".to_owned()),
+    ] {
+        if !keys.is_empty() {
+            writeln!(
+                text,
+                "- Multi-Region keys that {fate} ({}): {}",
+                keys.len(),
+                list_keys(&keys)
+            )?;
+        }
+    }
+    writeln!(
+        text,
+        "- Aliases, grants, tags and key policies belong to one Region, and are not moved."
+    )?;
+    if removal.is_lost {
+        writeln!(
+            text,
+            "- Changes that had not reached another Region are lost. With --lost, you attest that no node of {} runs.",
+            removal.names()
+        )?;
+    }
+    writeln!(
+        text,
+        "- {first} will be the first Region, which manages the identities and receives unsigned requests."
+    )?;
+    Ok(text)
+}

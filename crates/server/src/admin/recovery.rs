@@ -1,0 +1,98 @@
+//! `POST /recovery`: a node's part in backups, reconciliations and the removal of Regions.
+//!
+//! Requests and responses carry the state machine's own types, so both are binary records in `{"record": BASE64}`.
+
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use keyrum_consensus::ReadMode;
+use keyrum_peers::codec;
+use keyrum_service::Service;
+use keyrum_state::recovery::{KeyQuery, RecoveryStep};
+use keyrum_types::byte_string;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::Refused;
+
+/// A request, with the type of its response. New variants go at the end.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum RecoveryRequest {
+    /// Returns the `RegionView`.
+    Region,
+    /// Returns a `KeyView` for each key.
+    Keys(KeyQuery),
+    /// Commits a step.
+    Step(RecoveryStep),
+    /// Pauses or resumes the deliveries from other Regions.
+    PauseDeliveries(bool),
+    /// Returns a `PinnedState`.
+    Pin,
+    /// Returns the next [`Chunk`] of a pinned state, or `None` after the last.
+    Chunk(u64),
+    /// Accepts a jump of the system clock.
+    AcceptClock,
+}
+
+/// A part of an encoded state.
+#[derive(Serialize, Deserialize)]
+pub struct Chunk(#[serde(with = "byte_string")] pub Arc<[u8]>);
+
+/// Returns the body that carries a record.
+pub fn recovery_body<T: Serialize>(record: &T) -> Value {
+    json!({ "record": STANDARD.encode(codec::encode(record)) })
+}
+
+/// Returns the record in a body.
+pub fn recovery_record<T: DeserializeOwned>(body: &Value) -> Result<T, String> {
+    let bytes = STANDARD.decode(body["record"].as_str().unwrap_or_default());
+    codec::decode(&bytes.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
+}
+
+pub(super) async fn respond(service: &Service, body: &Value) -> Result<Value, Refused> {
+    let request = recovery_record(body)
+        .map_err(|error| Refused(400, format!("invalid request body: {error}")))?;
+    let unavailable = |error: &dyn ToString| Refused(503, error.to_string());
+    if let RecoveryRequest::Region | RecoveryRequest::Keys(_) = request {
+        service
+            .group()
+            .read(ReadMode::Linearizable)
+            .await
+            .map_err(|error| unavailable(&error))?;
+    }
+    Ok(match request {
+        RecoveryRequest::Region => {
+            service
+                .look_at_state(|state| recovery_body(&state.region_view()))
+                .await
+        }
+        RecoveryRequest::Keys(query) => {
+            service
+                .look_at_state(move |state| recovery_body(&state.key_views(&query)))
+                .await
+        }
+        RecoveryRequest::Step(step) => service.recover(step).await.map(|()| recovery_body(&()))?,
+        RecoveryRequest::PauseDeliveries(is_paused) => {
+            service.pause_deliveries(is_paused);
+            recovery_body(&())
+        }
+        RecoveryRequest::Pin => recovery_body(&service.pin_state().await?),
+        RecoveryRequest::Chunk(handle) => {
+            let chunk = service
+                .next_chunk(handle)
+                .await
+                .map_err(|error| unavailable(&error))?;
+            recovery_body(&chunk.map(|bytes| Chunk(bytes.into())))
+        }
+        RecoveryRequest::AcceptClock => {
+            service
+                .group()
+                .accept_clock()
+                .await
+                .map_err(|error| unavailable(&error))?;
+            recovery_body(&())
+        }
+    })
+}

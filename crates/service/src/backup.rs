@@ -1,0 +1,101 @@
+//! A node's part in an online backup: it pauses deliveries from other Regions, pins a state, and streams that.
+//!
+//! A pinned state is a persistent view, so writes continue while it is read.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use keyrum_consensus::{ReadMode, StateSummary};
+use keyrum_runtime::lock;
+use keyrum_state::codec::encode_state;
+use keyrum_state::{Channel, State};
+use keyrum_types::Region;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
+
+use crate::{Service, ServiceError};
+
+/// How long deliveries stay paused if the backup command dies. ReplicateKey waits longer than this.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// How long a state stays pinned while nobody reads it.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+
+/// Yields a state's chunks, and then `None`.
+type Chunks = Arc<tokio::sync::Mutex<mpsc::Receiver<Option<Vec<u8>>>>>;
+
+/// The backups in progress on a node.
+#[derive(Default)]
+pub(crate) struct Backups {
+    paused_until: Mutex<Option<Instant>>,
+    pinned: Mutex<BTreeMap<u64, Chunks>>,
+}
+
+impl Backups {
+    pub(crate) fn pauses_deliveries(&self) -> bool {
+        lock(&self.paused_until).is_some_and(|until| Instant::now() < until)
+    }
+}
+
+/// A state that a node keeps for a backup.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct PinnedState {
+    /// Identifies it on that node.
+    pub handle: u64,
+    /// Describes it.
+    pub summary: StateSummary,
+    /// Its message counters, which show whether it is consistent with another Region's state.
+    pub channels: BTreeMap<Region, Channel>,
+}
+
+impl Service {
+    /// Briefly stops accepting messages from other Regions, or resumes.
+    pub fn pause_deliveries(&self, is_paused: bool) {
+        *lock(&self.inner.backups.paused_until) = is_paused.then(|| Instant::now() + PAUSE_MAX);
+    }
+
+    /// Pins a state that has every write acknowledged so far.
+    pub async fn pin_state(&self) -> Result<PinnedState, ServiceError> {
+        let (group, world) = (&self.inner.group, &self.inner.world);
+        let state = group.read(ReadMode::Linearizable).await?;
+        let mut random = [0; 8];
+        world.entropy.fill(&mut random);
+        let pinned = PinnedState {
+            handle: u64::from_le_bytes(random),
+            summary: StateSummary::of(&state, *group.applied().borrow()),
+            channels: state.channels(),
+        };
+        let (sender, receiver) = mpsc::channel(1);
+        lock(&self.inner.backups.pinned).insert(pinned.handle, Arc::new(receiver.into()));
+        let (service, handle) = (Arc::downgrade(&self.inner), pinned.handle);
+        world.tasks.spawn_background(async move {
+            stream(&state, &sender).await;
+            if let Some(service) = service.upgrade() {
+                lock(&service.backups.pinned).remove(&handle);
+            }
+        });
+        Ok(pinned)
+    }
+
+    /// Returns the next chunk of a pinned state, or `None` after the last.
+    pub async fn next_chunk(&self, handle: u64) -> Result<Option<Vec<u8>>, &'static str> {
+        const GONE: &str = "the node no longer has the state of this backup, because it restarted or the command stalled";
+        let chunks = lock(&self.inner.backups.pinned)
+            .get(&handle)
+            .cloned()
+            .ok_or(GONE)?;
+        chunks.lock().await.recv().await.ok_or(GONE)
+    }
+}
+
+/// Encodes each chunk when the one before it has been read.
+async fn stream(state: &State, sender: &mpsc::Sender<Option<Vec<u8>>>) {
+    let mut chunks = encode_state(state).map(Some).chain([None]);
+    while let Ok(Ok(slot)) = timeout(IDLE_MAX, sender.reserve()).await
+        && let Some(chunk) = chunks.next()
+    {
+        slot.send(chunk);
+    }
+}

@@ -1,0 +1,58 @@
+//! Merges two records of a family whose histories may have diverged.
+
+use keyrum_types::{MaterialId, RotationKind};
+
+use crate::records::family::FamilyRecord;
+use crate::records::rotation::CompletedRotation;
+
+impl FamilyRecord {
+    /// Returns this record with every version of the material that `other` names, or `None` if it lacks none.
+    ///
+    /// A pending version counts, because a primary that has since lost its log may have encrypted with it. If the
+    /// histories have diverged, this record's current version stays current.
+    pub(crate) fn merged_with(&self, other: &Self) -> Option<Self> {
+        let pending_id = |record: &Self| record.rotation.pending.map(|(id, ..)| id);
+        let is_listed = |id: &MaterialId| self.materials.contains(id);
+        let has_pending =
+            pending_id(other).is_none_or(|id| is_listed(&id) || pending_id(self) == Some(id));
+        if has_pending && other.materials.iter().all(is_listed) {
+            return None;
+        }
+        let is_behind = self.materials.iter().all(|id| other.materials.contains(id));
+        let mut merged = self.clone();
+        if is_behind {
+            merged.materials.clone_from(&other.materials);
+        }
+        let pendings = [self.rotation.pending, other.rotation.pending];
+        let mut pendings = pendings.into_iter().flatten();
+        let pending = pendings
+            .find(|(id, ..)| !merged.materials.contains(id) && !other.materials.contains(id));
+        merged.rotation.pending = pending;
+        for id in other.materials.iter().chain(&pending_id(other)) {
+            if !merged.materials.contains(id) && pending_id(&merged) != Some(*id) {
+                merged
+                    .materials
+                    .insert(merged.materials.len().saturating_sub(1), *id);
+            }
+        }
+        let completed = merged.materials.iter();
+        let completed =
+            completed.filter_map(|id| self.rotation_to(*id).or_else(|| other.rotation_to(*id)));
+        merged.rotation.rotations = completed.collect();
+        let rotations = merged.rotation.rotations.iter();
+        let on_demand = rotations
+            .filter(|done| done.kind == RotationKind::OnDemand)
+            .count();
+        let limit = crate::ON_DEMAND_ROTATIONS_MAX;
+        merged.rotation.on_demand_count = u8::try_from(on_demand).unwrap_or(limit).min(limit);
+        Some(merged)
+    }
+
+    /// Returns the rotation that introduced a version, treating a pending one as completed when it began.
+    fn rotation_to(&self, material: MaterialId) -> Option<CompletedRotation> {
+        let mut completed = self.rotation.rotations.iter();
+        let completed = completed.find(|done| done.material == material).copied();
+        let pending = self.rotation.pending.filter(|(id, ..)| *id == material);
+        completed.or(pending.map(|(_, at, kind)| CompletedRotation { material, at, kind }))
+    }
+}

@@ -1,0 +1,112 @@
+//! Recovery across Regions: reconciling families after a Region has lost a part of its log, and removing a Region.
+//!
+//! An operator's command reads a view of each Region, asks [`Situation::plan`] for the next steps, commits those, and
+//! repeats. It keeps no state of its own, so it can be interrupted and rerun at any point.
+
+mod plan;
+mod view;
+
+use keyrum_types::{Region, UnixMillis};
+
+use crate::records::identity::IdentityBook;
+use crate::records::row::{Row, RowName};
+use crate::{Event, Outcome, RECOVERY_LEVEL, Refusal, State, conversation, identity};
+
+pub use crate::records::recovery::{FAMILY_STEPS_MAX, FamilyStep, RecoveryStep};
+pub use plan::{Plan, Problem, Situation};
+pub use view::{IdentitiesView, KEY_VIEWS_MAX, KeyQuery, KeyView, Member, RegionView};
+
+/// Rejects what concerns a removed Region.
+pub(crate) fn not_removed(state: &State, region: &Region) -> Result<(), Refusal> {
+    match state.is_removed(region) {
+        true => Err(Refusal::RegionRemoved {
+            region: region.clone(),
+        }),
+        false => Ok(()),
+    }
+}
+
+pub(crate) fn decide(state: &State, step: &RecoveryStep, at: UnixMillis) -> Outcome {
+    if state.feature_level() < RECOVERY_LEVEL {
+        return Err(Refusal::FeatureLevelTooLow {
+            needed: RECOVERY_LEVEL,
+        });
+    }
+    Ok(match step {
+        RecoveryStep::RemoveRegion { region, .. } if state.is_removed(region) => Vec::new(),
+        RecoveryStep::RemoveRegion { region, first } => {
+            not_removed(state, first)?;
+            vec![Event::RegionRemoved {
+                region: region.clone(),
+                first: first.clone(),
+            }]
+        }
+        RecoveryStep::MoveIdentities { home, .. }
+            if state.identity_book().is_none_or(|book| book.home == *home) =>
+        {
+            Vec::new()
+        }
+        RecoveryStep::MoveIdentities {
+            home,
+            others,
+            forget,
+        } => {
+            not_removed(state, home)?;
+            vec![Event::IdentitiesMoved {
+                home: home.clone(),
+                others: others.iter().cloned().collect(),
+                forgotten: forget.clone(),
+            }]
+        }
+        RecoveryStep::Families(steps) => {
+            let steps = steps.iter().take(FAMILY_STEPS_MAX);
+            steps
+                .flat_map(|(key, step)| conversation::take_step(state, *key, step, at))
+                .collect()
+        }
+    })
+}
+
+pub(crate) fn evolve(state: &mut State, event: &Event) {
+    match event {
+        Event::RegionRemoved { region, first } => {
+            state.put(Row::RemovedRegion {
+                region: region.clone(),
+                first: first.clone(),
+            });
+            let waiting: Vec<u64> = state.outbox(region).map(|(number, _)| number).collect();
+            for number in waiting {
+                state.remove(RowName::Sent(region, number));
+            }
+            if let Some(mut book) = state.identity_book().cloned() {
+                book.told.remove(region);
+                state.put(Row::IdentityBook(book));
+            }
+        }
+        Event::IdentitiesMoved {
+            home,
+            others,
+            forgotten,
+        } => {
+            for name in forgotten {
+                state.remove(RowName::Identity(name));
+            }
+            let told = others
+                .iter()
+                .filter(|_| home == state.region())
+                .cloned()
+                .collect();
+            let revision = state.identity_book().map_or(0, |book| book.revision);
+            state.put(Row::IdentityBook(IdentityBook {
+                home: home.clone(),
+                revision,
+                told,
+            }));
+            // This tells every Region in the book.
+            if let Some(other) = others.first() {
+                identity::tell_again(state, other);
+            }
+        }
+        other => unreachable!("not an event of a recovery: {other:?}"),
+    }
+}

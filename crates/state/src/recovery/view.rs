@@ -1,0 +1,161 @@
+//! What an operator's command reads from each Region. A view holds no secrets.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyrum_types::{KeyState, MaterialId, Region};
+use serde::{Deserialize, Serialize};
+
+use crate::rotation_steps::rotation_of;
+use crate::{
+    AutomaticRotation, Channel, Family, IdentityName, KeyRef, Message, Stamp, State, conversation,
+};
+
+/// The most keys in one response to a [`KeyQuery`].
+pub const KEY_VIEWS_MAX: usize = 2048;
+
+/// A Region as a whole.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RegionView {
+    /// Its feature level.
+    pub level: u32,
+    /// The number of its keys that exist in no other Region.
+    pub own_keys: u64,
+    /// The Regions that it has fenced.
+    pub removed: BTreeSet<Region>,
+    /// The message counters for each other Region.
+    pub channels: BTreeMap<Region, Channel>,
+    /// Its identities, if it has any.
+    pub identities: Option<IdentitiesView>,
+}
+
+/// The identities in one Region.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdentitiesView {
+    /// The Region that it takes for their home.
+    pub home: Region,
+    /// The number of the newest change that it knows.
+    pub revision: u64,
+    /// Their names, in lowercase.
+    pub names: BTreeSet<IdentityName>,
+    /// Whether a change waits for another Region.
+    pub is_sending: bool,
+}
+
+/// Which keys to view.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum KeyQuery {
+    /// The next keys that have a family in the Region.
+    After(Option<KeyRef>),
+    /// These keys, whether the Region has them or not.
+    These(Vec<KeyRef>),
+}
+
+/// One key id in one Region.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyView {
+    /// The key, if the Region has it.
+    pub member: Option<Member>,
+    /// The incarnations that were deleted in the Region.
+    pub buried: Vec<Stamp>,
+    /// The Regions for which a message about the key waits.
+    pub sending_to: BTreeSet<Region>,
+}
+
+/// One member of a family.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    /// The family as the member knows it.
+    pub family: Family,
+    /// Its key state.
+    pub state: KeyState,
+    /// Its versions, with the current one last.
+    pub materials: Vec<MaterialId>,
+    /// The version of a rotation in progress.
+    pub pending: Option<MaterialId>,
+    /// Its setting of automatic rotation.
+    pub automatic: Option<AutomaticRotation>,
+}
+
+impl State {
+    /// Returns the view of this Region.
+    pub fn region_view(&self) -> RegionView {
+        let shared = self
+            .families_after(None)
+            .filter(|(_, family)| family.roster.len() > 1);
+        let identities = self.identity_book().map(|book| IdentitiesView {
+            home: book.home.clone(),
+            revision: book.revision,
+            names: self
+                .identities()
+                .map(|record| record.identity.name().folded())
+                .collect(),
+            is_sending: self
+                .all_sent()
+                .any(|(_, _, message)| matches!(**message, Message::Identity(_))),
+        });
+        // A reunion skips numbers, so only the outbox shows what has yet to be delivered.
+        let with_backlog = |(to, channel): (Region, Channel)| {
+            let delivered = self
+                .outbox(&to)
+                .next()
+                .map_or(channel.sent, |(first, _)| first - 1);
+            (
+                to,
+                Channel {
+                    delivered,
+                    ..channel
+                },
+            )
+        };
+        RegionView {
+            level: self.feature_level(),
+            own_keys: self.total_keys() - shared.count() as u64,
+            removed: self.removed_regions().cloned().collect(),
+            channels: self.channels().into_iter().map(with_backlog).collect(),
+            identities,
+        }
+    }
+
+    /// Returns the message counters for each other Region.
+    pub fn channels(&self) -> BTreeMap<Region, Channel> {
+        let others = self.regions_spoken_to();
+        others
+            .map(|with| (with.clone(), self.channel(with)))
+            .collect()
+    }
+
+    /// Returns the views of at most [`KEY_VIEWS_MAX`] keys.
+    pub fn key_views(&self, query: &KeyQuery) -> BTreeMap<KeyRef, KeyView> {
+        let keys: Vec<KeyRef> = match query {
+            KeyQuery::After(after) => self
+                .families_after(*after)
+                .map(|(key, _)| key)
+                .take(KEY_VIEWS_MAX)
+                .collect(),
+            KeyQuery::These(keys) => keys.iter().copied().take(KEY_VIEWS_MAX).collect(),
+        };
+        let view = |key: KeyRef| KeyView {
+            member: self.member(key),
+            buried: self.buried(key).collect(),
+            sending_to: BTreeSet::new(),
+        };
+        let mut views: BTreeMap<_, _> = keys.into_iter().map(|key| (key, view(key))).collect();
+        for (to, _, message) in self.all_sent() {
+            if let Some(view) = message.key().and_then(|key| views.get_mut(&key)) {
+                view.sending_to.insert(to.clone());
+            }
+        }
+        views
+    }
+
+    fn member(&self, name: KeyRef) -> Option<Member> {
+        let (key, rotation) = (self.key(name)?, rotation_of(self, name));
+        Some(Member {
+            family: conversation::of(self, key),
+            state: key.state,
+            materials: key.materials.iter().map(|material| material.id).collect(),
+            pending: rotation.pending.map(|pending| pending.material.id),
+            automatic: rotation.automatic,
+        })
+    }
+}

@@ -1,0 +1,87 @@
+//! A Region with one voter, whose system clock jumps.
+
+use std::path::Path;
+
+use keyrum_prerequisites::Prerequisite;
+use keyrum_tests::sdk::{self, HERE};
+use keyrum_tests::{Cluster, Shape, wait};
+
+const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
+
+fn shape(offset: &str) -> Shape {
+    let envs = [
+        ("LD_PRELOAD", FAKETIME),
+        ("FAKETIME", offset),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+    ];
+    let envs = envs
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .into();
+    Shape {
+        test_cluster: false,
+        envs,
+        ..Shape::one_region(1)
+    }
+}
+
+/// Catches a key that a wrong clock deletes before its time, a Region that stays suspended after its clock was corrected,
+/// and a jump that an operator cannot accept.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_jump_suspends_deletion_until_it_is_accepted() {
+    if !Prerequisite::Faketime.check(Path::new(FAKETIME).exists()) {
+        return;
+    }
+    let mut cluster = Cluster::up(&shape("+0")).await;
+    let kms = |cluster: &Cluster| sdk::client(cluster.endpoint(), HERE, "test");
+    let schedule_new_key = async |cluster: &Cluster| {
+        let key = kms(cluster)
+            .create_key()
+            .send()
+            .await
+            .unwrap()
+            .key_metadata
+            .unwrap()
+            .key_id;
+        kms(cluster)
+            .schedule_key_deletion()
+            .key_id(&key)
+            .send()
+            .await
+            .map(|_| key)
+            .ok()
+    };
+    let key = schedule_new_key(&cluster).await.unwrap();
+    let exists = async |cluster: &Cluster| {
+        kms(cluster)
+            .describe_key()
+            .key_id(&key)
+            .send()
+            .await
+            .is_ok()
+    };
+    for (offset, is_suspended) in [("+365d", true), ("+0", false), ("+365d", true)] {
+        cluster.stop().await;
+        cluster.reshape(&shape(offset));
+        cluster.start().await;
+        assert_eq!(
+            schedule_new_key(&cluster).await.is_none(),
+            is_suspended,
+            "{offset}"
+        );
+        let status = String::from_utf8(cluster.command(&["status"]).await.stdout).unwrap();
+        assert_eq!(
+            status.contains("keyrum clock accept us-east-1"),
+            is_suspended,
+            "{status}"
+        );
+        assert!(exists(&cluster).await, "{offset}");
+    }
+    assert!(
+        cluster
+            .ask("clock", &["accept", HERE])
+            .await
+            .status
+            .success()
+    );
+    wait::until_true("the deletion", wait::LONG, async || !exists(&cluster).await).await;
+}

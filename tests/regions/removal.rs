@@ -1,0 +1,139 @@
+//! `keyrum cluster remove-region` on one host.
+
+use aws_sdk_kms::types::MultiRegionKeyType;
+use keyrum_tests::sdk::{self, HERE, THERE};
+use keyrum_tests::{Cluster, Shape, wait};
+
+const THIRD: &str = "ap-south-1";
+
+/// Starts three Regions that share a key and an account.
+async fn start() -> (Cluster, String) {
+    let shape = Shape {
+        regions: vec![(HERE, 1), (THERE, 1), (THIRD, 1)],
+        ..Shape::one_region(1)
+    };
+    let cluster = Cluster::up(&shape).await;
+    declare(&cluster, "111122223333").await;
+    let kms = sdk::client(cluster.endpoint(), HERE, "test");
+    let key = sdk::family(&kms, THERE).await;
+    kms.replicate_key()
+        .key_id(&key)
+        .replica_region(THIRD)
+        .send()
+        .await
+        .unwrap();
+    cluster.settled().await;
+    (cluster, key)
+}
+
+async fn declare(cluster: &Cluster, account: &str) {
+    let file = cluster.folder().join("identities.toml");
+    std::fs::write(&file, format!("[[account]]\nid = \"{account}\"\n")).unwrap();
+    let output = cluster
+        .ask("identity", &["apply", file.to_str().unwrap()])
+        .await;
+    assert!(output.status.success(), "{output:?}");
+}
+
+/// Checks that the family has its primary in `primary` and rotates, and that identities can be changed.
+async fn check_remaining(cluster: &Cluster, key: &str, primary: &str, account: &str) {
+    let kms = sdk::client(cluster.endpoint(), primary, "test");
+    let shown = kms
+        .describe_key()
+        .key_id(key)
+        .send()
+        .await
+        .unwrap()
+        .key_metadata
+        .unwrap();
+    let family = shown.multi_region_configuration.unwrap();
+    assert_eq!(
+        family.multi_region_key_type,
+        Some(MultiRegionKeyType::Primary)
+    );
+    assert_eq!(family.replica_keys().len(), 1);
+    let rotations = async || {
+        kms.list_key_rotations()
+            .key_id(key)
+            .send()
+            .await
+            .unwrap()
+            .rotations()
+            .len()
+    };
+    let before = rotations().await;
+    kms.rotate_key_on_demand().key_id(key).send().await.unwrap();
+    wait::until_true("the rotation", wait::LONG, async || {
+        rotations().await > before
+    })
+    .await;
+    assert!(
+        kms.replicate_key()
+            .key_id(key)
+            .replica_region(HERE)
+            .send()
+            .await
+            .is_err()
+    );
+    declare(cluster, account).await;
+    let status = String::from_utf8(cluster.command(&["status", "--check"]).await.stdout).unwrap();
+    assert!(
+        !status.contains(HERE) && !status.contains("repair"),
+        "{status}"
+    );
+}
+
+/// Catches a removal without confirmation, a running Region that is taken for lost, and a Region that comes back with
+/// the old topology file or under its old name.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_region_is_drained_and_stays_removed() {
+    let (mut cluster, key) = start().await;
+    for (arguments, cause) in [
+        (&[HERE][..], "pass --yes"),
+        (&[HERE, "--lost", "--yes"], "is not lost"),
+        (&[HERE, THERE, THIRD, "--yes"], "at least one Region"),
+        (&["us-west-2", "--yes"], "no Region us-west-2"),
+    ] {
+        let output = cluster
+            .try_command(&[&["remove-region"], arguments].concat())
+            .await;
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            error.contains("nothing was changed") && error.contains(cause),
+            "{output:?}"
+        );
+    }
+    let output = cluster
+        .command(&["remove-region", HERE, "--promote", THERE, "--yes"])
+        .await;
+    assert!(
+        String::from_utf8_lossy(&output.stdout).contains(&key),
+        "{output:?}"
+    );
+    check_remaining(&cluster, &key, THERE, "222233334444").await;
+    cluster.stop().await;
+    cluster.start().await;
+    check_remaining(&cluster, &key, THERE, "333344445555").await;
+    assert!(
+        !cluster
+            .try_command(&["add-region", HERE])
+            .await
+            .status
+            .success()
+    );
+}
+
+/// Catches a cluster that can never start again because one Region's data is gone.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_region_without_data_is_removed_from_a_stopped_cluster() {
+    let (mut cluster, key) = start().await;
+    cluster.stop().await;
+    std::fs::remove_dir_all(cluster.data().join(HERE)).unwrap();
+    let remove = ["remove-region", HERE, "--lost", "--yes"];
+    cluster.command(&remove).await;
+    cluster.start().await;
+    let status = String::from_utf8(cluster.command(&["status"]).await.stdout).unwrap();
+    assert!(status.contains("its removal is unfinished"), "{status}");
+    cluster.command(&remove).await;
+    check_remaining(&cluster, &key, THIRD, "222233334444").await;
+}
