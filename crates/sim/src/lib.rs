@@ -11,13 +11,14 @@
 //!
 //! The course of a run: the nodes start; clients call while faults come and go; every fault is
 //! lifted and the clients finish; every group must heal, and every family must come to rest;
-//! everything is checked.
+//! everything is checked. A [`Disaster`] may follow.
 //!
 //! Clients of three kinds call: *sessions* own single-Region keys and aliases in the first Region,
 //! *family sessions* own multi-Region keys and call everywhere; *rights sessions* change what a
 //! key's policy allows, see that it holds at once, and count what was done.
 
 mod certificates;
+mod disaster;
 mod effects;
 mod family;
 mod family_final_reads;
@@ -51,6 +52,7 @@ use keyrum_types::NodeId;
 
 use crate::plant::Plant;
 
+pub use disaster::Disaster;
 pub use run::{record, run};
 pub use series::{FaultTable, Series};
 pub use shorten::shorten;
@@ -115,6 +117,8 @@ pub struct SimOptions {
     pub workloads: Vec<Workload>,
     /// Whether the verdict includes the run's measurements.
     pub measure: bool,
+    /// The disaster that ends the run. It needs at least two Regions.
+    pub disaster: Option<Disaster>,
 }
 
 impl SimOptions {
@@ -131,6 +135,7 @@ impl SimOptions {
             faults: None,
             workloads: Vec::new(),
             measure: false,
+            disaster: None,
         }
     }
 }

@@ -17,7 +17,7 @@ pub enum Plant {
 }
 
 /// Every bug that can be planted, by its name.
-const NAMES: [(&str, Plant); 28] = [
+const NAMES: [(&str, Plant); 29] = [
     (
         "acknowledge-before-sync",
         inside(Bug::AcknowledgeBeforeSync),
@@ -54,6 +54,7 @@ const NAMES: [(&str, Plant); 28] = [
     ("external-key-shared", inside(Bug::ExternalKeyShared)),
     ("renewal-unseen", inside(Bug::RenewalUnseen)),
     ("terms-compared", inside(Bug::TermsCompared)),
+    ("reunion-only-resends", inside(Bug::ReunionOnlyResends)),
     ("damaged-snapshots", inside(Bug::DamagedSnapshots)),
 ];
 
@@ -90,7 +91,8 @@ impl Plant {
                 | Bug::EpochIgnored
                 | Bug::StepUpBeforeStepDown
                 | Bug::RotateUnconfirmed
-                | Bug::OldMessagesDropped,
+                | Bug::OldMessagesDropped
+                | Bug::ReunionOnlyResends,
             ) => 3,
             _ => 1,
         }

@@ -2,6 +2,7 @@
 
 mod cross_region;
 mod damage;
+mod disaster;
 mod domain_key;
 mod final_checks;
 mod inject;
@@ -110,6 +111,7 @@ fn play(options: SimOptions, animated: bool) -> (Verdict, Experiment) {
         faults,
         workloads,
         measure,
+        disaster,
     } = options;
     let (name, scenario) = scenario.unzip();
     let topology = scenario.as_ref().map(|scenario| &scenario.topology);
@@ -140,6 +142,7 @@ fn play(options: SimOptions, animated: bool) -> (Verdict, Experiment) {
             .flat_map(|scenario| &scenario.overrides)
             .map(ToString::to_string)
             .collect(),
+        disaster,
         status: Status::Failed,
         measurements: None,
         plan: Vec::new(),
@@ -236,6 +239,10 @@ fn simulate(verdict: &mut Verdict, cast: &Cast<'_>) -> Experiment {
         run.findings.push(finding);
     }
     let mut experiment = run.take_experiment();
+    if let Some(disaster) = verdict.disaster.filter(|_| run.findings.is_empty()) {
+        let survived = run.survive(disaster, cast.seed);
+        run.findings.extend(survived.err());
+    }
     run.sum_up(verdict, &mut experiment);
     experiment
 }
@@ -382,8 +389,8 @@ impl Run {
         Ok(())
     }
 
-    /// Moves simulated time on, and looks at what that brought.
-    fn step(&mut self) -> Result<(), Finding> {
+    /// Moves simulated time on by one step.
+    fn advance(&mut self) -> Result<(), Finding> {
         if self.time.ms().is_multiple_of(1000) {
             let counts = self.wires.counts();
             let sum = counts.sum.value();
@@ -399,6 +406,12 @@ impl Run {
             .step()
             .map_err(|error| Finding::new(RUN, format_args!("a simulated host failed: {error}")))?;
         self.time.set_ms(self.time.ms() + STEP_MS);
+        Ok(())
+    }
+
+    /// Moves simulated time on, and looks at what that brought.
+    fn step(&mut self) -> Result<(), Finding> {
+        self.advance()?;
         self.jump();
         self.watch_nodes()?;
         self.note_feature_level();

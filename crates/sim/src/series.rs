@@ -188,6 +188,7 @@ mod tests {
         figures.took_effect.insert("isolate".into(), seed - 2);
         figures.effects.insert("isolate".into(), 100);
         Verdict {
+            disaster: None,
             seed,
             minutes: 0.5,
             regions: 1,

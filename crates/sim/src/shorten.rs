@@ -81,6 +81,7 @@ mod tests {
 
     fn verdict(faults: Option<BTreeSet<usize>>, check: Option<&'static str>) -> Verdict {
         Verdict {
+            disaster: None,
             seed: 1,
             minutes: 1.0,
             regions: 1,

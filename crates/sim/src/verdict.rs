@@ -12,7 +12,7 @@ use keyrum_lab::wording::quoted;
 use keyrum_types::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::NODES;
+use crate::{Disaster, NODES};
 
 /// What a run came to. Its `Display` is the report.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -34,6 +34,9 @@ pub struct Verdict {
     pub plan: Vec<String>,
     /// Which of them came; all if `None`.
     pub faults: Option<BTreeSet<usize>>,
+    /// The disaster that ended the run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disaster: Option<Disaster>,
     /// The result.
     pub status: Status,
     /// Why the run failed or is inconclusive. Empty if it passed.
@@ -83,6 +86,9 @@ impl Verdict {
         }
         if let Some(faults) = &self.faults {
             command += &format!(" --faults {}", faults_in_words(faults));
+        }
+        if let Some(disaster) = self.disaster {
+            command += &format!(" --disaster {disaster}");
         }
         command
     }
@@ -136,6 +142,9 @@ impl fmt::Display for Verdict {
             self.simulated_ms / 1000,
             self.simulated_ms % 1000,
         )?;
+        if let Some(disaster) = self.disaster.filter(|_| self.passed()) {
+            writeln!(f, "  disaster: recovered from a {disaster}")?;
+        }
         if let Some(measurements) = &self.measurements {
             write!(f, "{measurements}")?;
         }

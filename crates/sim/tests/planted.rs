@@ -13,7 +13,7 @@ use keyrum_lab::experiment::{Experiment, Status};
 use keyrum_lab::judge::export;
 use keyrum_lab::scenario::{Scenario, Stage};
 use keyrum_sim::plant::Plant;
-use keyrum_sim::{SimOptions, Verdict, record, run};
+use keyrum_sim::{Disaster, SimOptions, Verdict, record, run};
 use keyrum_types::planted::Bug;
 use tokio::time::Instant;
 
@@ -29,7 +29,7 @@ const HISTORY: &str = "KEYRUM_LAB_HISTORY";
 const SEEDS_MAX: u64 = 200;
 
 /// A seed that finds each bug, and what says so. As in `docs/development/planted-bugs.md`, which `sweep` prints.
-const FOUND: [(&str, u64, &str); 27] = [
+const FOUND: [(&str, u64, &str); 28] = [
     ("acknowledge-before-sync", 2, "run"),
     ("vote-not-synced", 1, "ballots"),
     ("read-without-read-index", 5, "session-order"),
@@ -57,6 +57,7 @@ const FOUND: [(&str, u64, &str); 27] = [
     ("old-messages-dropped", 2, "channels"),
     ("renewal-unseen", 1, "healed"),
     ("terms-compared", 2, "no-self-stop"),
+    ("reunion-only-resends", 1, "families"),
 ];
 
 /// Bugs that clients meet, and not only those who look at the nodes' states.
@@ -138,6 +139,10 @@ fn one_run() {
     let plant = Plant::named(&variable(PLANT).unwrap()).unwrap();
     let mut options = SimOptions::new(seed.parse().unwrap());
     options.regions = plant.regions();
+    if plant == Plant::Inside(Bug::ReunionOnlyResends) {
+        (options.disaster, options.minutes) = (Some(Disaster::LogLoss), 0.25);
+        options.faults = Some([].into());
+    }
     options.scenario = match variable(WITHOUT_ITS_FAULT) {
         None => scenario(plant),
         Some(_) => Some(other_faults(plant)),

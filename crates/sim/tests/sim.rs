@@ -1,5 +1,7 @@
 //! Whole runs. Each is a process of its own: only the first run of a process is fixed by its seed.
 
+#[path = "sim/disasters.rs"]
+mod disasters;
 #[path = "sim/generated.rs"]
 mod generated;
 #[path = "sim/networks.rs"]
@@ -28,6 +30,7 @@ const PLANT: &str = "KEYRUM_LAB_PLANT";
 const FAULTS: &str = "KEYRUM_LAB_FAULTS";
 const JSON: &str = "KEYRUM_LAB_JSON";
 const NODES: &str = "KEYRUM_LAB_NODES";
+const DISASTER: &str = "KEYRUM_LAB_DISASTER";
 const SCENARIO: &str = "KEYRUM_LAB_SCENARIO";
 
 /// Not a test: one run, in the process that the other tests start.
@@ -63,6 +66,7 @@ fn one_run() {
             .collect()
     };
     options.faults = variable(FAULTS).map(numbers);
+    options.disaster = variable(DISASTER).map(|name| name.parse().unwrap());
     let verdict = run(options);
     match variable(JSON) {
         Some(path) => std::fs::write(path, serde_json::to_vec(&verdict).unwrap()).unwrap(),
@@ -81,6 +85,7 @@ struct Run<'r> {
     scenario: Option<&'r Path>,
     trace: Option<&'r Path>,
     plant: Option<&'r str>,
+    disaster: Option<&'r str>,
 }
 
 impl<'r> Run<'r> {
@@ -93,6 +98,7 @@ impl<'r> Run<'r> {
             scenario: None,
             trace: None,
             plant: None,
+            disaster: None,
         }
     }
 
@@ -144,6 +150,7 @@ impl<'r> Run<'r> {
             .env(REGIONS, self.regions.to_string())
             .env(MINUTES, self.minutes.to_string())
             .env(NODES, self.nodes.to_string())
+            .envs(self.disaster.map(|name| (DISASTER, name)))
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         if let Some(scenario) = self.scenario {

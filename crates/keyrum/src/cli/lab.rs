@@ -184,6 +184,9 @@ pub(crate) struct LabSim {
     /// Number of nodes in each Region, 3 by default
     #[arg(long, value_parser = nodes, value_name = "1-5")]
     pub(crate) nodes: Option<NodeId>,
+    /// End the run with a disaster in one Region, and check the recovery from it. Needs at least two Regions
+    #[arg(long, conflicts_with = "scenario", value_name = "log-loss|region-loss")]
+    pub(crate) disaster: Option<keyrum_sim::Disaster>,
     /// Write the simulation's trace to this file, or to standard output with `-`
     #[arg(long, value_name = "FILE|-")]
     pub(crate) trace: Option<PathBuf>,

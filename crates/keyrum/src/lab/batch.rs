@@ -119,6 +119,10 @@ fn options(args: &LabSim) -> Vec<String> {
     add("--nodes", args.nodes.map(|count| count.to_string()));
     add("--minutes", args.minutes.map(|minutes| minutes.to_string()));
     add("--faults", args.faults.as_ref().map(faults_in_words));
+    add(
+        "--disaster",
+        args.disaster.map(|disaster| disaster.to_string()),
+    );
     for setting in &args.overrides {
         add("--set", Some(setting.to_string()));
     }

@@ -26,6 +26,10 @@ pub(super) fn prepare(args: &LabSim) -> Result<SimOptions, Failure> {
     }
     options.minutes = args.minutes.unwrap_or(options.minutes);
     options.faults = args.faults.clone();
+    if args.disaster.is_some() && options.regions < 2 {
+        return Err("--disaster needs a Region that survives; use --regions 2 or 3".into());
+    }
+    options.disaster = args.disaster;
     options.measure = args.outputs.measure;
     Ok(options)
 }

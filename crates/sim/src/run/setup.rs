@@ -332,7 +332,7 @@ fn recorder(cast: &Cast<'_>) -> Recorder {
     Recorder::new(move || time.ms() * 1_000, &entropy)
 }
 
-fn network_of(host: &str, wires: &Arc<Wires>, time: &Time) -> Arc<dyn Network> {
+pub(super) fn network_of(host: &str, wires: &Arc<Wires>, time: &Time) -> Arc<dyn Network> {
     Arc::new(SimNetwork {
         host: host.into(),
         wires: wires.clone(),

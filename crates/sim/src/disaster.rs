@@ -1,0 +1,35 @@
+//! The disasters with which a run can end.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+/// A failure that loses acknowledged writes, so that only an operator can recover from it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Disaster {
+    /// A Region loses all nodes but one that lags. It is rescued and reunited with the others.
+    LogLoss,
+    /// A Region loses all nodes, and is removed.
+    RegionLoss,
+}
+
+impl fmt::Display for Disaster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::LogLoss => "log-loss",
+            Self::RegionLoss => "region-loss",
+        })
+    }
+}
+
+impl FromStr for Disaster {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let mut all = [Self::LogLoss, Self::RegionLoss].into_iter();
+        all.find(|disaster| disaster.to_string() == text)
+            .ok_or("expected log-loss or region-loss")
+    }
+}

@@ -1,0 +1,217 @@
+//! Clients that keep replications, rotations and moves in flight during a disaster, and keep their ciphertexts.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use keyrum_consensus::ReadMode;
+use keyrum_lab::dice::Dice;
+use keyrum_lab::experiment::Outcome;
+use keyrum_lab::workload::api::Api;
+use keyrum_lab::workload::recorder::Recorder;
+use keyrum_runtime::Network;
+use serde_json::{Value, json};
+
+use crate::place::{self, Place, Roster};
+
+const CLIENTS: usize = 6;
+
+/// Clients work on this many of the newest keys, so that each key sees several changes.
+const RECENT_KEYS: usize = 10;
+
+/// The shared state of the clients.
+pub(super) struct Load {
+    seed: u64,
+    roster: Roster,
+    /// The Regions whose material will survive, so that their ciphertexts must still decrypt.
+    durable: RefCell<BTreeSet<usize>>,
+    keys: RefCell<Vec<String>>,
+    /// One ciphertext for each key and material.
+    ciphertexts: RefCell<BTreeMap<(String, String), Value>>,
+    should_stop: Cell<bool>,
+    has_stopped: Cell<bool>,
+}
+
+impl Load {
+    pub(super) fn new(seed: u64, roster: Roster, victim: usize) -> Rc<Self> {
+        Rc::new(Self {
+            seed,
+            durable: RefCell::new(
+                (0..roster.regions())
+                    .filter(|region| *region != victim)
+                    .collect(),
+            ),
+            roster,
+            keys: RefCell::default(),
+            ciphertexts: RefCell::default(),
+            should_stop: Cell::new(false),
+            has_stopped: Cell::new(false),
+        })
+    }
+
+    /// Notes that the disaster is over, and that these Regions will lose nothing more.
+    pub(super) fn note_strike(&self, remaining: &[usize]) {
+        self.durable.borrow_mut().extend(remaining);
+    }
+
+    pub(super) fn stop(&self) {
+        self.should_stop.set(true);
+    }
+
+    pub(super) fn has_stopped(&self) -> bool {
+        self.has_stopped.get()
+    }
+
+    fn api(&self, network: Arc<dyn Network>) -> Api {
+        let regions = self.roster.regions();
+        Api::new(
+            network,
+            Rc::new(place::directory(place::whoever(regions), regions)),
+            Recorder::off(),
+            0,
+        )
+    }
+
+    /// Returns the response, if the Region has a node and the request succeeds.
+    async fn call(
+        &self,
+        api: &mut Api,
+        region: usize,
+        operation: &str,
+        input: Value,
+    ) -> Option<Value> {
+        let node: Place = *self.roster.of(region).first()?;
+        match api
+            .call(node, operation, &input, ReadMode::Linearizable)
+            .await
+        {
+            Outcome::Done(response) => Some(response),
+            Outcome::Refused { .. } | Outcome::NotDone(_) | Outcome::Unknown(_) => None,
+        }
+    }
+
+    /// Runs the clients until they are stopped.
+    pub(super) async fn run(self: Rc<Self>, network: Arc<dyn Network>) -> turmoil::Result {
+        let client = async |number: usize| {
+            let (mut api, mut dice) = (
+                self.api(network.clone()),
+                Dice::new(self.seed, &format!("load {number}")),
+            );
+            while !self.should_stop.get() {
+                // A client that waited for every response would soon only wait for the failed Region.
+                let patience = Duration::from_millis(400);
+                if tokio::time::timeout(patience, self.change(&mut api, &mut dice))
+                    .await
+                    .is_err()
+                {
+                    api = self.api(network.clone());
+                }
+                tokio::time::sleep(Duration::from_millis(dice.between(2, 30))).await;
+            }
+        };
+        join_all((0..CLIENTS).map(client)).await;
+        // Requests that were abandoned have taken effect by now, or never will.
+        tokio::time::sleep(Duration::from_secs(6)).await;
+        self.has_stopped.set(true);
+        Ok(())
+    }
+
+    async fn change(&self, api: &mut Api, dice: &mut Dice) -> Option<()> {
+        let [region, target] = [(); 2].map(|()| dice.index(self.roster.regions()));
+        let recent = dice.index(RECENT_KEYS);
+        let key = self.keys.borrow().iter().rev().nth(recent).cloned();
+        let Some(key) = key.filter(|_| !dice.percent(4)) else {
+            let created = self
+                .call(api, region, "CreateKey", json!({ "MultiRegion": true }))
+                .await?;
+            self.keys
+                .borrow_mut()
+                .push(created["KeyMetadata"]["KeyId"].as_str()?.to_owned());
+            return Some(());
+        };
+        let is_durable = self.durable.borrow().contains(&region);
+        let generated = self
+            .call(
+                api,
+                region,
+                "GenerateDataKey",
+                json!({ "KeyId": key, "KeySpec": "AES_256" }),
+            )
+            .await?;
+        if is_durable {
+            let name = (key.clone(), generated["KeyMaterialId"].as_str()?.to_owned());
+            self.ciphertexts
+                .borrow_mut()
+                .insert(name, generated["CiphertextBlob"].clone());
+        }
+        let described = self
+            .call(api, region, "DescribeKey", json!({ "KeyId": key }))
+            .await?;
+        let primary = place::number_of(
+            described["KeyMetadata"]["MultiRegionConfiguration"]["PrimaryKey"]["Region"]
+                .as_str()?,
+        )?;
+        let target = place::region(target);
+        let (operation, input) = match dice.below(5) {
+            0 | 1 => (
+                "ReplicateKey",
+                json!({ "KeyId": key, "ReplicaRegion": target }),
+            ),
+            2 | 3 => (
+                "UpdatePrimaryRegion",
+                json!({ "KeyId": key, "PrimaryRegion": target }),
+            ),
+            _ => ("RotateKeyOnDemand", json!({ "KeyId": key })),
+        };
+        self.call(api, primary, operation, input).await.map(drop)
+    }
+
+    /// Decrypts every ciphertext in every Region that has its key, and returns the number of decryptions.
+    pub(super) async fn decrypt_all(
+        self: Rc<Self>,
+        network: Arc<dyn Network>,
+        regions: Vec<usize>,
+    ) -> Result<u64, String> {
+        let (mut api, mut total) = (self.api(network), 0);
+        for ((key, material), ciphertext) in self.ciphertexts.take() {
+            let (input, before) = (json!({ "KeyId": key, "CiphertextBlob": ciphertext }), total);
+            for region in &regions {
+                let node = self.roster.of(*region)[0];
+                let described = api
+                    .call(
+                        node,
+                        "DescribeKey",
+                        &json!({ "KeyId": key }),
+                        ReadMode::Linearizable,
+                    )
+                    .await;
+                if matches!(described, Outcome::Refused { error, .. } if error == "NotFoundException")
+                {
+                    continue;
+                }
+                match api
+                    .call(node, "Decrypt", &input, ReadMode::Linearizable)
+                    .await
+                {
+                    Outcome::Done(_) => total += 1,
+                    other => {
+                        let region = place::region(*region);
+                        return Err(format!(
+                            "{region} cannot decrypt with material {material} of key {key}: {other:?}"
+                        ));
+                    }
+                }
+            }
+            if total == before {
+                return Err(format!("key {key} survived, but no Region has it now"));
+            }
+        }
+        match total {
+            0 => Err("no client produced a ciphertext".to_owned()),
+            total => Ok(total),
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! Runs that end with a disaster. They inject no other fault, which keeps them short.
+
+use super::*;
+
+fn with(disaster: &'static str, seed: u64) -> Run<'static> {
+    Run {
+        disaster: Some(disaster),
+        ..Run::new(seed, 3, 0.25)
+    }
+}
+
+/// Catches a recovery that leaves members that disagree, discards material, or depends on anything but the seed.
+#[test]
+fn the_runbook_recovers_from_each_disaster() {
+    for disaster in ["log-loss", "region-loss"] {
+        let [(verdict, trace), (again, _)] = [(); 2].map(|()| with(disaster, 1).observe(Some("")));
+        assert!(verdict.passed(), "{verdict}");
+        assert!(trace.0.contains("decryptions succeeded after"));
+        assert_eq!(verdict.trace, again.trace);
+    }
+}
+
+/// Catches a simulation that would miss members with different material, or a key that stays in the state Updating.
+#[test]
+fn resending_records_does_not_repair_a_log_loss() {
+    let mut missing = vec!["key material", "is still in state Updating"];
+    // Seeds 4 and 5 suffice, unless a change of timing moves them.
+    for seed in 4..=15 {
+        let run = Run {
+            plant: Some("reunion-only-resends"),
+            ..with("log-loss", seed)
+        };
+        let said = run.observe(Some("")).0.to_string();
+        missing.retain(|symptom| !said.contains(symptom));
+        if missing.is_empty() {
+            return;
+        }
+    }
+    panic!("no seed found {missing:?}");
+}
