@@ -21,6 +21,7 @@ Parts, all of them unless some are named:
   missed    a Region back after 100,000 missed messages
   dev       two Regions in one process: start, idle cost
   fixture   a test cluster: reset, restore, and the overhead of `lab explore`
+  backup    online backup and restore of many keys: time and peak memory
   peers     `keyrum dev` beside moto's server and MiniStack
   apply     how fast the state machine applies commands
   authorize what it costs to decide whether a caller may
@@ -55,6 +56,7 @@ pub(crate) enum Part {
     Missed,
     Dev,
     Fixture,
+    Backup,
     Peers,
     Apply,
     Authorize,
@@ -67,7 +69,7 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    const ALL: [Self; 19] = [
+    const ALL: [Self; 20] = [
         Self::Encrypt,
         Self::Create,
         Self::Failover,
@@ -78,6 +80,7 @@ impl Part {
         Self::Missed,
         Self::Dev,
         Self::Fixture,
+        Self::Backup,
         Self::Peers,
         Self::Apply,
         Self::Authorize,
@@ -103,6 +106,7 @@ impl fmt::Display for Part {
             Self::Missed => "missed",
             Self::Dev => "dev",
             Self::Fixture => "fixture",
+            Self::Backup => "backup",
             Self::Peers => "peers",
             Self::Apply => "apply",
             Self::Authorize => "authorize",

@@ -195,7 +195,7 @@ fn describe(number: usize, id: &str, consistency: Option<&str>) -> Vec<u8> {
 }
 
 /// Makes the keys, over all nodes; their ids.
-async fn create(cluster: &Cluster, count: usize) -> Result<Vec<String>, Failure> {
+pub(crate) async fn create(cluster: &Cluster, count: usize) -> Result<Vec<String>, Failure> {
     let addrs: Vec<_> = cluster
         .nodes()
         .iter()

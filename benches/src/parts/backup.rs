@@ -1,0 +1,116 @@
+//! **Question.** How long do an online backup and a restore take, and how much memory do the commands need?
+//!
+//! **Estimate.** A key is 170 bytes of state. A backup encodes, transfers and encrypts that at 100 MB/s, after 0.2 s for
+//! Argon2, and holds it in memory once. A restore also decodes the state, at 3 us and 0.5 KB for each key.
+
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::Cluster;
+use crate::parts::encrypt::remove;
+use crate::parts::keys::create;
+use crate::report::{Report, Row, Verdict};
+use crate::{Failure, Setting};
+
+pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Failure> {
+    let (folder, restored) = (
+        setting.folder.join("backup"),
+        setting.folder.join("restored"),
+    );
+    let cluster = Cluster::up_alone(setting, &folder).await?;
+    create(&cluster, setting.keys).await?;
+    let began = Instant::now();
+    cluster.leader().await?.snapshot().await?;
+    let baseline = began.elapsed().as_secs_f64();
+
+    let (file, passphrase) = (folder.join("file"), folder.join("passphrase"));
+    std::fs::write(&passphrase, "the passphrase of a benchmark")?;
+    let keyrum = |verb: &str| {
+        let mut command = Command::new(&setting.keyrum);
+        command
+            .args(["cluster", verb, "--passphrase-file"])
+            .arg(&passphrase);
+        command
+    };
+    let backup = measure(
+        keyrum("copy")
+            .arg("--to")
+            .arg(&file)
+            .arg("--data")
+            .arg(folder.join("data")),
+    )
+    .await?;
+    cluster.stop().await?;
+    let topology = std::fs::read_to_string(folder.join("topology.toml"))?;
+    let config = folder.join("three.toml");
+    std::fs::write(
+        &config,
+        topology.replace("{ id = 1 }", "{ id = 1 }, { id = 2 }, { id = 3 }"),
+    )?;
+    let restore = measure(
+        keyrum("restore")
+            .arg(&file)
+            .arg("--config")
+            .arg(&config)
+            .arg("--data")
+            .arg(restored.join("data")),
+    )
+    .await?;
+    let began = Instant::now();
+    let cluster = Cluster::up(setting, &restored).await?;
+    let (started, keys) = (
+        began.elapsed(),
+        cluster.leader().await?.status().await?["keys"].as_u64(),
+    );
+    cluster.stop().await?;
+    if keys != Some(setting.keys as u64) {
+        return Err(format!("the restored cluster has {keys:?} keys").into());
+    }
+
+    for (what, (seconds, peak_kib)) in [("online backup", backup), ("restore", restore)] {
+        report.row(&Row {
+            what: &format!("{what} of {} keys, encrypted", setting.keys),
+            group: "1 node, restored as 3",
+            target: "none",
+            figure: format!(
+                "{seconds:.2} s, peak {} MiB; a snapshot {baseline:.2} s",
+                peak_kib >> 10
+            ),
+            ratio: format!("{:.1} x", seconds / baseline),
+            verdict: Verdict::Reference,
+        });
+    }
+    let mib = file.metadata()?.len() >> 20;
+    report.detail(format!(
+        "the file has {mib} MiB; the three restored nodes were ready after {:.2} s",
+        started.as_secs_f64()
+    ));
+    remove(&folder);
+    remove(&restored);
+    Ok(())
+}
+
+/// Runs a command, and returns its duration in seconds and its peak resident memory in KiB.
+async fn measure(command: &mut Command) -> Result<(f64, u64), Failure> {
+    let (began, mut peak) = (Instant::now(), 0);
+    let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn()?;
+    loop {
+        let status =
+            std::fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap_or_default();
+        let high = status.lines().find_map(|line| {
+            line.strip_prefix("VmHWM:")?
+                .split_whitespace()
+                .next()?
+                .parse()
+                .ok()
+        });
+        peak = peak.max(high.unwrap_or(0));
+        match child.try_wait()? {
+            None => sleep(Duration::from_millis(2)).await,
+            Some(status) if status.success() => return Ok((began.elapsed().as_secs_f64(), peak)),
+            Some(status) => return Err(format!("{command:?} failed: {status}").into()),
+        }
+    }
+}
