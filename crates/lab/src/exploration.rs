@@ -325,13 +325,16 @@ impl Exploration {
             format!("{cases} {}{accepted}", verdict.word())
         });
         format!(
-            "{}: {}; {} at {}{}{}",
+            "{}: {}; {} at {}{}",
             self.status(),
             count(self.findings.len(), "finding", "findings"),
             count(self.cases().count(), "case", "cases"),
             count(self.calls.len(), "distinct call", "distinct calls"),
-            if labels.is_empty() { "" } else { ": " },
-            list(tally),
+            if labels.is_empty() {
+                String::new()
+            } else {
+                format!(": {}", list(tally))
+            },
         )
     }
 
