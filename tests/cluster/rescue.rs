@@ -40,8 +40,10 @@ async fn a_region_begins_again_with_its_last_node() {
         }
     }
     refused(&cluster, "us-east-1/7", "us-east-1/7 is not a voter").await;
-    let (done, words) = rescue(&cluster, both).await;
-    assert!(done, "{words}");
+    for _ in 0..2 {
+        let (done, words) = rescue(&cluster, both).await;
+        assert!(done, "{words}");
+    }
 
     cluster.start().await;
     let lines = cluster.agree().await;

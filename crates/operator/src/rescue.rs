@@ -80,6 +80,23 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
         id,
     };
     let lost: BTreeSet<_> = lost.iter().cloned().collect();
+    let was_member = |other: &NodeName| {
+        let region = folder
+            .region(&node.region)
+            .filter(|_| other.region == node.region && other != node);
+        region.is_some_and(|region| {
+            folder.node(other).is_some() || region.removed.contains(&other.id)
+        })
+    };
+    if own.voters == BTreeSet::from([node.id]) && lost.iter().all(was_member) {
+        // An earlier run may have been interrupted before it recorded the removals.
+        for other in &lost {
+            DataFolder::note_removed(&root, other)?;
+        }
+        return Ok(output::print(&format!(
+            "{node} is already the only voter of its Region. Start it, then add nodes with `keyrum cluster add`\n"
+        ))?);
+    }
     let is_voter = |node: &NodeName| name(node.id) == *node && own.voters.contains(&node.id);
     if let Some(other) = lost.iter().chain([node]).find(|node| !is_voter(node)) {
         let names: Vec<_> = own.voters.iter().map(|id| name(*id).to_string()).collect();
