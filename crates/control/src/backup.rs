@@ -143,7 +143,13 @@ async fn key_files(
     region: &Region,
 ) -> Result<FileList, Failure> {
     let mut last = Err(format!("no node of {region} responds").into());
-    for (node, admin) in nodes.iter().filter(|(node, _)| node.region == *region) {
+    // Files are locked host by host, and the operator expects those of this one.
+    let mut sources: Vec<_> = nodes
+        .iter()
+        .filter(|(node, _)| node.region == *region)
+        .collect();
+    sources.sort_by_key(|(node, _)| !folder.started_file(node).exists());
+    for (node, admin) in sources {
         // The node rewrites files that are missing or out of date.
         last = match admin.keep_keys().await {
             Err(error) => Err(format!("{node}: {error}").into()),
