@@ -137,3 +137,37 @@ async fn a_region_without_data_is_removed_from_a_stopped_cluster() {
     cluster.command(&remove).await;
     check_remaining(&cluster, &key, THIRD, "222233334444").await;
 }
+
+/// Catches a Region that stays read-only because another one was lost while it was being drained.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_is_canceled_when_another_region_is_lost() {
+    let (cluster, key) = start().await;
+    let kms = sdk::client(cluster.endpoint(), HERE, "test");
+    assert!(cluster.ask("fault", &["hold"]).await.status.success());
+    kms.rotate_key_on_demand()
+        .key_id(&key)
+        .send()
+        .await
+        .unwrap();
+    let mut removal = cluster.keyrum("cluster", &["remove-region", HERE, "--yes"]);
+    let mut removal = removal
+        .stdout(std::process::Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines =
+        std::io::BufRead::lines(std::io::BufReader::new(removal.stdout.take().unwrap()));
+    assert!(lines.any(|line| line.unwrap().contains("rejects writes")));
+    removal.kill().unwrap();
+    removal.wait().unwrap();
+    assert!(kms.create_key().send().await.is_err());
+    assert!(cluster.ask("fault", &["heal"]).await.status.success());
+    cluster.command(&["kill", "ap-south-1/1"]).await;
+    let output = cluster
+        .command(&["remove-region", THIRD, "--lost", "--yes"])
+        .await;
+    assert!(
+        String::from_utf8_lossy(&output.stdout).contains("is canceled"),
+        "{output:?}"
+    );
+    kms.create_key().send().await.unwrap();
+}

@@ -15,8 +15,9 @@ use keyrum_control::backup::responding;
 use keyrum_control::membership::{leaders, multi_host};
 use keyrum_control::protocol::Request;
 use keyrum_control::reconcile::{Reconciled, Reconciler, list_keys};
+use keyrum_control::run_file::NotRunning;
 use keyrum_control::running::RunningCluster;
-use keyrum_node::data::DataFolder;
+use keyrum_node::data::{DataFolder, is_held};
 use keyrum_node::output;
 use keyrum_runtime::World;
 use keyrum_state::RECOVERY_LEVEL;
@@ -49,13 +50,23 @@ pub async fn run(removal: &Removal) -> Result<(), Failure> {
     let first = removal.check_names(&folder)?;
     let cluster = match RunningCluster::find(folder.root()).await {
         Ok(cluster) => cluster,
-        Err(_) if removal.is_lost => return removal.forget_while_stopped(&folder).await,
+        Err(error) if removal.is_lost && is_stopped(&folder, &error) => {
+            return removal.forget_while_stopped(&folder).await;
+        }
         Err(error) => return Err(error),
     };
-    let mut reconciler = removal.reach(&cluster).await?;
+    let (mut reconciler, draining) = removal.reach(&cluster).await?;
     output::print(&preview::describe(&reconciler, removal, &first).await?)?;
+    for region in &draining {
+        output::print(&format!(
+            "- The unfinished removal of {region} is canceled, so that it accepts writes again.\n"
+        ))?;
+    }
     removal.confirm().await?;
     let removed = async {
+        for region in &draining {
+            reconciler.step(region, RecoveryStep::CancelDrain).await?;
+        }
         removal.drain(&mut reconciler, &first).await?;
         reconciler.fence(&first).await?;
         for region in reconciler.regions.keys() {
@@ -74,6 +85,14 @@ pub async fn run(removal: &Removal) -> Result<(), Failure> {
     Ok(removed.map_err(|cause| {
         format!("the removal is unfinished: {cause}. Run the same command again to finish it")
     })?)
+}
+
+/// Returns whether the failure to find a cluster shows that it does not run. One host cannot tell that of several.
+fn is_stopped(folder: &DataFolder, error: &Failure) -> bool {
+    let is_absent = error
+        .downcast_ref::<NotRunning>()
+        .is_some_and(|error| !matches!(error, NotRunning::Unreadable { .. }));
+    is_absent && !folder.record().is_spread() && !is_held(folder.root())
 }
 
 /// Fails if a key still needs repair.
@@ -127,8 +146,9 @@ impl Removal {
             .ok_or_else(|| unchanged("a cluster needs at least one Region"))
     }
 
-    /// Finds the leaders of the Regions that take part, and checks that the removal can finish.
-    async fn reach(&self, cluster: &RunningCluster) -> Result<Reconciler, Failure> {
+    /// Finds the leaders of the Regions that take part, and checks that the removal can finish. Also returns the remaining
+    /// Regions whose own removal has to be canceled for that.
+    async fn reach(&self, cluster: &RunningCluster) -> Result<(Reconciler, Vec<Region>), Failure> {
         let mut reconciler = Reconciler {
             removed: self.regions.clone(),
             preferred: self.promote.clone(),
@@ -163,20 +183,23 @@ impl Removal {
             }
             reconciler.regions.insert(region, leader);
         }
-        for removed in reconciler
-            .views()
-            .await?
-            .into_values()
-            .flat_map(|view| view.removed)
-        {
-            if cluster.regions.contains_key(&removed) && !self.regions.contains(&removed) {
+        let (views, mut draining) = (reconciler.views().await?, Vec::new());
+        for removed in views.values().flat_map(|view| &view.removed) {
+            let is_fenced = views
+                .iter()
+                .any(|(other, view)| other != removed && view.removed.contains(removed));
+            if !cluster.regions.contains_key(removed) || self.regions.contains(removed) {
+                reconciler.removed.insert(removed.clone());
+            } else if self.is_lost && !is_fenced {
+                // It may be the only Region that is left.
+                draining.push(removed.clone());
+            } else {
                 return Err(unchanged(format_args!(
                     "the removal of {removed} is unfinished; name that Region too"
                 )));
             }
-            reconciler.removed.insert(removed);
         }
-        Ok(reconciler)
+        Ok((reconciler, draining))
     }
 
     async fn confirm(&self) -> Result<(), Failure> {
@@ -218,6 +241,9 @@ impl Removal {
                 first: first.clone(),
             };
             reconciler.step(region, step).await?;
+            output::print(&format!(
+                "{region}: rejects writes; waiting for its messages to arrive\n"
+            ))?;
             // After an interruption, a Region may have fenced it already. It was drained before that.
             if !views
                 .iter()
@@ -225,9 +251,7 @@ impl Removal {
             {
                 reconciler.drain(|sender| sender == region).await?;
             }
-            output::print(&format!(
-                "{region}: rejects writes, and has delivered its messages\n"
-            ))?;
+            output::print(&format!("{region}: has delivered its messages\n"))?;
         }
         reconciler
             .regions

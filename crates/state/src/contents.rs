@@ -333,6 +333,12 @@ impl State {
                 self.aliases.remove_mut(&(account, name.clone()));
                 former.as_ref().map(Share::of)
             }
+            RowName::RemovedRegion(region) => {
+                let former = self.removed_regions.get(region).cloned();
+                self.removed_regions.remove_mut(region);
+                let region = region.clone();
+                former.map(|first| Share::of(&Row::RemovedRegion { region, first }))
+            }
             RowName::Window(node) => {
                 let former = self.windows.get(&node).copied();
                 self.windows.remove_mut(&node);

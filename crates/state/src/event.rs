@@ -435,6 +435,8 @@ pub enum Event {
         /// All of its versions, with the current one last.
         materials: Vec<NewMaterial>,
     },
+    /// This Region's removal was canceled before another Region had fenced it.
+    DrainCanceled,
 }
 
 impl Event {
@@ -495,6 +497,7 @@ impl Event {
             | Self::RegionsReunited { .. }
             | Self::RegionRemoved { .. }
             | Self::IdentitiesMoved { .. }
+            | Self::DrainCanceled
             | Self::MessagesDelivered { .. } => Vec::new(),
             Self::KeyUsesRecorded { uses } => uses.iter().map(|used| used.key).collect(),
         }

@@ -526,7 +526,7 @@ fn evolve(state: &mut State, event: &Event) {
         | Event::RegionsReunited { .. } => {
             channel::evolve_channel(state, event);
         }
-        Event::RegionRemoved { .. } | Event::IdentitiesMoved { .. } => {
+        Event::RegionRemoved { .. } | Event::IdentitiesMoved { .. } | Event::DrainCanceled => {
             recovery::evolve(state, event)
         }
         Event::KeyUsesRecorded { uses } => last_use::recorded(state, uses),

@@ -58,6 +58,8 @@ pub(crate) fn decide(state: &State, step: &RecoveryStep, at: UnixMillis) -> Outc
                 forgotten: forget.clone(),
             }]
         }
+        RecoveryStep::CancelDrain if state.is_removed(state.region()) => vec![Event::DrainCanceled],
+        RecoveryStep::CancelDrain => Vec::new(),
         RecoveryStep::Families(steps) => {
             let steps = steps.iter().take(FAMILY_STEPS_MAX);
             steps
@@ -106,6 +108,10 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
             if let Some(other) = others.first() {
                 identity::tell_again(state, other);
             }
+        }
+        Event::DrainCanceled => {
+            let own = state.region().clone();
+            state.remove(RowName::RemovedRegion(&own));
         }
         other => unreachable!("not an event of a recovery: {other:?}"),
     }

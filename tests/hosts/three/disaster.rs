@@ -124,6 +124,16 @@ fn a_backup_is_restored_on_new_hosts() {
             fails(&["cluster", "status", "--data", &second])
                 .contains("keyrum cluster bundle us-east-1/2 eu-west-1/2")
         );
+        // Such a host cannot tell whether a Region is lost.
+        fails(&[
+            "cluster",
+            "remove-region",
+            THERE,
+            "--lost",
+            "--yes",
+            "--data",
+            &second,
+        ]);
         restore(&["--authority-only", "--data", &first]);
         hand_over(&site, &["us-east-1/2", "eu-west-1/2"], &first, &second);
         site.hosts[1].cut_power();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use keyrum_control::reconcile::{Reconciler, list_keys};
-use keyrum_types::Region;
+use keyrum_types::{KeyState, Region};
 
 use super::Removal;
 use crate::Failure;
@@ -17,6 +17,7 @@ pub(super) async fn describe(
     let views = reconciler.views().await?;
     let (mut primaries, mut replicas, mut lost) =
         (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut unusable = BTreeSet::new();
     for (key, views) in reconciler.suspects().await? {
         let members = views.values().filter_map(|view| view.member.as_ref());
         let Some(family) = members
@@ -26,6 +27,22 @@ pub(super) async fn describe(
             continue;
         };
         let is_removed = |region: &Region| removal.regions.contains(region);
+        let mut remaining = views
+            .iter()
+            .filter(|(region, _)| !is_removed(region))
+            .filter_map(|(_, view)| view.member.as_ref())
+            .peekable();
+        if family.roster.keys().any(is_removed)
+            && remaining.peek().is_some()
+            && remaining.all(|member| {
+                matches!(
+                    member.state,
+                    KeyState::PendingImport | KeyState::PendingDeletion
+                )
+            })
+        {
+            unusable.insert(key);
+        }
         match () {
             () if family.roster.keys().all(is_removed) && family.roster.len() > 1 => {
                 lost.insert(key)
@@ -59,6 +76,7 @@ pub(super) async fn describe(
             format!("lose their primary, and promote {promoted}"),
         ),
         (replicas, "lose a replica".to_owned()),
+        (unusable, "cannot decrypt until you import their material or cancel their deletion in a remaining Region".to_owned()),
     ] {
         if !keys.is_empty() {
             writeln!(

@@ -409,6 +409,7 @@ fn show_event(event: &Event) -> Value {
         Event::RegionRemoved { region, .. } => {
             json!({ "event": "RegionRemoved", "region": region.as_str() })
         }
+        Event::DrainCanceled => json!({ "event": "DrainCanceled" }),
         Event::IdentitiesMoved {
             home, forgotten, ..
         } => json!({

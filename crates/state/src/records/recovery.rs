@@ -35,6 +35,8 @@ pub enum RecoveryStep {
     },
     /// Takes one step for each of these keys.
     Families(BTreeMap<KeyRef, FamilyStep>),
+    /// Makes a Region that was being drained accept writes again. No other Region may have fenced it.
+    CancelDrain,
 }
 
 /// One step in the reconciliation of a family. All members yield, and only then does one of them lead.

@@ -119,6 +119,7 @@ pub(crate) enum RowName<'a> {
     Answer(NodeId, u64),
     Rotation(KeyRef),
     Family(KeyRef),
+    RemovedRegion(&'a Region),
     Sent(&'a Region, u64),
     LastUse(KeyRef),
     Imports(KeyRef),

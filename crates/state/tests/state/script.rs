@@ -777,6 +777,9 @@ fn command(line: &Line<'_>, state: &State) -> Command {
                 first: line.option("first").unwrap().parse().unwrap(),
             },
         },
+        "CancelDrain" => Command::Recover {
+            step: keyrum_state::recovery::RecoveryStep::CancelDrain,
+        },
         "MoveIdentities" => Command::Recover {
             step: keyrum_state::recovery::RecoveryStep::MoveIdentities {
                 home: line.to(),

@@ -329,6 +329,7 @@ pub(crate) fn event_text(event: &Event) -> String {
         Event::MessageTaken { from, number } => format!("{name} {number} of {from}"),
         Event::MessagesDelivered { to, through } => format!("{name} {to} through={through}"),
         Event::RegionRemoved { region, first } => format!("{name} {region} first={first}"),
+        Event::DrainCanceled => format!("{name} here"),
         Event::IdentitiesMoved {
             home, forgotten, ..
         } => format!("{name} {home} forgotten={}", forgotten.len()),
@@ -565,6 +566,7 @@ variant_names!(
         RegionRemoved,
         IdentitiesMoved,
         MaterialsMerged,
+        DrainCanceled,
         KeyUsesRecorded,
         KeyMaterialImported,
         KeyMaterialDeleted,
