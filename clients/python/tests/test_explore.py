@@ -158,7 +158,9 @@ def test_xdist_is_rejected_under_the_explorer(pytester: pytest.Pytester) -> None
 def test_no_process_outlives_pytest(pytester: pytest.Pytester, how: signal.Signals) -> None:
     pytester.makepyfile(HANGING)
     lock = pytester.path / "lock"
-    with subprocess.Popen([sys.executable, "-m", "pytest", "--keyrum-explore"], cwd=pytester.path) as parent:
+    # A shell starts background jobs with SIGINT ignored, and child processes inherit that.
+    main = "import pytest, signal; signal.signal(signal.SIGINT, signal.default_int_handler); pytest.console_main()"
+    with subprocess.Popen([sys.executable, "-c", main, "--keyrum-explore"], cwd=pytester.path) as parent:
         try:
             _wait_until(lambda: lock.exists() and lock.read_text().endswith("\n"))
         finally:
