@@ -61,7 +61,7 @@ fn at_home(region: &Region) -> Crossing<'_> {
     }
 }
 
-/// Wraps secrets of any length that a node of `region` hands to whoever has the private half of `to`.
+/// Wraps secrets of any length from a node of `region` for the holder of the private key of `to`.
 pub fn wrap_for_operator(
     region: &Region,
     secrets: &[u8],
