@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use keyrum_peers::Kind;
 use keyrum_types::NodeId;
-use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::{ChangeMembers, RaftState};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::group::{Group, Inner};
-use crate::types::Peer;
+use crate::types::{Peer, TypeConfig};
 
 /// How long a change may take: a new node has to catch up first.
 const CHANGE_LIMIT: Duration = Duration::from_secs(60);
@@ -153,7 +153,14 @@ impl Group {
 impl Inner {
     /// Waits, on the leader, until a node has every entry there is now.
     async fn catch_up(&self, node: NodeId) -> MemberAnswer {
+        // The metrics may not show a node that was added a moment ago.
+        let membership_id =
+            |state: &RaftState<TypeConfig>| *state.membership_state.effective().log_id();
+        let current = self.raft.with_raft_state(membership_id).await.ok()?;
         let mut metrics = self.raft.metrics();
+        while *metrics.borrow_watched().membership_config.log_id() < current {
+            metrics.changed().await.ok()?;
+        }
         let target = metrics.borrow_watched().last_log_index;
         loop {
             {
