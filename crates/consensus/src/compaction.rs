@@ -31,7 +31,7 @@ impl Group {
 
     /// Forgets the log and every snapshot of before now: what this node would read again when it
     /// starts is the state as it is now, and what came after. Refused while a member lacks a part of
-    /// that log: one that catches up by snapshot has no history of what it missed.
+    /// that log, which would then need a snapshot.
     pub async fn forget_past(&self) -> Result<(), StopReason> {
         let target = self.inner.shared.live().index();
         let ends = |error: String| StopReason(error);

@@ -30,8 +30,6 @@ pub struct GroupConfig {
     /// A snapshot is taken after this many log entries, or after a quarter as many as there are keys,
     /// whichever is more. At least 1.
     pub snapshot_every: u64,
-    /// How many log entries' events are kept behind a snapshot; `None` keeps all for good.
-    pub history_rows_max: Option<u64>,
     /// The heartbeat interval and election timeout.
     pub timing: Timing,
 }

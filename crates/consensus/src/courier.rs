@@ -160,7 +160,6 @@ mod tests {
             neighbours: neighbour.into_iter().collect(),
             bootstrap: true,
             snapshot_every: 1000,
-            history_rows_max: None,
             timing: Default::default(),
         };
         let store = folder.join(region);

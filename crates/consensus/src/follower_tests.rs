@@ -29,7 +29,6 @@ async fn follower(timing: Timing) -> Group {
         neighbours: BTreeMap::new(),
         bootstrap: false,
         snapshot_every: 1000,
-        history_rows_max: None,
         timing,
     };
     let store = Store::open(

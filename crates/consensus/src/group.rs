@@ -193,9 +193,13 @@ impl Group {
             .map_err(|error| StopReason(error.to_string()))
     }
 
-    /// The first log index whose events this node still has.
+    /// The log index from which this node's history has no gap.
     pub fn history_begins(&self) -> LogIndex {
-        self.inner.store.history_begins()
+        self.inner
+            .store
+            .history_ranges()
+            .last()
+            .map_or(0, |(from, _)| from)
     }
 }
 

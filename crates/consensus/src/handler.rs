@@ -13,15 +13,16 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 
+use crate::courier;
 use crate::digests::DigestAnswer;
 use crate::format::{self, Format};
 use crate::group::{Group, Inner};
+use crate::history::rows::PEER_PART_BYTES;
 use crate::members::MemberChange;
 use crate::propose::ProposeAnswer;
 use crate::reads::ReadAnswer;
 use crate::snapshot_transfer::Incoming;
 use crate::types::{EncodedProposal, TypeConfig};
-use crate::{courier, taken};
 
 /// How long a node waits for an entry that a peer has applied already, to compare digests.
 const DIGEST_WAIT: Duration = Duration::from_secs(2);
@@ -171,7 +172,7 @@ async fn carry_out(
         }
         Kind::Supports => Ok(codec::encode(&FEATURE_LEVEL_SUPPORTED)),
         Kind::History => Ok(codec::encode(
-            &taken::rows_here(&inner, question(body)?).await?,
+            &inner.history_part(question(body)?, PEER_PART_BYTES).await?,
         )),
         Kind::DomainKey => {
             let version: u32 = question(body)?;

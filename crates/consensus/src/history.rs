@@ -1,5 +1,9 @@
 //! What log entries did, as history keeps it.
 
+pub(crate) mod backfill;
+pub(crate) mod rows;
+pub(crate) mod search;
+
 use std::io;
 
 use keyrum_peers::codec;
@@ -48,7 +52,8 @@ pub(crate) struct HistoryRow {
 }
 
 impl HistoryEntry {
-    pub(crate) fn from_row(row: &LogRow) -> Result<Self, io::Error> {
+    /// Decodes a row of the history.
+    pub fn from_row(row: &LogRow) -> Result<Self, io::Error> {
         let entry = Self::of_node(row, None)?;
         Ok(entry.expect("asked for entries of any node"))
     }

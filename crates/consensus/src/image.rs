@@ -128,6 +128,8 @@ impl StateImage {
             &mut self.chunks.into_iter(),
         )?;
         store.reset_log_to_snapshot(id.index, format::encode(&id))?;
+        // No node has the history before a restore.
+        store.cut_history_before(id.index + 1)?;
         lost::begin(store)?;
         Ok(store.save_vote(format::encode(&vote))?)
     }

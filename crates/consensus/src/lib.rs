@@ -57,6 +57,8 @@ pub use config::{GroupConfig, StartError, StopReason};
 pub use delivery::{Delivery, Receipt, Receiver, Undelivered};
 pub use domain::is_new;
 pub use group::Group;
+pub use history::rows::{Checkpoint, HistoryPart, PartRow};
+pub use history::search::{HistoryFilter, HistorySearch, HistoryStatus, Matches};
 pub use history::{HistoryEntry, HistoryOrigin};
 pub use identity::{check_owner, last_start, move_to_cluster};
 pub use image::{StateImage, StateSummary};

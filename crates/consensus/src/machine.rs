@@ -25,7 +25,6 @@ pub(crate) struct Machine {
     shared: Arc<Shared>,
     store: Store,
     blocking: Blocking,
-    history_rows_max: Option<u64>,
 }
 
 impl Machine {
@@ -35,7 +34,6 @@ impl Machine {
         node: NodeId,
         store: Store,
         blocking: Blocking,
-        history_rows_max: Option<u64>,
     ) -> Result<(Self, Arc<Shared>), io::Error> {
         let mut state = State::new(region.clone());
         let mut last_applied = None;
@@ -59,10 +57,11 @@ impl Machine {
             }
             last_applied = stored.meta.last_log_id;
             membership = stored.meta.last_membership;
-            let next = last_applied.map_or(0, |id| id.index + 1);
-            if stored.received && store.history_last().is_none_or(|last| last < next) {
+            if stored.received {
                 // As `install_snapshot` does, in case the node ended before it got there.
-                store.cut_history_before(next).map_err(io::Error::other)?;
+                store
+                    .skip_history(None, reader.index())
+                    .map_err(io::Error::other)?;
             }
         }
         let shared = Shared::new(
@@ -77,7 +76,6 @@ impl Machine {
             shared: shared.clone(),
             store,
             blocking,
-            history_rows_max,
         };
         Ok((machine, shared))
     }
@@ -269,7 +267,6 @@ impl RaftStateMachine<TypeConfig> for Machine {
             shared: self.shared.clone(),
             store: self.store.clone(),
             blocking: self.blocking,
-            history_rows_max: self.history_rows_max,
         }
     }
 
@@ -288,14 +285,19 @@ impl RaftStateMachine<TypeConfig> for Machine {
             shared: self.shared.clone(),
             store: self.store.clone(),
             blocking: self.blocking,
-            history_rows_max: self.history_rows_max,
         };
         let index = meta.last_log_id.map_or(0, |id| id.index);
         builder.write(true).await?;
         // What happened between is in the snapshot's state but not in this node's history.
-        self.store
-            .cut_history_before(index + 1)
-            .map_err(io::Error::other)?;
+        let (store, applied) = (
+            self.store.clone(),
+            self.shared.last_applied().map(|id| id.index),
+        );
+        let skipped = self
+            .blocking
+            .run(move || store.skip_history(applied, index))
+            .await;
+        skipped.map_err(io::Error::other)?;
         let replaced = {
             let mut live = self.shared.changing();
             self.shared.note_digest(index, builder.state.digest());
@@ -308,6 +310,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
         self.shared.shown.send_replace(index);
         self.shared.applied.send_replace(index);
         self.shared.outbox.send_modify(|count| *count += 1);
+        self.shared
+            .snapshots_installed
+            .send_modify(|count| *count += 1);
         // Not while readers wait: it may be large.
         drop(replaced);
         Ok(())

@@ -50,7 +50,7 @@ impl Node {
         let folder = tempfile::tempdir().unwrap();
         let store = Store::open(RealDisk::shared(), folder.path(), StoreConfig::default()).unwrap();
         let region = "us-east-1".parse().unwrap();
-        let (machine, shared) = Machine::open(&region, 1, store, Blocking::Inline, None).unwrap();
+        let (machine, shared) = Machine::open(&region, 1, store, Blocking::Inline).unwrap();
         if let Some(entropy) = past {
             let past = Past::new(DELAY, entropy);
             assert!(shared.past.set(past).is_ok());

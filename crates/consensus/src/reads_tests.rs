@@ -28,7 +28,6 @@ async fn start(node: NodeId, peers: &BTreeMap<NodeId, String>, world: World) -> 
         neighbours: BTreeMap::new(),
         bootstrap: true,
         snapshot_every: 1000,
-        history_rows_max: None,
         timing: Default::default(),
     };
     let disk = SimDisk::new().shared();

@@ -22,7 +22,6 @@ async fn start(folder: &Path) -> Group {
         neighbours: BTreeMap::new(),
         bootstrap: true,
         snapshot_every: 1000,
-        history_rows_max: None,
         timing: Default::default(),
     };
     let store = Store::open(RealDisk::shared(), folder, StoreConfig::default()).unwrap();

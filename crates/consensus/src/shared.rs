@@ -39,6 +39,8 @@ pub(crate) struct Shared {
     pub(crate) applied: watch::Sender<LogIndex>,
     /// Counts when a message for another Region may have come to wait; couriers wait on it.
     pub(crate) outbox: watch::Sender<u64>,
+    /// Counts the snapshots from peers, each of which leaves a gap in the history.
+    pub(crate) snapshots_installed: watch::Sender<u64>,
     /// How many keys there are.
     pub(crate) keys: AtomicU64,
     /// Whether there are identities.
@@ -111,6 +113,7 @@ impl Shared {
             shown: watch::Sender::new(index),
             applied: watch::Sender::new(index),
             outbox: watch::Sender::new(0),
+            snapshots_installed: watch::Sender::new(0),
             keys: AtomicU64::new(0),
             identities: AtomicBool::new(false),
             node,

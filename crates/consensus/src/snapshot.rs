@@ -67,7 +67,6 @@ pub(crate) struct Builder {
     pub(crate) shared: Arc<Shared>,
     pub(crate) store: Store,
     pub(crate) blocking: Blocking,
-    pub(crate) history_rows_max: Option<u64>,
 }
 
 impl Builder {
@@ -75,7 +74,6 @@ impl Builder {
         let (state, store) = (self.state.clone(), self.store.clone());
         let meta = self.meta.clone();
         let index = meta.last_log_id.map_or(0, |id| id.index);
-        let rows_max = self.history_rows_max;
         let write = move || -> Result<(), io::Error> {
             let digest = state.recompute_digest();
             if digest != state.digest() {
@@ -98,11 +96,6 @@ impl Builder {
                 .write_snapshot(index, &header, &mut encode_state(&state))
                 .map_err(fail)?;
             store.remove_old_snapshots(index).map_err(fail)?;
-            if let Some(rows_max) = rows_max {
-                store
-                    .cut_history_before((index + 1).saturating_sub(rows_max))
-                    .map_err(fail)?;
-            }
             Ok(())
         };
         self.blocking.run(write).await?;

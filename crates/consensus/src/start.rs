@@ -20,6 +20,7 @@ use crate::config::{GroupConfig, StartError};
 use crate::directory::Directory;
 use crate::group::{Group, Inner, Raft};
 use crate::handler::NodeHandler;
+use crate::history::backfill;
 use crate::identity::{self, Requests};
 use crate::log_storage::LogStorage;
 use crate::machine::Machine;
@@ -28,9 +29,6 @@ use crate::network::Factory;
 use crate::timing::VOTE_HOLD_MAX;
 use crate::types::{Peer, Runtime, TypeConfig};
 use crate::{digests, domain, lost, quorum, readiness};
-
-/// Entries kept behind a snapshot, so that a node that lags a little needs no snapshot.
-const LOG_KEPT_BEHIND_SNAPSHOT: u64 = 1000;
 
 /// Where a group's nodes are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,8 +106,7 @@ impl Group {
         let (machine, shared) = {
             let (region, node) = (config.region.clone(), config.node);
             let (store, blocking) = (store.clone(), world.blocking);
-            let history = config.history_rows_max;
-            let open = move || Machine::open(&region, node, store, blocking, history);
+            let open = move || Machine::open(&region, node, store, blocking);
             let opened = world.blocking.run(open).await;
             opened.map_err(|error| StartError::Storage(error.to_string()))?
         };
@@ -191,6 +188,10 @@ impl Group {
         });
         tasks.spawn_background(monitor(inner.clone(), inner.closing.subscribe()));
         tasks.spawn_background(digests::compare_forever(
+            inner.clone(),
+            inner.closing.subscribe(),
+        ));
+        tasks.spawn_background(backfill::fill_forever(
             inner.clone(),
             inner.closing.subscribe(),
         ));
@@ -325,8 +326,8 @@ fn raft_config(config: &GroupConfig, may_stand: bool) -> Result<openraft::Config
         enable_leader_restore: Some(planted::is(Bug::LeaderRestored)),
         // `monitor` asks for snapshots: how many entries one is worth depends on the state's size.
         snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: LOG_KEPT_BEHIND_SNAPSHOT.min(config.snapshot_every),
-        purge_batch_size: 1,
+        // It also purges the log, because openraft cannot limit that in bytes.
+        max_in_snapshot_log_to_keep: u64::MAX,
         ..openraft::Config::default()
     }
     .validate()

@@ -11,6 +11,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use serde::{Deserialize, Serialize};
 
 use crate::group::Group;
+use crate::history::search::HistoryStatus;
 use crate::readiness::{Cause, NotReady};
 
 /// The part a node plays in its group.
@@ -125,6 +126,9 @@ pub struct NodeStatus {
     /// The Region's feature level.
     #[serde(default)]
     pub feature_level: Option<u32>,
+    /// What it has of the event history; `None` from a version that does not report it.
+    #[serde(default)]
+    pub history: Option<HistoryStatus>,
 }
 
 impl NodeStatus {
@@ -242,6 +246,7 @@ impl Group {
             supported_feature_level: Some(keyrum_state::FEATURE_LEVEL_SUPPORTED),
             election_timeout_ms: Some(inner.config.timing.election_timeout().as_millis() as u64),
             feature_level: Some(view.state.feature_level()),
+            history: Some(self.history_status()),
             region: inner.config.region.to_string(),
             node: inner.config.node,
             role,

@@ -19,8 +19,7 @@ impl StoreBuilder<TypeConfig, LogStorage, Machine, tempfile::TempDir> for RealSt
         let folder = tempfile::tempdir().unwrap();
         let store = Store::open(RealDisk::shared(), folder.path(), StoreConfig::default()).unwrap();
         let region: Region = "us-east-1".parse().unwrap();
-        let (machine, _) =
-            Machine::open(&region, 1, store.clone(), Blocking::Threads, None).unwrap();
+        let (machine, _) = Machine::open(&region, 1, store.clone(), Blocking::Threads).unwrap();
         Ok((folder, LogStorage::new(store, Blocking::Threads), machine))
     }
 }

@@ -119,7 +119,6 @@ impl Cluster {
             neighbours: BTreeMap::new(),
             bootstrap: self.peers.contains_key(&node),
             snapshot_every: self.snapshot_every,
-            history_rows_max: None,
             timing: Default::default(),
         }
     }
@@ -335,12 +334,12 @@ async fn snapshots_compact_the_log_and_install_on_a_lagging_node() {
             .unwrap()
             .digest()
     );
-    assert!(
-        back.history_begins() > 100,
-        "it got a snapshot, so its history begins later"
-    );
-    assert!(groups[0].history_begins() <= 1);
-    let history = groups[0].history(0, 10_000).await.unwrap();
+    assert!(back.snapshots_begun() > 0);
+    eventually("the gap in the history is filled", async || {
+        back.history_begins() == 0
+    })
+    .await;
+    let history = back.history(0, 10_000).await.unwrap();
     assert_eq!(
         history
             .iter()

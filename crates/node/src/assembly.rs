@@ -13,7 +13,7 @@ use keyrum_server::{
     AcceptedCredentials, Admin, Endpoint, EndpointSettings, Feed, Regions, ServedNode,
 };
 use keyrum_service::{AttestationRoots, Service};
-use keyrum_store::StoreConfig;
+use keyrum_store::{Retention, StoreConfig};
 use rustix::process::{Resource, getrlimit};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
@@ -393,7 +393,12 @@ fn admin_limits() -> Limits {
 /// before there was one.
 fn store_config(history: History, is_bounded: bool) -> StoreConfig {
     StoreConfig {
-        history_bytes_max: (history == History::Bounded && is_bounded).then_some(HISTORY_BYTES_MAX),
+        history: match history {
+            History::Bounded if is_bounded => Retention::Bytes(HISTORY_BYTES_MAX),
+            History::Bounded | History::All => Retention::All,
+            History::Entries(count) => Retention::Entries(count),
+            History::Bytes(bytes) => Retention::Bytes(bytes),
+        },
         ..StoreConfig::default()
     }
 }

@@ -115,11 +115,13 @@ pub struct Topology {
     /// Enables audit records in CloudTrail's format. Without this table, no records are written.
     #[serde(default)]
     pub audit: Option<AuditPlan>,
-    /// How many log entries of event history each node keeps for `keyrum log show`. A node deletes older entries when
-    /// it writes its next snapshot. Default: as many as fit in 1 GiB.
+    /// How much event history each node keeps for `keyrum log show`: a size such as `"200MiB"`, a number of log entries,
+    /// or `"all"`. With a size, the history also never takes more disk space than remains free. `"all"` is never
+    /// trimmed, even if the disk fills up. Default: `"1GiB"`.
     #[serde(default)]
     pub history: History,
-    /// The number of log entries after which a node writes a snapshot and compacts its Raft log. The minimum is 1.
+    /// The number of log entries after which a node writes a snapshot and compacts its Raft log. The minimum is 1. A
+    /// node does so earlier if the log grows large.
     #[serde(default = "default_snapshot_entries")]
     pub snapshot_entries: u64,
     /// The interval between a Raft leader's heartbeats, from `"10ms"` to a third of `election_timeout`. Default:

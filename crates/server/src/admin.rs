@@ -4,6 +4,9 @@
 //! |---|---|
 //! | `GET /status` | how the node sees itself |
 //! | `GET /log?from=INDEX&key_id=ID` | what happened, oldest first, a part at a time |
+//! | `POST /log` | one step of a search of the history; the body is a [`log::LogRequest`] |
+//! | `POST /log/rows` `INDEX` | the history's stored rows from that index on, whose secrets are sealed |
+//! | `GET /log/checkpoint` | the digests that a replay of the history must arrive at |
 //! | `GET /past?key_id=ID&at=INDEX` | a key as it was after an entry of the log |
 //! | `POST /calls` `{"after": NUMBER, "result": "denied", ...}` | the latest calls, which are kept while somebody asks |
 //! | `POST /keys` `{"search": WORDS, ...}` | shows the keys of all accounts, the newest first, a page at a time; see [`keys`] |
@@ -37,7 +40,7 @@ mod domain_key;
 mod faults;
 mod identities;
 mod keys;
-mod log;
+pub mod log;
 mod past;
 mod recovery;
 
@@ -207,6 +210,9 @@ impl Admin {
             (&Method::GET, "/log") => {
                 log::page(group, request.parts.uri.query().unwrap_or_default()).await
             }
+            (&Method::POST, "/log") => log::search(&self.service, read(body)?).await,
+            (&Method::POST, "/log/rows") => log::rows(group, read(body)?).await,
+            (&Method::GET, "/log/checkpoint") => Ok(recovery_body(&group.checkpoint().await)),
             (&Method::GET, "/past") => {
                 past::show(group, request.parts.uri.query().unwrap_or_default()).await
             }

@@ -53,6 +53,7 @@ mod signature_tests;
 #[cfg(test)]
 mod testing;
 
+pub use admin::log as history;
 pub use admin::{
     Admin, Answer, Chunk, IdentitiesForm, KeysAsked, Machine, RecoveryRequest, WrongIdentities,
     keys_page, recovery_body, recovery_record,

@@ -10,6 +10,7 @@ use std::path::Path;
 use keyrum_types::Entropy;
 
 use crate::error::Of;
+use crate::history::patch;
 use crate::journal::{HISTORY, LOG};
 use crate::real::lock;
 use crate::{StoreError, journal, mark, snapshot};
@@ -105,6 +106,7 @@ fn one_of(
     let mut names = names().of(path.display(), "listing")?;
     // Names have a fixed width, so the greatest is the newest.
     names.sort_unstable();
+    names.retain(|name| patch::range_in(name).is_none());
     let chosen = choose(&names)
         .ok_or_else(|| StoreError::misuse(format!("there is no file in {}", path.display())))?;
     Ok(format!("{subfolder}/{chosen}"))

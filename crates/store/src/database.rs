@@ -1,4 +1,4 @@
-//! sled, which holds the rows of folders of older formats. The only module that knows it.
+//! Opens sled, and reads the rows that directories of older formats keep in it.
 
 use std::fs::{self, File};
 use std::io;
@@ -26,7 +26,12 @@ impl Rows {
         // and leave the note.
         let sync = || File::open(folder.join("db"))?.sync_all();
         sync()?;
-        let rows = open(folder)?;
+        let config = sled::Config::new()
+            .path(folder)
+            .flush_every_ms(None)
+            .cache_capacity(8 << 20)
+            .mode(sled::Mode::HighThroughput);
+        let rows = open(&config)?;
         // Opening writes a little, and an older program may have to read it.
         sync()?;
         File::open(folder)?.sync_all()?;
@@ -35,12 +40,7 @@ impl Rows {
 }
 
 #[expect(clippy::disallowed_methods, reason = "a bounded wait on the real disk")]
-fn open(folder: &Path) -> io::Result<sled::Db> {
-    let config = sled::Config::new()
-        .path(folder)
-        .flush_every_ms(None)
-        .cache_capacity(8 << 20)
-        .mode(sled::Mode::HighThroughput);
+pub(crate) fn open(config: &sled::Config) -> io::Result<sled::Db> {
     let mut attempts = 0;
     loop {
         // sled panics on some damage. The process ends either way; where panics unwind, the message says what
@@ -62,7 +62,7 @@ fn is_locked(error: &io::Error) -> bool {
         || error.to_string().contains("could not acquire lock")
 }
 
-fn into_io(error: sled::Error) -> io::Error {
+pub(crate) fn into_io(error: sled::Error) -> io::Error {
     match error {
         sled::Error::Io(error) => error,
         sled::Error::Corruption { .. } => damaged("the database reports corruption"),

@@ -26,7 +26,8 @@ pub enum StoreError {
     },
     /// The disk is full. Nothing acknowledged was lost.
     #[error(
-        "{file}: disk full during {during} ({message}); no acknowledged write was lost; free up space on this disk"
+        "{file}: disk full during {during} ({message}); no acknowledged write was lost; free up space on this disk, \
+         or restart the node with a smaller `history` in the topology file"
     )]
     DiskFull {
         /// The file, with its folder.

@@ -1,10 +1,19 @@
 //! The event history: a journal that is synced now and then, since replaying the log makes the same events again.
+//!
+//! A node that installs a snapshot has a gap in its journal, which patches fill later.
+
+mod access;
+pub(crate) mod coverage;
+pub(crate) mod patch;
+pub(crate) mod reclaim;
 
 use std::sync::Arc;
 
 use keyrum_types::LogIndex;
 
+use self::coverage::Coverage;
 use crate::StoreError;
+use crate::budget::{Budget, first_within};
 use crate::disk::{DiskFile, Folder};
 use crate::error::Of;
 use crate::journal::{HISTORY, Journal};
@@ -26,6 +35,7 @@ pub(crate) struct History {
     /// The last row written.
     pub(crate) written: Option<LogIndex>,
     pub(crate) journal: Journal,
+    pub(crate) coverage: Coverage,
     /// Files with records that were not synced.
     unsynced: Vec<Arc<dyn DiskFile>>,
     pub(crate) unsynced_bytes: u64,
@@ -43,12 +53,18 @@ pub(crate) struct Unsynced {
 }
 
 impl History {
-    pub(crate) fn new(journal: Journal, written: Option<LogIndex>, file_bytes_max: u64) -> Self {
+    pub(crate) fn new(
+        journal: Journal,
+        coverage: Coverage,
+        written: Option<LogIndex>,
+        file_bytes_max: u64,
+    ) -> Self {
         Self {
             pending: Vec::new(),
             pending_bytes: 0,
             written,
             journal,
+            coverage,
             unsynced: Vec::new(),
             unsynced_bytes: 0,
             unnamed: false,
@@ -119,10 +135,36 @@ impl History {
         })
     }
 
-    /// The first record that has to be kept for the events from `begins` on; a file begins with it.
-    pub(crate) fn keep_from(&self, begins: LogIndex) -> u64 {
-        let oldest = self.journal.places.cut_before(begins);
-        oldest.unwrap_or(self.journal.first)
+    /// Gives up the oldest rows if the history and its index exceed their limit, or else the free space if that is
+    /// up to date.
+    pub(crate) fn trim_to(&mut self, budget: &Budget, index_bytes: u64, is_space_current: bool) {
+        let patches = self
+            .coverage
+            .patches()
+            .iter()
+            .map(|patch| (patch.from, patch.bytes));
+        let places = &self.journal.places;
+        let used = index_bytes
+            + places.bytes_from(0)
+            + patches.clone().map(|(_, bytes)| bytes).sum::<u64>();
+        if let Some(limit) = budget
+            .history_bytes_max(is_space_current.then_some(used))
+            .filter(|limit| used > *limit)
+        {
+            // The index never displaces more than half of the rows.
+            let limit = limit - index_bytes.min(limit / 2);
+            let parts = patches.chain(places.sizes(LogIndex::MAX)).collect();
+            self.coverage
+                .trim_before(first_within(parts, limit).unwrap_or(0));
+        }
+    }
+
+    /// Writes the coverage and the first file that it needs to the metadata.
+    pub(crate) fn describe(&self, state: &mut State) {
+        let oldest = self.journal.places.cut_before(self.coverage.floor());
+        // A file that was begun since the last sync does not count yet.
+        state.history_from = oldest.unwrap_or(self.journal.first).min(state.history_to);
+        self.coverage.save(state);
     }
 }
 

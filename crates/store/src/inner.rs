@@ -107,12 +107,14 @@ impl Inner {
                 let _ = thread.join();
             }
         }
+        self.shared.poison(self.shared.closed());
+        // While the directory is still locked.
+        self.shared.index.close();
         self.shared
             .folder
             .write()
             .expect("no code panics while it holds this lock")
             .take();
-        self.shared.poison(self.shared.closed());
     }
 }
 

@@ -12,18 +12,21 @@
 //!
 //! Methods that say they block wait for the disk; callers in async code run them elsewhere.
 
+mod budget;
 mod damage;
 mod database;
 mod disk;
 mod error;
 mod failing;
 mod history;
+mod index;
 mod inner;
 mod journal;
 mod log;
 mod mark;
 mod mutex;
 mod places;
+mod ranges;
 mod real;
 mod record;
 mod recovery;
@@ -36,10 +39,13 @@ mod store;
 mod timed;
 mod writer;
 
+pub use budget::{LogPressure, Retention};
 pub use damage::{DAMAGE_FILES, Damage, Damaged, damage};
 pub use disk::{Database, Disk, DiskFile, DiskSpace, Folder};
 pub use error::StoreError;
 pub use failing::{DiskFault, DiskFaults, FailingDisk};
+pub use index::{Found, Schema, Search, Term};
+pub use ranges::{IndexRange, Ranges};
 pub use real::RealDisk;
 pub use row::{AppendDone, LogRow};
 pub use sim::{Fate, SimDisk, Toll};

@@ -137,17 +137,27 @@ impl Places {
         *lock(&self.list) = List::default();
     }
 
-    /// The first row to keep so that the rows take no more than so many bytes, if they take more.
-    pub(crate) fn within(&self, bytes_max: u64) -> Option<LogIndex> {
+    /// Returns the size of the stretches that begin at `from` or later.
+    pub(crate) fn bytes_from(&self, from: LogIndex) -> u64 {
         let list = lock(&self.list);
-        let mut bytes = 0;
-        for (at, stretch) in list.stretches.iter().enumerate().rev() {
-            bytes += stretch.to - stretch.from;
-            if bytes > bytes_max {
-                return list.stretches.get(at + 1).map(|next| next.first);
-            }
-        }
-        None
+        let later = list
+            .stretches
+            .iter()
+            .rev()
+            .take_while(|stretch| stretch.first >= from);
+        later.map(|stretch| stretch.to - stretch.from).sum()
+    }
+
+    /// Returns the first row and the size of each stretch that begins at `through` or earlier.
+    pub(crate) fn sizes(&self, through: LogIndex) -> Vec<(LogIndex, u64)> {
+        let list = lock(&self.list);
+        let earlier = list
+            .stretches
+            .iter()
+            .take_while(|stretch| stretch.first <= through);
+        earlier
+            .map(|stretch| (stretch.first, stretch.to - stretch.from))
+            .collect()
     }
 
     /// Gives `take` the rows from `from` through `through` until it returns false.

@@ -51,7 +51,7 @@ impl Disk for RealDisk {
 }
 
 /// How much room a store needs to be opened and go on for a while, beside that for another snapshot.
-const ROOM_BYTES: u64 = 24 << 20;
+pub(crate) const ROOM_BYTES: u64 = 24 << 20;
 
 /// What a try writes.
 const TRY_BYTES: usize = 64 << 10;

@@ -11,6 +11,10 @@ use keyrum_types::LogIndex;
 use crate::StoreError;
 use crate::disk::Folder;
 use crate::error::Of;
+use crate::history::History;
+use crate::history::coverage::Coverage;
+use crate::history::patch::{self, Patch};
+use crate::history::reclaim::Trimmed;
 use crate::journal::{self, HISTORY, Journal, LOG, Reading};
 use crate::log::{Log, sync_names};
 use crate::mark::{self, Found, MarkFile};
@@ -22,9 +26,9 @@ use crate::snapshot::{self, SnapshotReader};
 /// What opening found, already consistent and durable.
 pub(crate) struct Recovered {
     pub(crate) log: Log,
-    pub(crate) history: Journal,
-    /// The last row of the history.
-    pub(crate) history_last: Option<LogIndex>,
+    pub(crate) history: History,
+    /// The size of the latest snapshot, or 0.
+    pub(crate) snapshot_bytes: u64,
     pub(crate) committed: Option<Vec<u8>>,
 }
 
@@ -45,16 +49,44 @@ pub(crate) fn recover(folder: &dyn Folder, file_bytes_max: u64) -> Result<Recove
         true => (new_log(folder, mark, file_bytes_max)?, None),
         false => read_log(folder, mark, next, file_bytes_max)?,
     };
+    let mut coverage = Coverage::load(&log.state, Patch::list(folder)?);
+    let trimmed = Trimmed::read(folder)?;
+    if let Some(Trimmed { floor, first_file }) = trimmed {
+        let state = &mut log.state;
+        state.history_from = first_file.min(state.history_to).max(state.history_from);
+        coverage.trim_before(floor);
+        coverage.save(state);
+    }
     let (history, history_last) = read_history(folder, &log.state)?;
     check_snapshots(folder, &log.state)?;
     log.journal.sync()?;
     log.publish(folder)?;
-    remove_others(folder, LOG, log.forget_purged(), log.journal.first)?;
-    remove_others(folder, HISTORY, log.state.history_from, history.first)?;
+    if trimmed.is_some() {
+        // Before the marker is deleted.
+        log.write(folder, true, committed.as_deref(), None, &[])?;
+        log.confirm()?;
+    }
+    remove_others(
+        folder,
+        LOG,
+        log.forget_purged(),
+        log.journal.first,
+        LogIndex::MAX,
+    )?;
+    remove_others(
+        folder,
+        HISTORY,
+        log.state.history_from,
+        history.first,
+        coverage.floor(),
+    )?;
+    let snapshot = log.state.snapshot;
     Ok(Recovered {
         log,
-        history,
-        history_last,
+        history: History::new(history, coverage, history_last, file_bytes_max),
+        snapshot_bytes: snapshot
+            .and_then(|index| snapshot::bytes(folder, index))
+            .unwrap_or(0),
         committed,
     })
 }
@@ -83,14 +115,19 @@ fn refuse_data(folder: &dyn Folder) -> Result<(), StoreError> {
     Err(StoreError::corrupt(&file, "the whole file", what))
 }
 
-/// Removes a journal's files that do not belong to it, and those that never got their name.
+/// Removes a journal's files that do not belong to it, those that never got their name, and patches that end
+/// before `floor`.
 pub(crate) fn remove_others(
     folder: &dyn Folder,
     kind: &str,
     oldest: u64,
     newest: u64,
+    floor: LogIndex,
 ) -> Result<(), StoreError> {
-    let belongs = |name: &str| name.parse().is_ok_and(|n| (oldest..=newest).contains(&n));
+    let belongs = |name: &str| match patch::range_in(name) {
+        Some((_, through)) => through >= floor,
+        None => name.parse().is_ok_and(|n| (oldest..=newest).contains(&n)),
+    };
     let remove = |names: Vec<String>| {
         let mut others = names.iter().filter(|name| !belongs(name));
         others.try_for_each(|name| folder.remove(&format!("{kind}/{name}")))

@@ -13,6 +13,7 @@ use crate::StoreError;
 use crate::disk::{Database, Folder, read_all};
 use crate::error::Of;
 use crate::history::History;
+use crate::history::coverage::Coverage;
 use crate::journal::{HISTORY, Journal, LOG};
 use crate::log::{Log, sync_names};
 use crate::mark;
@@ -167,8 +168,8 @@ pub(crate) fn convert(
 ) -> Result<u64, StoreError> {
     // What an interrupted conversion left.
     let remove = || {
-        remove_others(folder, LOG, 1, 0)?;
-        remove_others(folder, HISTORY, 1, 0)
+        remove_others(folder, LOG, 1, 0, LogIndex::MAX)?;
+        remove_others(folder, HISTORY, 1, 0, LogIndex::MAX)
     };
     remove()?;
     write_anew(folder, mark, file_bytes_max).inspect_err(|_| {
@@ -211,7 +212,12 @@ fn write_anew(folder: &dyn Folder, mark: &[u8], file_bytes_max: u64) -> Result<u
         state,
         file_bytes_max,
     };
-    let mut history = History::new(begin(HISTORY)?, None, file_bytes_max);
+    let mut history = History::new(
+        begin(HISTORY)?,
+        Coverage::load(&log.state, Vec::new()),
+        None,
+        file_bytes_max,
+    );
     rows.copy_history(folder, &mut history, &mut log.state)?;
     rows.copy_log(folder, &mut log)?;
     copy_journal(folder, rows.mark.sequence, &mut log)?;

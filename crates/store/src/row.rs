@@ -19,3 +19,16 @@ pub struct LogRow {
 /// It runs on the store's thread (in a simulation: inside the call), so it must be quick and must
 /// not call a method of the store that waits.
 pub type AppendDone = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
+
+/// The largest row.
+const ROW_BYTES_MAX: usize = 64 << 20;
+
+pub(crate) fn check_rows(rows: &[LogRow]) -> Result<(), StoreError> {
+    if let Some(row) = rows.iter().find(|row| row.bytes.len() > ROW_BYTES_MAX) {
+        let (index, bytes) = (row.index, row.bytes.len());
+        return Err(StoreError::misuse(format!(
+            "row {index} has {bytes} bytes, but the limit is {ROW_BYTES_MAX}"
+        )));
+    }
+    Ok(())
+}

@@ -6,10 +6,14 @@ use std::sync::{Arc, Mutex, RwLock};
 use keyrum_types::LogIndex;
 
 use crate::StoreError;
+use crate::budget::Budget;
 use crate::disk::Folder;
 use crate::history::History;
+use crate::history::reclaim::reclaim;
+use crate::index::Index;
 use crate::mutex::lock;
 use crate::places::Places;
+use crate::ranges::Ranges;
 use crate::record::{Named, State};
 use crate::row::LogRow;
 
@@ -21,6 +25,10 @@ pub(crate) struct Shared {
     /// Where the log's rows are.
     pub(crate) log: Arc<Places>,
     pub(crate) history: Mutex<History>,
+    /// The log indexes that the history covers.
+    pub(crate) history_ranges: Arc<Mutex<Ranges>>,
+    pub(crate) index: Index,
+    pub(crate) budget: Budget,
     pub(crate) recent_bytes_max: usize,
 }
 
@@ -57,9 +65,19 @@ impl Shared {
         lock(&self.view).failed.clone().map_or(Ok(()), Err)
     }
 
-    /// Notes a failure; returns the first one.
+    /// Notes a failure; returns the first one. On a full disk, frees what it may, so that the node can restart.
     pub(crate) fn poison(&self, error: StoreError) -> StoreError {
-        lock(&self.view).failed.get_or_insert(error).clone()
+        let mut view = lock(&self.view);
+        let is_full = view.failed.is_none() && matches!(error, StoreError::DiskFull { .. });
+        let first = view.failed.get_or_insert(error).clone();
+        drop(view);
+        if is_full && let Ok(folder) = self.folder() {
+            self.budget.refresh(None);
+            self.index.yield_space(self.budget.spare_bytes());
+            // The next start tries again, and reports a failure.
+            let _ = reclaim(&*folder, &self.budget);
+        }
+        first
     }
 
     /// All rows through `last` are durable now.

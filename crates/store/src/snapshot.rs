@@ -52,6 +52,11 @@ pub(crate) fn list(folder: &dyn Folder) -> io::Result<Vec<LogIndex>> {
     Ok(all)
 }
 
+/// Returns the size of a snapshot's file, if it exists.
+pub(crate) fn bytes(folder: &dyn Folder, index: LogIndex) -> Option<u64> {
+    folder.file(&path(index), false).ok()?.len().ok()
+}
+
 /// Removes what an interrupted write left behind.
 pub(crate) fn remove_leftovers(folder: &dyn Folder) -> io::Result<()> {
     for name in folder.names(FOLDER)? {

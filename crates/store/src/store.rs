@@ -7,19 +7,21 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use keyrum_types::LogIndex;
 
 use crate::StoreError;
+use crate::budget::{Budget, LogPressure, Retention, first_within};
 use crate::disk::{Disk, Folder};
 use crate::error::Of;
-use crate::history::History;
+use crate::history::reclaim::reclaim;
+use crate::index::Index;
 use crate::inner::Inner;
 use crate::mutex::lock;
 use crate::recovery;
-use crate::row::{AppendDone, LogRow};
+use crate::row::{AppendDone, LogRow, check_rows};
 use crate::shared::{Shared, View};
 use crate::snapshot::{self, SnapshotReader};
 use crate::writer::{Queued, Request, Writer};
 
-/// The largest row.
-const ROW_BYTES_MAX: usize = 64 << 20;
+/// The subdirectory of the history's index.
+const INDEX: &str = "index";
 /// The longest identifier, vote or committed id, in bytes.
 const ID_BYTES_MAX: usize = 768;
 
@@ -41,9 +43,8 @@ pub struct StoreConfig {
     /// How long the files of the log and of the history get, in bytes, but for one larger record; 8 MiB by
     /// default. A file goes when nothing in it is needed.
     pub file_bytes_max: u64,
-    /// How much history is kept, in bytes; `None`, the default, for all. What is older goes with the next
-    /// snapshot or purge.
-    pub history_bytes_max: Option<u64>,
+    /// How much event history is kept; everything by default.
+    pub history: Retention,
 }
 
 impl Default for StoreConfig {
@@ -51,7 +52,7 @@ impl Default for StoreConfig {
         Self {
             recent_bytes_max: 1 << 20,
             file_bytes_max: 8 << 20,
-            history_bytes_max: None,
+            history: Retention::All,
         }
     }
 }
@@ -59,7 +60,7 @@ impl Default for StoreConfig {
 /// A node's durable memory. Clones are the same store.
 #[derive(Clone)]
 pub struct Store {
-    inner: Arc<Inner>,
+    pub(crate) inner: Arc<Inner>,
 }
 
 impl std::fmt::Debug for Store {
@@ -80,16 +81,6 @@ fn check_id(id: &[u8]) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn check_rows(rows: &[LogRow]) -> Result<(), StoreError> {
-    if let Some(row) = rows.iter().find(|row| row.bytes.len() > ROW_BYTES_MAX) {
-        let (index, bytes) = (row.index, row.bytes.len());
-        return Err(StoreError::misuse(format!(
-            "row {index} has {bytes} bytes, but the limit is {ROW_BYTES_MAX}"
-        )));
-    }
-    Ok(())
-}
-
 impl Store {
     /// Opens or creates the folder and reads what its promises rest on: every checksum, the log without gaps, the
     /// newest snapshot, the end of the history, and nothing missing that was acknowledged. Refuses otherwise. Blocks.
@@ -98,9 +89,18 @@ impl Store {
         folder: &Path,
         config: StoreConfig,
     ) -> Result<Self, StoreError> {
-        let folder: Arc<dyn Folder> = Arc::from(disk.open(folder)?);
+        let path = folder;
+        let folder: Arc<dyn Folder> = Arc::from(disk.open(path)?);
+        let budget = Budget::new(disk.clone(), path.to_owned(), config.history);
+        // sled needs real files.
+        let index = Index::new((!disk.inline()).then(|| path.join(INDEX)));
+        // Recovery writes, so a full disk needs room first.
+        budget.refresh(None);
+        index.yield_space(budget.spare_bytes());
+        reclaim(&*folder, &budget)?;
         let recovered = recovery::recover(&*folder, config.file_bytes_max)?;
         let (log, committed) = (recovered.log, recovered.committed);
+        budget.refresh(Some(recovered.snapshot_bytes));
         let shared = Arc::new(Shared {
             name: folder.name(),
             view: Mutex::new(View {
@@ -112,16 +112,14 @@ impl Store {
                 committed: committed.clone(),
             }),
             log: log.journal.places.clone(),
-            history: Mutex::new(History::new(
-                recovered.history,
-                recovered.history_last,
-                config.file_bytes_max,
-            )),
+            history_ranges: recovered.history.coverage.published(),
+            history: Mutex::new(recovered.history),
+            index,
+            budget,
             recent_bytes_max: config.recent_bytes_max,
             folder: RwLock::new(Some(folder.clone())),
         });
-        let bytes_max = config.history_bytes_max;
-        let writer = Writer::new(folder, shared.clone(), log, committed, bytes_max);
+        let writer = Writer::new(folder, shared.clone(), log, committed);
         let inner = Inner::start(writer, shared, disk.inline())?;
         Ok(Self {
             inner: Arc::new(inner),
@@ -383,71 +381,29 @@ impl Store {
         Ok(self.view().committed.clone())
     }
 
-    /// Adds events by log index, ascending. Buffered: durable with the next snapshot, purge or
-    /// close at the latest. Rows at or before the last one present are taken to be the same as
-    /// those, since replay writes the same, and skipped. May block for a moment.
-    pub fn put_history(&self, rows: Vec<LogRow>) -> Result<(), StoreError> {
-        check_rows(&rows)?;
+    /// Returns whether the log after the snapshot at `snapshot` is large enough to call for another one.
+    pub fn log_pressure(&self, snapshot: LogIndex) -> LogPressure {
         let shared = &self.inner.shared;
-        shared.check()?;
-        let folder = shared.folder()?;
-        let outcome = lock(&shared.history).put(&*folder, rows);
-        if outcome.map_err(|error| shared.poison(error))? {
-            let done = Box::new(|_| ());
-            let request = Request::Flush;
-            // Without a writer the store is closed, and all of it was flushed.
-            let _ = self.inner.send(Queued { request, done });
-        }
-        Ok(())
+        shared
+            .budget
+            .log_pressure(shared.log.bytes_from(snapshot + 1))
     }
 
-    /// Up to `limit_rows` events from log index `from` on, buffered ones included. Blocks.
-    pub fn read_history(
-        &self,
-        from: LogIndex,
-        limit_rows: usize,
-    ) -> Result<Vec<LogRow>, StoreError> {
+    /// Returns the first log index that the disk has room to keep behind the snapshot at `snapshot`.
+    pub fn log_affordable_from(&self, snapshot: LogIndex) -> LogIndex {
         let shared = &self.inner.shared;
-        shared.check()?;
-        let from = from.max(self.history_begins());
-        let folder = shared.folder()?;
-        // What is buffered now; it may be written while the rest is read.
-        let (pending, written, places) = {
-            let history = lock(&shared.history);
-            let pending = history.pending.iter().filter(|row| row.index >= from);
-            let pending: Vec<_> = pending.take(limit_rows).cloned().collect();
-            (pending, history.written, history.journal.places.clone())
-        };
-        let mut rows = Vec::new();
-        if limit_rows > 0
-            && let Some(written) = written
-        {
-            places.read(&*folder, from, written, &mut |row| {
-                rows.push(row);
-                rows.len() < limit_rows
-            })?;
-        }
-        rows.extend(pending);
-        rows.truncate(limit_rows);
-        Ok(rows)
+        first_within(
+            shared.log.sizes(snapshot),
+            shared.budget.log_bytes_max() / 2,
+        )
+        .unwrap_or(0)
     }
 
-    /// The log index that history begins with: 0, or where it was cut.
-    pub fn history_begins(&self) -> LogIndex {
-        self.view().state.history_begins
-    }
-
-    /// The log index of the last event stored, buffered ones included.
-    pub fn history_last(&self) -> Option<LogIndex> {
-        lock(&self.inner.shared.history).last()
-    }
-
-    /// Drops the events before `index`. Returns when that is durable; the rows go later. Blocks.
-    pub fn cut_history_before(&self, index: LogIndex) -> Result<(), StoreError> {
-        if index <= self.history_begins() {
-            return self.inner.shared.check();
-        }
-        self.call(Request::CutHistory { begins: index })
+    /// Returns the free space that is left after room for the next snapshot, or `u64::MAX` if it is unknown. Blocks.
+    pub fn spare_bytes(&self) -> u64 {
+        let budget = &self.inner.shared.budget;
+        budget.refresh(None);
+        budget.spare_bytes()
     }
 
     /// Writes a snapshot that covers the log through `name_index`, from any iterator of chunks.
@@ -475,6 +431,7 @@ impl Store {
         published
             .of(&file, "publishing a snapshot")
             .map_err(poison)?;
+        shared.budget.refresh(snapshot::bytes(&*folder, name_index));
         self.call(Request::NoteSnapshot(name_index))
     }
 

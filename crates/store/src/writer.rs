@@ -8,11 +8,14 @@ use keyrum_types::LogIndex;
 use keyrum_types::planted::{self, Bug};
 
 use crate::StoreError;
+use crate::budget::Retention;
 use crate::disk::Folder;
 use crate::error::Of;
-use crate::journal::{self, HISTORY, LOG};
+use crate::history::patch;
+use crate::journal::{HISTORY, LOG};
 use crate::log::Log;
 use crate::mutex::lock;
+use crate::ranges::IndexRange;
 use crate::record::Named;
 use crate::row::{AppendDone, LogRow};
 use crate::shared::Shared;
@@ -54,6 +57,7 @@ pub(crate) enum Request {
     CutHistory {
         begins: LogIndex,
     },
+    SkipHistory(IndexRange),
     /// Makes the history so far durable.
     Flush,
     NoteSnapshot(LogIndex),
@@ -86,7 +90,8 @@ pub(crate) struct Writer {
     committed: Option<Vec<u8>>,
     /// Files that are no longer needed; removed one by one.
     garbage: VecDeque<String>,
-    history_bytes_max: Option<u64>,
+    /// The history's floor as of `log.state`.
+    history_floor: LogIndex,
     waiting: Vec<AppendDone>,
     answers: Answers,
 }
@@ -97,8 +102,8 @@ impl Writer {
         shared: Arc<Shared>,
         log: Log,
         committed: Option<Vec<u8>>,
-        history_bytes_max: Option<u64>,
     ) -> Self {
+        let history_floor = lock(&shared.history).coverage.floor();
         Self {
             folder,
             shared,
@@ -111,7 +116,7 @@ impl Writer {
             run_id: Vec::new(),
             committed,
             garbage: VecDeque::new(),
-            history_bytes_max,
+            history_floor,
             waiting: Vec::new(),
             answers: Vec::new(),
         }
@@ -262,12 +267,21 @@ impl Writer {
                 self.log.state.last.clone_from(&self.log.state.purged);
             }
             Request::CutHistory { begins } => {
-                self.log.state.history_begins = begins;
+                lock(&self.shared.history).coverage.trim_before(begins);
+                self.flush_history()?;
+            }
+            Request::SkipHistory(range) => {
+                lock(&self.shared.history).coverage.skip(range);
                 self.flush_history()?;
             }
             Request::Flush | Request::Close => self.flush_history()?,
             Request::NoteSnapshot(index) => {
                 self.log.state.snapshot = self.log.state.snapshot.max(Some(index));
+                if let Retention::Entries(count) = self.shared.budget.retention {
+                    return self.handle(Request::CutHistory {
+                        begins: (index + 1).saturating_sub(count),
+                    });
+                }
             }
         }
         self.changed = true;
@@ -330,22 +344,29 @@ impl Writer {
         // Synced without the lock: whoever adds events does not wait.
         let unsynced = lock(&self.shared.history).flush(&*self.folder)?;
         unsynced.sync(&*self.folder, state)?;
-        let history = lock(&self.shared.history);
-        if let Some(bytes_max) = self.history_bytes_max
-            && let Some(begins) = history.journal.places.within(bytes_max)
-        {
-            state.history_begins = state.history_begins.max(begins);
-        }
-        state.history_from = history.keep_from(state.history_begins);
+        let Shared { budget, index, .. } = &*self.shared;
+        budget.refresh(None);
+        index.yield_space(budget.spare_bytes());
+        let mut history = lock(&self.shared.history);
+        // The free space does not include files that are about to be deleted.
+        history.trim_to(budget, index.bytes(), self.garbage.is_empty());
+        history.describe(state);
+        self.history_floor = history.coverage.floor();
         Ok(())
     }
 
     /// Notes the files of a journal that are not needed, now that the state says so.
     fn collect(&mut self, kind: &str, from: u64) -> Result<(), StoreError> {
-        let files = journal::files(&*self.folder, kind)?.into_iter();
-        let old = files
-            .filter(|first| *first < from)
-            .map(|first| journal::path(kind, first));
+        let name = format_args!("{}/{kind}", self.folder.name());
+        let is_old = |name: &String| match patch::range_in(name) {
+            Some((_, through)) => through < self.history_floor,
+            None => name.parse().is_ok_and(|first: u64| first < from),
+        };
+        let names = self.folder.names(kind).of(name, "listing")?;
+        let old = names
+            .into_iter()
+            .filter(is_old)
+            .map(|name| format!("{kind}/{name}"));
         let new: Vec<_> = old.filter(|path| !self.garbage.contains(path)).collect();
         self.garbage.extend(new);
         Ok(())
@@ -364,7 +385,11 @@ impl Writer {
             outcome = self.folder.remove(&path).of(name, "removing");
         }
         if lock(&self.shared.history).unsynced_bytes >= HISTORY_BYTES_MAX {
+            let first_file = self.log.state.history_from;
             outcome = outcome.and_then(|()| self.flush_history());
+            // A file can be deleted only once the metadata says so.
+            self.changed |= self.log.state.history_from > first_file;
+            outcome = outcome.and_then(|()| self.commit());
         }
         if let Err(error) = outcome {
             self.fail(error);

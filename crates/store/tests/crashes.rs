@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::mpsc;
 
-use keyrum_store::{Fate, LogRow, SimDisk, Store, StoreConfig, StoreError};
+use keyrum_store::{Fate, LogRow, Retention, SimDisk, Store, StoreConfig, StoreError};
 use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::strategy::ValueTree;
@@ -564,7 +564,7 @@ fn history_has_a_bound() {
     let disk = SimDisk::new();
     let config = StoreConfig {
         file_bytes_max: 20 << 10,
-        history_bytes_max: Some(KEPT),
+        history: Retention::Bytes(KEPT),
         ..StoreConfig::default()
     };
     let open = || Store::open(disk.shared(), Path::new(FOLDER), config.clone()).unwrap();

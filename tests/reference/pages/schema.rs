@@ -42,7 +42,7 @@ const SCALARS: [(&str, &str, &str); 24] = [
 
 /// The types with a hand-written `Deserialize` that accepts several forms.
 const UNIONS: [(&str, &str); 2] = [
-    ("History", "`\"all\"` or integer"),
+    ("History", "size, integer or `\"all\"`"),
     ("Named", "string or integer"),
 ];
 

@@ -17,7 +17,7 @@ use super::{
     NodeError, StartupFiles, Storage, admin_limits, api_options, endpoint_settings, store_config,
 };
 use crate::data::DataFolder;
-use crate::topology::{History, Topology};
+use crate::topology::Topology;
 
 /// Returns the blueprint of a node in `folder`. `unlock` opens its domain key if that is locked.
 pub(super) fn read(
@@ -62,10 +62,6 @@ pub(super) fn read(
             && (region.founders.contains(&name.id) || !folder.record().is_spread()),
         snapshot_every: topology.snapshot_entries,
         timing: topology.timing(),
-        history_rows_max: match topology.history {
-            History::Bounded | History::All => None,
-            History::Entries(count) => Some(count),
-        },
     };
     let settings = Settings {
         test_clock: topology.test_clock,

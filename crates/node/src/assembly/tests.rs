@@ -19,11 +19,14 @@ impl Entropy for Same {
 /// Catches a disk that fills up by itself, and history that an update takes away.
 #[test]
 fn history_is_bounded_in_new_clusters_alone() {
-    let kept = |history, is_bounded| store_config(history, is_bounded).history_bytes_max;
-    assert_eq!(kept(History::Bounded, true), Some(HISTORY_BYTES_MAX));
-    assert_eq!(kept(History::Bounded, false), None);
-    assert_eq!(kept(History::All, true), None);
-    assert_eq!(kept(History::Entries(5), true), None);
+    let kept = |history, is_bounded| store_config(history, is_bounded).history;
+    assert_eq!(
+        kept(History::Bounded, true),
+        Retention::Bytes(HISTORY_BYTES_MAX)
+    );
+    assert_eq!(kept(History::Bounded, false), Retention::All);
+    assert_eq!(kept(History::All, true), Retention::All);
+    assert_eq!(kept(History::Entries(5), true), Retention::Entries(5));
 }
 
 fn append(store: &Store, index: u64) {

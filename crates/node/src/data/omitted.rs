@@ -18,6 +18,8 @@ const DISPOSABLE: &[&str] = &[
     // A copy is another cluster, and generates its own credentials.
     "certs",
     "*/*/admin.token",
+    // Derived from the history.
+    "*/*/store/index",
     // Injected faults.
     "power",
     "key-stores/*/faults.json",

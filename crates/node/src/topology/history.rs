@@ -11,13 +11,15 @@ pub const HISTORY_BYTES_MAX: u64 = 1 << 30;
 /// How far back the history reaches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum History {
-    /// As far as [`HISTORY_BYTES_MAX`] of a node's disk reach.
+    /// At most [`HISTORY_BYTES_MAX`].
     #[default]
     Bounded,
     /// To the first entry.
     All,
     /// This many log entries.
     Entries(u64),
+    /// This many bytes at most.
+    Bytes(u64),
 }
 
 impl<'de> Deserialize<'de> for History {
@@ -27,13 +29,15 @@ impl<'de> Deserialize<'de> for History {
             type Value = History;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("\"all\" or a number of log entries")
+                f.write_str("\"all\", a size such as \"200MiB\", or a number of log entries")
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<History, E> {
                 match text {
                     "all" => Ok(History::All),
-                    _ => Err(E::invalid_value(de::Unexpected::Str(text), &self)),
+                    _ => bytes(text)
+                        .map(History::Bytes)
+                        .ok_or_else(|| E::invalid_value(de::Unexpected::Str(text), &self)),
                 }
             }
 
@@ -44,5 +48,36 @@ impl<'de> Deserialize<'de> for History {
             }
         }
         from.deserialize_any(Either)
+    }
+}
+
+/// Parses a size with a unit, such as `200MiB`, `2 GB` or Kubernetes' `1Gi`.
+fn bytes(text: &str) -> Option<u64> {
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
+    let factor: u64 = match unit.trim_start().to_ascii_lowercase().as_str() {
+        "kb" => 1000,
+        "mb" => 1_000_000,
+        "gb" => 1_000_000_000,
+        "kib" | "ki" => 1 << 10,
+        "mib" | "mi" => 1 << 20,
+        "gib" | "gi" => 1 << 30,
+        _ => return None,
+    };
+    number.parse::<u64>().ok()?.checked_mul(factor)
+}
+
+#[cfg(test)]
+mod tests {
+    /// Catches a size that is misread, and a typo that is taken for one.
+    #[test]
+    fn sizes_need_a_unit() {
+        let parsed = ["200MiB", "2 GB", "1Gi"].map(super::bytes);
+        assert_eq!(
+            parsed,
+            [Some(200 << 20), Some(2_000_000_000), Some(1 << 30)]
+        );
+        for text in ["200", "MiB", "1.5GiB", "-1MiB", "5m", "99999999999999GiB"] {
+            assert_eq!(super::bytes(text), None, "{text}");
+        }
     }
 }

@@ -1,523 +1,173 @@
-//! The event history as the admin API shows it: what a person needs, and never material, not even
-//! sealed.
+//! The routes of the admin API that read the event history.
 
-use keyrum_consensus::{Group, HistoryEntry};
-use keyrum_state::{
-    Connection, DomainKeyConfirmation, Event, FamilyChange, GrantPrincipal, KeyRef, KeyStore,
-    KeyUse, Message,
-};
-use keyrum_types::{LogIndex, Region};
+mod events;
+mod messages;
+
+use keyrum_consensus::{Group, HistoryEntry, HistoryFilter, HistorySearch, Matches};
+use keyrum_service::Service;
+use keyrum_types::LogIndex;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::Refused;
+pub use self::messages::{Exchange, Incoming, Outgoing};
+use super::{Refused, recovery_body};
 use crate::route::form_pairs;
 
-/// Most entries in one answer.
+/// The most entries in one response.
 const ENTRIES_MAX: usize = 1000;
 
-/// Most entries looked at for one answer, so that a search for a quiet key stays short.
-const SEARCHED_MAX: usize = 20_000;
+/// The body of `POST /log`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct LogRequest {
+    /// The search.
+    pub search: HistorySearch,
+    /// Whether to include the messages about the filter's key.
+    pub with_messages: bool,
+}
 
-/// Entries read from the store at a time.
-const ROWS: usize = 1000;
+/// The response to `POST /log`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct LogResponse {
+    /// The result of the search.
+    pub matches: Matches<LogEntry>,
+    /// The first log index that the node still had after the search.
+    pub begins: LogIndex,
+    /// With messages: those about the key that have not been delivered.
+    pub waiting: Vec<Outgoing>,
+}
 
-/// A part of the history: `{"begins": INDEX, "entries": [...], "next": INDEX or null}`. With
-/// `next`, the history goes on there.
+/// A history entry as people see it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogEntry {
+    /// Its position in the Region's log.
+    pub index: LogIndex,
+    /// The Region's clock, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// The caller's ARN, unless the Region acted by itself.
+    pub caller: Option<String>,
+    /// The command's name.
+    pub command: String,
+    /// The events that concern the key and alias of the filter.
+    pub events: Vec<Value>,
+    /// The messages about the key, if they were requested.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exchanges: Vec<Exchange>,
+}
+
+/// `POST /log`: one step of a search.
+pub(super) async fn search(service: &Service, request: LogRequest) -> Result<Value, Refused> {
+    let (group, key) = (service.group(), request.search.filter.key_id);
+    let key = key.filter(|_| request.with_messages);
+    let matches = find(group, request).await?;
+    let waiting = match key {
+        Some(key) => {
+            service
+                .look_at_state(move |state| messages::waiting(state, key))
+                .await
+        }
+        None => Vec::new(),
+    };
+    let begins = group
+        .history_status()
+        .ranges
+        .first()
+        .map_or(0, |range| range.0);
+    Ok(json!(LogResponse {
+        matches,
+        begins,
+        waiting
+    }))
+}
+
+/// `GET /log`: the history after its last gap, oldest first, as `{"begins": INDEX, "entries": [...], "next": INDEX or
+/// null}`.
 pub(super) async fn page(group: &Group, query: &str) -> Result<Value, Refused> {
-    let (mut from, mut key_id) = (0, None);
+    let (mut from, mut filter) = (0, HistoryFilter::default());
     for (name, value) in form_pairs(query) {
+        let invalid = |kind: &str| {
+            Refused(
+                400,
+                format!("the query parameter {name}={value} is not {kind}"),
+            )
+        };
         match name.as_str() {
-            "from" => {
-                from = value.parse().map_err(|_| {
-                    Refused(
-                        400,
-                        format!("the query parameter from={value} is not a log index"),
-                    )
-                })?;
-            }
-            "key_id" => key_id = Some(value),
+            "from" => from = value.parse().map_err(|_| invalid("a log index"))?,
+            "key_id" => filter.key_id = Some(value.parse().map_err(|_| invalid("a key ID"))?),
             _ => return Err(Refused(400, format!("unknown query parameter {name}"))),
         }
     }
     let begins = group.history_begins();
-    let mut at: LogIndex = from.max(begins);
-    let (mut shown, mut searched) = (Vec::new(), 0);
-    let next = loop {
-        if shown.len() >= ENTRIES_MAX || searched >= SEARCHED_MAX {
-            break Some(at);
-        }
-        let read = group.history(at, ROWS.min(ENTRIES_MAX - shown.len())).await;
-        let entries = read.map_err(|reason| Refused(503, reason.to_string()))?;
-        let Some(last) = entries.last() else {
-            break None;
-        };
-        at = last.index + 1;
-        searched += entries.len();
-        shown.extend(
-            entries
-                .iter()
-                .filter_map(|entry| show(entry, key_id.as_deref())),
-        );
+    let search = HistorySearch {
+        filter,
+        range: (begins.max(from), LogIndex::MAX),
+        newest_first: false,
+        limit: ENTRIES_MAX,
     };
-    Ok(json!({ "begins": begins, "entries": shown, "next": next }))
-}
-
-/// An entry, or `None` if it has nothing to do with the key asked for.
-fn show(entry: &HistoryEntry, key_id: Option<&str>) -> Option<Value> {
-    let wanted = |event: &&Event| match key_id {
-        None => true,
-        Some(id) => event.keys().iter().any(|key| key.id.to_string() == id),
-    };
-    let events: Vec<Value> = entry.events.iter().filter(wanted).map(show_event).collect();
-    if key_id.is_some() && events.is_empty() {
-        return None;
-    }
-    Some(json!({
-        "index": entry.index,
-        "at_ms": entry.at.0,
-        "caller": entry.caller,
-        "command": entry.command,
-        "events": events,
-    }))
-}
-
-fn show_event(event: &Event) -> Value {
-    let name =
-        |key: &KeyRef| json!({ "account": key.account.to_string(), "id": key.id.to_string() });
-    match event {
-        Event::KeyCreated { key } => json!({
-            "event": "KeyCreated",
-            "key": name(&key.reference()),
-            "spec": key.spec.name(),
-            "usage": key.usage.name(),
-            "origin": key.origin.name(),
-            "description": *key.description,
-            "multi_region": key.multi_region.map(|role| role.name()),
-            "material": key.current_material().map(|material| material.id.to_string()),
-        }),
-        Event::KeyEnabled { key } => json!({ "event": "KeyEnabled", "key": name(key) }),
-        Event::KeyDisabled { key } => json!({ "event": "KeyDisabled", "key": name(key) }),
-        Event::KeyDeletionScheduled {
-            key,
-            due,
-            wait_days,
-        } => json!({
-            "event": "KeyDeletionScheduled",
-            "key": name(key),
-            "due_ms": due.0,
-            "wait_days": wait_days,
-        }),
-        Event::KeyDeletionCanceled { key, state } => json!({
-            "event": "KeyDeletionCanceled",
-            "key": name(key),
-            "state": state.name(),
-        }),
-        Event::KeyDeleted { key, aliases } => json!({
-            "event": "KeyDeleted",
-            "key": name(key),
-            "aliases": aliases.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        }),
-        Event::KeyDescriptionUpdated { key, description } => json!({
-            "event": "KeyDescriptionUpdated",
-            "key": name(key),
-            "description": description,
-        }),
-        Event::AliasCreated { alias, target, .. } => json!({
-            "event": "AliasCreated",
-            "alias": alias.as_str(),
-            "target": name(target),
-        }),
-        Event::AliasUpdated {
-            alias,
-            former,
-            target,
-            ..
-        } => json!({
-            "event": "AliasUpdated",
-            "alias": alias.as_str(),
-            "former": name(former),
-            "target": name(target),
-        }),
-        Event::AliasDeleted {
-            account,
-            alias,
-            target,
-        } => json!({
-            "event": "AliasDeleted",
-            "account": account.to_string(),
-            "alias": alias.as_str(),
-            "target": name(target),
-        }),
-        Event::KeyTagged { key, tags } => json!({
-            "event": "KeyTagged",
-            "key": name(key),
-            "tags": tags.iter().map(|(key, value)| json!([key, value])).collect::<Vec<_>>(),
-        }),
-        Event::KeyUntagged { key, tag_keys } => json!({
-            "event": "KeyUntagged",
-            "key": name(key),
-            "tag_keys": tag_keys,
-        }),
-        Event::KeyPolicyPut { key, policy } => json!({
-            "event": "KeyPolicyPut",
-            "key": name(key),
-            "policy": policy,
-        }),
-        Event::ClockAdvanced { by_ms } => json!({ "event": "ClockAdvanced", "by_ms": by_ms }),
-        Event::ClockConfirmed { now } => json!({ "event": "ClockConfirmed", "now_ms": now.0 }),
-        Event::FeatureLevelRaised { level } => {
-            json!({ "event": "FeatureLevelRaised", "level": level })
-        }
-        Event::KeyRotationEnabled { key, period, next } => json!({
-            "event": "KeyRotationEnabled",
-            "key": name(key),
-            "period_days": period.days(),
-            "next_ms": next.0,
-        }),
-        Event::KeyRotationDisabled { key } => {
-            json!({ "event": "KeyRotationDisabled", "key": name(key) })
-        }
-        Event::KeyRotated {
-            key,
-            previous,
-            material,
-            kind,
-            next,
-            ..
-        } => json!({
-            "event": "KeyRotated",
-            "key": name(key),
-            "kind": kind.name(),
-            "previous": previous.to_string(),
-            "material": material.id.to_string(),
-            "next_ms": next.map(|next| next.0),
-        }),
-        Event::KeyRotationStarted {
-            key,
-            material,
-            at,
-            kind,
-            next,
-        } => json!({
-            "event": "KeyRotationStarted",
-            "key": name(key),
-            "material": material.id.to_string(),
-            "at_ms": at.0,
-            "kind": kind.name(),
-            "next_ms": next.map(|next| next.0),
-        }),
-        Event::KeyReplicated {
-            key, family, sent, ..
-        } => json!({
-            "event": "KeyReplicated",
-            "key": name(&key.reference()),
-            "description": *key.description,
-            "primary": family.primary.as_str(),
-            "epoch": family.stamp.epoch,
-            "version": family.stamp.version,
-            "sent": show_sent(sent),
-        }),
-        Event::FamilyChanged {
-            key,
-            change,
-            family,
-            state,
-            materials,
-            sent,
-            rotation: _,
-        } => {
-            let (what, region) = show_change(change);
-            json!({
-                "event": what,
-                "key": name(key),
-                "region": region.map(ToString::to_string),
-                "state": state.name(),
-                "primary": family.primary.as_str(),
-                "members": family.roster.keys().map(ToString::to_string).collect::<Vec<_>>(),
-                "epoch": family.stamp.epoch,
-                "version": family.stamp.version,
-                "materials": materials.iter().map(|m| m.id.to_string()).collect::<Vec<_>>(),
-                "sent": show_sent(sent),
-            })
-        }
-        Event::MessagesSent { sent } => json!({
-            "event": "MessagesSent",
-            "sent": show_sent(sent),
-        }),
-        Event::MessageTaken { from, number } => json!({
-            "event": "MessageTaken",
-            "from": from.as_str(),
-            "number": number,
-        }),
-        Event::KeyUsesRecorded { uses } => {
-            let used = |used: &KeyUse| {
-                json!({
-                    "key": name(&used.key),
-                    "at_ms": used.last.at.0,
-                    "operation": used.last.operation.name(),
-                })
-            };
-            json!({ "event": "KeyUsesRecorded", "uses": uses.iter().map(used).collect::<Vec<_>>() })
-        }
-        Event::KeyMaterialImported {
-            key,
-            material,
-            pending,
-            expires,
-            description,
-            state,
-        } => json!({
-            "event": "KeyMaterialImported",
-            "key": name(key),
-            "material": material.id.to_string(),
-            "pending": pending,
-            "expires_ms": expires.map(|expires| expires.0),
-            "description": description,
-            "state": state.name(),
-        }),
-        Event::KeyMaterialDeleted {
-            key,
-            material,
-            state,
-        } => json!({
-            "event": "KeyMaterialDeleted",
-            "key": name(key),
-            "material": material.to_string(),
-            "state": state.name(),
-        }),
-        Event::KeyMaterialExpired {
-            key,
-            material,
-            state,
-        } => json!({
-            "event": "KeyMaterialExpired",
-            "key": name(key),
-            "material": material.to_string(),
-            "state": state.name(),
-        }),
-        Event::ImportsShared { key, awaited, .. } => json!({
-            "event": "FamilyImportsKnown",
-            "key": name(key),
-            "awaited": awaited.as_ref().map(|awaited| json!({
-                "material": awaited.material.to_string(),
-                "imported_in": awaited.held_by.keys().map(Region::as_str).collect::<Vec<_>>(),
-            })),
-        }),
-        Event::GrantCreated { grant } => json!({
-            "event": "GrantCreated",
-            "key": name(&grant.key),
-            "grant": grant.id.to_string(),
-            "name": grant.terms.name,
-            "grantee": show_principal(&grant.terms.grantee),
-            "retiring": grant.terms.retiring.as_ref().map(show_principal),
-            "operations": grant.terms.operations.iter().map(|o| o.name()).collect::<Vec<_>>(),
-        }),
-        Event::GrantRetired { key, grant } => json!({
-            "event": "GrantRetired",
-            "key": name(key),
-            "grant": grant.to_string(),
-        }),
-        Event::GrantRevoked { key, grant } => json!({
-            "event": "GrantRevoked",
-            "key": name(key),
-            "grant": grant.to_string(),
-        }),
-        Event::IdentityPut { record } => json!({
-            "event": "IdentityPut",
-            "identity": record.identity.name().to_string(),
-            "revision": record.revision,
-        }),
-        Event::IdentityDeleted { name, revision } => json!({
-            "event": "IdentityDeleted",
-            "identity": name.to_string(),
-            "revision": revision,
-        }),
-        Event::IdentitiesShared { with } => json!({
-            "event": "IdentitiesShared",
-            "with": with.as_str(),
-        }),
-        Event::IdentityHeard { from, news } => json!({
-            "event": "IdentityHeard",
-            "from": from.as_str(),
-            "identity": news.name.to_string(),
-            "revision": news.revision,
-            "gone": news.identity.is_none(),
-        }),
-        Event::DomainKeyAnnounced {
-            version,
-            fingerprint,
-            ..
-        } => json!({
-            "event": "DomainKeyAnnounced",
-            "version": version,
-            "fingerprint": fingerprint.to_string(),
-        }),
-        Event::DomainKeyConfirmed {
-            version,
-            node,
-            what,
-        } => json!({
-            "event": "DomainKeyConfirmed",
-            "version": version,
-            "node": node,
-            "what": match what {
-                DomainKeyConfirmation::Held => "held",
-                DomainKeyConfirmation::Unneeded => "unneeded",
-            },
-        }),
-        Event::DomainKeyActivated { version, .. } => {
-            json!({ "event": "DomainKeyActivated", "version": version })
-        }
-        Event::DomainKeyAbandoned { version } => {
-            json!({ "event": "DomainKeyAbandoned", "version": version })
-        }
-        Event::SecretsResealed { resealed } => json!({
-            "event": "SecretsResealed",
-            "sealings": resealed.iter().map(|group| group.sealings.len()).sum::<usize>(),
-        }),
-        Event::DomainKeyWithdrawn { version } => {
-            json!({ "event": "DomainKeyWithdrawn", "version": version })
-        }
-        Event::DomainKeyDestroyed { version } => {
-            json!({ "event": "DomainKeyDestroyed", "version": version })
-        }
-        Event::KeyStoreCreated { store } => show_store("KeyStoreCreated", store),
-        Event::KeyStoreUpdated { store } => show_store("KeyStoreUpdated", store),
-        Event::KeyStoreConnectionChanged { store } => {
-            show_store("KeyStoreConnectionChanged", store)
-        }
-        Event::KeyStoreDeleted { store } => show_store("KeyStoreDeleted", store),
-        Event::KeyStored { key, stored, .. } => json!({
-            "event": "KeyStored",
-            "key": name(key),
-            "store": stored.store.to_string(),
-            "outside": stored.name,
-        }),
-        Event::BackingKeyLeft { key } => json!({ "event": "BackingKeyLeft", "key": name(key) }),
-        Event::BackingKeyEnded {
-            key,
-            store,
-            cluster,
-            destroyed,
-        } => json!({
-            "event": "BackingKeyEnded",
-            "key": name(key),
-            "store": store.to_string(),
-            "cluster": cluster,
-            "destroyed": destroyed,
-        }),
-        Event::RegionRemoved { region, .. } => {
-            json!({ "event": "RegionRemoved", "region": region.as_str() })
-        }
-        Event::DrainCanceled => json!({ "event": "DrainCanceled" }),
-        Event::IdentitiesMoved {
-            home, forgotten, ..
-        } => json!({
-            "event": "IdentitiesMoved",
-            "home": home.as_str(),
-            "forgotten": forgotten.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        }),
-        Event::MaterialsMerged { key, materials } => json!({
-            "event": "MaterialsMerged",
-            "key": name(key),
-            "materials": materials.iter().map(|material| material.id.to_string()).collect::<Vec<_>>(),
-        }),
-        Event::RegionsReunited { with, heard, told } => json!({
-            "event": "RegionsReunited",
-            "with": with.as_str(),
-            "heard": heard,
-            "told": told,
-        }),
-        Event::MessagesDelivered { to, through } => json!({
-            "event": "MessagesDelivered",
-            "to": to.as_str(),
-            "through": through,
-        }),
-    }
-}
-
-fn show_store(event: &str, store: &KeyStore) -> Value {
-    json!({
-        "event": event,
-        "store": store.id.to_string(),
-        "account": store.account.to_string(),
-        "name": store.name,
-        "type": store.kind().name(),
-        "connection": store.connection.state().name(),
-        "failure": match store.connection {
-            Connection::Failed(why) => Some(why.name()),
-            _ => None,
+    let found = find(
+        group,
+        LogRequest {
+            search,
+            with_messages: false,
         },
+    )
+    .await?;
+    Ok(
+        json!({ "begins": begins, "entries": found.entries, "next": found.rest.map(|(next, _)| next) }),
+    )
+}
+
+/// `POST /log/rows`: undecoded rows from a log index on, as a binary record.
+pub(super) async fn rows(group: &Group, from: LogIndex) -> Result<Value, Refused> {
+    let part = group.history_part(from).await;
+    Ok(recovery_body(
+        &part.map_err(|reason| Refused(503, reason.to_string()))?,
+    ))
+}
+
+async fn find(group: &Group, request: LogRequest) -> Result<Matches<LogEntry>, Refused> {
+    let LogRequest {
+        mut search,
+        with_messages,
+    } = request;
+    search.limit = search.limit.clamp(1, ENTRIES_MAX);
+    let filter = search.filter.clone();
+    let found = group.search_history(search).await;
+    let Matches {
+        entries,
+        bytes,
+        rest,
+        indexing,
+    } = found.map_err(|reason| Refused(503, reason.to_string()))?;
+    let entries = entries
+        .iter()
+        .map(|entry| show(entry, &filter, with_messages))
+        .collect();
+    Ok(Matches {
+        entries,
+        bytes,
+        rest,
+        indexing,
     })
 }
 
-fn show_principal(principal: &GrantPrincipal) -> &str {
-    match principal {
-        GrantPrincipal::Aws(name) | GrantPrincipal::Service(name) => name,
+fn show(entry: &HistoryEntry, filter: &HistoryFilter, with_messages: bool) -> LogEntry {
+    let shown = entry.events.iter().filter(|event| filter.shows(event));
+    let key = filter.key_id.filter(|_| with_messages);
+    LogEntry {
+        index: entry.index,
+        at_ms: entry.at.0,
+        caller: entry.caller.clone(),
+        command: entry.command.clone(),
+        events: shown.map(events::show_event).collect(),
+        exchanges: key
+            .map(|key| messages::exchanges(entry, key))
+            .unwrap_or_default(),
     }
-}
-
-/// What happened to a family, and the other Region in it.
-fn show_change(change: &FamilyChange) -> (&'static str, Option<&Region>) {
-    match change {
-        FamilyChange::ReplicaAdded { region } => ("ReplicaAdded", Some(region)),
-        FamilyChange::Confirmed { region } => ("ReplicaConfirmed", Some(region)),
-        FamilyChange::ReplicaGone { region } => ("ReplicaGone", Some(region)),
-        FamilyChange::RecordTaken => ("FamilyRecordTaken", None),
-        FamilyChange::MoveRequested { to } => ("PrimaryMoveRequested", Some(to)),
-        FamilyChange::MoveReserved { from } => ("PrimaryMoveReserved", Some(from)),
-        FamilyChange::MoveRefused { to } => ("PrimaryMoveRefused", Some(to)),
-        FamilyChange::SteppedDown { to } => ("PrimarySteppedDown", Some(to)),
-        FamilyChange::SteppedUp => ("PrimarySteppedUp", None),
-        FamilyChange::DeletionWaitsForReplicas => ("DeletionWaitsForReplicas", None),
-        FamilyChange::RotationChanged => ("FamilyRotationChanged", None),
-        FamilyChange::ImportsChanged => ("FamilyImportsChanged", None),
-        FamilyChange::ImportReported { region } => ("ReplicaReportedImport", Some(region)),
-        FamilyChange::Yielded { to } => ("MemberYielded", Some(to)),
-        FamilyChange::Recovered => ("FamilyRecovered", None),
-    }
-}
-
-/// Whom something was told, in one line each. Never what they were sent: it holds material.
-fn show_sent(sent: &[(Region, Message)]) -> Vec<String> {
-    let line = |(to, message): &(Region, Message)| match message {
-        Message::Record { record, .. }
-        | Message::FirstRecord { record, .. }
-        | Message::ImportedRecord {
-            record,
-            request: None,
-            ..
-        } => {
-            format!(
-                "{to}: record {}.{}",
-                record.stamp.primacy(),
-                record.stamp.version
-            )
-        }
-        Message::Confirmation { materials, .. } => {
-            format!("{to}: confirmation of {} materials", materials.len())
-        }
-        Message::Tombstone { .. } | Message::Ended { .. } => format!("{to}: tombstone"),
-        Message::MoveRequest { .. } | Message::ImportedRecord { .. } => {
-            format!("{to}: request to become primary")
-        }
-        Message::Identity(news) => format!("{to}: {}", news.name),
-        Message::Contribution { materials, .. } => {
-            format!("{to}: contribution of {} materials", materials.len())
-        }
-        Message::ImportReport { here: true, .. } => format!("{to}: has the imported material"),
-        Message::ImportReport { here: false, .. } => format!("{to}: lacks the imported material"),
-        Message::MoveAnswer { refusal: None, .. } => format!("{to}: ready to become primary"),
-        Message::MoveAnswer {
-            refusal: Some(refusal),
-            ..
-        } => format!("{to}: refusal to become primary: {refusal}"),
-    };
-    sent.iter().map(line).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use keyrum_state::{Event, KeyRef};
     use keyrum_types::{AliasName, KeyId, UnixMillis};
 
     use super::*;
@@ -548,24 +198,21 @@ mod tests {
             ],
             origin: None,
         };
-        let names = |key_id: Option<String>| {
-            let shown = show(&entry, key_id.as_deref())?;
-            let events = shown["events"].as_array().unwrap().iter();
-            Some(
-                events
-                    .map(|event| event["event"].as_str().unwrap().to_owned())
-                    .collect::<Vec<_>>(),
-            )
+        let names = |key_id: Option<KeyId>| {
+            let filter = HistoryFilter {
+                key_id,
+                ..HistoryFilter::default()
+            };
+            let events = show(&entry, &filter, false).events.into_iter();
+            let names = events.map(|event| event["event"].as_str().unwrap().to_owned());
+            filter.matches(&entry).then(|| names.collect::<Vec<_>>())
         };
         assert_eq!(names(None).unwrap().len(), 4);
+        assert_eq!(names(Some(one.id)).unwrap(), ["KeyEnabled", "AliasUpdated"]);
         assert_eq!(
-            names(Some(one.id.to_string())).unwrap(),
-            ["KeyEnabled", "AliasUpdated"]
-        );
-        assert_eq!(
-            names(Some(other.id.to_string())).unwrap(),
+            names(Some(other.id)).unwrap(),
             ["AliasUpdated", "KeyDisabled"]
         );
-        assert_eq!(names(Some(key(3).id.to_string())), None);
+        assert_eq!(names(Some(key(3).id)), None);
     }
 }

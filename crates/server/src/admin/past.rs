@@ -1,8 +1,8 @@
 //! A key as it was after an entry of its Region's log, told from the history. It says what the API would have said.
 
-use keyrum_consensus::{Group, HistoryEntry, ReadMode};
+use keyrum_consensus::{Group, HistoryEntry, HistoryFilter, HistorySearch, ReadMode};
 use keyrum_service::KeyMetadata;
-use keyrum_state::{GrantPrincipal, KeyLife, KeyRef, State};
+use keyrum_state::{GrantPrincipal, KeyRef, Replay, State};
 use keyrum_types::{KeyId, LogIndex};
 use serde_json::{Value, json};
 
@@ -39,31 +39,51 @@ pub(super) async fn show(group: &Group, query: &str) -> Result<Value, Refused> {
     let level = now
         .map_err(|error| Refused(503, error.to_string()))?
         .feature_level();
-    let begins = group.history_begins();
-    let mut next = from.max(begins);
-    let mut life: Option<KeyLife> = None;
+    // The key must have been created after the last gap before `at`.
+    let held = group.history_status().held();
+    let begins = held
+        .within(0, at)
+        .last()
+        .filter(|(_, end)| *end == at || Some(*end) == held.last().map(|last| last.1));
+    let begins = begins
+        .or(held.within(at, LogIndex::MAX).first())
+        .map_or(group.history_begins(), |(begins, _)| begins);
+    let filter = HistoryFilter {
+        key_id: Some(key),
+        ..HistoryFilter::default()
+    };
+    let mut rest = Some((from.max(begins), at));
+    let mut life: Option<(KeyRef, Replay)> = None;
     let mut last = None;
-    'reading: loop {
-        let read = group.history(next, ROWS).await;
-        let entries = read.map_err(|reason| Refused(503, reason.to_string()))?;
-        let Some(end) = entries.last() else { break };
-        next = end.index + 1;
-        for entry in entries {
-            if entry.index > at {
-                break 'reading;
-            }
-            let of_key = |named: &KeyRef| named.id == key;
+    while let Some(range) = rest {
+        let search = HistorySearch {
+            filter: filter.clone(),
+            range,
+            newest_first: false,
+            limit: ROWS,
+        };
+        let unavailable = |reason: &dyn ToString| Refused(503, reason.to_string());
+        let found = group
+            .search_history(search)
+            .await
+            .map_err(|reason| unavailable(&reason))?;
+        rest = found.rest;
+        for entry in found.entries {
             let mut named = entry.events.iter().flat_map(|event| event.keys());
-            let Some(name) = named.find(of_key) else {
+            let Some(name) = named.find(|named| named.id == key) else {
                 continue;
             };
-            let life =
-                life.get_or_insert_with(|| KeyLife::new(group.region().clone(), level, name));
-            entry.events.iter().for_each(|event| life.add(event));
+            let (_, replay) = life
+                .get_or_insert_with(|| (name, Replay::of_key(group.region().clone(), level, name)));
+            entry
+                .events
+                .iter()
+                .try_for_each(|event| replay.add(event))
+                .map_err(|error| unavailable(&error))?;
             last = Some(entry);
         }
     }
-    let (Some(life), Some(last)) = (life, last) else {
+    let (Some((name, life)), Some(last)) = (life, last) else {
         return Err(Refused(
             404,
             match begins {
@@ -73,11 +93,12 @@ pub(super) async fn show(group: &Group, query: &str) -> Result<Value, Refused> {
         ));
     };
     let state = life.state();
-    let deleted = last.events.iter().any(
-        |event| matches!(event, keyrum_state::Event::KeyDeleted { key, .. } if *key == life.key()),
-    );
-    match state.key(life.key()) {
-        Some(_) => Ok(told(state, life.key(), &last)),
+    let deleted = last
+        .events
+        .iter()
+        .any(|event| matches!(event, keyrum_state::Event::KeyDeleted { key, .. } if *key == name));
+    match state.key(name) {
+        Some(_) => Ok(told(state, name, &last)),
         None if deleted => Ok(json!({ "entry": entry(&last), "deleted": true })),
         None => Err(Refused(404, cut(key, begins))),
     }

@@ -206,6 +206,22 @@ pub(super) fn tell(families: &mut Families, node: &NodeFigures) {
         "Size of the node's event history files, which record the results of applied log entries.",
         number(disk.history_bytes),
     );
+    let history = status.history.as_ref();
+    gauge(
+        "keyrum_history_index_size_bytes",
+        "Size of the node's index of the event history, which the first filtered query creates.",
+        number(history.map_or(0, |history| history.index_bytes)),
+    );
+    gauge(
+        "keyrum_history_first_index",
+        "Index of the first log entry in the node's event history. It rises when the history is trimmed.",
+        index(history.and_then(|history| Some(history.ranges.first()?.0))),
+    );
+    gauge(
+        "keyrum_history_gap_entries",
+        "Number of log entries in the gaps of the node's event history. It falls to 0 as the node fetches them from its peers, unless no peer has them.",
+        number(history.map_or(0, |history| history.held().gaps().count())),
+    );
     gauge(
         "keyrum_snapshots_size_bytes",
         "Size of the node's snapshot files.",

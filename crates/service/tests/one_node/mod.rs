@@ -19,7 +19,6 @@ pub(crate) async fn one_node(world: &World) -> Group {
         neighbours: BTreeMap::new(),
         bootstrap: true,
         snapshot_every: 1000,
-        history_rows_max: None,
         timing: Default::default(),
     };
     let disk = SimDisk::new();

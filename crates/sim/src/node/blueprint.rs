@@ -90,7 +90,6 @@ impl Machine {
             neighbours: neighbours(),
             bootstrap: self.founds.get(),
             snapshot_every: self.shape.snapshot_every,
-            history_rows_max: None,
             timing: self.shape.timing,
         };
         let links = match &self.shape.certificates {

@@ -6,8 +6,8 @@ use keyrum_state::codec::{
     StateDecoder, decode_applied, decode_proposal, encode_applied, encode_proposal, encode_state,
 };
 use keyrum_state::{
-    AccessKeyOwner, Applied, Event, IdentityName, Key, KeyLife, KeyRef, Message, NewMaterial,
-    Proposal, REVISED_LEVEL, Refusal, Rotation, State, apply,
+    AccessKeyOwner, Applied, Event, IdentityName, Key, KeyRef, Message, NewMaterial, Proposal,
+    REVISED_LEVEL, Refusal, Replay, Rotation, State, apply,
 };
 use keyrum_types::{AliasName, KeyState, Origin, RotationDays, RotationKind, UnixMillis};
 use proptest::prelude::*;
@@ -353,19 +353,21 @@ impl Deleted {
 
 /// Each key's life, told anew from the events about it.
 #[derive(Default)]
-struct Lives(BTreeMap<KeyRef, KeyLife>);
+struct Lives(BTreeMap<KeyRef, Replay>);
 
 impl Lives {
     fn follow(&mut self, state: &State, applied: &Applied) {
         for event in applied.outcome.as_deref().unwrap_or_default() {
             if let Event::FeatureLevelRaised { .. } = event {
-                self.0.values_mut().for_each(|life| life.add(event));
+                self.0
+                    .values_mut()
+                    .for_each(|life| life.add(event).unwrap());
             }
             for key in event.keys().into_iter().collect::<BTreeSet<_>>() {
                 let (region, level) = (state.region().clone(), state.feature_level());
                 let life = self.0.entry(key);
-                let life = life.or_insert_with(|| KeyLife::new(region, level, key));
-                life.add(event);
+                let life = life.or_insert_with(|| Replay::of_key(region, level, key));
+                life.add(event).unwrap();
             }
         }
     }
@@ -398,6 +400,30 @@ impl Lives {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
+    /// Catches a false alarm of `log verify`: a state that its events do not determine, from the start or from the middle.
+    #[test]
+    fn events_rebuild_the_state(actions in actions(), start in 0..60_usize) {
+        let (mut world, mut live) = (World::new(), new_state());
+        let mut whole = Replay::of_region(live.region().clone());
+        let mut partial = None;
+        for (number, action) in actions.into_iter().enumerate() {
+            if number == start {
+                partial = Some(Replay::of_new_keys(live.region().clone(), live.feature_level()));
+            }
+            world.look(&live);
+            let applied = apply(&mut live, &world.proposal(action));
+            for event in applied.outcome.iter().flatten().filter(|_| !applied.repeated) {
+                whole.add(event).unwrap();
+                partial.iter_mut().for_each(|partial| partial.add(event).unwrap());
+            }
+        }
+        let expected = live.fingerprints();
+        prop_assert_eq!(&whole.state().fingerprints(), &expected);
+        for key in partial.iter().flat_map(|partial| partial.state().fingerprints().keys) {
+            prop_assert!(expected.keys.contains(&key), "{:?}", key);
+        }
+    }
+
     /// Catches a history that does not replay: from the log, from a snapshot taken after any
     /// command, through the encodings; a running digest, an index or a count that is off; and a key's life that its own
     /// events tell otherwise.
@@ -414,6 +440,7 @@ proptest! {
                 world.look(&live);
             }
             let proposal = world.proposal(action);
+            prop_assert!(keyrum_state::Command::NAMES.contains(&proposal.command.name()));
             let before = live.clone();
             let bytes_before = bytes(&live);
             let applied = apply(&mut live, &proposal);

@@ -1,0 +1,124 @@
+//! Fills the gaps that snapshots leave in this node's history with the rows of its peers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyrum_store::{IndexRange, LogRow, Ranges};
+use keyrum_types::LogIndex;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::group::Inner;
+
+/// The first and the longest pause before peers that did not respond are asked again.
+const RETRY_MIN: Duration = Duration::from_millis(250);
+const RETRY_MAX: Duration = Duration::from_secs(8);
+/// The pause after each response, as a multiple of its duration. It leaves most of a slow link to replication.
+const IDLE_FACTOR: u32 = 3;
+/// Fetched rows are stored once they have this many bytes.
+const PATCH_BYTES: usize = 256 << 10;
+/// Nothing is fetched with less spare disk space than this.
+const SPARE_BYTES_MIN: u64 = 16 << 20;
+
+/// Fills gaps at startup and after each installed snapshot, until the node closes. Without a gap, it sleeps.
+pub(crate) async fn fill_forever(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {
+    let fill = async {
+        let mut installed = inner.shared.snapshots_installed.subscribe();
+        // No member has these.
+        let mut lost = Ranges::default();
+        let mut pause = RETRY_MIN;
+        while inner.store.failure().is_none() {
+            if fill_gaps(&inner, &mut lost).await {
+                pause = RETRY_MIN;
+                if installed.changed().await.is_err() {
+                    return;
+                }
+            } else {
+                sleep(pause).await;
+                pause = RETRY_MAX.min(pause * 2);
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = async { drop(closing.wait_for(|closing| *closing).await) } => {}
+        () = fill => {}
+    }
+}
+
+/// Fetches what the peers have of each gap. Returns whether every gap is now filled or known to be lost.
+async fn fill_gaps(inner: &Inner, lost: &mut Ranges) -> bool {
+    // Peers that did not respond may have these.
+    let mut postponed = Ranges::default();
+    let mut peer = None;
+    while let Some((from, through)) = inner
+        .store
+        .history_missing()
+        .without(lost)
+        .without(&postponed)
+        .first()
+    {
+        let mut patch = Patch {
+            range: None,
+            rows: Vec::new(),
+        };
+        let mut next = from;
+        while next <= through && patch.bytes() < PATCH_BYTES {
+            let found = inner.history_from_peers(next, through, peer).await;
+            if let Some((node, took)) = found.source {
+                peer = Some(node);
+                sleep(took * IDLE_FACTOR).await;
+            }
+            let begins = found.part.as_ref().map_or(through + 1, |part| part.begins);
+            if let Some(part) = found.part.filter(|_| begins == next) {
+                patch.range = Some((from, part.through));
+                patch.rows.extend(part.rows.into_iter().map(LogRow::from));
+                next = part.through + 1;
+                continue;
+            }
+            if found.is_final {
+                report_lost(inner, next, begins - 1);
+                lost.insert((next, begins - 1));
+            } else {
+                postponed.insert((next, begins - 1));
+            }
+            break;
+        }
+        if !patch.store(inner).await {
+            return false;
+        }
+    }
+    postponed.count() == 0
+}
+
+fn report_lost(inner: &Inner, from: LogIndex, through: LogIndex) {
+    // A history that begins late is normal, because peers trim theirs.
+    if from > inner.store.history_begins() {
+        tracing::warn!(region = %inner.config.region, node = inner.config.node, from, through,
+            "the event history has a gap that no node can fill; the keys themselves are not affected");
+    }
+}
+
+/// The fetched rows of a range.
+struct Patch {
+    range: Option<IndexRange>,
+    rows: Vec<LogRow>,
+}
+
+impl Patch {
+    fn bytes(&self) -> usize {
+        self.rows.iter().map(|row| row.bytes.len()).sum()
+    }
+
+    /// Returns whether it was stored.
+    async fn store(self, inner: &Inner) -> bool {
+        let (Some(range), store) = (self.range, inner.store.clone()) else {
+            return true;
+        };
+        // A failed store stops the node by itself.
+        let write = move || {
+            store.spare_bytes() >= SPARE_BYTES_MIN && store.fill_history(range, &self.rows).is_ok()
+        };
+        inner.world.blocking.run(write).await
+    }
+}

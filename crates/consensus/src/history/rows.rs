@@ -1,0 +1,190 @@
+//! Undecoded parts of a node's history, for its peers and for verification.
+
+use std::time::Duration;
+
+use keyrum_peers::Kind;
+use keyrum_state::Fingerprints;
+use keyrum_store::{LogRow, StoreError};
+use keyrum_types::{LogIndex, NodeId, byte_string};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::config::StopReason;
+use crate::group::{Group, Inner};
+
+/// A part for a peer ends once it has this many bytes, so that it does not hold up other requests on a slow link.
+pub(crate) const PEER_PART_BYTES: usize = 64 << 10;
+/// The same for an operator.
+const OPERATOR_PART_BYTES: usize = 2 << 20;
+/// How long a peer may take to send a part.
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A part of a history without gaps. Peers of all versions exchange this type.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct HistoryPart {
+    /// If this is after the requested index, the node lacks the entries in between.
+    pub begins: LogIndex,
+    /// The part has every row through this index. It is before the requested index if the node has not come that far.
+    pub through: LogIndex,
+    /// In ascending order.
+    pub rows: Vec<PartRow>,
+}
+
+/// A row as it is stored. Its secrets are sealed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartRow {
+    /// Its log index.
+    pub index: LogIndex,
+    #[serde(with = "byte_string")]
+    bytes: Vec<u8>,
+}
+
+impl From<PartRow> for LogRow {
+    fn from(row: PartRow) -> Self {
+        Self {
+            index: row.index,
+            bytes: row.bytes.into(),
+        }
+    }
+}
+
+/// What a replay of a node's history must arrive at.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Checkpoint {
+    /// The last log entry that the state reflects.
+    pub index: LogIndex,
+    /// The Region's feature level.
+    pub level: u32,
+    /// Of the state.
+    pub fingerprints: Fingerprints,
+}
+
+/// What a node's peers have of a range that it lacks.
+pub(crate) struct FromPeers {
+    /// The part that begins earliest, clipped to the range.
+    pub(crate) part: Option<HistoryPart>,
+    /// Whether every peer responded and had applied the start of the range. If so, none has anything before `part`.
+    pub(crate) is_final: bool,
+    /// The peer that had the start of the range, and how long it took to respond.
+    pub(crate) source: Option<(NodeId, Duration)>,
+}
+
+impl Group {
+    /// Returns as much of this node's history from a log index on as fits one response.
+    pub async fn history_part(&self, from: LogIndex) -> Result<HistoryPart, StopReason> {
+        self.inner
+            .history_part(from, OPERATOR_PART_BYTES)
+            .await
+            .map_err(StopReason)
+    }
+
+    /// Returns the fingerprints of the current state, once the history has reached it.
+    pub async fn checkpoint(&self) -> Checkpoint {
+        let view = self.inner.shared.view();
+        let (index, level) = (view.index, view.state.feature_level());
+        let fingerprints = self
+            .inner
+            .world
+            .blocking
+            .run(move || view.state.fingerprints())
+            .await;
+        let (mut applied, mut stop) = (self.applied(), self.inner.stop_watch());
+        tokio::select! {
+            () = async { drop(applied.wait_for(|applied| *applied >= index).await) } => {}
+            () = async { drop(stop.wait_for(Option::is_some).await) } => {}
+        }
+        Checkpoint {
+            index,
+            level,
+            fingerprints,
+        }
+    }
+}
+
+impl Inner {
+    /// Returns the next part of this node's history from a log index on.
+    pub(crate) async fn history_part(
+        &self,
+        from: LogIndex,
+        bytes_max: usize,
+    ) -> Result<HistoryPart, String> {
+        // Before the rows are read: all through this entry are there.
+        let applied = *self.shared.applied.borrow();
+        let store = self.store.clone();
+        let read = move || {
+            let ranges = store.history_ranges();
+            let next = ranges.as_slice().iter().find(|range| from <= range.1);
+            let &(begins, end) = next.expect("the last range has no end");
+            let (mut rows, mut bytes, mut through) = (Vec::new(), 0, end.min(applied));
+            store.visit_history((from.max(begins), through), &mut |row| {
+                bytes += row.bytes.len();
+                rows.push(PartRow {
+                    index: row.index,
+                    bytes: row.bytes.to_vec(),
+                });
+                let is_full = bytes >= bytes_max;
+                if is_full {
+                    through = row.index;
+                }
+                !is_full
+            })?;
+            // Rows may have been trimmed meanwhile.
+            let begins = begins.max(store.history_begins());
+            Ok::<_, StoreError>(HistoryPart {
+                begins,
+                through,
+                rows,
+            })
+        };
+        self.world
+            .blocking
+            .run(read)
+            .await
+            .map_err(|error| error.to_string())
+    }
+
+    /// Asks the other members for the entries from `from` through `through`, until one has the first of them.
+    /// Starts with `preferred`.
+    pub(crate) async fn history_from_peers(
+        &self,
+        from: LogIndex,
+        through: LogIndex,
+        preferred: Option<NodeId>,
+    ) -> FromPeers {
+        let mut members = Vec::from_iter(self.members());
+        members.sort_by_key(|node| Some(*node) != preferred);
+        // A new node learns the members only from its first snapshot.
+        let mut found = FromPeers {
+            part: None,
+            is_final: !members.is_empty(),
+            source: None,
+        };
+        for node in members.into_iter().filter(|node| *node != self.config.node) {
+            let (peer, asked) = (self.directory.requests(node), Instant::now());
+            let part: Result<HistoryPart, _> = peer.call(Kind::History, &from, PEER_TIMEOUT).await;
+            let Some(mut part) = part.ok().filter(|part| part.through >= from) else {
+                found.is_final = false;
+                continue;
+            };
+            (part.begins, part.through) = (part.begins.max(from), part.through.min(through));
+            part.rows
+                .retain(|row| (part.begins..=part.through).contains(&row.index));
+            if part.begins == from {
+                return FromPeers {
+                    part: Some(part),
+                    is_final: true,
+                    source: Some((node, asked.elapsed())),
+                };
+            }
+            if part.begins <= part.through
+                && found
+                    .part
+                    .as_ref()
+                    .is_none_or(|best| part.begins < best.begins)
+            {
+                found.part = Some(part);
+            }
+        }
+        found
+    }
+}

@@ -1,0 +1,307 @@
+//! Searches a node's history by key, alias, principal, operation and time.
+
+use std::io;
+
+use keyrum_state::Event;
+use keyrum_store::{Found, IndexRange, LogRow, Ranges, Schema, Search, Store, Term};
+use keyrum_types::{AliasName, KeyId, LogIndex};
+use serde::{Deserialize, Serialize};
+
+use super::HistoryEntry;
+use crate::config::StopReason;
+use crate::group::Group;
+
+/// Raise the version whenever `describe` gives a row other terms.
+const SCHEMA: Schema = Schema {
+    version: 1,
+    describe,
+};
+/// The fields of terms.
+const KEY: u8 = 0;
+const ALIAS: u8 = 1;
+const PRINCIPAL: u8 = 2;
+const OPERATION: u8 = 3;
+/// One call ends after this many steps of the store, so that it stays short.
+const STEPS_MAX: usize = 100;
+/// And after entries of this size.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+
+/// Selects the entries that meet all of its conditions.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryFilter {
+    /// An event concerns this key.
+    pub key_id: Option<KeyId>,
+    /// An event concerns this alias.
+    pub alias: Option<AliasName>,
+    /// The caller is this ARN, `ACCOUNT:user/NAME`, `ACCOUNT:root` or a session of `ACCOUNT:role/NAME`, or belongs to
+    /// this account.
+    pub principal: Option<String>,
+    /// The command has this name.
+    pub operation: Option<String>,
+    /// The Region's clock was at least this, in milliseconds since 1970.
+    pub since_ms: Option<u64>,
+    /// The Region's clock was at most this.
+    pub until_ms: Option<u64>,
+}
+
+/// One step of a search.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct HistorySearch {
+    /// Which entries.
+    pub filter: HistoryFilter,
+    /// The first and the last log index.
+    pub range: IndexRange,
+    /// Whether to start at the end of the range.
+    pub newest_first: bool,
+    /// The most entries to return.
+    pub limit: usize,
+}
+
+/// The result of a step.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Matches<T> {
+    /// All matches outside `rest`, in the order of the search.
+    pub entries: Vec<T>,
+    /// The size of their rows.
+    pub bytes: usize,
+    /// The part of the range that has not been searched yet.
+    pub rest: Option<IndexRange>,
+    /// While the index is being built: how many log entries it covers, and how many it needs to.
+    pub indexing: Option<(u64, u64)>,
+}
+
+/// What a node has of its Region's history.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryStatus {
+    /// The first and the last log index of each part that it has.
+    pub ranges: Vec<IndexRange>,
+    /// The last entry that it has applied.
+    pub through: LogIndex,
+    /// The size of its index.
+    pub index_bytes: u64,
+}
+
+impl HistoryStatus {
+    /// Returns the log indexes that it has.
+    pub fn held(&self) -> Ranges {
+        self.ranges.iter().copied().collect()
+    }
+}
+
+impl HistoryFilter {
+    /// Returns whether an entry meets all conditions.
+    pub fn matches(&self, entry: &HistoryEntry) -> bool {
+        let any_event = |test: &dyn Fn(&Event) -> bool| entry.events.iter().any(test);
+        let principal = self.principal.as_deref().map(short_name);
+        (self.since_ms.unwrap_or(0)..=self.until_ms.unwrap_or(u64::MAX)).contains(&entry.at.0)
+            && self
+                .operation
+                .as_ref()
+                .is_none_or(|name| *name == entry.command)
+            && principal.is_none_or(|name| caller_names(entry).contains(&name))
+            && self
+                .key_id
+                .is_none_or(|id| any_event(&|event| names_key(event, id)))
+            && self
+                .alias
+                .as_ref()
+                .is_none_or(|name| any_event(&|event| aliases(event).contains(name)))
+    }
+
+    /// Returns whether an event of a matching entry concerns the key and the alias that were asked for.
+    pub fn shows(&self, event: &Event) -> bool {
+        self.key_id.is_none_or(|id| names_key(event, id))
+            && self
+                .alias
+                .as_ref()
+                .is_none_or(|name| aliases(event).contains(name))
+    }
+
+    /// Returns the terms of every matching row, the most selective first.
+    fn terms(&self) -> Vec<Term> {
+        let key = self.key_id.map(|id| Term::new(KEY, &id.to_bytes()));
+        let alias = self
+            .alias
+            .as_ref()
+            .map(|name| Term::new(ALIAS, name.as_str().as_bytes()));
+        let operation = self
+            .operation
+            .as_ref()
+            .map(|name| Term::new(OPERATION, name.as_bytes()));
+        let principal = self
+            .principal
+            .as_ref()
+            .map(|name| Term::new(PRINCIPAL, short_name(name).as_bytes()));
+        [key, alias, operation, principal]
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+}
+
+fn names_key(event: &Event, id: KeyId) -> bool {
+    event.keys().iter().any(|key| key.id == id)
+}
+
+fn aliases(event: &Event) -> &[AliasName] {
+    match event {
+        Event::AliasCreated { alias, .. }
+        | Event::AliasUpdated { alias, .. }
+        | Event::AliasDeleted { alias, .. } => std::slice::from_ref(alias),
+        Event::KeyDeleted { aliases, .. } => aliases,
+        _ => &[],
+    }
+}
+
+/// Shortens an ARN to `ACCOUNT:RESOURCE`, without the path of a user or role. Other names stay as they are.
+fn short_name(name: &str) -> String {
+    let name = name
+        .strip_prefix("arn:")
+        .and_then(|rest| rest.splitn(4, ':').nth(3))
+        .unwrap_or(name);
+    match name.split_once('/').zip(name.rsplit_once('/')) {
+        Some(((kind, _), (_, last))) if kind.ends_with(":user") || kind.ends_with(":role") => {
+            format!("{kind}/{last}")
+        }
+        _ => name.to_owned(),
+    }
+}
+
+/// Returns the short names that select an entry's caller: its own, its account's and, for a session, its role's.
+fn caller_names(entry: &HistoryEntry) -> Vec<String> {
+    let Some(own) = entry.caller.as_deref().map(short_name) else {
+        return Vec::new();
+    };
+    let (account, resource) = own.split_once(':').unwrap_or((&own, ""));
+    let role = resource
+        .strip_prefix("assumed-role/")
+        .and_then(|session| session.split('/').next());
+    let (account, role) = (
+        account.to_owned(),
+        role.map(|role| format!("{account}:role/{role}")),
+    );
+    [own, account].into_iter().chain(role).collect()
+}
+
+fn describe(row: &LogRow, terms: &mut Vec<Term>) -> io::Result<u64> {
+    let entry = HistoryEntry::from_row(row)?;
+    terms.push(Term::new(OPERATION, entry.command.as_bytes()));
+    terms.extend(
+        caller_names(&entry)
+            .iter()
+            .map(|name| Term::new(PRINCIPAL, name.as_bytes())),
+    );
+    for event in &entry.events {
+        terms.extend(
+            event
+                .keys()
+                .iter()
+                .map(|key| Term::new(KEY, &key.id.to_bytes())),
+        );
+        terms.extend(
+            aliases(event)
+                .iter()
+                .map(|name| Term::new(ALIAS, name.as_str().as_bytes())),
+        );
+    }
+    Ok(entry.at.0)
+}
+
+/// Runs one step of a search on a store. Blocks.
+pub(crate) fn search(store: &Store, asked: &HistorySearch) -> io::Result<Matches<HistoryEntry>> {
+    let HistorySearch {
+        filter,
+        range,
+        newest_first,
+        limit,
+    } = asked;
+    let rest = (range.0 <= range.1).then_some(*range);
+    let mut matches = Matches {
+        entries: Vec::new(),
+        bytes: 0,
+        rest,
+        indexing: None,
+    };
+    for _ in 0..STEPS_MAX {
+        let wanted = limit.saturating_sub(matches.entries.len());
+        let Some(range) = matches
+            .rest
+            .filter(|_| wanted > 0 && matches.bytes < PAGE_BYTES_MAX)
+        else {
+            break;
+        };
+        let step = Search {
+            terms: filter.terms(),
+            times: (
+                filter.since_ms.unwrap_or(0),
+                filter.until_ms.unwrap_or(u64::MAX),
+            ),
+            range,
+            newest_first: *newest_first,
+            limit: wanted,
+        };
+        let (rows, rest) = match store
+            .search_history(&SCHEMA, &step)
+            .map_err(io::Error::other)?
+        {
+            Found::Rows { rows, rest } => (rows, rest),
+            Found::Indexing { done, total } => {
+                matches.indexing = Some((done, total));
+                break;
+            }
+        };
+        matches.rest = rest;
+        for row in rows {
+            if matches.entries.len() == *limit || matches.bytes >= PAGE_BYTES_MAX {
+                matches.rest = Some(if *newest_first {
+                    (range.0, row.index)
+                } else {
+                    (row.index, range.1)
+                });
+                break;
+            }
+            let entry = HistoryEntry::from_row(&row)?;
+            if filter.matches(&entry) {
+                matches.bytes += row.bytes.len();
+                matches.entries.push(entry);
+            }
+        }
+    }
+    Ok(matches)
+}
+
+impl Group {
+    /// Searches the entries of a range that this node has applied. Repeat the call with the returned `rest` for more.
+    pub async fn search_history(
+        &self,
+        mut asked: HistorySearch,
+    ) -> Result<Matches<HistoryEntry>, StopReason> {
+        asked.range.1 = asked.range.1.min(*self.inner.shared.applied.borrow());
+        let store = self.inner.store.clone();
+        let found = self
+            .inner
+            .world
+            .blocking
+            .run(move || search(&store, &asked))
+            .await;
+        found.map_err(|error| StopReason(error.to_string()))
+    }
+
+    /// Returns what this node has of the history.
+    pub fn history_status(&self) -> HistoryStatus {
+        let (store, through) = (&self.inner.store, *self.inner.shared.applied.borrow());
+        HistoryStatus {
+            ranges: store
+                .history_ranges()
+                .within(0, through)
+                .as_slice()
+                .to_vec(),
+            through,
+            index_bytes: store.history_index_bytes(),
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "search_tests.rs"]
+mod tests;

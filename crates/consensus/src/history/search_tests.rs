@@ -1,0 +1,260 @@
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use keyrum_state::{Caller, Command, KeyRef, Proposal, RequestId};
+use keyrum_store::{RealDisk, StoreConfig};
+use keyrum_types::UnixMillis;
+
+use super::*;
+use crate::history::{Circumstances, history_bytes};
+
+const CALLERS: [&str; 4] = [
+    "arn:aws:iam::111122223333:root",
+    "arn:aws:iam::111122223333:user/team/ada",
+    "arn:aws:sts::111122223333:assumed-role/ops/one",
+    "arn:aws:sts::444455556666:assumed-role/ops/two",
+];
+const PRINCIPALS: [&str; 5] = [
+    "111122223333",
+    "111122223333:user/ada",
+    "arn:aws:iam::111122223333:role/ops",
+    CALLERS[3],
+    "999999999999",
+];
+
+fn key(number: u8) -> KeyRef {
+    KeyRef {
+        account: "111122223333".parse().unwrap(),
+        id: KeyId::single_region([number; 16]),
+    }
+}
+
+fn alias(number: u8) -> AliasName {
+    AliasName::new(&format!("alias/{number}")).unwrap()
+}
+
+/// Key 0 is hot. The time is shared by neighbouring rows.
+fn row(index: LogIndex, random: &mut fastrand::Rng) -> LogRow {
+    let key = key(if random.bool() { 0 } else { random.u8(..40) });
+    let (alias, at) = (alias(random.u8(..6)), UnixMillis(index / 3));
+    let (command, events) = match random.u8(..8) {
+        0 => (
+            Command::Tick,
+            vec![
+                Event::KeyDeleted {
+                    key,
+                    aliases: vec![alias],
+                },
+                Event::KeyDisabled { key },
+            ],
+        ),
+        1 => {
+            let event = Event::AliasUpdated {
+                alias: alias.clone(),
+                former: self::key(1),
+                target: key,
+                at,
+            };
+            (Command::UpdateAlias { alias, target: key }, vec![event])
+        }
+        _ => (Command::EnableKey { key }, vec![Event::KeyEnabled { key }]),
+    };
+    let root = Caller::root(&"us-east-1".parse().unwrap(), key.account);
+    let caller = CALLERS.get(random.usize(..5)).map(|arn| Caller {
+        arn: (*arn).to_owned(),
+        ..root
+    });
+    let request = RequestId {
+        node: 1,
+        boot: 1,
+        sequence: index,
+    };
+    let proposal = Proposal {
+        request,
+        caller,
+        now: at,
+        command,
+    };
+    // Both row formats.
+    let level = random.u32(1..9);
+    LogRow {
+        index,
+        bytes: history_bytes(
+            Circumstances {
+                proposal,
+                at,
+                level,
+            },
+            &events,
+        )
+        .into(),
+    }
+}
+
+fn open(path: &Path) -> Store {
+    let config = StoreConfig {
+        file_bytes_max: 64 << 10,
+        ..StoreConfig::default()
+    };
+    Store::open(RealDisk::shared(), path, config).unwrap()
+}
+
+fn all_matches(store: &Store, mut asked: HistorySearch) -> Vec<LogIndex> {
+    let mut found = Vec::new();
+    loop {
+        let step = search(store, &asked).unwrap();
+        assert!(step.entries.len() <= asked.limit);
+        found.extend(step.entries.iter().map(|entry| entry.index));
+        match step.rest {
+            Some(rest) => asked.range = rest,
+            None => return found,
+        }
+    }
+}
+
+fn random_search(random: &mut fastrand::Rng, end: LogIndex) -> HistorySearch {
+    let mut choices = random.fork();
+    let mut sometimes = || choices.u8(..3) == 0;
+    let filter = HistoryFilter {
+        key_id: sometimes().then(|| key(random.u8(..4)).id),
+        alias: (sometimes() && sometimes()).then(|| alias(random.u8(..7))),
+        principal: sometimes().then(|| PRINCIPALS[random.usize(..5)].to_owned()),
+        operation: sometimes()
+            .then(|| ["Tick", "EnableKey", "UpdateAlias"][random.usize(..3)].to_owned()),
+        since_ms: sometimes().then(|| random.u64(..=end / 3)),
+        until_ms: sometimes().then(|| random.u64(..=end / 3)),
+    };
+    let range = match sometimes() {
+        true => (random.u64(..=end), random.u64(..=end)),
+        false => (0, end),
+    };
+    HistorySearch {
+        filter,
+        range,
+        newest_first: random.bool(),
+        limit: [30, 127, 128, 1000][random.usize(..4)],
+    }
+}
+
+/// Changes one byte in one of the index's files, if it has any.
+fn damage(index: &Path, random: &mut fastrand::Rng) {
+    let files = ["manifest", "closed/db", "closed/conf"].map(|name| index.join(name));
+    let file = &files[random.usize(..3)];
+    if let Ok(mut bytes) = std::fs::read(file) {
+        let position = random.usize(..bytes.len().min(5000));
+        bytes[position] ^= 0x55;
+        std::fs::write(file, bytes).unwrap();
+    }
+}
+
+/// Catches a search that differs from a scan, after any sequence of appends, gaps, patches, trims, restarts and damage.
+#[test]
+fn the_index_agrees_with_a_scan() {
+    let mut nonempty = 0;
+    for seed in 0..6 {
+        let (directory, random) = (
+            tempfile::tempdir().unwrap(),
+            &mut fastrand::Rng::with_seed(seed),
+        );
+        let mut store = open(directory.path());
+        let (mut model, mut end, mut floor) = (BTreeMap::<LogIndex, HistoryEntry>::new(), 0, 0);
+        let rows_of = |(from, through): IndexRange, random: &mut fastrand::Rng| -> Vec<LogRow> {
+            let indexes: Vec<_> = (from..=through).filter(|_| random.u8(..5) > 0).collect();
+            indexes
+                .into_iter()
+                .map(|index| row(index, random))
+                .collect()
+        };
+        for _ in 0..25 {
+            let mut added = Vec::new();
+            match random.u8(..10) {
+                0 | 1 => {
+                    let applied = end;
+                    end += random.u64(1..600);
+                    store.skip_history(Some(applied), end).unwrap();
+                }
+                2 | 3 if let Some((from, through)) = store.history_missing().last() => {
+                    let range = (
+                        random.u64(from..=through).min(from + random.u64(..2) * 100),
+                        through,
+                    );
+                    added = rows_of(range, random);
+                    store.fill_history(range, &added).unwrap();
+                }
+                4 => {
+                    floor = floor.max(random.u64(..=end / 3));
+                    store.cut_history_before(floor).unwrap();
+                }
+                5 | 6 => {
+                    drop(store);
+                    if random.bool() {
+                        damage(&directory.path().join("index"), random);
+                    }
+                    store = open(directory.path());
+                }
+                _ => {
+                    let from = end + 1;
+                    end += [3, 200, if seed == 0 { 3000 } else { 900 }][random.usize(..3)];
+                    added = rows_of((from, end), random);
+                    added
+                        .chunks(50)
+                        .for_each(|rows| store.put_history(rows.to_vec()).unwrap());
+                }
+            }
+            model.extend(
+                added
+                    .iter()
+                    .map(|row| (row.index, HistoryEntry::from_row(row).unwrap())),
+            );
+            for _ in 0..4 {
+                let asked = random_search(random, end);
+                let range = asked.range.0.max(floor)..=asked.range.1;
+                let matching = model
+                    .values()
+                    .filter(|entry| range.contains(&entry.index) && asked.filter.matches(entry));
+                let mut expected: Vec<_> = matching.map(|entry| entry.index).collect();
+                if asked.newest_first {
+                    expected.reverse();
+                }
+                nonempty += usize::from(!expected.is_empty());
+                assert_eq!(
+                    all_matches(&store, asked.clone()),
+                    expected,
+                    "seed {seed}: {asked:?}"
+                );
+            }
+        }
+        assert!(
+            store.history_index_bytes() > 0,
+            "seed {seed}: the searches only scanned"
+        );
+    }
+    assert!(nonempty > 200, "{nonempty}");
+}
+
+/// Catches a role that does not select its sessions, and a name that selects another account's callers.
+#[test]
+fn a_principal_selects_its_callers() {
+    let selected = |principal: &str| -> Vec<usize> {
+        let filter = HistoryFilter {
+            principal: Some(principal.to_owned()),
+            ..HistoryFilter::default()
+        };
+        let entry = |caller: &str| HistoryEntry {
+            index: 1,
+            at: UnixMillis(1),
+            caller: Some(caller.to_owned()),
+            command: String::new(),
+            events: Vec::new(),
+            origin: None,
+        };
+        (0..CALLERS.len())
+            .filter(|number| filter.matches(&entry(CALLERS[*number])))
+            .collect()
+    };
+    assert_eq!(
+        PRINCIPALS.map(selected),
+        [vec![0, 1, 2], vec![1], vec![2], vec![3], vec![]]
+    );
+    assert_eq!([CALLERS[0], CALLERS[1]].map(selected), [[0], [1]]);
+}

@@ -1,0 +1,414 @@
+//! Events as JSON: what a person needs, and never material, not even sealed.
+
+use keyrum_state::{
+    Connection, DomainKeyConfirmation, Event, FamilyChange, GrantPrincipal, KeyRef, KeyStore,
+    KeyUse, Message,
+};
+use keyrum_types::Region;
+use serde_json::{Value, json};
+
+use super::messages::describe;
+
+pub(super) fn show_event(event: &Event) -> Value {
+    let name =
+        |key: &KeyRef| json!({ "account": key.account.to_string(), "id": key.id.to_string() });
+    match event {
+        Event::KeyCreated { key } => json!({
+            "event": "KeyCreated",
+            "key": name(&key.reference()),
+            "spec": key.spec.name(),
+            "usage": key.usage.name(),
+            "origin": key.origin.name(),
+            "description": *key.description,
+            "multi_region": key.multi_region.map(|role| role.name()),
+            "material": key.current_material().map(|material| material.id.to_string()),
+        }),
+        Event::KeyEnabled { key } => json!({ "event": "KeyEnabled", "key": name(key) }),
+        Event::KeyDisabled { key } => json!({ "event": "KeyDisabled", "key": name(key) }),
+        Event::KeyDeletionScheduled {
+            key,
+            due,
+            wait_days,
+        } => json!({
+            "event": "KeyDeletionScheduled",
+            "key": name(key),
+            "due_ms": due.0,
+            "wait_days": wait_days,
+        }),
+        Event::KeyDeletionCanceled { key, state } => json!({
+            "event": "KeyDeletionCanceled",
+            "key": name(key),
+            "state": state.name(),
+        }),
+        Event::KeyDeleted { key, aliases } => json!({
+            "event": "KeyDeleted",
+            "key": name(key),
+            "aliases": aliases.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        }),
+        Event::KeyDescriptionUpdated { key, description } => json!({
+            "event": "KeyDescriptionUpdated",
+            "key": name(key),
+            "description": description,
+        }),
+        Event::AliasCreated { alias, target, .. } => json!({
+            "event": "AliasCreated",
+            "alias": alias.as_str(),
+            "target": name(target),
+        }),
+        Event::AliasUpdated {
+            alias,
+            former,
+            target,
+            ..
+        } => json!({
+            "event": "AliasUpdated",
+            "alias": alias.as_str(),
+            "former": name(former),
+            "target": name(target),
+        }),
+        Event::AliasDeleted {
+            account,
+            alias,
+            target,
+        } => json!({
+            "event": "AliasDeleted",
+            "account": account.to_string(),
+            "alias": alias.as_str(),
+            "target": name(target),
+        }),
+        Event::KeyTagged { key, tags } => json!({
+            "event": "KeyTagged",
+            "key": name(key),
+            "tags": tags.iter().map(|(key, value)| json!([key, value])).collect::<Vec<_>>(),
+        }),
+        Event::KeyUntagged { key, tag_keys } => json!({
+            "event": "KeyUntagged",
+            "key": name(key),
+            "tag_keys": tag_keys,
+        }),
+        Event::KeyPolicyPut { key, policy } => json!({
+            "event": "KeyPolicyPut",
+            "key": name(key),
+            "policy": policy,
+        }),
+        Event::ClockAdvanced { by_ms } => json!({ "event": "ClockAdvanced", "by_ms": by_ms }),
+        Event::ClockConfirmed { now } => json!({ "event": "ClockConfirmed", "now_ms": now.0 }),
+        Event::FeatureLevelRaised { level } => {
+            json!({ "event": "FeatureLevelRaised", "level": level })
+        }
+        Event::KeyRotationEnabled { key, period, next } => json!({
+            "event": "KeyRotationEnabled",
+            "key": name(key),
+            "period_days": period.days(),
+            "next_ms": next.0,
+        }),
+        Event::KeyRotationDisabled { key } => {
+            json!({ "event": "KeyRotationDisabled", "key": name(key) })
+        }
+        Event::KeyRotated {
+            key,
+            previous,
+            material,
+            kind,
+            next,
+            ..
+        } => json!({
+            "event": "KeyRotated",
+            "key": name(key),
+            "kind": kind.name(),
+            "previous": previous.to_string(),
+            "material": material.id.to_string(),
+            "next_ms": next.map(|next| next.0),
+        }),
+        Event::KeyRotationStarted {
+            key,
+            material,
+            at,
+            kind,
+            next,
+        } => json!({
+            "event": "KeyRotationStarted",
+            "key": name(key),
+            "material": material.id.to_string(),
+            "at_ms": at.0,
+            "kind": kind.name(),
+            "next_ms": next.map(|next| next.0),
+        }),
+        Event::KeyReplicated {
+            key, family, sent, ..
+        } => json!({
+            "event": "KeyReplicated",
+            "key": name(&key.reference()),
+            "description": *key.description,
+            "primary": family.primary.as_str(),
+            "epoch": family.stamp.epoch,
+            "version": family.stamp.version,
+            "sent": show_sent(sent),
+        }),
+        Event::FamilyChanged {
+            key,
+            change,
+            family,
+            state,
+            materials,
+            sent,
+            rotation: _,
+        } => {
+            let (what, region) = show_change(change);
+            json!({
+                "event": what,
+                "key": name(key),
+                "region": region.map(ToString::to_string),
+                "state": state.name(),
+                "primary": family.primary.as_str(),
+                "members": family.roster.keys().map(ToString::to_string).collect::<Vec<_>>(),
+                "epoch": family.stamp.epoch,
+                "version": family.stamp.version,
+                "materials": materials.iter().map(|m| m.id.to_string()).collect::<Vec<_>>(),
+                "sent": show_sent(sent),
+            })
+        }
+        Event::MessagesSent { sent } => json!({
+            "event": "MessagesSent",
+            "sent": show_sent(sent),
+        }),
+        Event::MessageTaken { from, number } => json!({
+            "event": "MessageTaken",
+            "from": from.as_str(),
+            "number": number,
+        }),
+        Event::KeyUsesRecorded { uses } => {
+            let used = |used: &KeyUse| {
+                json!({
+                    "key": name(&used.key),
+                    "at_ms": used.last.at.0,
+                    "operation": used.last.operation.name(),
+                })
+            };
+            json!({ "event": "KeyUsesRecorded", "uses": uses.iter().map(used).collect::<Vec<_>>() })
+        }
+        Event::KeyMaterialImported {
+            key,
+            material,
+            pending,
+            expires,
+            description,
+            state,
+        } => json!({
+            "event": "KeyMaterialImported",
+            "key": name(key),
+            "material": material.id.to_string(),
+            "pending": pending,
+            "expires_ms": expires.map(|expires| expires.0),
+            "description": description,
+            "state": state.name(),
+        }),
+        Event::KeyMaterialDeleted {
+            key,
+            material,
+            state,
+        } => json!({
+            "event": "KeyMaterialDeleted",
+            "key": name(key),
+            "material": material.to_string(),
+            "state": state.name(),
+        }),
+        Event::KeyMaterialExpired {
+            key,
+            material,
+            state,
+        } => json!({
+            "event": "KeyMaterialExpired",
+            "key": name(key),
+            "material": material.to_string(),
+            "state": state.name(),
+        }),
+        Event::ImportsShared { key, awaited, .. } => json!({
+            "event": "FamilyImportsKnown",
+            "key": name(key),
+            "awaited": awaited.as_ref().map(|awaited| json!({
+                "material": awaited.material.to_string(),
+                "imported_in": awaited.held_by.keys().map(Region::as_str).collect::<Vec<_>>(),
+            })),
+        }),
+        Event::GrantCreated { grant } => json!({
+            "event": "GrantCreated",
+            "key": name(&grant.key),
+            "grant": grant.id.to_string(),
+            "name": grant.terms.name,
+            "grantee": show_principal(&grant.terms.grantee),
+            "retiring": grant.terms.retiring.as_ref().map(show_principal),
+            "operations": grant.terms.operations.iter().map(|o| o.name()).collect::<Vec<_>>(),
+        }),
+        Event::GrantRetired { key, grant } => json!({
+            "event": "GrantRetired",
+            "key": name(key),
+            "grant": grant.to_string(),
+        }),
+        Event::GrantRevoked { key, grant } => json!({
+            "event": "GrantRevoked",
+            "key": name(key),
+            "grant": grant.to_string(),
+        }),
+        Event::IdentityPut { record } => json!({
+            "event": "IdentityPut",
+            "identity": record.identity.name().to_string(),
+            "revision": record.revision,
+        }),
+        Event::IdentityDeleted { name, revision } => json!({
+            "event": "IdentityDeleted",
+            "identity": name.to_string(),
+            "revision": revision,
+        }),
+        Event::IdentitiesShared { with } => json!({
+            "event": "IdentitiesShared",
+            "with": with.as_str(),
+        }),
+        Event::IdentityHeard { from, news } => json!({
+            "event": "IdentityHeard",
+            "from": from.as_str(),
+            "identity": news.name.to_string(),
+            "revision": news.revision,
+            "gone": news.identity.is_none(),
+        }),
+        Event::DomainKeyAnnounced {
+            version,
+            fingerprint,
+            ..
+        } => json!({
+            "event": "DomainKeyAnnounced",
+            "version": version,
+            "fingerprint": fingerprint.to_string(),
+        }),
+        Event::DomainKeyConfirmed {
+            version,
+            node,
+            what,
+        } => json!({
+            "event": "DomainKeyConfirmed",
+            "version": version,
+            "node": node,
+            "what": match what {
+                DomainKeyConfirmation::Held => "held",
+                DomainKeyConfirmation::Unneeded => "unneeded",
+            },
+        }),
+        Event::DomainKeyActivated { version, .. } => {
+            json!({ "event": "DomainKeyActivated", "version": version })
+        }
+        Event::DomainKeyAbandoned { version } => {
+            json!({ "event": "DomainKeyAbandoned", "version": version })
+        }
+        Event::SecretsResealed { resealed } => json!({
+            "event": "SecretsResealed",
+            "sealings": resealed.iter().map(|group| group.sealings.len()).sum::<usize>(),
+        }),
+        Event::DomainKeyWithdrawn { version } => {
+            json!({ "event": "DomainKeyWithdrawn", "version": version })
+        }
+        Event::DomainKeyDestroyed { version } => {
+            json!({ "event": "DomainKeyDestroyed", "version": version })
+        }
+        Event::KeyStoreCreated { store } => show_store("KeyStoreCreated", store),
+        Event::KeyStoreUpdated { store } => show_store("KeyStoreUpdated", store),
+        Event::KeyStoreConnectionChanged { store } => {
+            show_store("KeyStoreConnectionChanged", store)
+        }
+        Event::KeyStoreDeleted { store } => show_store("KeyStoreDeleted", store),
+        Event::KeyStored { key, stored, .. } => json!({
+            "event": "KeyStored",
+            "key": name(key),
+            "store": stored.store.to_string(),
+            "outside": stored.name,
+        }),
+        Event::BackingKeyLeft { key } => json!({ "event": "BackingKeyLeft", "key": name(key) }),
+        Event::BackingKeyEnded {
+            key,
+            store,
+            cluster,
+            destroyed,
+        } => json!({
+            "event": "BackingKeyEnded",
+            "key": name(key),
+            "store": store.to_string(),
+            "cluster": cluster,
+            "destroyed": destroyed,
+        }),
+        Event::RegionRemoved { region, .. } => {
+            json!({ "event": "RegionRemoved", "region": region.as_str() })
+        }
+        Event::DrainCanceled => json!({ "event": "DrainCanceled" }),
+        Event::IdentitiesMoved {
+            home, forgotten, ..
+        } => json!({
+            "event": "IdentitiesMoved",
+            "home": home.as_str(),
+            "forgotten": forgotten.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        }),
+        Event::MaterialsMerged { key, materials } => json!({
+            "event": "MaterialsMerged",
+            "key": name(key),
+            "materials": materials.iter().map(|material| material.id.to_string()).collect::<Vec<_>>(),
+        }),
+        Event::RegionsReunited { with, heard, told } => json!({
+            "event": "RegionsReunited",
+            "with": with.as_str(),
+            "heard": heard,
+            "told": told,
+        }),
+        Event::MessagesDelivered { to, through } => json!({
+            "event": "MessagesDelivered",
+            "to": to.as_str(),
+            "through": through,
+        }),
+    }
+}
+
+fn show_store(event: &str, store: &KeyStore) -> Value {
+    json!({
+        "event": event,
+        "store": store.id.to_string(),
+        "account": store.account.to_string(),
+        "name": store.name,
+        "type": store.kind().name(),
+        "connection": store.connection.state().name(),
+        "failure": match store.connection {
+            Connection::Failed(why) => Some(why.name()),
+            _ => None,
+        },
+    })
+}
+
+fn show_principal(principal: &GrantPrincipal) -> &str {
+    match principal {
+        GrantPrincipal::Aws(name) | GrantPrincipal::Service(name) => name,
+    }
+}
+
+/// What happened to a family, and the other Region in it.
+fn show_change(change: &FamilyChange) -> (&'static str, Option<&Region>) {
+    match change {
+        FamilyChange::ReplicaAdded { region } => ("ReplicaAdded", Some(region)),
+        FamilyChange::Confirmed { region } => ("ReplicaConfirmed", Some(region)),
+        FamilyChange::ReplicaGone { region } => ("ReplicaGone", Some(region)),
+        FamilyChange::RecordTaken => ("FamilyRecordTaken", None),
+        FamilyChange::MoveRequested { to } => ("PrimaryMoveRequested", Some(to)),
+        FamilyChange::MoveReserved { from } => ("PrimaryMoveReserved", Some(from)),
+        FamilyChange::MoveRefused { to } => ("PrimaryMoveRefused", Some(to)),
+        FamilyChange::SteppedDown { to } => ("PrimarySteppedDown", Some(to)),
+        FamilyChange::SteppedUp => ("PrimarySteppedUp", None),
+        FamilyChange::DeletionWaitsForReplicas => ("DeletionWaitsForReplicas", None),
+        FamilyChange::RotationChanged => ("FamilyRotationChanged", None),
+        FamilyChange::ImportsChanged => ("FamilyImportsChanged", None),
+        FamilyChange::ImportReported { region } => ("ReplicaReportedImport", Some(region)),
+        FamilyChange::Yielded { to } => ("MemberYielded", Some(to)),
+        FamilyChange::Recovered => ("FamilyRecovered", None),
+    }
+}
+
+/// Returns one line for each message.
+fn show_sent(sent: &[(Region, Message)]) -> Vec<String> {
+    sent.iter()
+        .map(|(to, message)| format!("{to}: {}", describe(message)))
+        .collect()
+}

@@ -1,0 +1,199 @@
+//! The messages about one key that a log entry received from other Regions and sent to them.
+//!
+//! A history records the number of a received message but not its content, and the content of a sent message but not
+//! its number. So both sides get a *tag*: the sender's from the content, and the receiver's from the events it caused.
+
+use keyrum_consensus::HistoryEntry;
+use keyrum_state::{Event, FamilyChange, Message, Stamp, State};
+use keyrum_types::{KeyId, Region};
+use serde::{Deserialize, Serialize};
+
+const CONFIRMATION: &str = "confirmation";
+const END: &str = "end";
+const IMPORT_REPORT: &str = "import report";
+
+/// The messages that one cause led to: a received message, or the entry's own command.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exchange {
+    /// The received message.
+    pub received: Option<Incoming>,
+    /// The sent messages.
+    pub sent: Vec<Outgoing>,
+}
+
+/// A received message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Incoming {
+    /// The sender.
+    pub from: Region,
+    /// Its number on the channel.
+    pub number: u64,
+    /// The tags that it may have had.
+    pub tags: Vec<String>,
+}
+
+/// A sent message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outgoing {
+    /// The receiver.
+    pub to: Region,
+    /// Its content, for people.
+    pub what: String,
+    /// Its tag.
+    pub tag: String,
+}
+
+impl Outgoing {
+    fn of(to: &Region, message: &Message) -> Self {
+        Self {
+            to: to.clone(),
+            what: describe(message),
+            tag: tag(message),
+        }
+    }
+}
+
+/// Returns an entry's exchanges that concern a key.
+pub(super) fn exchanges(entry: &HistoryEntry, key: KeyId) -> Vec<Exchange> {
+    let is_about_key = |event: &&Event| event.keys().iter().any(|named| named.id == key);
+    let groups = entry
+        .events
+        .chunk_by(|_, next| !matches!(next, Event::MessageTaken { .. }));
+    let exchanges = groups.filter_map(|group| {
+        let events: Vec<_> = group.iter().filter(is_about_key).collect();
+        let sent = events.iter().flat_map(|event| sent_by(event));
+        let sent = sent.filter(|(_, message)| message.key().is_some_and(|named| named.id == key));
+        let received = match &group[0] {
+            Event::MessageTaken { from, number } if !events.is_empty() => {
+                let tags = events.iter().flat_map(|event| causes(event)).collect();
+                Some(Incoming {
+                    from: from.clone(),
+                    number: *number,
+                    tags,
+                })
+            }
+            _ => None,
+        };
+        let exchange = Exchange {
+            received,
+            sent: sent
+                .map(|(to, message)| Outgoing::of(to, message))
+                .collect(),
+        };
+        (exchange != Exchange::default()).then_some(exchange)
+    });
+    exchanges.collect()
+}
+
+/// Returns the messages about a key that wait to be delivered.
+pub(super) fn waiting(state: &State, key: KeyId) -> Vec<Outgoing> {
+    let all = state
+        .regions_spoken_to()
+        .flat_map(|to| state.outbox(to).map(move |(_, message)| (to, message)));
+    let about_key = all.filter(|(_, message)| message.key().is_some_and(|named| named.id == key));
+    about_key
+        .map(|(to, message)| Outgoing::of(to, message))
+        .collect()
+}
+
+fn sent_by(event: &Event) -> &[(Region, Message)] {
+    match event {
+        Event::KeyReplicated { sent, .. }
+        | Event::FamilyChanged { sent, .. }
+        | Event::MessagesSent { sent } => sent,
+        _ => &[],
+    }
+}
+
+fn stamped(kind: &str, stamp: Stamp) -> String {
+    format!("{kind} {}.{}", stamp.epoch, stamp.version)
+}
+
+fn tag(message: &Message) -> String {
+    match message {
+        Message::MoveRequest { record, .. }
+        | Message::ImportedRecord {
+            record,
+            request: Some(_),
+            ..
+        } => stamped("move", record.stamp),
+        Message::Record { record, .. }
+        | Message::FirstRecord { record, .. }
+        | Message::ImportedRecord { record, .. }
+        | Message::Contribution { record, .. } => stamped("record", record.stamp),
+        Message::MoveAnswer { at, .. } => format!("answer {}", at.epoch),
+        Message::Confirmation { .. } => CONFIRMATION.to_owned(),
+        Message::Tombstone { .. } | Message::Ended { .. } => END.to_owned(),
+        Message::ImportReport { .. } => IMPORT_REPORT.to_owned(),
+        Message::Identity(_) => String::new(),
+    }
+}
+
+/// Returns the tags of the messages that can cause an event. The last tag of an exchange is the most specific.
+fn causes(event: &Event) -> Vec<String> {
+    let own = match event {
+        Event::KeyReplicated { family, .. } => Some(stamped("record", family.stamp)),
+        Event::FamilyChanged { change, family, .. } => match change {
+            FamilyChange::RecordTaken => Some(stamped("record", family.stamp)),
+            FamilyChange::SteppedUp | FamilyChange::Recovered => {
+                let version = family.stamp.version.saturating_sub(1);
+                Some(stamped(
+                    "record",
+                    Stamp {
+                        version,
+                        ..family.stamp
+                    },
+                ))
+            }
+            FamilyChange::SteppedDown { .. } => {
+                Some(format!("answer {}", family.stamp.epoch.saturating_sub(1)))
+            }
+            FamilyChange::MoveRefused { .. } => Some(format!("answer {}", family.stamp.epoch)),
+            FamilyChange::Confirmed { .. } => Some(CONFIRMATION.to_owned()),
+            FamilyChange::ReplicaGone { .. } => Some(END.to_owned()),
+            FamilyChange::ImportReported { .. } => Some(IMPORT_REPORT.to_owned()),
+            _ => None,
+        },
+        _ => None,
+    };
+    let answered = sent_by(event)
+        .iter()
+        .filter_map(|(_, message)| match message {
+            Message::MoveAnswer { at, .. } => Some(stamped("move", *at)),
+            _ => None,
+        });
+    own.into_iter().chain(answered).collect()
+}
+
+/// Describes a message without its content, which holds material.
+pub(super) fn describe(message: &Message) -> String {
+    match message {
+        Message::Record { record, .. }
+        | Message::FirstRecord { record, .. }
+        | Message::ImportedRecord {
+            record,
+            request: None,
+            ..
+        } => {
+            format!("record {}.{}", record.stamp.primacy(), record.stamp.version)
+        }
+        Message::Confirmation { materials, .. } => {
+            format!("confirmation of {} materials", materials.len())
+        }
+        Message::Tombstone { .. } | Message::Ended { .. } => "tombstone".to_owned(),
+        Message::MoveRequest { .. } | Message::ImportedRecord { .. } => {
+            "request to become primary".to_owned()
+        }
+        Message::Identity(news) => news.name.to_string(),
+        Message::Contribution { materials, .. } => {
+            format!("contribution of {} materials", materials.len())
+        }
+        Message::ImportReport { here: true, .. } => "has the imported material".to_owned(),
+        Message::ImportReport { here: false, .. } => "lacks the imported material".to_owned(),
+        Message::MoveAnswer { refusal: None, .. } => "ready to become primary".to_owned(),
+        Message::MoveAnswer {
+            refusal: Some(refusal),
+            ..
+        } => format!("refusal to become primary: {refusal}"),
+    }
+}

@@ -1,0 +1,183 @@
+//! Rebuilds a state, or a part of it, from the events in a history.
+
+use keyrum_types::{Region, UnixMillis};
+use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_128;
+
+use crate::codec::encoding::encoded;
+use crate::digest::Share;
+use crate::records::row::{Registers, Row};
+use crate::{Digest, Event, KeyRef, State, evolve};
+
+/// A state that is being rebuilt from events.
+pub struct Replay {
+    state: State,
+    scope: Scope,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Everything,
+    NewKeys,
+    Key(KeyRef),
+}
+
+/// An event refers to something that no earlier event created.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("it changes {0}, which no earlier entry created")]
+pub struct Unreplayable(String);
+
+/// Digests of what events determine of a state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fingerprints {
+    /// The state's digest without the clock and the memory of recent requests, which change without events.
+    pub contents: Digest,
+    /// For each key in ascending order, a digest of what [`Replay::of_new_keys`] rebuilds of it.
+    pub keys: Vec<(KeyRef, u64)>,
+}
+
+impl Replay {
+    /// Starts a replay of a Region's whole history.
+    pub fn of_region(region: Region) -> Self {
+        Self {
+            state: State::new(region),
+            scope: Scope::Everything,
+        }
+    }
+
+    /// Starts a replay in the middle of a history, which rebuilds the keys that are created from there on: their
+    /// metadata, policies, tags, aliases, grants and rotation. `level` is the Region's feature level.
+    pub fn of_new_keys(region: Region, level: u32) -> Self {
+        let mut state = State::new(region);
+        evolve(&mut state, &Event::FeatureLevelRaised { level });
+        Self {
+            state,
+            scope: Scope::NewKeys,
+        }
+    }
+
+    /// Starts a replay like [`of_new_keys`](Self::of_new_keys) that rebuilds only one key.
+    pub fn of_key(region: Region, level: u32, key: KeyRef) -> Self {
+        Self {
+            scope: Scope::Key(key),
+            ..Self::of_new_keys(region, level)
+        }
+    }
+
+    /// Applies the next event. Only a replay of a whole history can fail.
+    pub fn add(&mut self, event: &Event) -> Result<(), Unreplayable> {
+        let is_known = |key: &KeyRef| self.state.key(*key).is_some();
+        let is_everything = self.scope == Scope::Everything;
+        let event = match event {
+            Event::FeatureLevelRaised { .. } => event,
+            Event::KeyCreated { key } | Event::KeyReplicated { key, .. } => match self.scope {
+                Scope::Key(only) if only != key.reference() => return Ok(()),
+                _ => event,
+            },
+            // These concern several keys, or keys that no longer exist.
+            Event::KeyUsesRecorded { .. }
+            | Event::MessagesSent { .. }
+            | Event::BackingKeyEnded { .. } => {
+                if !is_everything {
+                    return Ok(());
+                }
+                event
+            }
+            Event::AliasUpdated { alias, target, .. }
+                if is_everything && self.state.alias(target.account, alias).is_none() =>
+            {
+                return Err(Unreplayable(alias.to_string()));
+            }
+            _ if is_everything => match event.keys().iter().find(|key| !is_known(key)) {
+                Some(key) => return Err(Unreplayable(format!("key {}", key.id))),
+                None => event,
+            },
+            // An alias that comes from a key outside the replay, or goes to one.
+            Event::AliasUpdated {
+                alias,
+                former,
+                target,
+                at,
+            } if is_known(target) && !is_known(former) => &Event::AliasCreated {
+                alias: alias.clone(),
+                target: *target,
+                at: *at,
+            },
+            Event::AliasUpdated {
+                alias,
+                former,
+                target,
+                ..
+            } if is_known(former) && !is_known(target) => &Event::AliasDeleted {
+                account: former.account,
+                alias: alias.clone(),
+                target: *former,
+            },
+            _ if event.keys().iter().any(is_known) => event,
+            _ => return Ok(()),
+        };
+        evolve(&mut self.state, event);
+        Ok(())
+    }
+
+    /// Returns the state so far.
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+}
+
+impl State {
+    /// Returns what a replay of this state's history must arrive at. Reads every key.
+    pub fn fingerprints(&self) -> Fingerprints {
+        let mut contents = self.digest();
+        let registers = self.registers().clone();
+        contents.add(Share::of(&Row::Registers(Registers {
+            clock_base: UnixMillis(0),
+            ..registers.clone()
+        })));
+        contents.subtract(Share::of(&Row::Registers(registers)));
+        for (&node, &window) in self.windows() {
+            contents.subtract(Share::of(&Row::Window { node, window }));
+            for (sequence, outcome) in self.answers(node) {
+                contents.subtract(Share::of(&Row::Answer {
+                    node,
+                    sequence,
+                    outcome: outcome.clone(),
+                }));
+            }
+        }
+        let keys = self.all_keys().map(|key| {
+            let name = key.reference();
+            // Resealing changes the sealed bytes without naming the key.
+            let materials: Vec<_> = key.materials.iter().map(|material| material.id).collect();
+            let aliases: Vec<_> = self
+                .aliases_of(name, None)
+                .map(|(alias, row)| (alias, row.updated))
+                .collect();
+            let grants: Vec<_> = self.grants_on(name, None).collect();
+            let rotation = self
+                .rotation(name)
+                .map(|rotation| (rotation.automatic, &rotation.rotations));
+            let kind = (
+                key.spec,
+                key.usage,
+                key.origin,
+                key.multi_region,
+                key.created,
+            );
+            let settings = (
+                key.state,
+                key.deletion,
+                &key.description,
+                &key.policy,
+                &key.tags,
+            );
+            let all = (kind, settings, materials, aliases, grants, rotation);
+            (name, encoded(&all, XxHash3_128::oneshot) as u64)
+        });
+        Fingerprints {
+            contents,
+            keys: keys.collect(),
+        }
+    }
+}

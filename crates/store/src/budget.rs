@@ -1,0 +1,134 @@
+//! How much of its disk a store may use.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use keyrum_types::LogIndex;
+
+use crate::disk::{Disk, DiskSpace};
+use crate::mutex::lock;
+use crate::real::ROOM_BYTES;
+
+/// The size of the log after the latest snapshot at which another snapshot is due, on a disk with plenty of space.
+const LOG_BYTES_MAX: u64 = 64 << 20;
+/// The same on a nearly full disk.
+const LOG_BYTES_MIN: u64 = 4 << 20;
+/// The size up to which a snapshot can be postponed.
+const POSTPONED_LOG_BYTES_MAX: u64 = 1 << 30;
+/// Lack of space never trims the history below this, or below 1/32 of the file system.
+const HISTORY_BYTES_MIN: u64 = 64 << 20;
+
+/// How much event history a store keeps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Retention {
+    /// Everything, even if that fills the disk.
+    All,
+    /// The events of this many log entries before the latest snapshot, and all later ones.
+    Entries(u64),
+    /// At most this many bytes, including the index, and no more than the disk has left.
+    Bytes(u64),
+}
+
+/// Whether the size of the log calls for a snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LogPressure {
+    /// It does not.
+    Low,
+    /// It does.
+    High,
+    /// It does, and postponing the snapshot could fill the disk.
+    Critical,
+}
+
+/// Derives a store's limits from its settings and the last measurement of its disk.
+pub(crate) struct Budget {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    pub(crate) retention: Retention,
+    measured: Mutex<Measured>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Measured {
+    /// `None` if the file system does not report it.
+    space: Option<DiskSpace>,
+    snapshot_bytes: u64,
+}
+
+impl Budget {
+    pub(crate) fn new(disk: Arc<dyn Disk>, path: PathBuf, retention: Retention) -> Self {
+        Self {
+            disk,
+            path,
+            retention,
+            measured: Mutex::default(),
+        }
+    }
+
+    /// Measures the free space, and records the size of the latest snapshot if that is given.
+    pub(crate) fn refresh(&self, snapshot_bytes: Option<u64>) {
+        let space = self.disk.space(&self.path);
+        let mut measured = lock(&self.measured);
+        measured.space = space;
+        measured.snapshot_bytes = snapshot_bytes.unwrap_or(measured.snapshot_bytes);
+    }
+
+    /// Returns the space that is free once the next snapshot has been written beside the latest one.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        let Measured {
+            space,
+            snapshot_bytes,
+        } = *lock(&self.measured);
+        space.map_or(u64::MAX, |space| {
+            space.free_bytes.saturating_sub(snapshot_bytes)
+        })
+    }
+
+    /// Returns the limit for a history that now takes `used` bytes: half of the space that it could grow to. Stores
+    /// that share a file system therefore never fill it together. Without `used`, returns the configured limit.
+    pub(crate) fn history_bytes_max(&self, used: Option<u64>) -> Option<u64> {
+        let Retention::Bytes(limit) = self.retention else {
+            return None;
+        };
+        let Measured {
+            space,
+            snapshot_bytes,
+        } = *lock(&self.measured);
+        Some(space.zip(used).map_or(limit, |(space, used)| {
+            let share = (space.free_bytes + used).saturating_sub(snapshot_bytes + ROOM_BYTES) / 2;
+            limit.min(share.max(HISTORY_BYTES_MIN.min(space.total_bytes / 32)))
+        }))
+    }
+
+    /// Returns how much log may lie on either side of the latest snapshot.
+    pub(crate) fn log_bytes_max(&self) -> u64 {
+        (self.spare_bytes() / 8).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX)
+    }
+
+    /// Judges the size of the log after the latest snapshot.
+    pub(crate) fn log_pressure(&self, log_bytes: u64) -> LogPressure {
+        // Rewriting a large state for a shorter log would take more than it frees.
+        let due = self
+            .log_bytes_max()
+            .max(lock(&self.measured).snapshot_bytes);
+        if log_bytes < due {
+            LogPressure::Low
+        } else if log_bytes < self.spare_bytes().min(POSTPONED_LOG_BYTES_MAX) {
+            LogPressure::High
+        } else {
+            LogPressure::Critical
+        }
+    }
+}
+
+/// Takes parts as their first index and their size. If they exceed `bytes_max`, returns the first index to keep. The
+/// newest part is always kept.
+pub(crate) fn first_within(mut parts: Vec<(LogIndex, u64)>, bytes_max: u64) -> Option<LogIndex> {
+    parts.sort();
+    let mut bytes = 0;
+    let excess = parts.iter().rposition(|part| {
+        bytes += part.1;
+        bytes > bytes_max
+    })?;
+    Some(parts.get(excess + 1).unwrap_or(&parts[excess]).0)
+}

@@ -1,0 +1,206 @@
+//! The store's operations on the event history.
+
+use keyrum_types::LogIndex;
+
+use super::coverage::Part;
+use super::patch::Patch;
+use crate::StoreError;
+use crate::index::{Found, Schema, Search};
+use crate::mutex::lock;
+use crate::ranges::{IndexRange, Ranges};
+use crate::row::{LogRow, check_rows};
+use crate::shared::Shared;
+use crate::store::Store;
+use crate::writer::{Queued, Request};
+
+impl Store {
+    /// Adds events by log index, ascending. Buffered: durable with the next snapshot, purge or
+    /// close at the latest. Rows at or before the last one present are taken to be the same as
+    /// those, since replay writes the same, and skipped. May block for a moment.
+    pub fn put_history(&self, rows: Vec<LogRow>) -> Result<(), StoreError> {
+        check_rows(&rows)?;
+        let shared = &self.inner.shared;
+        shared.check()?;
+        let folder = shared.folder()?;
+        let outcome = lock(&shared.history).put(&*folder, rows);
+        if outcome.map_err(|error| shared.poison(error))? {
+            let done = Box::new(|_| ());
+            let request = Request::Flush;
+            // Without a writer the store is closed, and all of it was flushed.
+            let _ = self.inner.send(Queued { request, done });
+        }
+        Ok(())
+    }
+
+    /// Returns up to `limit_rows` rows from log index `from` on, including buffered rows and continuing after gaps.
+    /// Blocks.
+    pub fn read_history(
+        &self,
+        from: LogIndex,
+        limit_rows: usize,
+    ) -> Result<Vec<LogRow>, StoreError> {
+        let mut rows = Vec::new();
+        if limit_rows > 0 {
+            self.visit_history((from, LogIndex::MAX), &mut |row| {
+                rows.push(row);
+                rows.len() < limit_rows
+            })?;
+        }
+        Ok(rows)
+    }
+
+    /// Passes the rows of a range to `take` in ascending order, until it returns false. Blocks.
+    pub fn visit_history(
+        &self,
+        range: IndexRange,
+        take: &mut dyn FnMut(LogRow) -> bool,
+    ) -> Result<(), StoreError> {
+        self.inner.shared.visit_history(range, take)
+    }
+
+    /// Returns the next rows that may match a search. Builds a part of the index instead, if that is not current.
+    /// Every call on a store must pass the same schema. Blocks.
+    pub fn search_history(&self, schema: &Schema, search: &Search) -> Result<Found, StoreError> {
+        let shared = &self.inner.shared;
+        shared.index.search(shared, schema, search)
+    }
+
+    /// Returns the size of the index's files.
+    pub fn history_index_bytes(&self) -> u64 {
+        self.inner.shared.index.bytes()
+    }
+
+    /// Returns the log indexes whose rows the history has or will get. The last range has no end.
+    pub fn history_ranges(&self) -> Ranges {
+        lock(&self.inner.shared.history_ranges).clone()
+    }
+
+    /// Returns the log indexes that were skipped, and have been neither filled in nor trimmed.
+    pub fn history_missing(&self) -> Ranges {
+        lock(&self.inner.shared.history).coverage.missing()
+    }
+
+    /// Returns the first log index that the history covers.
+    pub fn history_begins(&self) -> LogIndex {
+        self.history_ranges().first().map_or(0, |(from, _)| from)
+    }
+
+    /// The log index of the last event stored, buffered ones included.
+    pub fn history_last(&self) -> Option<LogIndex> {
+        lock(&self.inner.shared.history).last()
+    }
+
+    /// Drops the events before `index`. Returns when that is durable; the rows go later. Blocks.
+    pub fn cut_history_before(&self, index: LogIndex) -> Result<(), StoreError> {
+        if index <= lock(&self.inner.shared.history).coverage.floor() {
+            return self.inner.shared.check();
+        }
+        self.inner.call(Request::CutHistory { begins: index })
+    }
+
+    /// Records a gap from after the entry `applied` through `through`, because a snapshot replaces those entries.
+    /// Earlier rows stay. Durable on return. Blocks.
+    pub fn skip_history(
+        &self,
+        applied: Option<LogIndex>,
+        through: LogIndex,
+    ) -> Result<(), StoreError> {
+        let from = {
+            let history = lock(&self.inner.shared.history);
+            let after = applied.max(history.last()).map_or(0, |last| last + 1);
+            after.max(history.coverage.last_part_begins())
+        };
+        match from <= through {
+            true => self.inner.call(Request::SkipHistory((from, through))),
+            false => self.inner.shared.check(),
+        }
+    }
+
+    /// Stores all rows of a range that is missing, in ascending order. Only one caller may fill gaps at a time. Durable
+    /// on return. Blocks.
+    pub fn fill_history(
+        &self,
+        (from, through): IndexRange,
+        rows: &[LogRow],
+    ) -> Result<(), StoreError> {
+        check_rows(rows)?;
+        let shared = &self.inner.shared;
+        shared.check()?;
+        let is_ordered = rows.is_sorted_by(|one, next| one.index < next.index);
+        let is_inside = rows.iter().all(|row| (from..=through).contains(&row.index));
+        let is_new = self.history_ranges().within(from, through).count() == 0;
+        if !(from <= through && is_ordered && is_inside && is_new) {
+            return Err(StoreError::misuse(format!(
+                "the rows for log entries {from} through {through} do not fit a gap in the history"
+            )));
+        }
+        let written = Patch::write(&*shared.folder()?, (from, through), rows);
+        let patch = written.map_err(|error| shared.poison(error))?;
+        lock(&shared.history).coverage.add(patch);
+        // This applies the retention limit.
+        self.inner.call(Request::Flush)
+    }
+}
+
+impl Shared {
+    pub(crate) fn visit_history(
+        &self,
+        (mut from, through): IndexRange,
+        take: &mut dyn FnMut(LogRow) -> bool,
+    ) -> Result<(), StoreError> {
+        self.check()?;
+        let folder = self.folder()?;
+        let mut wants_more = true;
+        while wants_more && from <= through {
+            let history = lock(&self.history);
+            from = from.max(history.coverage.floor());
+            let end = match history.coverage.part_from(from) {
+                Part::Patch(patch) if patch.from > through => break,
+                Part::Patch(patch) => {
+                    drop(history);
+                    match patch.read(&*folder) {
+                        Ok(rows) => {
+                            let mut rows = rows
+                                .into_iter()
+                                .filter(|row| (from..=through).contains(&row.index));
+                            wants_more = rows.all(&mut *take);
+                        }
+                        // It was trimmed meanwhile.
+                        Err(_) if lock(&self.history).coverage.floor() > patch.through => {}
+                        Err(error) => return Err(error),
+                    }
+                    patch.through
+                }
+                Part::Journal((start, end)) => {
+                    let wanted = from.max(start)..=through.min(end);
+                    // These may be written while the rest is read.
+                    let pending = history
+                        .pending
+                        .iter()
+                        .filter(|row| wanted.contains(&row.index));
+                    let pending: Vec<_> = pending.cloned().collect();
+                    let (written, places) = (history.written, history.journal.places.clone());
+                    drop(history);
+                    if let Some(written) = written {
+                        places.read(
+                            &*folder,
+                            *wanted.start(),
+                            written.min(*wanted.end()),
+                            &mut |row| {
+                                wants_more = take(row);
+                                wants_more
+                            },
+                        )?;
+                    }
+                    wants_more = wants_more && pending.into_iter().all(&mut *take);
+                    end
+                }
+            };
+            let Some(next) = end.checked_add(1) else {
+                break;
+            };
+            from = next;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,155 @@
+//! Which log indexes the history covers.
+//!
+//! The metadata field `history_begins` is where the last uninterrupted part begins, as in every release of this format.
+//! What lies before it is described by a named value and by the names of patches, both of which older releases ignore.
+
+use std::sync::{Arc, Mutex};
+
+use keyrum_types::LogIndex;
+
+use super::patch::Patch;
+use crate::mutex::lock;
+use crate::ranges::{IndexRange, Ranges};
+use crate::record::{Cursor, State};
+
+/// The named value with the parts of the journal before `history_begins`.
+const EARLIER: &str = "history-ranges";
+
+/// The parts of a history, and where each is stored.
+pub(crate) struct Coverage {
+    /// Rows before this index were trimmed, and are not wanted again.
+    floor: LogIndex,
+    /// The indexes whose rows are in the journal. The last range has no end.
+    journal: Ranges,
+    /// In ascending order.
+    patches: Vec<Patch>,
+    /// The union of the journal and the patches.
+    held: Ranges,
+    /// A copy of `held`, for readers that must not wait for a write to the history.
+    published: Arc<Mutex<Ranges>>,
+}
+
+/// Where the rows of a range are stored.
+pub(crate) enum Part {
+    Journal(IndexRange),
+    Patch(Patch),
+}
+
+impl Coverage {
+    /// Reads the coverage from the store's metadata and its patches.
+    pub(crate) fn load(state: &State, patches: Vec<Patch>) -> Self {
+        let (floor, mut journal) =
+            decode(state).unwrap_or((state.history_begins, Ranges::default()));
+        journal.insert((state.history_begins, LogIndex::MAX));
+        let mut coverage = Self {
+            floor,
+            journal,
+            patches,
+            held: Ranges::default(),
+            published: Arc::default(),
+        };
+        coverage.update();
+        coverage
+    }
+
+    /// Writes the coverage to the store's metadata, whose `history_from` is final.
+    pub(crate) fn save(&self, state: &mut State) {
+        let ranges = self.journal.as_slice();
+        let (last, earlier) = ranges.split_last().expect("the last range has no end");
+        state.history_begins = last.0;
+        if self.floor == last.0 {
+            state.named.remove(EARLIER);
+            return;
+        }
+        let header = [state.history_begins, state.history_from, self.floor];
+        let numbers = header
+            .into_iter()
+            .chain(earlier.iter().flat_map(|range| [range.0, range.1]));
+        state.named.insert(
+            EARLIER.to_owned(),
+            numbers.flat_map(u64::to_le_bytes).collect(),
+        );
+    }
+
+    fn update(&mut self) {
+        self.journal = self.journal.within(self.floor, LogIndex::MAX);
+        self.patches.retain(|patch| patch.through >= self.floor);
+        let patches = self
+            .patches
+            .iter()
+            .map(|patch| (patch.from.max(self.floor), patch.through));
+        self.held = patches
+            .chain(self.journal.as_slice().iter().copied())
+            .collect();
+        lock(&self.published).clone_from(&self.held);
+    }
+
+    pub(crate) fn published(&self) -> Arc<Mutex<Ranges>> {
+        self.published.clone()
+    }
+
+    pub(crate) fn floor(&self) -> LogIndex {
+        self.floor
+    }
+
+    /// Returns where the journal's last range begins.
+    pub(crate) fn last_part_begins(&self) -> LogIndex {
+        self.journal.last().map_or(self.floor, |(from, _)| from)
+    }
+
+    pub(crate) fn patches(&self) -> &[Patch] {
+        &self.patches
+    }
+
+    /// Returns the indexes that are wanted but not held.
+    pub(crate) fn missing(&self) -> Ranges {
+        Ranges::of(self.floor, LogIndex::MAX).without(&self.held)
+    }
+
+    /// Gives up everything before `index`.
+    pub(crate) fn trim_before(&mut self, index: LogIndex) {
+        if index > self.floor {
+            self.floor = index;
+            self.update();
+        }
+    }
+
+    /// Records that the journal will never get the rows of a range.
+    pub(crate) fn skip(&mut self, (from, through): IndexRange) {
+        self.journal = self.journal.without(&Ranges::of(from, through));
+        self.update();
+    }
+
+    pub(crate) fn add(&mut self, patch: Patch) {
+        let position = self.patches.partition_point(|own| own.from < patch.from);
+        self.patches.insert(position, patch);
+        self.update();
+    }
+
+    /// Returns the part that contains `index`, or else the next one.
+    pub(crate) fn part_from(&self, index: LogIndex) -> Part {
+        let index = index.max(self.floor);
+        let mut ranges = self.journal.as_slice().iter();
+        let range = *ranges
+            .find(|range| index <= range.1)
+            .expect("the last range has no end");
+        match self
+            .patches
+            .get(self.patches.partition_point(|patch| patch.through < index))
+        {
+            Some(patch) if patch.from < range.0 => Part::Patch(*patch),
+            _ => Part::Journal(range),
+        }
+    }
+}
+
+/// Returns the floor and the earlier ranges, unless an older release has changed the journal since they were saved.
+fn decode(state: &State) -> Option<(LogIndex, Ranges)> {
+    let rest = &mut Cursor(state.named.get(EARLIER)?);
+    let is_current = (rest.u64()?, rest.u64()?) == (state.history_begins, state.history_from);
+    let floor = rest.u64().filter(|_| is_current)?;
+    Some((
+        floor,
+        std::iter::from_fn(|| rest.u64().zip(rest.u64())).collect(),
+    ))
+}

@@ -1,0 +1,111 @@
+//! Patches: immutable files with the rows that a peer supplied for a gap in the history.
+
+use std::io;
+
+use bytes::Bytes;
+use keyrum_types::LogIndex;
+
+use crate::StoreError;
+use crate::disk::{Folder, read_all};
+use crate::error::Of;
+use crate::journal::HISTORY;
+use crate::log::sync_names;
+use crate::record::{self, Draft};
+use crate::row::LogRow;
+
+/// A file with every history row of a range of log indexes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Patch {
+    pub(crate) from: LogIndex,
+    pub(crate) through: LogIndex,
+    pub(crate) bytes: u64,
+}
+
+/// Returns the range that a file name of a patch states.
+pub(crate) fn range_in(name: &str) -> Option<(LogIndex, LogIndex)> {
+    let (from, through) = name.split_once('-')?;
+    Some((from.parse().ok()?, through.parse().ok()?))
+}
+
+fn path(from: LogIndex, through: LogIndex) -> String {
+    format!("{HISTORY}/{from:020}-{through:020}")
+}
+
+impl Patch {
+    /// Returns all patches in ascending order.
+    pub(crate) fn list(folder: &dyn Folder) -> Result<Vec<Self>, StoreError> {
+        let list = || -> io::Result<_> {
+            let names = folder.names(HISTORY)?;
+            let ranges = names.iter().filter_map(|name| range_in(name));
+            let patches = ranges.map(|(from, through)| {
+                let bytes = folder.file(&path(from, through), false)?.len()?;
+                Ok(Self {
+                    from,
+                    through,
+                    bytes,
+                })
+            });
+            patches.collect()
+        };
+        list().of(format_args!("{}/{HISTORY}", folder.name()), "listing")
+    }
+
+    /// Writes a patch, which appears whole or not at all. Durable on return.
+    pub(crate) fn write(
+        folder: &dyn Folder,
+        (from, through): (LogIndex, LogIndex),
+        rows: &[LogRow],
+    ) -> Result<Self, StoreError> {
+        let mut bytes = Vec::new();
+        Draft {
+            rows,
+            ..Draft::default()
+        }
+        .encode(from, &mut bytes);
+        let path = path(from, through);
+        let write = || -> io::Result<()> {
+            let unfinished = format!("{path}.new");
+            let file = folder.file(&unfinished, true)?;
+            file.write_at(0, &bytes)?;
+            file.sync()?;
+            folder.rename(&unfinished, &path)
+        };
+        write().of(format_args!("{}/{path}", folder.name()), "writing")?;
+        sync_names(folder, HISTORY)?;
+        Ok(Self {
+            from,
+            through,
+            bytes: bytes.len() as u64,
+        })
+    }
+
+    /// Returns the path inside the store's directory.
+    pub(crate) fn path(&self) -> String {
+        path(self.from, self.through)
+    }
+
+    /// Reads all rows.
+    pub(crate) fn read(&self, folder: &dyn Folder) -> Result<Vec<LogRow>, StoreError> {
+        let name = format!("{}/{}", folder.name(), self.path());
+        let read = folder
+            .file(&self.path(), false)
+            .and_then(|file| read_all(&*file));
+        let bytes = Bytes::from(read.of(&name, "reading")?);
+        match record::parse(&bytes) {
+            Some(Ok(record)) if record.number == self.from => {
+                let rows = record.rows.into_iter();
+                Ok(rows
+                    .map(|(index, row)| LogRow {
+                        index,
+                        bytes: bytes.slice_ref(row),
+                    })
+                    .collect())
+            }
+            _ => Err(StoreError::corrupt(
+                &name,
+                "the whole file",
+                "checksum mismatch",
+            )),
+        }
+    }
+}

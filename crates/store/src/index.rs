@@ -1,0 +1,372 @@
+//! The index of the event history: derived data in sled, which can be deleted at any time.
+//!
+//! Only searches open and extend it, so it adds nothing to commits, and a store that is never searched has none. A search
+//! first indexes whatever it lacks of the searched range. If the index cannot be used, searches scan the history.
+
+mod files;
+mod postings;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use keyrum_types::LogIndex;
+
+use self::files::{Manifest, OpenIndex};
+use self::postings::Batch;
+use crate::StoreError;
+use crate::mutex::lock;
+use crate::ranges::{IndexRange, Ranges};
+use crate::row::LogRow;
+use crate::shared::Shared;
+
+/// The most rows, and bytes of rows, that one call indexes.
+const BATCH_ROWS: usize = 1 << 16;
+const BATCH_BYTES: usize = 32 << 20;
+/// With less spare space than this, the index is deleted: sled does not handle a full disk.
+const SPARE_BYTES_MIN: u64 = 32 << 20;
+/// After this many failures, searches scan until the store is opened again, instead of rebuilding at every step.
+const FAILURES_MAX: u64 = 3;
+/// The index is rebuilt once it covers more trimmed entries than this, and more than retained ones.
+const TRIMMED_ENTRIES_MAX: u64 = 10_000;
+/// The most bytes of rows that one call returns, unless a single group of neighbours is larger.
+const FOUND_BYTES_MAX: usize = 4 << 20;
+/// Rows whose log indexes are at most this far apart are read together.
+const NEIGHBOURS: u64 = 256;
+
+/// A value of a field, by which rows can be found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Term {
+    field: u8,
+    hash: u32,
+}
+
+impl Term {
+    /// Returns the term for a value. Different values may share a term.
+    pub fn new(field: u8, value: &[u8]) -> Self {
+        Self {
+            field,
+            hash: crc32c::crc32c(value),
+        }
+    }
+}
+
+/// Tells the index what rows mean.
+pub struct Schema {
+    /// An index that was built with another version is rebuilt.
+    pub version: u32,
+    /// Appends a row's terms and returns its time. Times must not decrease as log indexes increase.
+    pub describe: fn(&LogRow, &mut Vec<Term>) -> io::Result<u64>,
+}
+
+/// What to look for.
+#[derive(Debug, Clone)]
+pub struct Search {
+    /// Rows must have all of these.
+    pub terms: Vec<Term>,
+    /// The first and the last time.
+    pub times: (u64, u64),
+    /// The log indexes to search. The history must have received every row through the last one.
+    pub range: IndexRange,
+    /// Whether to start at the end of the range.
+    pub newest_first: bool,
+    /// How many rows the caller wants, at least 1. It may get fewer or a few hundred more.
+    pub limit: usize,
+}
+
+/// The result of one step of a search.
+#[derive(Debug)]
+pub enum Found {
+    /// Every matching row outside `rest`, in the order of the search. The caller must drop those that do not match.
+    Rows {
+        /// The rows.
+        rows: Vec<LogRow>,
+        /// The part of the range that is still to be searched.
+        rest: Option<IndexRange>,
+    },
+    /// The index was extended, but does not cover the range yet. Repeat the search.
+    Indexing {
+        /// How many log entries of the range are indexed.
+        done: u64,
+        /// How many there are.
+        total: u64,
+    },
+}
+
+pub(crate) struct Index {
+    /// `None` on a simulated disk.
+    directory: Option<PathBuf>,
+    open: Mutex<Option<OpenIndex>>,
+    bytes: AtomicU64,
+    /// How often sled has failed since the store was opened.
+    failures: AtomicU64,
+}
+
+enum IndexError {
+    /// The history cannot be read.
+    History(StoreError),
+    /// There is no room for the index, or it has failed too often.
+    Unavailable,
+    /// sled or the index's files have failed.
+    Failed,
+}
+
+impl From<io::Error> for IndexError {
+    fn from(_: io::Error) -> Self {
+        Self::Failed
+    }
+}
+
+/// What the index knows about a search.
+enum Plan {
+    Indexing {
+        done: u64,
+        total: u64,
+    },
+    /// Any row in the range may match.
+    Scan(Ranges),
+    /// These rows may match, and so may those in the range.
+    Candidates(Vec<LogIndex>, Option<IndexRange>),
+}
+
+impl Index {
+    /// Takes over the index in `directory` without opening it, and deletes one that was not closed cleanly.
+    pub(crate) fn new(directory: Option<PathBuf>) -> Self {
+        let bytes = directory.as_deref().map_or(0, |directory| {
+            files::delete_unclosed(directory);
+            files::size(directory)
+        });
+        Self {
+            directory,
+            open: Mutex::new(None),
+            bytes: AtomicU64::new(bytes),
+            failures: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Closes the index, and records the checksums that allow opening it again.
+    pub(crate) fn close(&self) {
+        let mut open = lock(&self.open);
+        if let Some(index) = open.take()
+            && index.close().is_err()
+        {
+            self.delete(&mut open);
+        }
+    }
+
+    /// Deletes the index if the disk is nearly full, unless a search is using it.
+    pub(crate) fn yield_space(&self, spare_bytes: u64) {
+        if spare_bytes < SPARE_BYTES_MIN
+            && self.bytes() > 0
+            && let Ok(mut open) = self.open.try_lock()
+        {
+            self.delete(&mut open);
+        }
+    }
+
+    fn delete(&self, open: &mut Option<OpenIndex>) {
+        *open = None;
+        if let Some(directory) = &self.directory {
+            files::delete(directory);
+            self.bytes.store(files::size(directory), Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn search(
+        &self,
+        shared: &Shared,
+        schema: &Schema,
+        search: &Search,
+    ) -> Result<Found, StoreError> {
+        let (from, through) = search.range;
+        let held = lock(&shared.history_ranges).within(from, through);
+        let is_filtered = !search.terms.is_empty() || search.times != (0, u64::MAX);
+        let mut plan = Plan::Scan(held.clone());
+        if is_filtered && held.count() > 0 {
+            let mut open = lock(&self.open);
+            // Under the lock, so that the index of a closed store is not opened again.
+            shared.check()?;
+            match self.plan(&mut open, shared, schema, search, &held) {
+                Ok(indexed) => plan = indexed,
+                Err(IndexError::History(error)) => return Err(error),
+                Err(IndexError::Unavailable) => self.delete(&mut open),
+                Err(IndexError::Failed) => {
+                    self.failures.fetch_add(1, Ordering::Relaxed);
+                    self.delete(&mut open);
+                }
+            }
+        }
+        match plan {
+            Plan::Indexing { done, total } => Ok(Found::Indexing { done, total }),
+            Plan::Scan(ranges) => scan(shared, &ranges, search.newest_first),
+            Plan::Candidates(indexes, rest) => fetch(shared, search, &indexes, rest),
+        }
+    }
+
+    fn plan(
+        &self,
+        open: &mut Option<OpenIndex>,
+        shared: &Shared,
+        schema: &Schema,
+        search: &Search,
+        held: &Ranges,
+    ) -> Result<Plan, IndexError> {
+        shared.budget.refresh(None);
+        let has_space = shared.budget.spare_bytes() >= SPARE_BYTES_MIN;
+        let directory = self
+            .directory
+            .as_ref()
+            .filter(|_| has_space && self.failures.load(Ordering::Relaxed) < FAILURES_MAX)
+            .ok_or(IndexError::Unavailable)?;
+        let floor = lock(&shared.history).coverage.floor();
+        if open
+            .as_ref()
+            .is_some_and(|index| is_mostly_trimmed(&index.manifest, floor))
+        {
+            self.delete(open);
+        }
+        let index = match open {
+            Some(index) => index,
+            None => open.insert(OpenIndex::open(directory, schema.version, |manifest| {
+                !is_mostly_trimmed(manifest, floor) && describes(manifest, shared)
+            })?),
+        };
+        if let Some(range) = held.without(&index.manifest.indexed).first() {
+            extend(index, shared, schema, range)?;
+            self.bytes.store(files::size(directory), Ordering::Relaxed);
+        }
+        let (left, total) = (held.without(&index.manifest.indexed).count(), held.count());
+        if left > 0 {
+            return Ok(Plan::Indexing {
+                done: total - left,
+                total,
+            });
+        }
+        let (earliest, latest) = postings::range_of_times(&index.database, search.times)?;
+        let held = held.within(earliest, latest);
+        Ok(match held.first().zip(held.last()) {
+            Some(((from, _), (_, through))) if !search.terms.is_empty() => {
+                let (indexes, rest) = postings::find(&index.database, search, (from, through))?;
+                Plan::Candidates(indexes, rest)
+            }
+            _ => Plan::Scan(held),
+        })
+    }
+}
+
+fn is_mostly_trimmed(manifest: &Manifest, floor: LogIndex) -> bool {
+    let retained = manifest.indexed.within(floor, LogIndex::MAX).count();
+    manifest.indexed.count() - retained > retained.max(TRIMMED_ENTRIES_MAX)
+}
+
+/// Returns whether the history has the newest row that an index has seen. It may not after files were restored.
+fn describes(manifest: &Manifest, shared: &Shared) -> bool {
+    let (index, checksum) = manifest.newest_row;
+    let mut is_same = false;
+    let read = shared.visit_history((index, index), &mut |row| {
+        is_same = crc32c::crc32c(&row.bytes) == checksum;
+        false
+    });
+    read.is_ok() && is_same
+}
+
+/// Indexes one batch from the start of a range.
+fn extend(
+    index: &mut OpenIndex,
+    shared: &Shared,
+    schema: &Schema,
+    (from, through): IndexRange,
+) -> Result<(), IndexError> {
+    let (mut batch, mut terms) = (Batch::default(), Vec::new());
+    let (mut rows, mut bytes, mut end) = (0, 0, through);
+    let (mut last, mut failure) = (None, None);
+    let read = shared.visit_history((from, through), &mut |row| {
+        terms.clear();
+        match (schema.describe)(&row, &mut terms) {
+            Ok(time) => batch.add(row.index, time, &terms),
+            Err(error) => {
+                let row = format!("history row {}", row.index);
+                failure = Some(StoreError::corrupt(&shared.name, row, error.to_string()));
+            }
+        }
+        (rows, bytes) = (rows + 1, bytes + row.bytes.len());
+        let is_full = rows >= BATCH_ROWS || bytes >= BATCH_BYTES;
+        if is_full {
+            end = row.index;
+        }
+        last = Some(row);
+        !is_full && failure.is_none()
+    });
+    read.and(failure.map_or(Ok(()), Err))
+        .map_err(IndexError::History)?;
+    batch.write(&index.database)?;
+    let manifest = &mut index.manifest;
+    manifest.indexed.insert((from, end));
+    if let Some(row) = last {
+        manifest.newest_row = manifest
+            .newest_row
+            .max((row.index, crc32c::crc32c(&row.bytes)));
+    }
+    Ok(())
+}
+
+/// Reads the rows of the first or last few hundred log indexes.
+fn scan(shared: &Shared, ranges: &Ranges, newest_first: bool) -> Result<Found, StoreError> {
+    let mut rows = Vec::new();
+    let Some((first, last)) = ranges.first().zip(ranges.last()) else {
+        return Ok(Found::Rows { rows, rest: None });
+    };
+    let window = match newest_first {
+        true => (last.0.max(last.1.saturating_sub(NEIGHBOURS - 1)), last.1),
+        false => (first.0, first.1.min(first.0.saturating_add(NEIGHBOURS - 1))),
+    };
+    shared.visit_history(window, &mut |row| {
+        rows.push(row);
+        true
+    })?;
+    if newest_first {
+        rows.reverse();
+    }
+    let rest = Ranges::of(first.0, last.1).without(&Ranges::of(window.0, window.1));
+    Ok(Found::Rows {
+        rows,
+        rest: rest.first(),
+    })
+}
+
+/// Reads the rows at these log indexes, which are in the order of the search.
+fn fetch(
+    shared: &Shared,
+    search: &Search,
+    indexes: &[LogIndex],
+    mut rest: Option<IndexRange>,
+) -> Result<Found, StoreError> {
+    let (mut rows, mut bytes) = (Vec::new(), 0);
+    for group in indexes.chunk_by(|one, next| one / NEIGHBOURS == next / NEIGHBOURS) {
+        let (first, last) = (group[0], group[group.len() - 1]);
+        if bytes >= FOUND_BYTES_MAX {
+            rest = Some(match search.newest_first {
+                true => (search.range.0, first),
+                false => (first, search.range.1),
+            });
+            break;
+        }
+        let start = rows.len();
+        shared.visit_history((first.min(last), first.max(last)), &mut |row| {
+            if group.contains(&row.index) {
+                bytes += row.bytes.len();
+                rows.push(row);
+            }
+            true
+        })?;
+        if search.newest_first {
+            rows[start..].reverse();
+        }
+    }
+    Ok(Found::Rows { rows, rest })
+}

@@ -1,0 +1,175 @@
+//! The index's files, and the rule for trusting them.
+//!
+//! sled can panic on damaged files, and release builds abort on a panic. So sled only ever opens an empty directory, or
+//! files that match the checksum that was recorded when it closed them. The index therefore needs no syncs.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use keyrum_types::LogIndex;
+
+use crate::database::{self, into_io};
+use crate::ranges::Ranges;
+use crate::record::Cursor;
+
+/// sled's directory after a clean close. While it is open, it has another name.
+const CLOSED: &str = "closed";
+const MANIFEST: &str = "manifest";
+/// The version of the layout in `postings`.
+const LAYOUT: u32 = 1;
+const CACHE_BYTES: u64 = 4 << 20;
+
+/// What an index contains.
+#[derive(Debug, Default)]
+pub(super) struct Manifest {
+    /// The log indexes whose rows are indexed.
+    pub(super) indexed: Ranges,
+    /// The log index and the checksum of the newest of those rows.
+    pub(super) newest_row: (LogIndex, u32),
+}
+
+pub(super) struct OpenIndex {
+    pub(super) database: sled::Db,
+    pub(super) manifest: Manifest,
+    version: u32,
+    directory: PathBuf,
+    /// sled's directory.
+    path: PathBuf,
+}
+
+impl OpenIndex {
+    /// Opens the index in `directory` if it is intact, has this version and is `usable`. Otherwise starts an empty one.
+    pub(super) fn open(
+        directory: &Path,
+        version: u32,
+        usable: impl FnOnce(&Manifest) -> bool,
+    ) -> io::Result<Self> {
+        // sled deletes a temporary database's path when its last thread lets go of it, so no path is used twice.
+        static OPENED: AtomicU64 = AtomicU64::new(0);
+        let path = directory.join(format!("open-{}", OPENED.fetch_add(1, Ordering::Relaxed)));
+        let manifest = match read_manifest(directory, version).filter(usable) {
+            Some(manifest) => {
+                fs::remove_file(directory.join(MANIFEST))?;
+                fs::rename(directory.join(CLOSED), &path)?;
+                manifest
+            }
+            None => {
+                delete(directory);
+                fs::create_dir(directory)?;
+                Manifest::default()
+            }
+        };
+        // A temporary database is never synced, and so does not panic on a failed sync when it is dropped.
+        let config = sled::Config::new()
+            .path(&path)
+            .temporary(true)
+            .flush_every_ms(None)
+            .cache_capacity(CACHE_BYTES);
+        Ok(Self {
+            database: database::open(&config)?,
+            manifest,
+            version,
+            directory: directory.to_owned(),
+            path,
+        })
+    }
+
+    pub(super) fn close(self) -> io::Result<()> {
+        self.database.flush().map_err(into_io)?;
+        let closed = self.directory.join(CLOSED);
+        fs::rename(&self.path, &closed)?;
+        drop(self.database);
+        // If one of sled's threads still writes, the checksum will not match, and the index is rebuilt.
+        let (newest, row_checksum) = self.manifest.newest_row;
+        let header = [
+            LAYOUT.into(),
+            self.version.into(),
+            checksum(&closed)?.into(),
+            newest,
+            row_checksum.into(),
+        ];
+        // Nothing vouches for the log entries after the newest row.
+        let indexed = self.manifest.indexed.within(0, newest);
+        let ranges = indexed
+            .as_slice()
+            .iter()
+            .flat_map(|range| [range.0, range.1]);
+        let mut bytes: Vec<u8> = header
+            .into_iter()
+            .chain(ranges)
+            .flat_map(u64::to_le_bytes)
+            .collect();
+        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+        fs::write(self.directory.join(MANIFEST), bytes)
+    }
+}
+
+/// Returns the manifest, if it and all of sled's files are as they were at a clean close.
+fn read_manifest(directory: &Path, version: u32) -> Option<Manifest> {
+    let bytes = fs::read(directory.join(MANIFEST)).ok()?;
+    let (body, own_checksum) = bytes.split_last_chunk()?;
+    let rest = &mut Cursor(body);
+    let is_intact = crc32c::crc32c(body) == u32::from_le_bytes(*own_checksum)
+        && [rest.u64()?, rest.u64()?] == [LAYOUT.into(), version.into()]
+        && rest.u64()? == u64::from(checksum(&directory.join(CLOSED)).ok()?);
+    let newest_row = (rest.u64()?, rest.u64()?.try_into().ok()?);
+    let indexed = std::iter::from_fn(|| rest.u64().zip(rest.u64()));
+    is_intact.then(|| Manifest {
+        indexed: indexed.collect(),
+        newest_row,
+    })
+}
+
+/// Returns a checksum of the names, lengths and contents of everything in a directory.
+fn checksum(directory: &Path) -> io::Result<u32> {
+    let entries = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name()));
+    let mut names = entries.collect::<io::Result<Vec<_>>>()?;
+    names.sort();
+    let (mut sum, mut buffer) = (0, vec![0; 1 << 16]);
+    for name in names {
+        let path = directory.join(&name);
+        sum = crc32c::crc32c_append(sum, name.as_encoded_bytes());
+        let metadata = fs::symlink_metadata(&path)?;
+        if metadata.is_dir() {
+            sum = crc32c::crc32c_append(sum, &checksum(&path)?.to_le_bytes());
+            continue;
+        }
+        if !metadata.is_file() {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        sum = crc32c::crc32c_append(sum, &metadata.len().to_le_bytes());
+        let mut file = File::open(&path)?;
+        while let count @ 1.. = file.read(&mut buffer)? {
+            sum = crc32c::crc32c_append(sum, &buffer[..count]);
+        }
+    }
+    Ok(sum)
+}
+
+/// Deletes an index. If that fails, the next attempt to create one fails too, and searches scan.
+pub(super) fn delete(directory: &Path) {
+    let _ = fs::remove_dir_all(directory).or_else(|_| fs::remove_file(directory));
+}
+
+/// Deletes an index that was open when its process ended.
+pub(super) fn delete_unclosed(directory: &Path) {
+    if directory.exists() && !directory.join(MANIFEST).exists() {
+        delete(directory);
+    }
+}
+
+/// Returns the total length of the files below a directory.
+pub(super) fn size(directory: &Path) -> u64 {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let sizes = entries.filter_map(|entry| {
+        let metadata = entry.metadata().ok()?;
+        Some(if metadata.is_dir() {
+            size(&entry.path())
+        } else {
+            metadata.len()
+        })
+    });
+    sizes.sum()
+}

@@ -1,0 +1,195 @@
+//! The layout of the index in sled. The crate's README describes it byte by byte.
+//!
+//! A *posting* says that the row at a log index has a term. One sled record for each would make indexing several times
+//! slower and larger, so postings are grouped into buckets by their hash, and a record holds many of one bucket.
+
+use std::io;
+
+use keyrum_types::LogIndex;
+
+use super::{Search, Term};
+use crate::database::into_io;
+use crate::ranges::{IndexRange, Ranges};
+
+/// The first byte of the keys of postings, and of time samples.
+const POSTINGS: u8 = b'p';
+const TIMES: u8 = b't';
+/// The bits of a term's hash that choose its bucket.
+const BUCKET_BITS: u32 = 12;
+/// The number of postings after which a record ends, and of rows between two time samples.
+const CHUNK: usize = 128;
+/// A term's hash, and the distance of the row from the last one in the record.
+const POSTING_BYTES: usize = 8;
+/// How many postings of each term one step reads in a search for several terms.
+const INTERSECTED: usize = 4096;
+
+type Bucket = [u8; 4];
+
+fn bucket(term: Term) -> Bucket {
+    let [_, _, high, low] = (term.hash >> (u32::BITS - BUCKET_BITS)).to_be_bytes();
+    [POSTINGS, term.field, high, low]
+}
+
+/// Returns the key of a record whose last posting is for `index`.
+fn postings_key(bucket: Bucket, index: LogIndex) -> Vec<u8> {
+    [&bucket[..], &index.to_be_bytes()].concat()
+}
+
+fn time_key(time: u64, index: LogIndex) -> Vec<u8> {
+    [&[TIMES][..], &time.to_be_bytes(), &index.to_be_bytes()].concat()
+}
+
+/// Returns the log index with which every key ends.
+fn index_in(key: &[u8]) -> io::Result<LogIndex> {
+    let bytes = key.last_chunk().ok_or(io::ErrorKind::InvalidData)?;
+    Ok(LogIndex::from_be_bytes(*bytes))
+}
+
+/// The postings of consecutive rows. No row between them may have been indexed before.
+#[derive(Default)]
+pub(super) struct Batch {
+    postings: Vec<(Bucket, LogIndex, u32)>,
+    times: Vec<(u64, LogIndex)>,
+    rows: usize,
+}
+
+impl Batch {
+    pub(super) fn add(&mut self, index: LogIndex, time: u64, terms: &[Term]) {
+        self.postings
+            .extend(terms.iter().map(|term| (bucket(*term), index, term.hash)));
+        if self.rows.is_multiple_of(CHUNK) {
+            self.times.push((time, index));
+        }
+        self.rows += 1;
+    }
+
+    pub(super) fn write(mut self, database: &sled::Db) -> io::Result<()> {
+        self.postings.sort_unstable();
+        self.postings.dedup();
+        for mut rest in self.postings.chunk_by(|one, next| one.0 == next.0) {
+            while let Some(&(bucket, first, _)) = rest.first() {
+                // A record never ends within one row's postings, because that row names it.
+                let limit = rest[CHUNK.min(rest.len()) - 1]
+                    .1
+                    .min(first.saturating_add(u32::MAX.into()));
+                let (chunk, later) =
+                    rest.split_at(rest.partition_point(|posting| posting.1 <= limit));
+                let last = chunk[chunk.len() - 1].1;
+                let numbers = chunk
+                    .iter()
+                    .flat_map(|(_, index, hash)| [*hash, (last - index) as u32]);
+                let value: Vec<u8> = numbers.flat_map(u32::to_le_bytes).collect();
+                database
+                    .insert(postings_key(bucket, last), value)
+                    .map_err(into_io)?;
+                rest = later;
+            }
+        }
+        for (time, index) in self.times {
+            database
+                .insert(time_key(time, index), &[])
+                .map_err(into_io)?;
+        }
+        // Only a flush lets sled reuse the space of replaced pages.
+        if self.rows >= CHUNK {
+            database.flush().map_err(into_io)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns a range that contains every row from the first time through the last.
+pub(super) fn range_of_times(
+    database: &sled::Db,
+    (since, until): (u64, u64),
+) -> io::Result<IndexRange> {
+    let index_or =
+        |sample: Option<sled::Result<(sled::IVec, sled::IVec)>>, default: LogIndex| match sample {
+            Some(sample) => index_in(&sample.map_err(into_io)?.0),
+            None => Ok(default),
+        };
+    let end = time_key(u64::MAX, LogIndex::MAX);
+    let before = database
+        .range(time_key(0, 0)..time_key(since, 0))
+        .next_back();
+    let after = database.range(time_key(until, LogIndex::MAX)..end).next();
+    Ok((index_or(before, 0)?, index_or(after, LogIndex::MAX)?))
+}
+
+/// Returns the first rows in a range that have all terms of a search, and the range that remains to be searched.
+pub(super) fn find(
+    database: &sled::Db,
+    search: &Search,
+    range: IndexRange,
+) -> io::Result<(Vec<LogIndex>, Option<IndexRange>)> {
+    let limit = if search.terms.len() == 1 {
+        search.limit
+    } else {
+        INTERSECTED
+    };
+    let mut common: Option<Vec<LogIndex>> = None;
+    // The part of the range for which the rows of all terms so far are known.
+    let mut known = range;
+    let stop_at = |(from, through): IndexRange, last: LogIndex| match search.newest_first {
+        true => (last, through),
+        false => (from, last),
+    };
+    for term in &search.terms {
+        let mut rows = rows_with(database, *term, known, search.newest_first, limit)?;
+        if rows.len() == limit {
+            known = stop_at(known, rows[limit - 1]);
+        }
+        if let Some(mut earlier) = common {
+            earlier.sort_unstable();
+            rows.retain(|index| earlier.binary_search(index).is_ok());
+        }
+        common = Some(rows);
+    }
+    let mut rows = common.unwrap_or_default();
+    if rows.len() > search.limit {
+        rows.truncate(search.limit);
+        known = stop_at(known, rows[search.limit - 1]);
+    }
+    let rest = Ranges::of(range.0, range.1).without(&Ranges::of(known.0, known.1));
+    Ok((rows, rest.first()))
+}
+
+/// Returns up to `limit` rows in a range that have a term.
+fn rows_with(
+    database: &sled::Db,
+    term: Term,
+    (from, through): IndexRange,
+    newest_first: bool,
+    limit: usize,
+) -> io::Result<Vec<LogIndex>> {
+    let key = |index| postings_key(bucket(term), index);
+    // The record that contains `through` may be named after a later row.
+    let end = database.range(key(through)..=key(LogIndex::MAX)).next();
+    let end = end
+        .transpose()
+        .map_err(into_io)?
+        .map_or_else(|| key(through), |(end, _)| end.to_vec());
+    let mut records = database.range(key(from)..=end);
+    let mut rows = Vec::new();
+    while rows.len() < limit
+        && let Some(record) = if newest_first {
+            records.next_back()
+        } else {
+            records.next()
+        }
+    {
+        let (name, value) = record.map_err(into_io)?;
+        let (last, start) = (index_in(&name)?, rows.len());
+        for [hash @ .., a, b, c, d] in value.as_chunks::<POSTING_BYTES>().0 {
+            let index = last.saturating_sub(u32::from_le_bytes([*a, *b, *c, *d]).into());
+            if u32::from_le_bytes(*hash) == term.hash && (from..=through).contains(&index) {
+                rows.push(index);
+            }
+        }
+        if newest_first {
+            rows[start..].reverse();
+        }
+    }
+    rows.truncate(limit);
+    Ok(rows)
+}

@@ -1,0 +1,233 @@
+//! The event history: gaps, patches, trimming on a full disk, and the index's files.
+
+use std::io;
+use std::path::Path;
+
+use keyrum_store::{
+    DiskFault, DiskFaults, FailingDisk, Fate, Found, LogRow, Ranges, RealDisk, Retention, Schema,
+    Search, SimDisk, Store, StoreConfig, StoreError, Term,
+};
+
+fn rows(indexes: impl Iterator<Item = u64>) -> Vec<LogRow> {
+    indexes
+        .map(|index| LogRow {
+            index,
+            bytes: vec![index as u8; 1000].into(),
+        })
+        .collect()
+}
+
+fn config(history: Retention) -> StoreConfig {
+    StoreConfig {
+        file_bytes_max: 20 << 10,
+        history,
+        ..StoreConfig::default()
+    }
+}
+
+fn put(store: &Store, indexes: impl Iterator<Item = u64>) -> Result<(), StoreError> {
+    rows(indexes)
+        .into_iter()
+        .try_for_each(|row| store.put_history(vec![row]))
+}
+
+/// Checks that the store has exactly the rows that it claims to have, and returns the ranges.
+fn checked_ranges(store: &Store) -> Ranges {
+    let last = store.history_last().unwrap_or(0);
+    let claimed = store.history_ranges().within(0, last);
+    let expected = claimed
+        .as_slice()
+        .iter()
+        .flat_map(|&(from, through)| from..=through);
+    let found = store.read_history(0, usize::MAX).unwrap();
+    assert!(
+        found == rows(expected.filter(|_| store.history_last().is_some())),
+        "{claimed:?}"
+    );
+    claimed
+}
+
+/// Catches a power loss, at any sync, that hides a gap, loses rows from before it, or leaves half a patch.
+#[test]
+fn gaps_and_patches_survive_a_power_loss() {
+    type Step = fn(&Store) -> Result<(), StoreError>;
+    let steps: [Step; 6] = [
+        |store| put(store, 0..=59).and_then(|()| store.skip_history(Some(59), 199)),
+        |store| put(store, 200..=259).and_then(|()| store.skip_history(Some(259), 299)),
+        |store| {
+            put(store, 300..=309).and_then(|()| store.fill_history((150, 199), &rows(150..=199)))
+        },
+        |store| store.fill_history((260, 299), &rows(260..=299)),
+        |store| store.cut_history_before(30),
+        |store| store.cut_history_before(170),
+    ];
+    let after: [&[(u64, u64)]; 6] = [
+        &[(0, 59)],
+        &[(0, 59), (200, 259)],
+        &[(0, 59), (150, 259), (300, 309)],
+        &[(0, 59), (150, 309)],
+        &[(30, 59), (150, 309)],
+        &[(170, 309)],
+    ];
+    for syncs in 0.. {
+        let disk = SimDisk::new();
+        let open =
+            || Store::open(disk.shared(), Path::new("node"), config(Retention::All)).unwrap();
+        let store = open();
+        disk.fail_sync_after(syncs);
+        let done = steps.iter().take_while(|step| step(&store).is_ok()).count();
+        disk.crash(Fate::Torn(syncs));
+        drop(store);
+        disk.take_failures();
+        disk.fail_sync_after(u64::MAX);
+        let held = checked_ranges(&open());
+        // What both the last finished step and the interrupted one keep.
+        let [before, next] =
+            [done.wrapping_sub(1), done.min(5)].map(|step| after.get(step).copied().unwrap_or(&[]));
+        let [before, next] =
+            [before, next].map(|ranges| ranges.iter().copied().collect::<Ranges>());
+        assert_eq!(
+            before
+                .without(&before.without(&next))
+                .without(&held)
+                .count(),
+            0,
+            "{syncs} syncs: {held:?}"
+        );
+        if done == steps.len() {
+            assert_eq!(held, next);
+            assert!(syncs > 20, "{syncs}");
+            return;
+        }
+    }
+}
+
+/// Catches patches that do not count against the limit, and trimmed entries that would be fetched again.
+#[test]
+fn patches_are_trimmed_too() {
+    let disk = SimDisk::new();
+    let store = Store::open(
+        disk.shared(),
+        Path::new("node"),
+        config(Retention::Bytes(200 << 10)),
+    )
+    .unwrap();
+    store.skip_history(None, 999).unwrap();
+    put(&store, 1000..1050).unwrap();
+    while let Some((from, _)) = store.history_missing().first() {
+        store
+            .fill_history((from, from + 49), &rows(from..from + 50))
+            .unwrap();
+    }
+    let (begins, _) = checked_ranges(&store).first().unwrap();
+    assert!((850..=900).contains(&begins), "{begins}");
+    assert!(disk.bytes(Path::new("node")) < 900 << 10);
+}
+
+/// Catches a smaller limit that needs free space to take effect, and `All` that is trimmed.
+#[test]
+fn a_full_disk_is_trimmed_before_anything_is_written() {
+    for (retention, is_trimmed) in [
+        (Retention::Entries(50), true),
+        (Retention::Bytes(100 << 10), true),
+        (Retention::All, false),
+    ] {
+        let (directory, faults) = (
+            tempfile::tempdir().unwrap(),
+            std::sync::Arc::<DiskFaults>::default(),
+        );
+        let disk = FailingDisk::around(RealDisk::shared(), faults.clone());
+        let open = |retention| Store::open(disk.clone(), directory.path(), config(retention));
+        put(&open(Retention::All).unwrap(), 0..1000).unwrap();
+        let files = || {
+            std::fs::read_dir(directory.path().join("history"))
+                .unwrap()
+                .count()
+        };
+        let before = files();
+        faults.put(1, DiskFault::Full { after: 0 });
+        assert!(open(retention).unwrap_err().lacks_room());
+        assert_eq!(files() < before / 3, is_trimmed, "{retention:?}");
+        faults.lift(1);
+        // The second start relies on the metadata, because the first has removed the marker.
+        for _ in 0..2 {
+            let held = checked_ranges(&open(Retention::All).unwrap());
+            let &[(begins, 999)] = held.as_slice() else {
+                panic!("{held:?}")
+            };
+            assert!(
+                if is_trimmed {
+                    (850..=950).contains(&begins)
+                } else {
+                    begins == 0
+                },
+                "{retention:?}: {begins}"
+            );
+        }
+    }
+}
+
+/// Finds the rows whose bytes are 7. Returns their indexes, and how many rows the store had to index for that.
+fn sevens(store: &Store, through: u64) -> (Vec<u64>, usize) {
+    thread_local!(static DESCRIBED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) });
+    fn describe(row: &LogRow, terms: &mut Vec<Term>) -> io::Result<u64> {
+        DESCRIBED.set(DESCRIBED.get() + 1);
+        terms.push(Term::new(0, &row.bytes[..1]));
+        Ok(row.index)
+    }
+    let search = Search {
+        terms: vec![Term::new(0, &[7])],
+        times: (0, u64::MAX),
+        range: (0, through),
+        newest_first: false,
+        limit: 100,
+    };
+    match store
+        .search_history(
+            &Schema {
+                version: 1,
+                describe,
+            },
+            &search,
+        )
+        .unwrap()
+    {
+        Found::Rows { rows, rest: None } => {
+            (rows.iter().map(|row| row.index).collect(), DESCRIBED.take())
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Catches an index that is created without a search, is rebuilt after a clean close, or is trusted although its files
+/// changed or belong to another history.
+#[test]
+fn the_index_is_reused_only_if_it_is_intact() {
+    let directory = tempfile::tempdir().unwrap();
+    let (path, index) = (directory.path().join("a"), directory.path().join("a/index"));
+    let open = |path: &Path| Store::open(RealDisk::shared(), path, config(Retention::All)).unwrap();
+    put(&open(&path), 0..600).unwrap();
+    assert!(!index.exists());
+    let expected = vec![7, 263, 519];
+    assert_eq!(sevens(&open(&path), 599), (expected.clone(), 600));
+    assert_eq!(sevens(&open(&path), 599), (expected.clone(), 0));
+    let damages: [fn(&Path) -> io::Result<()>; 4] = [
+        |index| std::fs::write(index.join("closed/db"), [0xFF; 5000]),
+        |index| std::fs::write(index.join("closed/snap.0000000000000001"), [1; 50]),
+        |index| std::fs::remove_file(index.join("closed/conf")),
+        |index| std::fs::remove_file(index.join("manifest")),
+    ];
+    for damage in damages {
+        damage(&index).unwrap();
+        assert_eq!(sevens(&open(&path), 599), (expected.clone(), 600));
+    }
+
+    let other = directory.path().join("b");
+    let shifted = rows(5..605).into_iter().map(|row| LogRow {
+        index: row.index - 5,
+        ..row
+    });
+    open(&other).put_history(shifted.collect()).unwrap();
+    std::fs::rename(&index, other.join("index")).unwrap();
+    assert_eq!(sevens(&open(&other), 599), (vec![2, 258, 514], 600));
+}
