@@ -18,7 +18,7 @@ use keyrum_control::status::{self, NodeReport};
 use keyrum_peers::faults::{Direction, Party};
 use keyrum_runtime::{BoxFuture, World};
 use keyrum_server::HookAnswer;
-use keyrum_types::{KeyId, LogIndex, Region};
+use keyrum_types::Region;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -72,13 +72,7 @@ impl Backend {
                 Ok(json!({ "faults": faults.collect::<Vec<_>>() }))
             }
             "keys" => Ok(self.best_node(&region(query)?).await?.keys(query).await?),
-            "history" => {
-                let from: Option<LogIndex> = parameter(query, "from")?;
-                let key = parameter::<KeyId>(query, "key_id")?.map(|key| key.to_string());
-                let admin = self.best_node(&region(query)?).await?;
-                let page = admin.log(from.unwrap_or(0), key.as_deref()).await?;
-                Ok(json!({ "begins": page.begins, "entries": page.entries, "next": page.next }))
-            }
+            "history" => Ok(json!(self.controller.history_for(query.clone()).await?)),
             "past" => decisions::past(&self.best_node(&region(query)?).await?, query).await,
             "calls" => decisions::calls(self.nodes().await?, query).await,
             "people" => self.principals().await,

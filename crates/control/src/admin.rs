@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use hyper::body::Bytes;
 use hyper::{Method, Request, StatusCode, header};
-use keyrum_consensus::{KeysTrouble, NodeStatus, Role};
+use keyrum_consensus::{Checkpoint, HistoryPart, KeysTrouble, NodeStatus, Role};
 use keyrum_node::data::{MembershipGossip, SecretFilesRequest, WrappedFiles};
 use keyrum_peers::certs::{Errand, Outcome};
 use keyrum_peers::faults::{InForce, Order};
 use keyrum_peers::{Operator, TlsStatus};
 use keyrum_runtime::World;
+use keyrum_server::history::{LogRequest, LogResponse};
 use keyrum_server::{Protected, RecoveryRequest, recovery_body, recovery_record};
 use keyrum_service::{Propagation, PropagationQuery};
 use keyrum_types::{LogIndex, NodeId, Region};
@@ -202,10 +203,7 @@ impl Admin {
                 limit,
             )
             .await?;
-        recovery_record(&body).map_err(|cause| AdminError::Unknown {
-            addr: self.addr.clone(),
-            cause,
-        })
+        self.record_in(&body)
     }
 
     /// Returns secret files of the node's host.
@@ -327,10 +325,36 @@ impl Admin {
     }
 
     /// A part of the node's history, from a log index on.
-    pub async fn log(&self, from: LogIndex, key_id: Option<&str>) -> Result<LogPage, AdminError> {
-        let key = key_id.map_or_else(String::new, |id| format!("&key_id={id}"));
-        self.ask(Method::GET, &format!("/log?from={from}{key}"), None, SLOW)
+    pub async fn log(&self, from: LogIndex) -> Result<LogPage, AdminError> {
+        self.ask(Method::GET, &format!("/log?from={from}"), None, SLOW)
             .await
+    }
+
+    /// Runs one step of a search of the node's history.
+    pub async fn search_log(&self, request: &LogRequest) -> Result<LogResponse, AdminError> {
+        self.ask(Method::POST, "/log", Some(json!(request)), SLOW)
+            .await
+    }
+
+    /// Returns stored rows of the node's history, from a log index on.
+    pub async fn log_rows(&self, from: LogIndex) -> Result<HistoryPart, AdminError> {
+        self.record_in(
+            &self
+                .ask(Method::POST, "/log/rows", Some(json!(from)), SLOW)
+                .await?,
+        )
+    }
+
+    /// Returns what a replay of the node's history must arrive at.
+    pub async fn log_checkpoint(&self) -> Result<Checkpoint, AdminError> {
+        self.record_in(&self.ask(Method::GET, "/log/checkpoint", None, SLOW).await?)
+    }
+
+    fn record_in<T: for<'de> Deserialize<'de>>(&self, body: &Value) -> Result<T, AdminError> {
+        recovery_record(body).map_err(|cause| AdminError::Unknown {
+            addr: self.addr.clone(),
+            cause,
+        })
     }
 
     /// A key as it was after an entry of the log. The history is read from `from` on.

@@ -26,8 +26,8 @@ const OPENAPI: &str = include_str!("../openapi.json");
 
 /// The operations, for the response to an unknown one.
 const PATHS: &str = "GET health, GET live, GET openapi.json, GET and POST nodes, GET, POST and DELETE faults, DELETE \
-                     faults/NUMBER, POST clock/advance, POST clock/level, POST settle, POST step, GET calls, POST snapshots, \
-                     POST snapshots/HANDLE/restore, DELETE snapshots/HANDLE and POST reset";
+                     faults/NUMBER, POST clock/advance, POST clock/level, POST settle, POST step, GET calls, GET log, \
+                     POST snapshots, POST snapshots/HANDLE/restore, DELETE snapshots/HANDLE and POST reset";
 
 /// Serves the control API of one cluster.
 pub struct ControlServer {
@@ -143,6 +143,12 @@ impl ControlServer {
                 report(&controller.step().await?, None)
             }
             ("GET", "calls") => report(&controller.calls(call_filter(query)?).await?, None),
+            ("GET", "log") => report(
+                &controller
+                    .history_for(form_pairs(query).collect::<Vec<_>>())
+                    .await?,
+                None,
+            ),
             ("POST", "snapshots") => report(&controller.snapshot().await?, None),
             ("POST", _)
                 if let Some(handle) = snapshot.and_then(|rest| rest.strip_suffix("/restore")) =>

@@ -14,6 +14,7 @@ use serde_json::json;
 use crate::Failure;
 use crate::clock::{self, ClockReport};
 use crate::faults::{self, FaultInjector, FaultReport, FaultRequest, Injected};
+use crate::history::{self, HistoryPage, HistoryQuery, IndexProgress};
 use crate::leader::OrLeader;
 use crate::propagation::{self, Step};
 use crate::protocol::{
@@ -126,6 +127,22 @@ pub struct Rejected {
     /// The status with which the control API reports it.
     pub status: u16,
     message: String,
+}
+
+impl Rejected {
+    pub(crate) fn invalid(message: String) -> Self {
+        Self {
+            status: 400,
+            message,
+        }
+    }
+
+    pub(crate) fn unavailable(message: String) -> Self {
+        Self {
+            status: 503,
+            message,
+        }
+    }
 }
 
 /// The response to `GET /_keyrum/nodes`.
@@ -261,6 +278,30 @@ impl Controller {
                     .await
             }
         }
+    }
+
+    /// Returns a page of the event history. Only a local controller reports progress.
+    pub async fn history(
+        &self,
+        query: &HistoryQuery,
+        progress: IndexProgress<'_>,
+    ) -> Result<HistoryPage, Failure> {
+        match self {
+            Self::Local(local) => history::page(&local.find().await?, query, progress).await,
+            Self::Remote(url) => {
+                url.call(Method::GET, &format!("log?{}", query.to_url_query()), None)
+                    .await
+            }
+        }
+    }
+
+    /// Returns the page of the event history that the parameters of a URL select.
+    pub async fn history_for(
+        &self,
+        parameters: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<HistoryPage, Failure> {
+        self.history(&HistoryQuery::from_pairs(parameters)?, &|_, _, _| ())
+            .await
     }
 
     /// Deletes all keys and history, and clears all faults.

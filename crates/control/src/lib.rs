@@ -13,6 +13,7 @@ pub mod clock;
 pub mod controller;
 pub mod ephemeral;
 pub mod faults;
+pub mod history;
 pub mod host;
 pub mod http;
 pub mod leader;

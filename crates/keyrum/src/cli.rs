@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use keyrum_control::client_environment::DATA_VARIABLE;
-use keyrum_types::{AccountId, KeyId, NodeId, Region};
+use keyrum_types::{AccountId, NodeId, Region};
 
 mod answer;
 mod bundle;
@@ -21,6 +21,7 @@ mod fault_store;
 mod key_files;
 mod key_stores;
 mod lab;
+mod log;
 mod policy;
 mod test;
 mod xks;
@@ -36,6 +37,7 @@ pub(crate) use explore::LabExplore;
 pub(crate) use fault::Fault;
 pub(crate) use key_files::{KeyFiles, Opener};
 pub(crate) use lab::{Lab, LabOutputs, LabReport, LabSim, LabSweep};
+pub(crate) use log::{Log, LogShow, LogVerify};
 pub(crate) use policy::{Explain, Policy};
 pub(crate) use test::{ListCalls, Test};
 pub(crate) use xks::{Hsm, HsmModule, XksFault, XksProxy, XksRotate, XksRun, XksVerb};
@@ -125,7 +127,7 @@ pub(crate) enum Verb {
   keyrum cluster restart us-east-1/1")]
     #[command(subcommand)]
     Cluster(Cluster),
-    /// Read a Region's event history
+    /// Query and verify the event history
     #[command(after_help = "Examples:
   # Show every event in us-east-1
   keyrum log show --region us-east-1")]
@@ -301,36 +303,6 @@ pub(crate) struct Endpoint {
     /// Port to listen on; 0 picks a free port [default: the topology file's `port`]
     #[arg(long, value_name = "PORT")]
     pub(crate) port: Option<u16>,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum Log {
-    /// Show a Region's events, oldest first, and the log index at which its history begins
-    #[command(after_help = "Examples:
-  # Show every event in us-east-1
-  keyrum log show --region us-east-1
-
-  # Show the events of one key as JSON
-  keyrum log show --region us-east-1 --key-id 1234abcd-12ab-34cd-56ef-1234567890ab --json")]
-    Show(LogShow),
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct LogShow {
-    /// Region whose events to show
-    #[arg(long, value_name = "NAME")]
-    pub(crate) region: Region,
-    /// Show only the events of this key
-    #[arg(long, value_name = "ID")]
-    pub(crate) key_id: Option<KeyId>,
-    /// Print the key given by --key-id as JSON, in the state it had after the log entry with this index
-    #[arg(long, value_name = "INDEX", requires = "key_id")]
-    pub(crate) at: Option<u64>,
-    #[command(flatten)]
-    pub(crate) cluster: Place,
-    /// Print one JSON object per log entry
-    #[arg(long)]
-    pub(crate) json: bool,
 }
 
 #[derive(Debug, Subcommand)]

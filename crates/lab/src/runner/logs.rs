@@ -47,7 +47,7 @@ async fn of_node(admin: &Admin, region: &str) -> Result<RegionLog, AdminError> {
     };
     let mut from: Option<LogIndex> = Some(0);
     while let Some(at) = from {
-        let page = admin.log(at, None).await?;
+        let page = admin.log(at).await?;
         // Later pages may begin later: rows go as they come.
         log.begins = log.begins.max(page.begins);
         for entry in &page.entries {

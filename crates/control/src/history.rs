@@ -1,0 +1,156 @@
+//! Queries of the event history, for `keyrum log show`, the console and the control API.
+
+mod causal;
+mod family;
+mod query;
+mod region;
+pub mod verify;
+
+use keyrum_server::history::LogEntry;
+use keyrum_types::{KeyId, LogIndex, Region};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub use self::causal::{Delivery, EntryRef, Links, Received, Sent};
+pub use self::query::{
+    Cursor, HistoryQuery, LIMIT_MAX, Moment, parse_alias, parse_key, parse_operation,
+    parse_principal,
+};
+use self::region::{RegionNodes, Source};
+use crate::Failure;
+use crate::running::RunningCluster;
+
+/// A page ends early once the rows of its entries have this many bytes.
+const PAGE_BYTES_MAX: usize = 2 << 20;
+
+/// Is told how many of how many log entries a Region's node has indexed, while a query waits for that.
+pub type IndexProgress<'a> = &'a (dyn Fn(&Region, u64, u64) + Sync);
+
+/// The response to `GET /_keyrum/log`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct HistoryPage {
+    /// In the requested order.
+    pub entries: Vec<Entry>,
+    /// The cursor of the next page, if there may be one.
+    pub next: Option<Cursor>,
+    /// The position after the newest entry, from which an oldest-first query finds later ones.
+    pub end: Cursor,
+    /// What was searched.
+    pub regions: Vec<Coverage>,
+}
+
+/// An entry of a Region's history.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Entry {
+    /// The Region.
+    pub region: Region,
+    /// What happened.
+    #[serde(flatten)]
+    pub logged: LogEntry,
+    /// How it relates to other Regions' entries, in a query of all Regions.
+    #[serde(flatten)]
+    pub links: Option<Links>,
+}
+
+/// The part of a Region's history that its responding nodes have.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Coverage {
+    /// The Region.
+    pub region: Region,
+    /// The first log index.
+    pub begins: LogIndex,
+    /// The last one.
+    pub through: LogIndex,
+    /// The ranges in between that none of them has.
+    pub gaps: Vec<Gap>,
+    /// The nodes that did not respond, which may have more.
+    pub unreachable: Vec<String>,
+    /// Whether a leader with a quorum responded. Otherwise the newest entries may be missing.
+    pub has_quorum: bool,
+    /// Why nothing of this Region was searched.
+    pub error: Option<String>,
+}
+
+/// Log entries whose events are missing.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Gap {
+    /// The first.
+    pub from: LogIndex,
+    /// The last.
+    pub through: LogIndex,
+}
+
+impl Coverage {
+    /// Returns whether every event since the Region's creation was searched. Entry 0 never has events.
+    pub fn is_complete(&self) -> bool {
+        self.error.is_none() && self.begins <= 1 && self.gaps.is_empty()
+    }
+}
+
+/// Returns one page of the entries that a query selects.
+pub async fn page(
+    cluster: &RunningCluster,
+    query: &HistoryQuery,
+    progress: IndexProgress<'_>,
+) -> Result<HistoryPage, Failure> {
+    query.check()?;
+    if let Some(region) = &query.region {
+        cluster.check_region(region)?;
+    }
+    let Some(region) = query.region.as_ref().filter(|_| !query.all_regions) else {
+        return family::page(cluster, query, progress).await;
+    };
+    let mut nodes = RegionNodes::find(cluster, region).await?;
+    let wanted = region::Wanted {
+        filter: query.filter(nodes.now_ms()),
+        range: query.range(region, nodes.through()),
+        newest_first: !query.oldest_first,
+        limit: query.limit,
+        bytes_max: PAGE_BYTES_MAX,
+        with_messages: false,
+    };
+    let found = nodes.search(&wanted, progress).await?;
+    let at = |position: LogIndex| Cursor::from_iter([(region.clone(), position)]);
+    let entries = found.entries.into_iter().map(|logged| Entry {
+        region: region.clone(),
+        logged,
+        links: None,
+    });
+    Ok(HistoryPage {
+        entries: entries.collect(),
+        next: found.rest.map(|(from, through)| {
+            at(if query.oldest_first {
+                from
+            } else {
+                through + 1
+            })
+        }),
+        // A node that lags must not take a follower back.
+        end: at(wanted.range.0.max(nodes.through() + 1)),
+        regions: vec![nodes.coverage()],
+    })
+}
+
+/// Returns a key's state after a log entry, from a node whose history reaches back furthest from there.
+pub async fn past(
+    cluster: &RunningCluster,
+    region: &Region,
+    key: KeyId,
+    at: LogIndex,
+) -> Result<Value, Failure> {
+    cluster.check_region(region)?;
+    let nodes = RegionNodes::find(cluster, region).await?;
+    let begins = |source: &&Source| {
+        source
+            .held
+            .within(0, at)
+            .last()
+            .map_or(LogIndex::MAX, |(begins, _)| begins)
+    };
+    let best = nodes
+        .sources
+        .iter()
+        .min_by_key(begins)
+        .expect("a node responded");
+    Ok(best.admin.past(&key.to_string(), at, 0).await?)
+}

@@ -1,0 +1,186 @@
+//! Reads a multi-Region key's history from all Regions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use keyrum_consensus::HistoryFilter;
+use keyrum_types::{LogIndex, Region};
+
+use super::causal::{self, Lane};
+use super::region::{RegionNodes, Wanted};
+use super::{Coverage, Cursor, HistoryPage, HistoryQuery, IndexProgress};
+use crate::Failure;
+use crate::controller::Rejected;
+use crate::running::RunningCluster;
+
+/// The merge holds a key's entries in memory, so it takes only this many of each Region's newest, and this many bytes.
+const ENTRIES_MAX: usize = 10_000;
+const BYTES_MAX: usize = 16 << 20;
+
+/// What has been read of one Region.
+struct Reading {
+    lane: Lane,
+    coverage: Coverage,
+    /// The entries that pass the query's other filters; `None` if it has none.
+    selected: Option<BTreeSet<LogIndex>>,
+}
+
+pub(super) async fn page(
+    cluster: &RunningCluster,
+    query: &HistoryQuery,
+    progress: IndexProgress<'_>,
+) -> Result<HistoryPage, Failure> {
+    let first = join_all(
+        cluster
+            .order
+            .iter()
+            .map(|region| read(cluster, region, query, None, progress)),
+    )
+    .await;
+    // Regions are not read at the same instant. A second round finds the cause of every entry of the first.
+    let second = cluster
+        .order
+        .iter()
+        .zip(first)
+        .map(|(region, first)| async move {
+            read(cluster, region, query, Some(first?), progress).await
+        });
+    let (mut lanes, mut selected, mut regions) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    for (region, reading) in cluster.order.iter().zip(join_all(second).await) {
+        match reading {
+            Ok(reading) => {
+                let is_relevant =
+                    !reading.lane.entries.is_empty() || !reading.coverage.is_complete();
+                regions.extend(
+                    (is_relevant || query.region.as_ref() == Some(region))
+                        .then_some(reading.coverage),
+                );
+                selected.insert(region, reading.selected);
+                lanes.insert(region.clone(), reading.lane);
+            }
+            Err(error) => regions.push(Coverage {
+                region: region.clone(),
+                begins: 0,
+                through: 0,
+                gaps: Vec::new(),
+                unreachable: cluster
+                    .nodes_of(region)
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect(),
+                has_quorum: false,
+                error: Some(error.to_string()),
+            }),
+        }
+    }
+    if lanes.is_empty() {
+        let errors: Vec<_> = regions
+            .into_iter()
+            .filter_map(|coverage| coverage.error)
+            .collect();
+        return Err(Rejected::unavailable(errors.join("; ")).into());
+    }
+    let mut entries = causal::merge(&mut lanes);
+    entries.retain(|entry| {
+        let ((from, through), index) = (
+            query.range(&entry.region, LogIndex::MAX),
+            entry.logged.index,
+        );
+        (from..=through).contains(&index)
+            && selected[&entry.region]
+                .as_ref()
+                .is_none_or(|selected| selected.contains(&index))
+    });
+    if !query.oldest_first {
+        entries.reverse();
+    }
+    // A Region that does not respond, or lags, keeps its position.
+    let mut end = query
+        .cursor
+        .clone()
+        .filter(|_| query.oldest_first)
+        .unwrap_or_default();
+    for (region, lane) in &lanes {
+        let position = end.0.entry(region.clone()).or_default();
+        *position = (lane.through + 1).max(*position);
+    }
+    let next = (entries.len() > query.limit).then(|| {
+        entries.truncate(query.limit);
+        let start = if query.oldest_first {
+            Cursor::default()
+        } else {
+            end.clone()
+        };
+        let mut next = query.cursor.clone().unwrap_or(start);
+        let passed = entries.iter().map(|entry| {
+            (
+                entry.region.clone(),
+                entry.logged.index + u64::from(query.oldest_first),
+            )
+        });
+        next.0.extend(passed);
+        next
+    });
+    Ok(HistoryPage {
+        entries,
+        next,
+        end,
+        regions,
+    })
+}
+
+/// Reads a Region's entries of the key, or those that were added since an earlier reading.
+async fn read(
+    cluster: &RunningCluster,
+    region: &Region,
+    query: &HistoryQuery,
+    earlier: Option<Reading>,
+    progress: IndexProgress<'_>,
+) -> Result<Reading, Failure> {
+    let mut nodes = RegionNodes::find(cluster, region).await?;
+    let (filter, through) = (query.filter(nodes.now_ms()), nodes.through());
+    let mut wanted = Wanted {
+        filter: HistoryFilter {
+            key_id: query.key_id,
+            ..HistoryFilter::default()
+        },
+        range: (
+            earlier
+                .as_ref()
+                .map_or(0, |earlier| earlier.lane.through + 1),
+            through,
+        ),
+        newest_first: true,
+        limit: ENTRIES_MAX,
+        bytes_max: BYTES_MAX,
+        with_messages: true,
+    };
+    let mut found = nodes.search(&wanted, progress).await?;
+    found.entries.reverse();
+    let mut reading = earlier.unwrap_or_else(|| {
+        let mut coverage = nodes.coverage();
+        coverage.begins = found.rest.map_or(coverage.begins, |(_, last)| last + 1);
+        let waiting = found.waiting.unwrap_or_default();
+        let lane = Lane {
+            entries: Vec::new(),
+            through,
+            waiting,
+            is_complete: coverage.is_complete(),
+        };
+        Reading {
+            lane,
+            coverage,
+            selected: None,
+        }
+    });
+    reading.lane.entries.append(&mut found.entries);
+    if filter != wanted.filter {
+        (wanted.filter, wanted.with_messages) = (filter, false);
+        let passed = nodes.search(&wanted, progress).await?.entries;
+        reading
+            .selected
+            .get_or_insert_default()
+            .extend(passed.iter().map(|entry| entry.index));
+    }
+    Ok(reading)
+}

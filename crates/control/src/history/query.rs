@@ -1,0 +1,417 @@
+//! The parameters of a history query, and their text form.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Write as _};
+use std::str::FromStr;
+use std::time::{Duration, UNIX_EPOCH};
+
+use keyrum_consensus::HistoryFilter;
+use keyrum_server::answers::operation_named;
+use keyrum_state::Command;
+use keyrum_store::IndexRange;
+use keyrum_types::{AccountId, AliasName, KeyId, LogIndex, Region};
+use serde::{Deserialize, Serialize};
+
+use crate::controller::Rejected;
+
+/// The most entries in a page, and the default.
+pub const LIMIT_MAX: usize = 1000;
+const LIMIT_DEFAULT: usize = 100;
+/// A smaller Unix time is in seconds, and a larger one in milliseconds.
+const UNIX_SECONDS_MAX: u64 = 100_000_000_000;
+
+/// Selects a page of history.
+#[derive(Debug, Clone)]
+pub struct HistoryQuery {
+    /// The Region; optional with `all_regions`.
+    pub region: Option<Region>,
+    /// Only events of this key.
+    pub key_id: Option<KeyId>,
+    /// Only events of this alias.
+    pub alias: Option<AliasName>,
+    /// Only entries of this caller.
+    pub principal: Option<String>,
+    /// Only entries of this operation.
+    pub operation: Option<String>,
+    /// Only entries from this time on.
+    pub since: Option<Moment>,
+    /// Only entries up to this time.
+    pub until: Option<Moment>,
+    /// Whether to merge all Regions' entries of a multi-Region key.
+    pub all_regions: bool,
+    /// Whether to start with the oldest entry.
+    pub oldest_first: bool,
+    /// The most entries in the page.
+    pub limit: usize,
+    /// Where to continue.
+    pub cursor: Option<Cursor>,
+}
+
+impl Default for HistoryQuery {
+    fn default() -> Self {
+        Self {
+            region: None,
+            key_id: None,
+            alias: None,
+            principal: None,
+            operation: None,
+            since: None,
+            until: None,
+            all_regions: false,
+            oldest_first: false,
+            limit: LIMIT_DEFAULT,
+            cursor: None,
+        }
+    }
+}
+
+impl HistoryQuery {
+    /// Parses the parameters of a URL.
+    pub fn from_pairs(pairs: impl IntoIterator<Item = (String, String)>) -> Result<Self, Rejected> {
+        let mut query = Self::default();
+        for (name, value) in pairs {
+            let set = query.set(&name, &value);
+            set.map_err(|cause| {
+                Rejected::invalid(format!("invalid query parameter {name}={value:?}: {cause}"))
+            })?;
+        }
+        Ok(query)
+    }
+
+    fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
+        match name {
+            "region" => {
+                self.region = Some(
+                    value
+                        .parse()
+                        .map_err(|_| "expected a Region name, such as us-east-1")?,
+                )
+            }
+            "key_id" => self.key_id = Some(parse_key(value)?),
+            "alias" => self.alias = Some(parse_alias(value)?),
+            "principal" => self.principal = Some(parse_principal(value)?),
+            "operation" => self.operation = Some(parse_operation(value)?),
+            "since" => self.since = Some(value.parse()?),
+            "until" => self.until = Some(value.parse()?),
+            "cursor" => self.cursor = Some(value.to_owned().try_into()?),
+            "all_regions" => {
+                self.all_regions = value.parse().map_err(|_| "expected true or false")?
+            }
+            "order" if value == "newest" || value == "oldest" => {
+                self.oldest_first = value == "oldest"
+            }
+            "order" => return Err("expected newest or oldest".to_owned()),
+            "limit" => {
+                let limit = value
+                    .parse()
+                    .ok()
+                    .filter(|limit| (1..=LIMIT_MAX).contains(limit));
+                self.limit =
+                    limit.ok_or_else(|| format!("expected a number from 1 to {LIMIT_MAX}"))?;
+            }
+            _ => {
+                let known = "region, key_id, alias, principal, operation, since, until, all_regions, order, limit and cursor";
+                return Err(format!("the parameters are {known}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the query part of a URL that [`from_pairs`](Self::from_pairs) reads back.
+    pub fn to_url_query(&self) -> String {
+        fn text(value: Option<&impl ToString>) -> Option<String> {
+            value.map(ToString::to_string)
+        }
+        let order = if self.oldest_first {
+            "oldest"
+        } else {
+            "newest"
+        };
+        let mut url = format!(
+            "order={order}&limit={}&all_regions={}",
+            self.limit, self.all_regions
+        );
+        for (name, value) in [
+            ("region", text(self.region.as_ref())),
+            ("key_id", text(self.key_id.as_ref())),
+            ("alias", text(self.alias.as_ref())),
+            ("principal", self.principal.clone()),
+            ("operation", self.operation.clone()),
+            ("since", text(self.since.as_ref())),
+            ("until", text(self.until.as_ref())),
+            ("cursor", self.cursor.clone().map(String::from)),
+        ] {
+            let Some(value) = value else { continue };
+            let _ = write!(url, "&{name}=");
+            for byte in value.bytes() {
+                let _ = match byte.is_ascii_alphanumeric() || byte == b'-' {
+                    true => write!(url, "{}", char::from(byte)),
+                    false => write!(url, "%{byte:02X}"),
+                };
+            }
+        }
+        url
+    }
+
+    /// Rejects parameters that do not fit together.
+    pub fn check(&self) -> Result<(), Rejected> {
+        let is_reversed = match self.since.zip(self.until) {
+            Some((Moment::At(since), Moment::At(until))) => since > until,
+            Some((Moment::Ago(since), Moment::Ago(until))) => since < until,
+            _ => false,
+        };
+        let regions = self.cursor.iter().flat_map(|cursor| cursor.0.keys());
+        let problem = if self.all_regions && !self.key_id.is_some_and(|id| id.is_multi_region()) {
+            "a query of all Regions needs the ID of a multi-Region key, which starts with mrk-"
+        } else if !self.all_regions && self.region.is_none() {
+            "name a Region, or query all Regions for a multi-Region key"
+        } else if is_reversed {
+            "the start time (since) is later than the end time (until)"
+        } else if !self.all_regions && self.cursor.is_some() && !regions.eq(&self.region) {
+            "the cursor belongs to a query of another Region"
+        } else {
+            return Ok(());
+        };
+        Err(Rejected::invalid(problem.to_owned()))
+    }
+
+    /// Returns the filter for a Region whose clock shows `now_ms`.
+    pub(super) fn filter(&self, now_ms: u64) -> HistoryFilter {
+        let resolve = |moment: Moment| match moment {
+            Moment::At(ms) => ms,
+            Moment::Ago(ms) => now_ms.saturating_sub(ms),
+        };
+        HistoryFilter {
+            key_id: self.key_id,
+            alias: self.alias.clone(),
+            principal: self.principal.clone(),
+            operation: self.operation.clone(),
+            since_ms: self.since.map(resolve),
+            until_ms: self.until.map(resolve),
+        }
+    }
+
+    /// Returns the log indexes of a Region that lie ahead of the cursor.
+    pub(super) fn range(&self, region: &Region, through: LogIndex) -> IndexRange {
+        let Some(cursor) = &self.cursor else {
+            return (0, through);
+        };
+        match (
+            self.oldest_first,
+            cursor.0.get(region).copied().unwrap_or(0),
+        ) {
+            (true, position) => (position, through),
+            (false, 0) => (1, 0),
+            (false, position) => (0, through.min(position - 1)),
+        }
+    }
+}
+
+/// A position in the logs of some Regions: for each, the first log index after the position.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Cursor(pub(super) BTreeMap<Region, LogIndex>);
+
+impl FromIterator<(Region, LogIndex)> for Cursor {
+    fn from_iter<I: IntoIterator<Item = (Region, LogIndex)>>(positions: I) -> Self {
+        Self(positions.into_iter().collect())
+    }
+}
+
+impl From<Cursor> for String {
+    fn from(cursor: Cursor) -> Self {
+        let positions = cursor
+            .0
+            .iter()
+            .map(|(region, index)| format!("{region}.{index}"));
+        positions.collect::<Vec<_>>().join("_")
+    }
+}
+
+impl TryFrom<String> for Cursor {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let position = |part: &str| {
+            let (region, index) = part.split_once('.')?;
+            Some((region.parse().ok()?, index.parse().ok()?))
+        };
+        let cursor: Option<Self> = text.split('_').map(position).collect();
+        cursor.ok_or_else(|| "expected the `next` or `end` value of an earlier response".to_owned())
+    }
+}
+
+/// A time on a Region's clock, in milliseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Moment {
+    /// Since 1970.
+    At(u64),
+    /// Before now.
+    Ago(u64),
+}
+
+impl FromStr for Moment {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (text, ms) = (text.trim(), |duration: Duration| {
+            u64::try_from(duration.as_millis()).ok()
+        });
+        let unix = |number: u64| {
+            if number < UNIX_SECONDS_MAX {
+                number * 1000
+            } else {
+                number
+            }
+        };
+        let ago = || {
+            humantime::parse_duration(text.strip_suffix("ago").unwrap_or(text))
+                .ok()
+                .and_then(ms)
+        };
+        let at = text
+            .parse()
+            .ok()
+            .map(unix)
+            .or_else(|| date_time(text).and_then(ms));
+        at.map(Self::At).or_else(|| ago().map(Self::Ago)).ok_or_else(|| {
+            "expected a duration before now (15m, 2d), a UTC date or time (2026-03-01, 2026-03-01T14:30:00Z), a time \
+             with an offset, or a Unix time"
+                .to_owned()
+        })
+    }
+}
+
+/// Parses an RFC 3339 time whose seconds, time of day or offset may be left out, into the time since 1970.
+fn date_time(text: &str) -> Option<Duration> {
+    let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, "00:00"));
+    let (time, zone) = time.split_at(time.find(['+', '-', 'Z']).unwrap_or(time.len()));
+    let seconds = if time.len() == "00:00".len() {
+        ":00"
+    } else {
+        ""
+    };
+    let local = humantime::parse_rfc3339(&format!("{date}T{time}{seconds}Z")).ok()?;
+    let local = local.duration_since(UNIX_EPOCH).ok()?;
+    if zone.is_empty() || zone == "Z" {
+        return Some(local);
+    }
+    let digits = zone[1..].replacen(':', "", 1);
+    let offset: u64 = digits.parse().ok().filter(|_| digits.len() == 4)?;
+    let offset = Duration::from_secs(offset / 100 * 3600 + offset % 100 * 60);
+    if zone.starts_with('-') {
+        local.checked_add(offset)
+    } else {
+        local.checked_sub(offset)
+    }
+}
+
+impl fmt::Display for Moment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::At(ms) if ms < UNIX_SECONDS_MAX => write!(f, "{}", ms / 1000),
+            Self::At(ms) => write!(f, "{ms}"),
+            Self::Ago(ms) => write!(f, "{ms}ms"),
+        }
+    }
+}
+
+/// Parses a key ID or a key ARN.
+pub fn parse_key(text: &str) -> Result<KeyId, String> {
+    let id = text.split_once(":key/").map_or(text, |(_, id)| id);
+    id.parse().map_err(|_| match text.contains("alias/") {
+        true => "this is an alias; use the alias filter, or the ID of the key that it points to"
+            .to_owned(),
+        false => "expected a key ID or a key ARN".to_owned(),
+    })
+}
+
+/// Parses an alias name, with or without its prefix, or an alias ARN.
+pub fn parse_alias(text: &str) -> Result<AliasName, String> {
+    let name = text
+        .strip_prefix("alias/")
+        .or(text.split_once(":alias/").map(|(_, name)| name));
+    AliasName::new(&format!("alias/{}", name.unwrap_or(text))).map_err(|error| error.to_string())
+}
+
+/// Checks that a name can select callers.
+pub fn parse_principal(text: &str) -> Result<String, String> {
+    let name = text
+        .strip_prefix("arn:")
+        .and_then(|rest| rest.splitn(4, ':').nth(3))
+        .unwrap_or(text);
+    let (account, resource) = name.split_once(':').unwrap_or((name, "root"));
+    match account.parse::<AccountId>().is_ok() && (resource == "root" || resource.contains('/')) {
+        true => Ok(text.to_owned()),
+        false => Err(
+            "expected an ARN, an account (111122223333), a user (111122223333:user/ada) or a role \
+                      (111122223333:role/ops)"
+                .to_owned(),
+        ),
+    }
+}
+
+/// Returns the name under which the history records an operation.
+pub fn parse_operation(text: &str) -> Result<String, String> {
+    let plain = text.strip_prefix("kms:").unwrap_or(text).replace('-', "");
+    if let Some(name) = Command::NAMES
+        .iter()
+        .find(|name| name.eq_ignore_ascii_case(&plain))
+    {
+        return Ok((*name).to_owned());
+    }
+    Err(match operation_named(text) {
+        Ok(_) => format!(
+            "{text} changes nothing, so the history does not record it; audit records and `keyrum test calls` do"
+        ),
+        Err(unknown) => unknown.to_string(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use keyrum_server::route::form_pairs;
+
+    use super::*;
+
+    /// Catches a time that is read in the wrong zone or unit, and a typo that is taken for a time.
+    #[test]
+    fn times_have_several_forms() {
+        let noon = Moment::At(1_772_366_400_000);
+        for text in [
+            "2026-03-01T12:00:00Z",
+            "2026-03-01 12:00",
+            "2026-03-01T14:30:00+02:30",
+            "2026-03-01T07:00:00.000-0500",
+            "1772366400",
+            "1772366400000",
+        ] {
+            assert_eq!(text.parse(), Ok(noon), "{text}");
+        }
+        assert_eq!("2026-03-01".parse(), Ok(Moment::At(1_772_323_200_000)));
+        assert_eq!("1h 30m ago".parse(), Ok(Moment::Ago(5_400_000)));
+        for text in [
+            "",
+            "yesterday",
+            "2026-13-01",
+            "2026-03-01T12:00+2",
+            "-5m",
+            "2026-03-01T12:00+ü",
+        ] {
+            assert!(text.parse::<Moment>().is_err(), "{text}");
+        }
+    }
+
+    /// Catches a parameter that is lost or changed on its way to an endpoint.
+    #[test]
+    fn a_query_survives_its_url() {
+        let url = "region=us-east-1&key_id=mrk-00000000000000000000000000000001&alias=a/b&since=5m&until=2026-03-01\
+                   &principal=111122223333:user/a%2Bb%26c&operation=create-key&all_regions=true&order=oldest&limit=7\
+                   &cursor=eu-west-1.4_us-east-1.9";
+        let query = HistoryQuery::from_pairs(form_pairs(url)).unwrap();
+        assert_eq!(query.principal.as_deref(), Some("111122223333:user/a+b&c"));
+        assert_eq!(query.operation.as_deref(), Some("CreateKey"));
+        let again = HistoryQuery::from_pairs(form_pairs(&query.to_url_query())).unwrap();
+        assert_eq!(format!("{again:?}"), format!("{query:?}"));
+    }
+}

@@ -1,0 +1,254 @@
+//! Reads one Region's history from whichever of its nodes have each part.
+
+use futures_util::future::join_all;
+use keyrum_consensus::{HistoryFilter, HistorySearch, NodeStatus};
+use keyrum_peers::NodeName;
+use keyrum_runtime::World;
+use keyrum_server::history::{LogEntry, LogRequest, Outgoing};
+use keyrum_store::{IndexRange, Ranges};
+use keyrum_types::{LogIndex, Region};
+
+use super::{Coverage, Gap, IndexProgress};
+use crate::Failure;
+use crate::admin::{Admin, AdminError};
+use crate::controller::Rejected;
+use crate::running::RunningCluster;
+
+/// A node that responded.
+pub(super) struct Source {
+    pub(super) name: NodeName,
+    pub(super) admin: Admin,
+    /// The log indexes of its history.
+    pub(super) held: Ranges,
+    status: NodeStatus,
+}
+
+/// The nodes of a Region, the leader first.
+pub(super) struct RegionNodes {
+    region: Region,
+    pub(super) sources: Vec<Source>,
+    pub(super) unreachable: Vec<NodeName>,
+}
+
+/// What to search for.
+pub(super) struct Wanted {
+    pub(super) filter: HistoryFilter,
+    pub(super) range: IndexRange,
+    pub(super) newest_first: bool,
+    pub(super) limit: usize,
+    pub(super) bytes_max: usize,
+    pub(super) with_messages: bool,
+}
+
+/// What a search found.
+#[derive(Default)]
+pub(super) struct Found {
+    pub(super) entries: Vec<LogEntry>,
+    /// The part of the range that was not searched, because a limit was reached.
+    pub(super) rest: Option<IndexRange>,
+    /// The undelivered messages about the key, as of the first response.
+    pub(super) waiting: Option<Vec<Outgoing>>,
+}
+
+impl RegionNodes {
+    /// Asks each node what it has. Fails if none responds.
+    pub(super) async fn find(cluster: &RunningCluster, region: &Region) -> Result<Self, Failure> {
+        // A paused node would only time out.
+        let (running, world) = (cluster.running_nodes().await.ok(), &World::real());
+        let is_running = |name: &NodeName| {
+            running
+                .as_ref()
+                .is_none_or(|running| running.contains(name))
+        };
+        let mut unreachable = cluster.nodes_of(region);
+        let asked = unreachable
+            .iter()
+            .filter(|name| is_running(name))
+            .map(|name| async move {
+                let admin = cluster.admin(world, name)?;
+                Some((name.clone(), admin.status().await, admin))
+            });
+        let (mut sources, mut cause) = (Vec::new(), String::new());
+        for (name, status, admin) in join_all(asked).await.into_iter().flatten() {
+            match status.map(|status| {
+                (
+                    status.history.as_ref().map(|history| history.held()),
+                    status,
+                )
+            }) {
+                Ok((Some(held), status)) => sources.push(Source {
+                    name,
+                    admin,
+                    held,
+                    status,
+                }),
+                Ok((None, _)) => {
+                    cause = format!(" (node {name} runs an older version of Keyrum; upgrade it)")
+                }
+                Err(AdminError::NoAnswer { .. }) => {}
+                Err(error) => cause = format!(" ({error})"),
+            }
+        }
+        if sources.is_empty() {
+            let message = format!(
+                "no node of {region} responds{cause}; check the nodes with `keyrum cluster status`"
+            );
+            return Err(Rejected::unavailable(message).into());
+        }
+        // A fixed order, so that few nodes build an index.
+        sources.sort_by_key(|source| {
+            let leads = source.status.leads_quorum().then_some(source.status.term);
+            (
+                std::cmp::Reverse(leads),
+                source.status.stopped.is_some(),
+                source.name.id,
+            )
+        });
+        unreachable.retain(|name| sources.iter().all(|source| source.name != *name));
+        Ok(Self {
+            region: region.clone(),
+            sources,
+            unreachable,
+        })
+    }
+
+    /// Returns the last entry to search. A leader has applied every write that it acknowledged in its term.
+    pub(super) fn through(&self) -> LogIndex {
+        let applied = |source: &Source| {
+            source
+                .status
+                .history
+                .as_ref()
+                .map_or(0, |history| history.through)
+        };
+        let first = &self.sources[0];
+        match first.status.leads_quorum() {
+            true => applied(first),
+            false => self.sources.iter().map(applied).max().unwrap_or(0),
+        }
+    }
+
+    /// Returns the current time on the Region's clock.
+    pub(super) fn now_ms(&self) -> u64 {
+        let status = &self.sources[0].status;
+        let machine = status
+            .machine_clock
+            .map_or(0, |clock| clock.0 + status.clock_offset_ms);
+        machine.max(status.region_clock.0)
+    }
+
+    /// Returns the log indexes that some node has.
+    pub(super) fn held(&self) -> Ranges {
+        self.sources
+            .iter()
+            .flat_map(|source| source.held.as_slice())
+            .copied()
+            .collect()
+    }
+
+    pub(super) fn coverage(&self) -> Coverage {
+        let (held, through) = (self.held(), self.through());
+        Coverage {
+            region: self.region.clone(),
+            begins: held.first().map_or(through + 1, |(begins, _)| begins),
+            through,
+            gaps: {
+                let missing = held
+                    .first()
+                    .map(|(begins, _)| Ranges::of(begins, through).without(&held));
+                let missing = missing.unwrap_or_default();
+                missing
+                    .as_slice()
+                    .iter()
+                    .map(|&(from, through)| Gap { from, through })
+                    .collect()
+            },
+            unreachable: self.unreachable.iter().map(ToString::to_string).collect(),
+            has_quorum: self.sources[0].status.leads_quorum(),
+            error: None,
+        }
+    }
+
+    /// Searches until a limit is reached or the range ends. Moves on to another node if one fails.
+    pub(super) async fn search(
+        &mut self,
+        wanted: &Wanted,
+        progress: IndexProgress<'_>,
+    ) -> Result<Found, Failure> {
+        let (mut found, mut bytes) = (Found::default(), 0);
+        let mut left = Ranges::of(wanted.range.0, wanted.range.1);
+        // The nodes that failed, and the last error.
+        let (mut failed, mut failure) = (Vec::new(), None);
+        loop {
+            let Some((from, through)) = left
+                .first()
+                .zip(left.last())
+                .map(|(first, last)| (first.0, last.1))
+            else {
+                return Ok(found);
+            };
+            let available = self.held().within(from, through);
+            let next = match wanted.newest_first {
+                true => available.last().map(|(_, last)| last),
+                false => available.first().map(|(first, _)| first),
+            };
+            let Some(next) = next else {
+                return Ok(found);
+            };
+            if found.entries.len() >= wanted.limit || bytes >= wanted.bytes_max {
+                found.rest = Some((from, through));
+                return Ok(found);
+            }
+            let mut usable = self
+                .sources
+                .iter_mut()
+                .filter(|source| !failed.contains(&source.name));
+            let Some((range, source)) =
+                usable.find_map(|source| Some((source.held.around(next)?, source)))
+            else {
+                return Err(failure.expect("every node that has this entry has failed"));
+            };
+            let range = (range.0.max(from), range.1.min(through));
+            let search = HistorySearch {
+                filter: wanted.filter.clone(),
+                range,
+                newest_first: wanted.newest_first,
+                limit: wanted.limit - found.entries.len(),
+            };
+            let response = match source
+                .admin
+                .search_log(&LogRequest {
+                    search,
+                    with_messages: wanted.with_messages,
+                })
+                .await
+            {
+                Ok(response) => response,
+                Err(error) => {
+                    let message =
+                        format!("cannot read the history of node {}: {error}", source.name);
+                    failure = Some(Rejected::unavailable(message).into());
+                    failed.push(source.name.clone());
+                    continue;
+                }
+            };
+            // It may have trimmed its history meanwhile.
+            source.held = source.held.within(response.begins, LogIndex::MAX);
+            if let Some((done, total)) = response.matches.indexing {
+                progress(&self.region, done, total);
+            }
+            let unsearched = Ranges::from_iter(response.matches.rest);
+            let searched = Ranges::of(range.0, range.1).without(&unsearched);
+            left = match (wanted.newest_first, searched.first()) {
+                (_, None) => left,
+                (true, Some((first, _))) => {
+                    left.without(&Ranges::of(first.max(response.begins), through))
+                }
+                (false, Some((_, last))) => left.without(&Ranges::of(from, last)),
+            };
+            bytes += response.matches.bytes;
+            found.entries.extend(response.matches.entries);
+            found.waiting.get_or_insert(response.waiting);
+        }
+    }
+}

@@ -1,0 +1,410 @@
+//! `keyrum log verify`: compares the histories of a Region's nodes, and replays them to compare with their states.
+//!
+//! The replay runs in the caller's process, so a history that cannot be replayed does not endanger a node.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use keyrum_consensus::{Checkpoint, HistoryEntry, PartRow};
+use keyrum_peers::NodeName;
+use keyrum_state::{KeyRef, Replay};
+use keyrum_store::{IndexRange, Ranges};
+use keyrum_types::{LogIndex, Region};
+use serde::Serialize;
+
+use super::region::{RegionNodes, Source};
+use crate::Failure;
+use crate::admin::AdminError;
+use crate::running::RunningCluster;
+
+/// The result for one Region.
+#[derive(Debug, Serialize)]
+pub struct Verification {
+    /// The Region.
+    pub region: Region,
+    /// The nodes whose histories were read.
+    pub nodes: Vec<String>,
+    /// The number of history entries that were read.
+    pub entries: u64,
+    /// The first and the last log index that were replayed.
+    pub replayed: Option<IndexRange>,
+    /// Whether the replay rebuilt the whole state, and not only the keys that were created in its range.
+    pub is_whole_state: bool,
+    /// The number of keys that were compared with a node's state.
+    pub keys_compared: usize,
+    /// What differs, the earliest first.
+    pub differences: Vec<Difference>,
+    /// What could not be checked, for people.
+    pub not_covered: Vec<String>,
+}
+
+/// Something that differs.
+#[derive(Debug, Serialize)]
+pub struct Difference {
+    /// The log entry at which it was found.
+    pub index: LogIndex,
+    /// What it is, for people.
+    pub message: String,
+}
+
+/// Verifies a Region's history. `progress` is told how many of how many log entries have been checked.
+pub async fn verify(
+    cluster: &RunningCluster,
+    region: &Region,
+    progress: &(dyn Fn(u64, u64) + Sync),
+) -> Result<Verification, Failure> {
+    cluster.check_region(region)?;
+    let mut nodes = RegionNodes::find(cluster, region).await?;
+    let mut report = Verification {
+        region: region.clone(),
+        nodes: nodes
+            .sources
+            .iter()
+            .map(|source| source.name.to_string())
+            .collect(),
+        entries: 0,
+        replayed: None,
+        is_whole_state: false,
+        keys_compared: 0,
+        differences: Vec::new(),
+        not_covered: nodes
+            .unreachable
+            .iter()
+            .map(|name| format!("node {name}, which does not respond"))
+            .collect(),
+    };
+    report.nodes.sort();
+    let mut checkpoints = Vec::new();
+    for source in &mut nodes.sources {
+        let checkpoint = source.admin.log_checkpoint().await?;
+        // After the checkpoint, so that the history reaches it.
+        let history = source.admin.status().await?.history;
+        source.held = history
+            .map(|history| history.held().within(0, checkpoint.index))
+            .unwrap_or_default();
+        checkpoints.push((source.name.clone(), checkpoint));
+    }
+    checkpoints.sort_by_key(|(_, checkpoint)| std::cmp::Reverse(checkpoint.index));
+    let mut replayer = Replayer {
+        checkpoints,
+        run: None,
+    };
+    let (total, mut next) = (nodes.held().count(), 0);
+    while let Some((from, _)) = nodes.held().within(next, LogIndex::MAX).first() {
+        let Some((through, rows)) = read_part(&mut nodes.sources, from, &mut report).await else {
+            continue;
+        };
+        replayer.continue_at(from, &mut report);
+        for row in rows {
+            report.entries += 1;
+            replayer.add(row, &mut report);
+        }
+        replayer.reach(through, &mut report);
+        next = through + 1;
+        progress(nodes.held().within(0, through).count(), total);
+    }
+    for (name, checkpoint) in &replayer.checkpoints {
+        report.skip_state(name, checkpoint);
+    }
+    report.describe_coverage(&nodes, next);
+    report
+        .differences
+        .sort_by_key(|difference| difference.index);
+    Ok(report)
+}
+
+impl Verification {
+    fn differs(&mut self, index: LogIndex, message: String) {
+        self.differences.push(Difference { index, message });
+    }
+
+    fn skip_state(&mut self, name: &NodeName, checkpoint: &Checkpoint) {
+        let index = checkpoint.index;
+        self.not_covered.push(format!(
+            "the state of node {name}, because the history cannot be replayed to its entry {index}"
+        ));
+    }
+
+    /// Says which of the entries before `end` no node has, and which only one has.
+    fn describe_coverage(&mut self, nodes: &RegionNodes, end: LogIndex) {
+        let (held, all) = (nodes.held(), Ranges::of(1, end.saturating_sub(1)));
+        for (from, through) in all.without(&held).as_slice() {
+            self.not_covered.push(format!(
+                "entries {from} to {through}, which no responding node has"
+            ));
+        }
+        let mut shared = Ranges::default();
+        for (number, source) in nodes.sources.iter().enumerate() {
+            for other in &nodes.sources[..number] {
+                let common = source.held.without(&source.held.without(&other.held));
+                common
+                    .as_slice()
+                    .iter()
+                    .for_each(|range| shared.insert(*range));
+            }
+        }
+        // The newest entries of a busy Region reach one node first.
+        let compared_through = nodes
+            .sources
+            .iter()
+            .filter_map(|source| source.held.last())
+            .map(|last| last.1)
+            .min();
+        let unshared = held
+            .without(&shared)
+            .within(1, compared_through.unwrap_or(0));
+        for (from, through) in unshared
+            .as_slice()
+            .iter()
+            .filter(|_| nodes.sources.len() > 1)
+        {
+            self.not_covered.push(format!(
+                "agreement between nodes on entries {from} to {through}, which only one node has"
+            ));
+        }
+    }
+}
+
+/// Reads the rows from `from` on from every node that has them, and compares them. Returns the last index that was read
+/// and the rows that most nodes have, or `None` if a node's `held` has changed instead.
+async fn read_part(
+    sources: &mut [Source],
+    from: LogIndex,
+    report: &mut Verification,
+) -> Option<(LogIndex, Vec<PartRow>)> {
+    // The part ends where the set of nodes that have it changes.
+    let boundaries = sources
+        .iter()
+        .filter_map(|source| source.held.within(from, LogIndex::MAX).first());
+    let mut through = boundaries
+        .map(|(start, end)| if start > from { start - 1 } else { end })
+        .min()?;
+    let mut holders: Vec<_> = sources
+        .iter_mut()
+        .filter(|source| source.held.around(from).is_some())
+        .collect();
+    let responses = join_all(holders.iter().map(|source| source.admin.log_rows(from))).await;
+    let mut parts = Vec::new();
+    for (source, response) in holders.iter_mut().zip(responses) {
+        let name = source.name.clone();
+        match response {
+            Ok(part) if part.begins > from => {
+                source.held = source.held.within(part.begins, LogIndex::MAX)
+            }
+            Ok(part) if part.through >= from => {
+                through = through.min(part.through);
+                parts.push((name, part.rows));
+            }
+            Err(error @ AdminError::NoAnswer { .. }) => {
+                report.not_covered.push(format!(
+                    "the history of node {name} from entry {from} on: {error}"
+                ));
+                source.held = source.held.without(&Ranges::of(from, LogIndex::MAX));
+            }
+            failed => {
+                let cause = failed.map_or_else(
+                    |error| error.to_string(),
+                    |_| "its history ends there".to_owned(),
+                );
+                report.differs(
+                    from,
+                    format!(
+                        "the history of node {name} cannot be read from entry {from} on: {cause}"
+                    ),
+                );
+                source.held = source.held.without(&Ranges::of(from, LogIndex::MAX));
+            }
+        }
+    }
+    parts
+        .iter_mut()
+        .for_each(|(_, rows)| rows.retain(|row| row.index <= through));
+    let votes = |rows: &Vec<PartRow>| parts.iter().filter(|(_, other)| other == rows).count();
+    let (reference, rows) = parts
+        .iter()
+        .min_by_key(|(_, rows)| std::cmp::Reverse(votes(rows)))?;
+    for (name, other) in &parts {
+        let prefix = format!("the history of node {name} differs");
+        let is_reported = report
+            .differences
+            .iter()
+            .any(|difference| difference.message.starts_with(&prefix));
+        if let Some((index, what)) = first_difference(other, rows).filter(|_| !is_reported) {
+            report.differs(
+                index,
+                format!("{prefix} from that of node {reference}, first at entry {index}: {what}"),
+            );
+        }
+    }
+    Some((through, rows.clone()))
+}
+
+/// Returns the first index at which `rows` differ from `reference`, and how.
+fn first_difference(rows: &[PartRow], reference: &[PartRow]) -> Option<(LogIndex, String)> {
+    let decode = |row: &PartRow| HistoryEntry::from_row(&row.clone().into()).ok();
+    let name = |row: &PartRow| {
+        decode(row).map_or_else(|| "an unreadable entry".to_owned(), |entry| entry.command)
+    };
+    (0..rows.len().max(reference.len())).find_map(|position| {
+        match (rows.get(position), reference.get(position)) {
+            (Some(own), Some(other)) if own.index == other.index => {
+                let is_same =
+                    own == other || decode(own).is_some_and(|own| Some(own) == decode(other));
+                (!is_same).then(|| {
+                    (
+                        own.index,
+                        format!(
+                            "it has {} with other content than {}",
+                            name(own),
+                            name(other)
+                        ),
+                    )
+                })
+            }
+            (Some(own), other) if other.is_none_or(|other| own.index < other.index) => {
+                Some((own.index, format!("it has an extra {}", name(own))))
+            }
+            (_, other) => other.map(|other| (other.index, format!("it lacks {}", name(other)))),
+        }
+    })
+}
+
+/// Replays rows, and compares the result with each node's state when it reaches that node's last entry.
+struct Replayer {
+    /// Those that have not been reached, the latest first.
+    checkpoints: Vec<(NodeName, Checkpoint)>,
+    run: Option<Run>,
+}
+
+/// The replay of a range without gaps.
+struct Run {
+    /// `None` after an entry that cannot be replayed.
+    replay: Option<Replay>,
+    from: LogIndex,
+    next: LogIndex,
+    /// The last entry about each key that was created in this range.
+    last_entries: BTreeMap<KeyRef, LogIndex>,
+}
+
+impl Replayer {
+    /// Starts a new replay, unless the current one ended just before `from`.
+    fn continue_at(&mut self, from: LogIndex, report: &mut Verification) {
+        if self.run.as_ref().is_some_and(|run| run.next == from) {
+            return;
+        }
+        while let Some((name, checkpoint)) = self
+            .checkpoints
+            .pop_if(|(_, checkpoint)| checkpoint.index < from)
+        {
+            report.skip_state(&name, &checkpoint);
+        }
+        let (region, level) = (
+            report.region.clone(),
+            self.checkpoints
+                .first()
+                .map_or(1, |(_, latest)| latest.level),
+        );
+        report.is_whole_state = from <= 1;
+        let replay = if from <= 1 {
+            Replay::of_region(region)
+        } else {
+            Replay::of_new_keys(region, level)
+        };
+        self.run = Some(Run {
+            replay: Some(replay),
+            from,
+            next: from,
+            last_entries: BTreeMap::new(),
+        });
+    }
+
+    fn add(&mut self, row: PartRow, report: &mut Verification) {
+        let index = row.index;
+        if let Some(before) = index.checked_sub(1) {
+            self.reach(before, report);
+        }
+        let Some(Run {
+            replay: slot @ Some(_),
+            last_entries,
+            ..
+        }) = &mut self.run
+        else {
+            return;
+        };
+        let replay = slot.as_mut().expect("matched above");
+        let apply = || -> Result<(), Failure> {
+            for event in HistoryEntry::from_row(&row.into())?.events {
+                replay.add(&event)?;
+                for key in event.keys() {
+                    if last_entries.contains_key(&key) || replay.state().key(key).is_some() {
+                        last_entries.insert(key, index);
+                    }
+                }
+            }
+            Ok(())
+        };
+        if let Err(error) = apply() {
+            report.differs(index, format!("entry {index} cannot be replayed: {error}"));
+            *slot = None;
+        }
+    }
+
+    /// Notes that all rows through `through` have been added.
+    fn reach(&mut self, through: LogIndex, report: &mut Verification) {
+        let Some(run) = &mut self.run else { return };
+        run.next = through + 1;
+        let Some(replay) = &run.replay else { return };
+        report.replayed = Some((run.from, through));
+        while let Some((name, live)) = self
+            .checkpoints
+            .pop_if(|(_, checkpoint)| checkpoint.index <= through)
+        {
+            let (index, live, replayed) =
+                (live.index, live.fingerprints, replay.state().fingerprints());
+            let digest = |keys: &[(KeyRef, u64)], key: &KeyRef| {
+                Some(keys[keys.binary_search_by_key(key, |own| own.0).ok()?].1)
+            };
+            let wrong = run
+                .last_entries
+                .keys()
+                .filter(|key| digest(&live.keys, key) != digest(&replayed.keys, key));
+            let unrecorded = live
+                .keys
+                .iter()
+                .filter(|(key, _)| !run.last_entries.contains_key(key));
+            let (mut unrecorded, state) = (
+                unrecorded.map(|(key, _)| key),
+                format!("the state of node {name} at entry {index}"),
+            );
+            if let Some((last, key)) = wrong.map(|key| (run.last_entries[key], key.id)).min() {
+                report.differs(
+                    last,
+                    format!(
+                        "{state} differs from the replay in key {key}, whose last entry is {last}"
+                    ),
+                );
+            } else if run.from > 1 {
+                let older = unrecorded.count();
+                let note = format!(
+                    "keys that were created before entry {} ({older}), and all state other than keys",
+                    run.from
+                );
+                if self.checkpoints.is_empty() {
+                    report.not_covered.push(note);
+                }
+            } else if let Some(key) = unrecorded.next() {
+                report.differs(
+                    index,
+                    format!("{state} has key {}, which no entry created", key.id),
+                );
+            } else if live.contents != replayed.contents {
+                let (own, expected) = (live.contents, replayed.contents);
+                report.differs(
+                    index,
+                    format!("{state} has digest {own}, but the replay has {expected}"),
+                );
+            }
+            report.keys_compared = replayed.keys.len();
+        }
+    }
+}

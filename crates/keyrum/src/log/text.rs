@@ -1,0 +1,168 @@
+//! History entries as text for people.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use keyrum_control::history::{Coverage, Delivery, Entry};
+use keyrum_server::history::LogEntry;
+use serde_json::Value;
+
+/// Returns a line for the entry, and one for each of its events and sent messages.
+pub(super) fn describe(entry: &Entry) -> String {
+    let LogEntry {
+        index,
+        at_ms,
+        caller,
+        command,
+        events,
+        ..
+    } = &entry.logged;
+    let mut text = format!("{index:>8}  {}  ", time(*at_ms));
+    if entry.links.is_some() {
+        text.push_str(&format!("{}  ", entry.region));
+    }
+    text.push_str(command);
+    text.extend(caller.iter().map(|arn| format!(" by {arn}")));
+    for (number, received) in entry
+        .links
+        .iter()
+        .flat_map(|links| &links.received)
+        .enumerate()
+    {
+        text.push_str(&format!(
+            "{} {}",
+            if number == 0 { " from" } else { "," },
+            received.from
+        ));
+        text.extend(received.sent_at.map(|index| format!(" entry {index}")));
+    }
+    text.push('\n');
+    for event in events {
+        let members = event.as_object().into_iter().flatten();
+        let members = members.filter(|(name, value)| *name != "event" && !value.is_null());
+        // In one key's merged history, its ID is redundant and messages have lines of their own.
+        let is_noise = |name: &str, value: &Value| {
+            ["key", "epoch", "sent"].contains(&name) || value.as_array().is_some_and(Vec::is_empty)
+        };
+        let members =
+            members.filter(|(name, value)| entry.links.is_none() || !is_noise(name, value));
+        let mut members: Vec<_> = members.collect();
+        // What the event is about comes first, the rest as it is.
+        members.sort_by_key(|(name, _)| !["key", "alias"].contains(&name.as_str()));
+        let members: Vec<_> = members
+            .into_iter()
+            .map(|(name, value)| format!("{}={}", plain_name(name), plain(name, value)))
+            .collect();
+        let name = event["event"].as_str().unwrap_or("?");
+        text.push_str(&format!("{:>10}{name} {}\n", "", members.join(" ")));
+    }
+    for sent in entry.links.iter().flat_map(|links| &links.sent) {
+        let outcome = match (sent.state, sent.received_at) {
+            (_, Some(index)) => format!("received at {index}"),
+            (Delivery::Pending, _) => "not delivered yet".to_owned(),
+            (Delivery::NoEffect, _) => "no effect".to_owned(),
+            (Delivery::Received | Delivery::Unknown, None) => "delivery unknown".to_owned(),
+        };
+        text.push_str(&format!(
+            "{:>10}-> {}: {} ({outcome})\n",
+            "", sent.to, sent.what
+        ));
+    }
+    text
+}
+
+/// Says which log entries of a Region were searched.
+pub(super) fn describe_coverage(coverage: &Coverage) -> String {
+    if let Some(error) = &coverage.error {
+        return format!("the history is unavailable: {error}");
+    }
+    let mut parts = Vec::new();
+    if coverage.is_complete() && coverage.has_quorum {
+        parts.push("the history is complete".to_owned());
+    }
+    if coverage.begins > 1 {
+        parts.push(format!(
+            "the history begins at log entry {}, and earlier entries are not available",
+            coverage.begins
+        ));
+    }
+    let gaps = coverage.gaps.iter();
+    parts.extend(gaps.map(|gap| {
+        format!(
+            "the history has a gap from log entry {} to {}",
+            gap.from, gap.through
+        )
+    }));
+    match (coverage.unreachable.is_empty(), coverage.is_complete()) {
+        (false, false) => parts.push(format!(
+            "nodes that do not respond may have more ({})",
+            coverage.unreachable.join(", ")
+        )),
+        (true, false) if !coverage.gaps.is_empty() => {
+            parts.push("no node has the missing entries".to_owned())
+        }
+        _ => {}
+    }
+    if !coverage.has_quorum {
+        parts.push(format!(
+            "the Region has no quorum, so entries after {} may be missing",
+            coverage.through
+        ));
+    }
+    parts.join("; ")
+}
+
+fn plain_name(name: &str) -> &str {
+    name.strip_suffix("_ms")
+        .filter(|name| ["due", "now", "next"].contains(name))
+        .unwrap_or(name)
+}
+
+fn plain(name: &str, value: &Value) -> String {
+    match (name, value) {
+        ("due_ms" | "now_ms" | "next_ms", Value::Number(ms)) => time(ms.as_u64().unwrap_or(0)),
+        (_, Value::Object(key)) if key.contains_key("id") => {
+            key["id"].as_str().unwrap_or("?").to_owned()
+        }
+        (_, Value::String(text)) if !text.is_empty() && !text.contains(char::is_whitespace) => {
+            text.clone()
+        }
+        _ => value.to_string(),
+    }
+}
+
+/// Formats milliseconds since 1970 as an RFC 3339 time.
+pub(crate) fn time(ms: u64) -> String {
+    let end_of_9999 = Duration::from_secs(253_402_300_799);
+    let since = Duration::from_millis(ms).min(end_of_9999);
+    humantime::format_rfc3339_millis(UNIX_EPOCH + since).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Catches a history that people cannot read, or that hides what a command did.
+    #[test]
+    fn entries_are_readable() {
+        let entry = json!({
+            "region": "us-east-1",
+            "index": 12,
+            "at_ms": 1_700_000_000_123_u64,
+            "caller": "arn:aws:iam::000000000000:root",
+            "command": "ScheduleKeyDeletion",
+            "events": [{
+                "event": "KeyDeletionScheduled",
+                "key": { "account": "000000000000", "id": "K" },
+                "due_ms": 1_700_604_800_123_u64,
+                "wait_days": 7,
+            }],
+        });
+        assert_eq!(
+            describe(&serde_json::from_value(entry).unwrap()),
+            "      12  2023-11-14T22:13:20.123Z  ScheduleKeyDeletion by arn:aws:iam::000000000000:root\n          \
+             KeyDeletionScheduled key=K due=2023-11-21T22:13:20.123Z wait_days=7\n"
+        );
+    }
+}
