@@ -12,6 +12,7 @@ mod domain_key;
 mod endpoint;
 mod faults;
 mod history;
+pub(crate) mod history_queries;
 mod imports;
 mod key_files;
 mod key_stores;
@@ -26,6 +27,8 @@ mod recipients;
 mod refusals;
 mod rescue;
 mod reset;
+#[cfg(target_os = "linux")]
+mod small_volume;
 mod snapshots;
 mod stop;
 mod tags;

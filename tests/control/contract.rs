@@ -148,6 +148,11 @@ async fn test_controls(site: &Site) {
     assert_eq!(site.run("test step").await, "no message is waiting\n");
     site.heal().await;
     site.run("test settle").await;
+    let key_id = key["KeyId"].as_str().unwrap();
+    let history = site
+        .run(&format!("log show --region us-east-1 --key-id {key_id}"))
+        .await;
+    assert!(history.contains("KeyCreated"), "{history}");
     if site.mode == Mode::Standalone {
         for line in ["test calls", "test snapshot", "fault outage us-east-1"] {
             site.rejects(line, NEEDS_SUPERVISOR).await;

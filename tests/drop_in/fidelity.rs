@@ -168,4 +168,24 @@ async fn a_released_log_replays_under_its_own_rules() {
         call(&dev, HOME, "CreateKey", create).await.json()["__type"],
         "MalformedPolicyDocumentException"
     );
+    // Its history can be searched, and replays to its state.
+    for (words, expected) in [
+        (
+            "show --region us-east-1 --operation CreateKey",
+            "KeyCreated",
+        ),
+        ("verify", "compared the whole state"),
+    ] {
+        let mut command = std::process::Command::new(keyrum_tests::keyrum());
+        let output = command
+            .arg("log")
+            .args(words.split(' '))
+            .args(&args[..2])
+            .output()
+            .unwrap();
+        assert!(
+            output.status.success() && String::from_utf8_lossy(&output.stdout).contains(expected),
+            "{output:?}"
+        );
+    }
 }

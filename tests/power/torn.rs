@@ -9,6 +9,7 @@ use keyrum_tests::switch::Switch;
 use keyrum_tests::{Cluster, Shape, wait};
 use tokio::task::JoinSet;
 
+use crate::cluster::history_queries::log;
 use crate::power::nodes::lose_power;
 
 /// Keys that get one description after the other at the same time.
@@ -40,7 +41,8 @@ async fn describe(kms: Client, acknowledged: Arc<AtomicU64>) -> Described {
     unreachable!("the power goes before")
 }
 
-/// Catches a store that cannot be opened after torn writes, or that lacks what was synced before them.
+/// Catches a store that cannot be opened after torn writes, that lacks what was synced before them, or
+/// whose history or index is wrong afterwards.
 #[tokio::test(flavor = "multi_thread")]
 async fn torn_writes_of_large_entries_cost_nothing() {
     let mut shape = Shape::one_region(3);
@@ -60,6 +62,13 @@ async fn torn_writes_of_large_entries_cost_nothing() {
         }
         let enough = async || acknowledged.load(Ordering::Relaxed) >= DESCRIPTIONS;
         wait::until_true("large entries", wait::LONG, enough).await;
+        // The leader's index is open when the power goes.
+        let (succeeded, _, remarks) = log(
+            &cluster,
+            &format!("show --region {HERE} --operation CreateKey"),
+        )
+        .await;
+        assert!(succeeded, "{remarks}");
         switch.tear_by(round);
         assert!(lose_power(&mut cluster, &switch, 1 + round * 5).await > 0);
         all.extend(tasks.join_all().await);
@@ -71,6 +80,17 @@ async fn torn_writes_of_large_entries_cost_nothing() {
             let found = told.key_metadata.unwrap().description.unwrap();
             assert!(possible.contains(&found), "round {round}, {id}: {found:.9}");
         }
+        let (_, created, _) = log(
+            &cluster,
+            &format!("show --region {HERE} --operation CreateKey"),
+        )
+        .await;
+        assert_eq!(created.len(), all.len(), "round {round}");
     }
+    let (succeeded, results, _) = log(&cluster, "verify").await;
+    assert!(
+        succeeded && results[0]["is_whole_state"] == true,
+        "{results:?}"
+    );
     cluster.stop().await;
 }

@@ -1,0 +1,408 @@
+//! Queries and verification of the event history, and its survival of catch-ups.
+
+use std::path::Path;
+use std::process::Stdio;
+
+use keyrum_store::{RealDisk, Store, StoreConfig};
+use keyrum_tests::http::Raw;
+use keyrum_tests::sdk::{self, HERE};
+use keyrum_tests::{Cluster, Shape, wait};
+use serde_json::Value;
+
+const THERE: &str = "eu-west-1";
+
+/// Runs `keyrum log` with these words. Returns whether it succeeded, its JSON lines, and its standard error.
+pub(crate) async fn log(cluster: &Cluster, words: &str) -> (bool, Vec<Value>, String) {
+    let args: Vec<_> = words.split(' ').chain(["--json"]).collect();
+    let output = cluster.ask("log", &args).await;
+    let lines = String::from_utf8(output.stdout).unwrap();
+    let lines = lines
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap());
+    (
+        output.status.success(),
+        lines.collect(),
+        String::from_utf8(output.stderr).unwrap(),
+    )
+}
+
+async fn commands(cluster: &Cluster, filters: &str) -> Vec<String> {
+    let (succeeded, entries, remarks) =
+        log(cluster, &format!("show --region {HERE} {filters}")).await;
+    assert!(succeeded, "{remarks}");
+    entries
+        .iter()
+        .map(|entry| entry["command"].as_str().unwrap().to_owned())
+        .collect()
+}
+
+/// Reads all pages of a query from the control API.
+async fn pages(cluster: &Cluster, query: &str) -> Vec<Value> {
+    let (mut entries, mut cursor) = (Vec::new(), String::new());
+    loop {
+        let request = Raw::beside("GET", &format!("log?{query}&limit=2{cursor}"));
+        let page = request.send(cluster.endpoint()).await.unwrap().json();
+        entries.extend(
+            page["entries"]
+                .as_array()
+                .unwrap_or_else(|| panic!("{page}"))
+                .clone(),
+        );
+        match page["next"].as_str() {
+            Some(next) => cursor = format!("&cursor={next}"),
+            None => return entries,
+        }
+    }
+}
+
+async fn create_key(cluster: &Cluster, account: &str) -> String {
+    let kms = sdk::client(cluster.endpoint(), HERE, account);
+    sdk::patiently(async || kms.create_key().send().await)
+        .await
+        .key_metadata
+        .unwrap()
+        .key_id
+}
+
+/// Takes a node down while the log moves on so far that it needs a snapshot.
+async fn miss_entries(cluster: &Cluster, node: &str) {
+    cluster.command(&["kill", node]).await;
+    create_key(cluster, "test").await;
+    sdk::churn(&sdk::client(cluster.endpoint(), HERE, "test"), 70).await;
+}
+
+async fn node_ranges(cluster: &Cluster) -> Vec<Vec<Value>> {
+    let lines = cluster.agree().await;
+    lines
+        .iter()
+        .map(|line| line.say("history")["ranges"].as_array().unwrap().clone())
+        .collect()
+}
+
+fn snapshots_often() -> Shape {
+    Shape {
+        snapshot_entries: 20,
+        ..Shape::one_region(3)
+    }
+}
+
+/// Catches a history that a snapshot deletes, and a gap or a new node's history that is never fetched.
+#[tokio::test(flavor = "multi_thread")]
+async fn history_survives_catch_ups() {
+    let cluster = Cluster::up(&snapshots_often()).await;
+    let key = create_key(&cluster, "test").await;
+    for node in ["us-east-1/3", "us-east-1/2", "us-east-1/1"] {
+        miss_entries(&cluster, node).await;
+        cluster.command(&["restart", node]).await;
+        cluster.agree().await;
+    }
+    cluster.command(&["add", "us-east-1/4"]).await;
+    wait::until_true("whole histories", wait::LONG, async || {
+        node_ranges(&cluster)
+            .await
+            .iter()
+            .all(|ranges| ranges.len() == 1 && ranges[0][0] == 0)
+    })
+    .await;
+    assert_eq!(
+        commands(&cluster, &format!("--key-id {key}")).await,
+        ["CreateKey"]
+    );
+    assert_eq!(
+        commands(&cluster, "--operation UpdateKeyDescription")
+            .await
+            .len(),
+        210
+    );
+    let (succeeded, results, _) = log(&cluster, "verify").await;
+    assert!(
+        succeeded && results[0]["is_whole_state"] == true,
+        "{results:?}"
+    );
+    assert_eq!(results[0]["not_covered"], serde_json::json!([]));
+}
+
+fn open_store(node: &Path) -> Store {
+    Store::open(
+        RealDisk::shared(),
+        &node.join("store"),
+        StoreConfig::default(),
+    )
+    .unwrap()
+}
+
+/// Catches a gap that passes for a complete history, or that costs the entries before it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gap_that_no_node_can_fill_is_reported() {
+    let mut cluster = Cluster::up(&snapshots_often()).await;
+    let key = create_key(&cluster, "test").await;
+    let nodes = cluster.agree().await;
+    // A graceful stop syncs the history.
+    cluster.command(&["restart", "us-east-1/3"]).await;
+    miss_entries(&cluster, "us-east-1/3").await;
+    cluster.stop().await;
+    for node in &nodes[..2] {
+        let store = open_store(&node.data);
+        store
+            .cut_history_before(store.history_last().unwrap())
+            .unwrap();
+    }
+    cluster.start().await;
+    let later = create_key(&cluster, "test").await;
+    wait::until_true("the warning", wait::LONG, async || {
+        cluster
+            .node_output("us-east-1/3")
+            .contains("a gap that no node can fill")
+    })
+    .await;
+    let (_, entries, remarks) =
+        log(&cluster, &format!("show --region {HERE} --key-id {key}")).await;
+    assert_eq!(entries.len(), 1);
+    assert!(
+        remarks.contains("has a gap from log entry") && !remarks.contains("is complete"),
+        "{remarks}"
+    );
+    assert_eq!(
+        commands(&cluster, &format!("--key-id {later}")).await,
+        ["CreateKey"]
+    );
+    let (succeeded, results, _) = log(&cluster, "verify").await;
+    assert!(
+        succeeded && results[0]["is_whole_state"] == false && results[0]["keys_compared"] == 1,
+        "{results:?}"
+    );
+    assert!(
+        results[0]["not_covered"]
+            .to_string()
+            .contains("which no responding node has"),
+        "{results:?}"
+    );
+}
+
+/// Changes a text in a stopped node's history, and the record's checksum with it.
+fn forge(node: &Path, old: &[u8], new: &[u8]) {
+    let file = node.join("store/history/00000000000000000000");
+    let mut bytes = std::fs::read(&file).unwrap();
+    let position = bytes
+        .windows(old.len())
+        .position(|window| window == old)
+        .unwrap();
+    bytes[position..position + new.len()].copy_from_slice(new);
+    let end = |start: usize| {
+        start + 17 + u32::from_le_bytes(bytes[start + 4..start + 8].try_into().unwrap()) as usize
+    };
+    let mut start = 0;
+    while end(start) <= position {
+        start = end(start).next_multiple_of(4096);
+    }
+    let checksum = crc32c::crc32c(&bytes[start + 4..end(start)]);
+    bytes[start..start + 4].copy_from_slice(&checksum.to_le_bytes());
+    std::fs::write(file, bytes).unwrap();
+}
+
+/// Catches a verification that passes a history which differs between nodes, or from the state, or names the wrong entry.
+#[tokio::test(flavor = "multi_thread")]
+async fn verify_names_the_entry_that_differs() {
+    let mut cluster = Cluster::up(&Shape::one_region(3)).await;
+    let kms = sdk::client(cluster.endpoint(), HERE, "test");
+    let key = kms
+        .create_key()
+        .description("genuine")
+        .send()
+        .await
+        .unwrap()
+        .key_metadata
+        .unwrap()
+        .key_id;
+    sdk::churn(&kms, 5).await;
+    let index = log(&cluster, &format!("show --region {HERE} --key-id {key}"))
+        .await
+        .1[0]["index"]
+        .clone();
+    let nodes = cluster.agree().await;
+    for (forged, expected) in [
+        (&nodes[1..2], "node us-east-1/2 differs"),
+        (&nodes[2..], "differs from the replay in key"),
+    ] {
+        cluster.stop().await;
+        forged
+            .iter()
+            .for_each(|node| forge(&node.data, b"genuine", b"forgery"));
+        cluster.start().await;
+        let (succeeded, results, _) = log(&cluster, "verify").await;
+        let differences = &results[0]["differences"];
+        assert!(
+            !succeeded && differences[0]["index"] == index,
+            "{results:?}"
+        );
+        assert!(differences.to_string().contains(expected), "{results:?}");
+    }
+}
+
+/// Catches a filter that is ignored, pages that skip or repeat an entry, and a follower that stops at a failover or a reset.
+#[tokio::test(flavor = "multi_thread")]
+async fn queries_filter_page_and_follow() {
+    let cluster = Cluster::up(&Shape::one_region(3)).await;
+    let file = cluster.folder().join("followed");
+    let mut follow = cluster.keyrum(
+        "log",
+        &[
+            "show",
+            "--region",
+            HERE,
+            "--operation",
+            "CreateKey",
+            "--follow",
+        ],
+    );
+    follow
+        .stdout(std::fs::File::create(&file).unwrap())
+        .stderr(Stdio::null());
+    let _follow = tokio::process::Command::from(follow)
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
+    let followed = async |key: &str| {
+        let count = || std::fs::read_to_string(&file).unwrap().matches(key).count();
+        wait::until_true("a followed entry", wait::LONG, async || count() > 0).await;
+        assert_eq!(count(), 1);
+    };
+
+    let key = create_key(&cluster, "111122223333").await;
+    let kms = sdk::client(cluster.endpoint(), HERE, "111122223333");
+    kms.create_alias()
+        .alias_name("alias/q")
+        .target_key_id(&key)
+        .send()
+        .await
+        .unwrap();
+    assert!(
+        cluster
+            .ask("clock", &["advance", "2d"])
+            .await
+            .status
+            .success()
+    );
+    kms.disable_key().key_id(&key).send().await.unwrap();
+    kms.delete_alias()
+        .alias_name("alias/q")
+        .send()
+        .await
+        .unwrap();
+    create_key(&cluster, "444455556666").await;
+    let all = ["CreateKey", "CreateAlias", "DisableKey", "DeleteAlias"];
+    for (filters, expected) in [
+        ("--principal 111122223333", &all[..]),
+        ("--principal arn:aws:iam::444455556666:root", &all[..1]),
+        ("--alias q", &["CreateAlias", "DeleteAlias"]),
+        ("--operation DisableKey", &all[2..3]),
+        ("--principal 111122223333 --since 1d", &all[2..]),
+        ("--principal 111122223333 --until 1d", &all[..2]),
+        ("--principal 111122223333 --limit 3", &all[1..]),
+    ] {
+        assert_eq!(commands(&cluster, filters).await, expected, "{filters}");
+    }
+    let paged = pages(&cluster, &format!("region={HERE}&key_id={key}")).await;
+    assert!(
+        paged
+            .iter()
+            .rev()
+            .map(|entry| entry["command"].as_str().unwrap())
+            .eq(all),
+        "{paged:?}"
+    );
+    for (query, cause) in [
+        ("region=us-east-1&operation=Decrypt", "changes nothing"),
+        ("limit=5", "name a Region"),
+    ] {
+        let response = Raw::beside("GET", &format!("log?{query}"))
+            .send(cluster.endpoint())
+            .await
+            .unwrap();
+        assert!(
+            response.status == 400 && response.text().contains(cause),
+            "{}",
+            response.text()
+        );
+    }
+
+    followed(&key).await;
+    cluster.command(&["kill", "us-east-1/leader"]).await;
+    followed(&create_key(&cluster, "test").await).await;
+    let reset = Raw::beside("POST", "reset")
+        .send(cluster.endpoint())
+        .await
+        .unwrap();
+    assert_eq!(reset.status, 200, "{}", reset.text());
+    followed(&create_key(&cluster, "test").await).await;
+}
+
+/// Catches a merge that shows a step of UpdatePrimaryRegion before its cause, or loses the request that caused it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_of_the_primary_reads_from_top_to_bottom() {
+    let cluster = Cluster::up(&Shape {
+        regions: vec![(HERE, 1), (THERE, 1)],
+        ..Shape::one_region(1)
+    })
+    .await;
+    let kms = sdk::client(cluster.endpoint(), HERE, "test");
+    let settle = async || assert!(cluster.ask("test", &["settle"]).await.status.success());
+    let key = sdk::family(&kms, THERE).await;
+    settle().await;
+    kms.update_primary_region()
+        .key_id(&key)
+        .primary_region(THERE)
+        .send()
+        .await
+        .unwrap();
+    settle().await;
+    let (_, entries, remarks) = log(&cluster, &format!("show --all-regions --key-id {key}")).await;
+    assert_eq!(
+        remarks.matches("the history is complete").count(),
+        2,
+        "{remarks}"
+    );
+    let start = entries
+        .iter()
+        .position(|entry| entry["command"] == "UpdatePrimaryRegion")
+        .unwrap();
+    let steps = entries[start..].iter().map(|entry| {
+        format!("{} {}", entry["region"], entry["events"][0]["event"]).replace('"', "")
+    });
+    assert_eq!(
+        steps.collect::<Vec<_>>(),
+        [
+            "us-east-1 PrimaryMoveRequested",
+            "eu-west-1 PrimaryMoveReserved",
+            "us-east-1 PrimarySteppedDown",
+            "eu-west-1 PrimarySteppedUp",
+            "us-east-1 FamilyRecordTaken",
+        ]
+    );
+    for pair in entries[start..].windows(2) {
+        assert_eq!(
+            pair[1]["received"][0]["sent_at"], pair[0]["index"],
+            "{pair:?}"
+        );
+        assert_eq!(
+            pair[0]["sent"][0]["received_at"], pair[1]["index"],
+            "{pair:?}"
+        );
+        assert_eq!(
+            pair[1]["cause"]["index"], entries[start]["index"],
+            "{pair:?}"
+        );
+    }
+    let mut paged = pages(&cluster, &format!("all_regions=true&key_id={key}")).await;
+    paged.reverse();
+    assert_eq!(paged, entries);
+
+    cluster.command(&["kill", "eu-west-1/1"]).await;
+    let (succeeded, rest, remarks) =
+        log(&cluster, &format!("show --all-regions --key-id {key}")).await;
+    assert!(succeeded && rest.iter().all(|entry| entry["region"] == HERE) && !rest.is_empty());
+    assert!(
+        remarks.contains("eu-west-1: the history is unavailable"),
+        "{remarks}"
+    );
+}

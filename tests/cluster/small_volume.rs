@@ -1,0 +1,102 @@
+//! A node on a small file system, which is a tmpfs in a mount namespace of the test's own.
+
+use std::os::unix::fs::PermissionsExt;
+use std::process::Stdio;
+
+use keyrum_prerequisites::{Prerequisite, succeeds};
+use keyrum_tests::http::Raw;
+use keyrum_tests::sdk::{self, HERE};
+use keyrum_tests::{Dev, keyrum, wait};
+use serde_json::json;
+use tokio::process::Command;
+
+const VOLUME_MIB: usize = 160;
+/// The size of each policy. Each write stores it in the log and in the history.
+const POLICY_BYTES: usize = 30_000;
+
+/// Catches a log or a history that fills the volume, and a node that stays down although it could trim its history.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_stays_within_its_volume() {
+    if !Prerequisite::Namespaces.check(succeeds("unshare", &["--mount", "true"])) {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let (volume, wrapper) = (
+        directory.path().join("volume"),
+        directory.path().join("keyrum"),
+    );
+    std::fs::create_dir(&volume).unwrap();
+    let mount = format!(
+        "mount -t tmpfs -o size={VOLUME_MIB}M none '{}'",
+        volume.display()
+    );
+    let script = format!(
+        "#!/bin/sh\nexec unshare --mount sh -c \"{mount} && exec \\\"\\$@\\\"\" sh '{}' \"$@\"\n",
+        keyrum().display()
+    );
+    std::fs::write(&wrapper, script).unwrap();
+    std::fs::set_permissions(&wrapper, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let data = volume.join("data");
+    let dev = Dev::start_binary(
+        &wrapper,
+        &[
+            "--data",
+            data.to_str().unwrap(),
+            "--nodes",
+            "1",
+            "--regions",
+            HERE,
+        ],
+    )
+    .await;
+    let kms = sdk::client(&dev.ready.endpoint, HERE, "test");
+    let key = kms
+        .create_key()
+        .send()
+        .await
+        .unwrap()
+        .key_metadata
+        .unwrap()
+        .key_id;
+    let put_policy = async |number: usize| {
+        let sid = format!("{number}{}", "a".repeat(POLICY_BYTES));
+        let statement = json!({ "Sid": sid, "Effect": "Allow", "Principal": { "AWS": "*" }, "Action": "kms:*", "Resource": "*" });
+        let policy = json!({ "Version": "2012-10-17", "Statement": [statement] }).to_string();
+        let request = Raw::kms(
+            "PutKeyPolicy",
+            json!({ "KeyId": key, "Policy": policy }).to_string(),
+        );
+        request.send(&dev.ready.endpoint).await.unwrap()
+    };
+    for number in 0..(VOLUME_MIB << 20) / POLICY_BYTES {
+        let response = put_policy(number).await;
+        assert_eq!(response.status, 200, "write {number}: {}", response.text());
+    }
+
+    // Another program takes the rest of the volume.
+    let filler = format!("of=/proc/{}/root{}/filler", dev.pid(), volume.display());
+    let filled = Command::new("dd")
+        .args(["if=/dev/zero", "bs=64k", &filler])
+        .stderr(Stdio::null())
+        .status()
+        .await;
+    assert!(!filled.unwrap().success());
+    let mut number = 0;
+    wait::until_true(
+        "a restart after the disk was full",
+        wait::LONG,
+        async || {
+            number += 1;
+            put_policy(number).await.status == 200 && dev.output().contains("has restarted")
+        },
+    )
+    .await;
+    let page = Raw::beside("GET", &format!("log?region={HERE}&key_id={key}&limit=1"));
+    let page = page.send(&dev.ready.endpoint).await.unwrap().json();
+    assert_eq!(page["entries"][0]["command"], "PutKeyPolicy");
+    assert!(
+        page["regions"][0]["begins"].as_u64() > Some(1),
+        "{}",
+        page["regions"]
+    );
+}
