@@ -22,6 +22,7 @@ Parts, all of them unless some are named:
   dev       two Regions in one process: start, idle cost
   fixture   a test cluster: reset, restore, and the overhead of `lab explore`
   backup    online backup and restore of many keys: time and peak memory
+  history   queries of the event history, and what its index costs
   peers     `keyrum dev` beside moto's server and MiniStack
   apply     how fast the state machine applies commands
   authorize what it costs to decide whether a caller may
@@ -57,6 +58,7 @@ pub(crate) enum Part {
     Dev,
     Fixture,
     Backup,
+    History,
     Peers,
     Apply,
     Authorize,
@@ -69,7 +71,7 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    const ALL: [Self; 20] = [
+    const ALL: [Self; 21] = [
         Self::Encrypt,
         Self::Create,
         Self::Failover,
@@ -81,6 +83,7 @@ impl Part {
         Self::Dev,
         Self::Fixture,
         Self::Backup,
+        Self::History,
         Self::Peers,
         Self::Apply,
         Self::Authorize,
@@ -107,6 +110,7 @@ impl fmt::Display for Part {
             Self::Dev => "dev",
             Self::Fixture => "fixture",
             Self::Backup => "backup",
+            Self::History => "history",
             Self::Peers => "peers",
             Self::Apply => "apply",
             Self::Authorize => "authorize",

@@ -129,6 +129,7 @@ async fn measure(parts: &[Part], setting: &Setting, report: &mut Report) {
             Part::Missed => parts::regions::missed::run(setting, report).await,
             Part::Fixture => parts::fixture::run(setting, report).await,
             Part::Backup => parts::backup::run(setting, report).await,
+            Part::History => parts::history::run(setting, report).await,
             Part::Dev => parts::dev::run(setting, report).await,
             Part::Peers => parts::peers::run(setting, report).await,
             Part::Apply => {

@@ -1,0 +1,218 @@
+//! **Question.** Does a query of one key's history get slower as the history grows, and what does the index cost?
+//!
+//! **Estimate.** A query is a few HTTP requests, one range scan in sled and one 64 KiB read per entry: about 2 ms at any
+//! size. Indexing decodes each row once, 2 us, and stores 8 bytes for each of its four terms. An index that is open but
+//! not queried does no work; one that is queried every second adds those 2 us to a CreateKey's 100 us.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use crate::client::{self, Call, Connection};
+use crate::cluster::{Cluster, THREE_NODES};
+use crate::load::{self, CALLERS, Caller};
+use crate::parts::encrypt::remove;
+use crate::process::resident_bytes;
+use crate::report::{Report, Row, Verdict};
+use crate::turns::{Series, TURNS, Watched, median};
+use crate::{Failure, Setting};
+
+const SMALL: usize = 20_000;
+const LARGE: usize = 2_000_000;
+/// The events are spread over this many keys.
+const KEYS: usize = 10_000;
+/// The queried key has this many entries, spread evenly over the history.
+const OWN_ENTRIES: usize = 10;
+const QUERIES: usize = 201;
+
+pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Failure> {
+    queries(setting, report).await?;
+    writes(setting, report).await
+}
+
+async fn queries(setting: &Setting, report: &mut Report) -> Result<(), Failure> {
+    let folder = setting.folder.join("history");
+    let small = Cluster::up_alone(setting, &folder.join("small")).await?;
+    let large = Cluster::up_alone(setting, &folder.join("large")).await?;
+    let keys = [fill(&small, SMALL).await?, fill(&large, LARGE).await?];
+    let pid = large.nodes()[0].pid;
+    let (resident, began) = (resident_bytes(pid)?, Instant::now());
+    query(&large, &keys[1]).await?;
+    let (build, grown) = (
+        began.elapsed().as_secs_f64(),
+        resident_bytes(pid)?.saturating_sub(resident),
+    );
+    let mut times = [Vec::new(), Vec::new()];
+    for _ in 0..QUERIES {
+        for ((cluster, key), times) in [&small, &large].into_iter().zip(&keys).zip(&mut times) {
+            let began = Instant::now();
+            if query(cluster, key).await? != OWN_ENTRIES {
+                return Err("a query returned the wrong number of entries".into());
+            }
+            times.push(began.elapsed().as_secs_f64() * 1e3);
+        }
+    }
+    let [small_ms, large_ms] = times.map(median);
+    report.row(&Row {
+        what: &format!("one key's history of {OWN_ENTRIES} entries among {LARGE} events"),
+        group: "1 node, fsynced",
+        target: &format!("<= 2 x that among {SMALL}, < 20 ms"),
+        figure: format!("p50 {large_ms:.2} ms; among {SMALL}: {small_ms:.2} ms"),
+        ratio: format!("{:.2} x", large_ms / small_ms),
+        verdict: Verdict::of(large_ms <= 2.0 * small_ms && large_ms < 20.0),
+    });
+    let status = large.nodes()[0].status().await?;
+    let index_bytes = status["history"]["index_bytes"].as_u64().unwrap_or(0);
+    let files = std::fs::read_dir(large.nodes()[0].data.join("store/history"))?.flatten();
+    let history_bytes: u64 = files
+        .filter_map(|file| Some(file.metadata().ok()?.len()))
+        .sum();
+    small.stop().await?;
+    large.stop().await?;
+    let large = Cluster::up_alone(setting, &folder.join("large")).await?;
+    let began = Instant::now();
+    query(&large, &keys[1]).await?;
+    let reopened = began.elapsed().as_secs_f64();
+    large.stop().await?;
+    report.row(&Row {
+        what: &format!("building the index of {LARGE} events"),
+        group: "1 node, fsynced",
+        target: "none",
+        figure: format!(
+            "{build:.1} s, {} MiB of files, {} MiB more memory; the history has {} MiB; first query after a clean restart {reopened:.2} s",
+            index_bytes >> 20,
+            grown >> 20,
+            history_bytes >> 20
+        ),
+        ratio: format!("{:.0} % of the history's size", index_bytes as f64 * 100.0 / history_bytes as f64),
+        verdict: Verdict::Reference,
+    });
+    remove(&folder);
+    Ok(())
+}
+
+/// Writes this many events, and returns the ID of a key that has [`OWN_ENTRIES`] of them.
+async fn fill(cluster: &Cluster, events: usize) -> Result<String, Failure> {
+    let api = [cluster.nodes()[0].api.clone()];
+    let own = client::create_key(&api[0]).await?;
+    let others = load::every(
+        &api,
+        KEYS,
+        |_| Call::new("CreateKey", "{}").bytes(),
+        client::made_key,
+    )
+    .await?;
+    let updates = events - KEYS - 1;
+    let (key, spacing) = (own.clone(), updates.div_ceil(OWN_ENTRIES - 1));
+    let request = move |number: usize| {
+        let key = if number.is_multiple_of(spacing) {
+            &key
+        } else {
+            &others[number % KEYS]
+        };
+        Call::new(
+            "UpdateKeyDescription",
+            &format!(r#"{{"KeyId":"{key}","Description":"{number}"}}"#),
+        )
+        .bytes()
+    };
+    eprintln!("   writing {events} events");
+    load::every(&api, updates, request, |_| Ok(())).await?;
+    Ok(own)
+}
+
+/// Asks the control API for a key's history, and returns the number of entries.
+async fn query(cluster: &Cluster, key: &str) -> Result<usize, Failure> {
+    let request = format!(
+        "GET /_keyrum/log?region={}&key_id={key} HTTP/1.1\r\nhost: localhost\r\n\r\n",
+        client::REGION
+    );
+    let mut connection = Connection::open(&cluster.ready().endpoint).await?;
+    let response = connection.exchange(request.as_bytes()).await?;
+    response.good()?;
+    let page: Value = serde_json::from_slice(response.body)?;
+    Ok(page["entries"].as_array().map_or(0, Vec::len))
+}
+
+/// Compares CreateKey on a cluster that was never queried with clusters whose index is open, and in use.
+async fn writes(setting: &Setting, report: &mut Report) -> Result<(), Failure> {
+    let folder = setting.folder.join("history-writes");
+    let mut contestants = Vec::new();
+    for name in [
+        "CreateKey without an index",
+        "CreateKey with the index open",
+        "CreateKey with a query every second",
+    ] {
+        let cluster = Cluster::up(setting, &folder.join(contestants.len().to_string())).await?;
+        let key = client::create_key(&cluster.nodes()[0].api).await?;
+        if !contestants.is_empty() {
+            query(&cluster, &key).await?;
+        }
+        contestants.push((cluster, key, Series::new(name)));
+    }
+    // An account holds 100,000 keys at most, so every caller has its own.
+    let mut account = 0;
+    for turn in 0..3 * TURNS {
+        // Each takes each position equally often.
+        for number in (0..3).map(|position| (position + turn) % 3) {
+            let (cluster, key, series) = &mut contestants[number];
+            let mut callers = Vec::new();
+            for node in cluster.nodes().iter().cycle().take(CALLERS) {
+                account += 1;
+                callers.push(
+                    Caller::http(
+                        &node.api,
+                        Call {
+                            account,
+                            ..Call::new("CreateKey", "{}")
+                        }
+                        .bytes(),
+                    )
+                    .await?,
+                );
+            }
+            let watched = Watched {
+                answering: cluster.pids(),
+                all: cluster.pids(),
+            };
+            tokio::select! {
+                done = series.turn(callers, &watched, setting.slice_seconds / 2.0) => done?,
+                failed = query_forever(cluster, key), if number == 2 => return Err(failed),
+            }
+        }
+    }
+    let baseline = &contestants[0].2;
+    for (what, (_, _, series)) in [
+        "with the history index open",
+        "with a history query every second",
+    ]
+    .iter()
+    .zip(&contestants[1..])
+    {
+        let share = series.rate_against(baseline);
+        report.row(&Row {
+            what: &format!("CreateKey {what}, 64 callers"),
+            group: THREE_NODES,
+            target: "> 97 % of a cluster without an index",
+            figure: format!("{:.0}/s; without {:.0}/s", series.rate(), baseline.rate()),
+            ratio: format!("{:.1} %", share * 100.0),
+            verdict: Verdict::of(share > 0.97),
+        });
+    }
+    for (cluster, _, series) in contestants {
+        report.detail(series.line());
+        cluster.stop().await?;
+    }
+    remove(&folder);
+    Ok(())
+}
+
+async fn query_forever(cluster: &Cluster, key: &str) -> Failure {
+    loop {
+        if let Err(failure) = query(cluster, key).await {
+            return failure;
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+}
