@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_state::{Family, Key, State, Transit};
-use keyrum_types::AliasName;
+use keyrum_types::{AliasName, alias_arn, key_arn};
 use serde_json::{Value, json};
 
 /// Rows of a page.
@@ -13,7 +13,8 @@ const ROWS: usize = 50;
 /// What is asked for.
 #[derive(Debug, Default)]
 pub struct KeysAsked {
-    /// Words that all are found in a key's aliases, id, tags, description or account.
+    /// Words that must all occur in a key's aliases, ID, tags, description or account. A word can also be the ARN of
+    /// the key or of one of its aliases.
     words: Vec<String>,
     /// How many keys are left out: those of the pages before.
     from: usize,
@@ -87,7 +88,18 @@ fn has_all(state: &State, key: &Key, words: &[String]) -> bool {
         text.push_str(part);
     }
     let text = text.to_lowercase();
-    words.iter().all(|word| text.contains(word))
+    words
+        .iter()
+        .all(|word| text.contains(word) || has_arn(state, key, word))
+}
+
+/// Returns whether a word is the start of the key's ARN, or the whole ARN of one of its aliases.
+fn has_arn(state: &State, key: &Key, word: &str) -> bool {
+    let (region, account) = (state.region(), key.account);
+    word.starts_with("arn:")
+        && (key_arn(region, account, key.id).starts_with(word)
+            || aliases(state, key)
+                .any(|alias| alias_arn(region, account, alias).eq_ignore_ascii_case(word)))
 }
 
 fn aliases<'s>(state: &'s State, key: &Key) -> impl Iterator<Item = &'s AliasName> {
@@ -104,7 +116,7 @@ fn show(state: &State, key: &Key) -> Value {
         "account": key.account.to_string(),
         "aliases": aliases(state, key).map(AliasName::as_str).collect::<Vec<_>>(),
         "description": *key.description,
-        "state": key.state.name(),
+        "state": state.shown_state(key).name(),
         "spec": key.spec.name(),
         "usage": key.usage.name(),
         "origin": key.origin.name(),
