@@ -7,9 +7,12 @@ use std::pin::pin;
 use keyrum_authz::{Evidence, listen};
 use keyrum_consensus::ReadMode;
 use keyrum_state::{Caller, Command, IdentityName, State, decide};
+use keyrum_types::AccountId;
 use zeroize::Zeroizing;
 
-use crate::identities::{Session, SessionOf, caller_of_root, caller_of_session, caller_of_user};
+use crate::identities::{
+    Session, SessionOf, caller_of_root, caller_of_session, caller_of_user, undeclared,
+};
 use crate::{RequestContext, Service, ServiceError};
 
 /// Waits for something, and gives what its decisions rested on, too.
@@ -50,24 +53,39 @@ impl Service {
                 .user(*account, name)
                 .map(|user| caller_of_user(state, user)),
             IdentityName::Role(account, name) => {
-                let now = self.inner.world.clock.now();
-                let session = Session {
-                    access_key: String::new(),
-                    secret: Zeroizing::default(),
-                    account: *account,
-                    of: SessionOf::Role {
-                        name: name.clone(),
-                        id: state.role(*account, name)?.id.clone(),
-                        session: session.to_owned(),
-                    },
-                    issued: now,
-                    expires: now,
-                    policies: Vec::new(),
-                    tags: Vec::new(),
+                let role = SessionOf::Role {
+                    name: name.clone(),
+                    id: state.role(*account, name)?.id.clone(),
+                    session: session.to_owned(),
                 };
-                caller_of_session(state, &session)
+                caller_of_session(state, &self.bare_session(*account, role))
             }
             IdentityName::SessionKey(_) => None,
+        }
+    }
+
+    /// Returns the caller of a session of a role that is not declared.
+    pub fn undeclared_caller(
+        &self,
+        account: AccountId,
+        role_arn: &str,
+        session: &str,
+    ) -> Option<Caller> {
+        undeclared::caller(&self.bare_session(account, undeclared::session_of(role_arn, session)))
+    }
+
+    /// Returns a session without credentials, policies or tags.
+    fn bare_session(&self, account: AccountId, of: SessionOf) -> Session {
+        let now = self.inner.world.clock.now();
+        Session {
+            access_key: String::new(),
+            secret: Zeroizing::default(),
+            account,
+            of,
+            issued: now,
+            expires: now,
+            policies: Vec::new(),
+            tags: Vec::new(),
         }
     }
 }

@@ -3,6 +3,7 @@
 //! The operation itself is asked, as whoever is meant, and stops before it does anything; its decisions tell what
 //! they rested on. So nothing here knows who may do what.
 
+mod denied;
 mod request;
 mod told;
 
@@ -11,7 +12,7 @@ use std::collections::BTreeMap;
 use keyrum_authz::Evidence;
 use keyrum_consensus::ReadMode;
 use keyrum_service::{RequestContext, Service, Trace, listening};
-use keyrum_state::Caller;
+use keyrum_state::{Caller, IdentityName, UNDECLARED_ROLE};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -23,6 +24,9 @@ use crate::validate;
 
 /// What the session is called in which a role is thought to ask.
 const SESSION: &str = "what-if";
+
+/// The entry of a question's conditions that holds the principal's session policies.
+const SESSION_POLICIES: &str = "keyrum:sessionpolicies";
 
 /// May somebody do something?
 #[derive(Debug, Deserialize)]
@@ -73,7 +77,7 @@ pub(crate) async fn answer(service: &Service, question: Question) -> Result<Valu
     let operation = operation(&question.operation).map_err(wrong)?;
     let state = service.group().read(ReadMode::Linearizable).await;
     let state = state.map_err(|error| (503, error.to_string()))?;
-    let mut caller = principal(service, &state, &question.principal).map_err(wrong)?;
+    let mut caller = principal(service, &state, &question).map_err(wrong)?;
     let asked = request::Asked {
         service,
         state: &state,
@@ -93,7 +97,7 @@ pub(crate) async fn answer(service: &Service, question: Question) -> Result<Valu
     Ok(told)
 }
 
-/// Explains a call that was denied, by asking once more.
+/// Explains a denied request by evaluating it again. The result includes the question that repeats the request.
 pub(crate) async fn of_denied(
     service: &Service,
     operation: &'static Operation,
@@ -106,12 +110,11 @@ pub(crate) async fn of_denied(
         ..context.clone()
     };
     let foretold = foretell(service, operation, &context, body).await;
-    told::explain(
-        &service.group().state(),
-        operation,
-        &context.caller,
-        &foretold,
-    )
+    let state = service.group().state();
+    let mut explanation = told::explain(&state, operation, &context.caller, &foretold);
+    explanation["question"] =
+        denied::question(operation, &context.caller, body, &foretold.evidence);
+    explanation
 }
 
 async fn foretell(
@@ -168,7 +171,12 @@ fn operation(text: &str) -> Result<&'static Operation, String> {
     })
 }
 
-fn principal(service: &Service, state: &keyrum_state::State, text: &str) -> Result<Caller, String> {
+fn principal(
+    service: &Service,
+    state: &keyrum_state::State,
+    question: &Question,
+) -> Result<Caller, String> {
+    let text = question.principal.as_str();
     // Of a session the role is known, by its name alone.
     let assumed = text.split_once(":sts::").and_then(|(_, rest)| {
         let (account, rest) = rest.split_once(":assumed-role/")?;
@@ -185,7 +193,13 @@ fn principal(service: &Service, state: &keyrum_state::State, text: &str) -> Resu
              111122223333:role/NAME, or an ARN"
         )
     })?;
-    let mut caller = service.caller_named(state, &name, session);
+    let undeclared_role = question.conditions.get(UNDECLARED_ROLE);
+    let mut caller = service.caller_named(state, &name, session).or_else(|| {
+        let IdentityName::Role(account, _) = name else {
+            return None;
+        };
+        service.undeclared_caller(account, undeclared_role?.list().first()?, session)
+    });
     if let Some(caller) = &mut caller {
         caller.details.at = Some(service.group().shifted_now());
     }

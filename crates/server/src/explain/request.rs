@@ -2,11 +2,11 @@
 //! ask whether it may be done.
 
 use keyrum_service::Service;
-use keyrum_state::{Caller, Key, State};
+use keyrum_state::{Caller, Key, State, UNDECLARED_ROLE};
 use keyrum_types::{AliasName, key_arn};
 use serde_json::{Map, Value, json};
 
-use super::Question;
+use super::{Question, SESSION_POLICIES};
 use crate::model::{Kind, Model, Operation, ShapeId};
 
 /// Condition keys that are members of requests.
@@ -64,6 +64,12 @@ const FOLLOWING: [&str; 10] = [
 /// Members that name a key.
 const KEYS: [&str; 4] = ["KeyId", "SourceKeyId", "DestinationKeyId", "TargetKeyId"];
 
+/// Pairs of members of which a request has only one. The first is assumed unless the question has the second.
+const ALTERNATIVES: [(&str, &str); 2] = [
+    ("GranteePrincipal", "GranteeServicePrincipal"),
+    ("NumberOfBytes", "KeySpec"),
+];
+
 /// A text that stands for one that says nothing.
 const ANY: &str = "what-if";
 
@@ -112,10 +118,11 @@ impl Asked<'_> {
             self.set_context(key, value, &mut request)?;
         }
         let key = named.and_then(|(_, key)| key);
-        // A grant is for one of the two.
-        let is_for_service = request.contains_key("GranteeServicePrincipal");
         for (member, value) in self.assumed(key, caller).await {
-            if self.has(member) && !(is_for_service && member == "GranteePrincipal") {
+            let is_excluded = ALTERNATIVES
+                .iter()
+                .any(|(assumed, given)| *assumed == member && request.contains_key(*given));
+            if self.has(member) && !is_excluded {
                 put(&mut request, member, || value);
             }
         }
@@ -278,6 +285,14 @@ impl Asked<'_> {
         let first = values
             .first()
             .ok_or_else(|| format!("the condition key {key} has no value; specify at least one"))?;
+        if lower == SESSION_POLICIES {
+            caller.details.session_policies = values.to_vec();
+            return Ok(());
+        }
+        // It has already selected the caller.
+        if key == UNDECLARED_ROLE {
+            return Ok(());
+        }
         let in_context = "kms:encryptioncontext:";
         if lower.starts_with(in_context) {
             return self.set_context(&key[in_context.len()..], first, request);

@@ -1,0 +1,136 @@
+//! Turns a denied request into the question that repeats it, so that a user can vary it.
+//!
+//! The question has everything that authorization reads, and no secret: no plaintext, ciphertext, token or password.
+
+use keyrum_authz::Evidence;
+use keyrum_state::Caller;
+use serde_json::{Map, Value, json};
+
+use super::SESSION_POLICIES;
+use crate::model::{Kind, Model, Operation};
+
+/// Members that are credentials, although the service model does not mark them as sensitive.
+const TOKENS: [&str; 2] = ["GrantToken", "GrantTokens"];
+
+/// The most bytes of a request's members that are kept. A key policy of the largest size fits.
+const KEPT_BYTES_MAX: usize = 64 * 1024;
+
+/// Returns the question. Its member `omitted` names the request members that may affect the decision but were not kept.
+pub(super) fn question(
+    operation: &Operation,
+    caller: &Caller,
+    body: &[u8],
+    evidence: &[Evidence],
+) -> Value {
+    let (mut request, omitted) = public_members(operation, body);
+    // A request can name its key through a ciphertext or a grant token alone.
+    let members = Model::get().members(operation.input);
+    let source = members
+        .iter()
+        .find(|member| ["KeyId", "SourceKeyId"].contains(&member.name));
+    let decided_on = evidence
+        .iter()
+        .find(|of| of.action != "ReEncryptTo" && of.resource.contains(":key/"));
+    if let Some((member, evidence)) = source.zip(decided_on) {
+        let key = request.entry(member.name);
+        key.or_insert_with(|| json!(evidence.resource));
+    }
+    json!({
+        "principal": caller.arn,
+        "operation": operation.name,
+        "request": request,
+        "conditions": conditions(caller),
+        "omitted": omitted,
+    })
+}
+
+/// Returns the members of a request that are not secret, and the names of the omitted ones that authorization reads.
+fn public_members(operation: &Operation, body: &[u8]) -> (Map<String, Value>, Vec<&'static str>) {
+    let model = Model::get();
+    let mut given: Map<String, Value> = serde_json::from_slice(body).unwrap_or_default();
+    let (mut kept, mut omitted, mut free_bytes) = (Map::new(), Vec::new(), KEPT_BYTES_MAX);
+    for member in model.members(operation.input) {
+        let Some(value) = given.remove(member.name).filter(|value| !value.is_null()) else {
+            continue;
+        };
+        let is_secret = |shape| {
+            let shape = model.shape(shape);
+            shape.sensitive || matches!(shape.kind, Kind::Blob)
+        };
+        let has_secret = match &model.shape(member.shape).kind {
+            // An attestation document is a blob too, but it is public and sets condition keys.
+            Kind::Structure(inner) => inner.iter().any(|of| model.shape(of.shape).sensitive),
+            _ => false,
+        };
+        if is_secret(member.shape) || has_secret {
+            continue;
+        }
+        match free_bytes.checked_sub(value.to_string().len()) {
+            Some(left) if !TOKENS.contains(&member.name) => {
+                free_bytes = left;
+                kept.insert(member.name.to_owned(), value);
+            }
+            _ => omitted.push(member.name),
+        }
+    }
+    (kept, omitted)
+}
+
+/// Returns the values of the condition keys that come from the connection and the session.
+fn conditions(caller: &Caller) -> Value {
+    let details = &caller.details;
+    let mut conditions = json!(caller.conditions);
+    let of_connection = [
+        ("aws:sourceip", details.source_ip.map(|ip| ip.to_string())),
+        ("aws:useragent", details.user_agent.clone()),
+        ("aws:securetransport", Some(details.secure.to_string())),
+    ];
+    for (key, value) in of_connection {
+        if let Some(value) = value {
+            conditions[key] = json!([value]);
+        }
+    }
+    if !details.session_policies.is_empty() {
+        // A line break cannot occur inside a JSON string, so the policy keeps its meaning on one line.
+        let policies = details.session_policies.iter();
+        let policies = policies.map(|policy| policy.replace(['\n', '\r'], " "));
+        conditions[SESSION_POLICIES] = policies.collect();
+    }
+    conditions
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn kept(operation: &str, request: &Value) -> (Value, Vec<&'static str>) {
+        let operation = crate::explain::operation(operation).unwrap();
+        let (kept, omitted) = public_members(operation, request.to_string().as_bytes());
+        (kept.into(), omitted)
+    }
+
+    /// Catches a question that keeps a secret or an unbounded member, or that loses a member that conditions read.
+    #[test]
+    fn a_question_has_the_request_without_its_secrets() {
+        let public = json!({ "KeyId": "alias/a", "EncryptionContext": { "env": "prod" } });
+        let mut request = public.clone();
+        request["Plaintext"] = json!("c2VjcmV0");
+        request["GrantTokens"] = json!(["token"]);
+        request["Unknown"] = json!("text");
+        assert_eq!(kept("Encrypt", &request), (public, vec!["GrantTokens"]));
+
+        let store = json!({
+            "CustomKeyStoreName": "name",
+            "KeyStorePassword": "password",
+            "XksProxyAuthenticationCredential": { "AccessKeyId": "id", "RawSecretAccessKey": "secret" },
+        });
+        let name = json!({ "CustomKeyStoreName": "name" });
+        assert_eq!(kept("CreateCustomKeyStore", &store), (name, vec![]));
+
+        let recipient =
+            |bytes: usize| json!({ "Recipient": { "AttestationDocument": "A".repeat(bytes) } });
+        assert_eq!(kept("Decrypt", &recipient(4)), (recipient(4), vec![]));
+        let too_large = kept("Decrypt", &recipient(KEPT_BYTES_MAX));
+        assert_eq!(too_large, (json!({}), vec!["Recipient"]));
+    }
+}
