@@ -109,13 +109,15 @@ reference: tools
 	$(CARGO) build --workspace
 	$(BUILT) KEYRUM_UPDATE_GOLDEN=1 $(CARGO) test --workspace --test reference
 
-# Installs Chromium for the tests of the console and the lab report. Keyrum itself does not need a browser.
+# Installs Chromium and axe-core for the tests of the console and the lab report. Keyrum itself needs neither.
 browser:
 	@{ $(HAS_BROWSER); } >/dev/null || { \
 	  as=; [ "$$(id -u)" = 0 ] || as='sudo -n'; \
 	  $$as apt-get update -q && \
 	  $$as env DEBIAN_FRONTEND=noninteractive apt-get install -qy --no-install-recommends chromium fonts-dejavu-core; \
 	} || { echo "make: could not install Chromium with apt-get; install it manually" >&2; exit 1; }
+	npm install --prefix $(TARGET)/axe-core --no-audit --no-fund --no-package-lock --no-save --loglevel error \
+	  axe-core@4.14.1
 
 # Checks that the tools needed for a build are installed.
 tools:

@@ -123,9 +123,18 @@ impl Browser {
         self.go(&format!("{server}{path}"));
     }
 
+    /// Reloads the page and waits until it is loaded.
+    pub fn reload(&mut self) {
+        self.load("Page.reload", json!({}));
+    }
+
     fn go(&mut self, url: &str) {
+        self.load("Page.navigate", json!({"url": url}));
+    }
+
+    fn load(&mut self, method: &str, params: Value) {
         self.events.clear();
-        self.ask("Page.navigate", json!({"url": url}));
+        self.ask(method, params);
         while !(self.events.iter()).any(|event| event["method"] == "Page.loadEventFired") {
             let event = self.next();
             self.events.push(event);

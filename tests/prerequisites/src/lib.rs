@@ -15,6 +15,8 @@ const SKIPS_FILE: &str = "KEYRUM_SKIPS_FILE";
 pub enum Prerequisite {
     /// The `aws` command.
     AwsCli,
+    /// axe-core, which checks the console's accessibility.
+    Axe,
     /// Python with boto3.
     Boto3,
     /// Chromium or Chrome.
@@ -42,6 +44,7 @@ impl Prerequisite {
     fn name_and_advice(self) -> (&'static str, &'static str) {
         match self {
             Self::AwsCli => ("aws-cli", "pip install awscli"),
+            Self::Axe => ("axe-core", "make browser, with npm installed"),
             Self::Boto3 => ("boto3", "pip install boto3"),
             Self::Browser => ("browser", "make browser"),
             Self::Faketime => ("faketime", "apt-get install faketime"),
