@@ -5,6 +5,7 @@ use keyrum_tests::Dev;
 use keyrum_tests::http::Raw;
 use serde_json::{Value, json};
 
+use crate::console::client::Client;
 use crate::console::page::Page;
 use crate::console::{ACCOUNT, REGION, client, small};
 
@@ -52,7 +53,7 @@ async fn a_denied_call_is_explained() {
         false
     );
 
-    page.press("Open in What if").await;
+    page.press("Ask what if").await;
     page.says("Denied").await;
     page.enter("Encryption context", "team=payments").await;
     page.press("Evaluate").await;
@@ -83,7 +84,7 @@ async fn a_denied_call_is_explained() {
     page.press("Why was Decrypt denied").await;
     page.says("the condition StringNotEquals kms:EncryptionContext:team \"ledger\" is false")
         .await;
-    page.press("Open in What if").await;
+    page.press("Ask what if").await;
     page.sees(
         "the verdict",
         "document.querySelector('.verdict')?.textContent === 'Denied'",
@@ -91,6 +92,92 @@ async fn a_denied_call_is_explained() {
     .await;
     page.says(&format!("Decrypt {}", key.arn().unwrap())).await;
     page.is_well();
+}
+
+/// Catches a What if that evaluates another request than the denied one: without its encryption context, its other
+/// parameters, its alias, or the facts of its connection and its session. And a plaintext that reaches the address.
+#[tokio::test(flavor = "multi_thread")]
+async fn what_if_repeats_the_whole_denied_request() {
+    let dev = small().await;
+    let Some(mut page) = Page::open(&dev, "/") else {
+        return;
+    };
+    let other = Client::of(&dev);
+    let awkward = json!({ "a=b": "two\nlines " });
+    let cases = [
+        (
+            "Encrypt",
+            json!({ "Plaintext": "c2VjcmV0", "EncryptionContext": { "env": "prod " } }),
+            "kms:EncryptionContext:env",
+            "prod ",
+        ),
+        (
+            "GenerateDataKey",
+            json!({ "KeySpec": "AES_256", "EncryptionContext": awkward }),
+            "kms:EncryptionContext:a=b",
+            "two\nlines ",
+        ),
+        (
+            "ScheduleKeyDeletion",
+            json!({ "PendingWindowInDays": 7 }),
+            "kms:ScheduleKeyDeletionPendingWindowInDays",
+            "7",
+        ),
+        (
+            "DescribeKey",
+            json!({ "KeyId": "alias/named" }),
+            "kms:RequestAlias",
+            "alias/named",
+        ),
+        ("ListGrants", json!({}), "aws:SourceIp", "127.0.0.1"),
+    ];
+    let id = other.create_key(json!({})).await;
+    let alias = json!({ "AliasName": "alias/named", "TargetKeyId": id });
+    other.call("CreateAlias", alias).await;
+    for (operation, mut input, condition, value) in cases {
+        let deny = json!({
+            "Effect": "Deny", "Principal": "*", "Action": format!("kms:{operation}"), "Resource": "*",
+            "Condition": { "StringEquals": { condition: value } },
+        });
+        other.add_statement(&id, deny).await;
+        input
+            .as_object_mut()
+            .unwrap()
+            .entry("KeyId")
+            .or_insert(json!(id));
+        other.try_call(operation, input).await.unwrap_err();
+        assert_repeated(&mut page, operation).await;
+    }
+    page.reload();
+    page.shows(".verdict", "Denied").await;
+
+    // A session of an undeclared role, which only its session policy restricts.
+    let only_sign = json!({ "Version": "2012-10-17", "Statement": { "Effect": "Allow", "Action": "kms:Sign", "Resource": "*" } });
+    let only_sign = format!("{only_sign:#}").replace('\n', "%0A");
+    let form = format!(
+        "Action=AssumeRole&Version=2011-06-15&RoleArn=arn:aws:iam::{ACCOUNT}:role/app&RoleSessionName=job&Policy={only_sign}"
+    );
+    let request = Raw::sts(form).header("accept", "application/json");
+    let response = request.send(&dev.ready.endpoint).await.unwrap().json();
+    let session = &response["AssumeRoleResponse"]["AssumeRoleResult"]["Credentials"];
+    let [key, secret, token] = ["AccessKeyId", "SecretAccessKey", "SessionToken"]
+        .map(|name| session[name].as_str().unwrap());
+    let credentials = (key, secret, Some(token));
+    let kms = keyrum_tests::sdk::signing_client(&dev.ready.endpoint, REGION, credentials);
+    kms.enable_key().key_id(&id).send().await.unwrap_err();
+    assert_repeated(&mut page, "EnableKey").await;
+    page.says("session policy").await;
+    page.is_well();
+}
+
+async fn assert_repeated(page: &mut Page, operation: &str) {
+    page.go(&format!("#/calls?operation={operation}"));
+    page.press(&format!("Why was {operation} denied")).await;
+    page.press("Ask what if").await;
+    page.sees("a verdict", "textOf('.verdict, .answer .trouble') !== ''")
+        .await;
+    assert_eq!(page.text(".verdict"), "Denied", "{}", page.text("main"));
+    assert_eq!(page.value("location.href.includes('c2VjcmV0')"), false);
 }
 
 /// Catches a denied call without a key that is asked about as if it had one.
@@ -116,7 +203,7 @@ access_keys = [{ id = "AKIANOBODY0000000001", secret = "the/secret+of=nobody/001
     let kms = keyrum_tests::sdk::signing_client(&dev.ready.endpoint, REGION, credentials);
     kms.create_key().send().await.unwrap_err();
     page.press("Why was CreateKey denied").await;
-    page.press("Open in What if").await;
+    page.press("Ask what if").await;
     page.sees(
         "the verdict",
         "document.querySelector('.verdict')?.textContent === 'Denied'",
@@ -175,7 +262,7 @@ async fn a_key_is_shown_as_it_was() {
             "(document.querySelector('dialog .past')?.innerText.includes({text}) ?? null) === {is}"
         )
     };
-    page.press("View the key after log entry").await;
+    page.press("View state after log entry").await;
     page.sees("the newest state", &shown("Last words", true))
         .await;
     page.sees("its state", &shown("Disabled", true)).await;

@@ -27,7 +27,7 @@ async fn a_key_is_made_in_a_custom_key_store() {
     page.enter(endpoint, "https://nowhere.example.com").await;
     // The dialog's own.
     page.press("Create").await;
-    let refused = "document.querySelector('dialog .trouble').textContent !== ''";
+    let refused = "document.querySelector('dialog footer .trouble').textContent !== ''";
     page.sees("a refusal", refused).await;
     page.enter(endpoint, "https://xks.keyrum.internal").await;
     page.press("Create").await;
@@ -45,7 +45,7 @@ async fn a_key_is_made_in_a_custom_key_store() {
         }
         page.press("Disconnect <b>outside</b>").await;
     }
-    page.press("Create a key in <b>outside</b>").await;
+    page.press("Create key in <b>outside</b>").await;
     page.enter("External key ID", "foo").await;
     page.press("Next").await;
     page.enter("Alias", "stored").await;
@@ -62,10 +62,10 @@ async fn a_key_is_made_in_a_custom_key_store() {
     .await;
     page.go(&format!("#/stores/{REGION}"));
     page.press("Disconnect <b>outside</b>").await;
-    page.press("Disconnect").await;
+    page.confirm().await;
     page.press("Delete <b>outside</b>").await;
     page.press("Delete").await;
-    page.says("still contains KMS keys").await;
+    page.shows("dialog footer .trouble", "KMS keys").await;
     page.is_well();
 }
 

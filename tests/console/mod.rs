@@ -1,14 +1,19 @@
 //! The console: in a browser, and as strangers see it.
 //!
-//! `KEYRUM_SCREENSHOTS=FOLDER` keeps what the browser shows.
+//! `KEYRUM_SCREENSHOTS=DIRECTORY` saves a screenshot of each view.
 
+mod accessibility;
+mod client;
+mod commands;
 mod costs;
 mod decisions;
+mod live;
 mod making;
+mod navigation;
 mod page;
 mod processes;
-
-use std::path::Path;
+mod protocol;
+mod writes;
 
 use aws_sdk_kms::Client;
 use aws_sdk_kms::primitives::Blob;
@@ -34,6 +39,20 @@ fn client(dev: &Dev) -> Client {
 /// Two Regions of one node each, for what needs no election: a busy machine brings them about.
 async fn small() -> Dev {
     Dev::start(&["--ephemeral", "--nodes", "1"]).await
+}
+
+/// Like [`small`], with the users and roles of the example identities file.
+async fn with_identities() -> Dev {
+    let file = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../cluster-config/identities.toml"
+    );
+    Dev::start(&["--ephemeral", "--nodes", "1", "--identities", file]).await
+}
+
+/// Returns the address of a key's page.
+fn key_address(id: &str) -> String {
+    format!("#/keys/{REGION}/{ACCOUNT}/{id}")
 }
 
 async fn policy(kms: &Client, key: &str) -> Value {
@@ -129,7 +148,6 @@ async fn a_key_is_made_step_by_step() {
     page.press("Asymmetric").await;
     page.press("Sign and verify").await;
     page.enter("Key spec", "ECC_NIST_P256").await;
-    page.value("document.querySelector('select').dispatchEvent(new Event('change'))");
     page.press("Next").await;
     page.enter("Alias", "signer").await;
     for _ in 0..3 {
@@ -211,11 +229,7 @@ async fn material_is_imported() {
 /// Catches calls of the page that are somebody else's than it says, or that are taken with a wrong signature.
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_are_from_whom_the_person_chose() {
-    let file = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../cluster-config/identities.toml"
-    );
-    let dev = Dev::start(&["--ephemeral", "--nodes", "1", "--identities", file]).await;
+    let dev = with_identities().await;
     let Some(mut page) = Page::open(&dev, "/") else {
         return;
     };
@@ -254,9 +268,8 @@ async fn a_family_moves_to_another_region() {
     let id = made.key_metadata.unwrap().key_id;
     page.go(&format!("#/keys/{REGION}/{ACCOUNT}/{id}"));
     page.press("Replicate…").await;
-    // The dialog's own.
-    page.press("Replicate").await;
-    page.says("eu-west-1 replica").await;
+    page.confirm().await;
+    page.says("eu-west-1 Replica Enabled").await;
     page.press("Move the primary…").await;
     page.press("Move").await;
     let other = sdk::client(&dev.ready.endpoint, "eu-west-1", ACCOUNT);
@@ -337,6 +350,7 @@ async fn markup_stays_text() {
     page.press("Use").await;
     let answered = "!document.querySelector('dialog') || document.querySelector('dialog .trouble').textContent !== ''";
     page.sees("an answer", answered).await;
+    page.value("document.querySelector('dialog') ?? press('Acting as')");
     page.enter("Access key ID", "test").await;
     page.enter("Session token", "").await;
     page.press("Use").await;
@@ -350,7 +364,7 @@ async fn markup_stays_text() {
     page.says("Key created").await;
     page.press("Edit the description").await;
     page.enter("Description", &format!("{HOSTILE}2")).await;
-    page.press("Save").await;
+    page.confirm().await;
     page.says(&format!("{HOSTILE}2")).await;
     // In the wizard's own fields.
     page.go(&format!("#/create/{REGION}"));
@@ -365,7 +379,7 @@ async fn markup_stays_text() {
     page.says(HOSTILE).await;
     // No tag may be called so, and the refusal is shown as it is written.
     page.press("Create key").await;
-    let refused = "document.querySelector('form .trouble').textContent !== ''";
+    let refused = "document.querySelector('form > .trouble').textContent !== ''";
     page.sees("a refusal", refused).await;
     for _ in 0..3 {
         page.press("Back").await;
@@ -478,52 +492,4 @@ async fn strangers_get_nothing() {
         .await
         .unwrap();
     assert_eq!(gone.status.as_u16(), 404);
-}
-
-/// Catches a view that is wider than its window, or that logs an error, on a desk and on a phone.
-#[tokio::test(flavor = "multi_thread")]
-async fn every_view_fits_its_window() {
-    let dev = small().await;
-    let Some(mut page) = Page::open(&dev, "/") else {
-        return;
-    };
-    let made = client(&dev)
-        .create_key()
-        .description("Seals what the shop sells")
-        .send()
-        .await;
-    let id = made.unwrap().key_metadata.unwrap().key_id;
-    let key = format!("#/keys/{REGION}/{ACCOUNT}/{id}");
-    let what_if = format!("#/what-if/{REGION}/444455556666/Encrypt/{id}");
-    for (view, place, shown) in [
-        ("cluster", "#/cluster", "is leader in term"),
-        ("keys", "#/keys/us-east-1", "Seals what the shop sells"),
-        ("key", &key, "newest first"),
-        ("create", "#/create/us-east-1", "Regionality"),
-        ("calls", "#/calls", "CreateKey"),
-        ("what-if", &what_if, "How to allow this request"),
-        ("stores", "#/stores/us-east-1", "no custom key store"),
-        ("families", "#/families/us-east-1", "no multi-Region keys"),
-    ] {
-        page.go(place);
-        page.says(shown).await;
-        for (shape, width, height, dark) in [
-            ("desk", 1600, 1000, false),
-            ("desk-dark", 1600, 1000, true),
-            ("phone", 400, 860, false),
-        ] {
-            page.browser.shape(width, height, dark);
-            page.browser.settle();
-            assert_eq!(
-                page.value("document.documentElement.scrollWidth"),
-                width,
-                "{view} on a {shape}"
-            );
-            if let Some(folder) = std::env::var_os("KEYRUM_SCREENSHOTS") {
-                let file = Path::new(&folder).join(format!("console-{view}-{shape}.png"));
-                std::fs::write(file, page.browser.picture(true)).unwrap();
-            }
-        }
-    }
-    page.is_well();
 }

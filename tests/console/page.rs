@@ -1,24 +1,23 @@
-//! The console in a browser, used as a person would: by what buttons and fields are called.
+//! The console in a browser, used as a person would: by the names of its buttons and fields.
 
 use keyrum_tests::{Browser, Dev, wait};
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
-/// Finds what can be pressed or filled in by its name, the one of an open dialog first.
+/// Finds an enabled control by the start of its name. An open dialog hides the rest of the page.
 const FIND: &str = r"
-window.named = (kinds, name) => {
-  const all = [...document.querySelectorAll('dialog[open]'), document].flatMap((place) => [...place.querySelectorAll(kinds)]);
-  return all.find((one) => one.checkVisibility() && !one.disabled
-    && (one.getAttribute('aria-label') ?? one.textContent).trim().startsWith(name));
-};
+window.nameOf = (control) => (control.getAttribute('aria-label') ?? (control.labels?.[0] ?? control).textContent).trim();
+window.named = (kinds, name) => [...(document.querySelector('dialog[open]') ?? document).querySelectorAll(kinds)]
+  .find((one) => one.checkVisibility() && !one.disabled && !one.ariaDisabled && nameOf(one).startsWith(name));
 window.press = (name) => { const found = named('button, a, summary, label', name); found?.click(); return !!found; };
 window.enter = (name, text) => {
-  const field = named('label, input[aria-label]', name);
-  const input = field?.control ?? field;
+  const input = named('input, select, textarea', name);
   if (!input) return false;
   input.value = text;
-  input.dispatchEvent(new Event('input', { bubbles: true }));
+  for (const kind of ['input', 'change']) input.dispatchEvent(new Event(kind, { bubbles: true }));
   return true;
 };
+window.textOf = (selector) => [...document.querySelectorAll(selector)].map((one) => one.innerText).join('\n');
 ";
 
 /// The console of a cluster.
@@ -27,36 +26,83 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    /// Opens it as people do; `None` where there is no browser.
+    /// Opens the console of `keyrum dev`. Returns `None` if there is no browser.
     pub(crate) fn open(dev: &Dev, path: &str) -> Option<Self> {
         Self::at(&dev.ready.endpoint, path)
     }
 
-    /// Opens that of an endpoint.
+    /// Opens the console of an endpoint.
     pub(crate) fn at(endpoint: &str, path: &str) -> Option<Self> {
         let mut browser = Browser::start()?;
         browser.shape(1280, 900, false);
+        browser.ask(
+            "Page.addScriptToEvaluateOnNewDocument",
+            json!({ "source": FIND }),
+        );
         browser.visit(endpoint, path);
-        browser.value(&format!("{{ {FIND} }}"));
         Some(Self { browser })
     }
 
-    /// Shows another view.
-    pub(crate) fn go(&mut self, place: &str) {
-        self.browser
-            .value(&format!("location.hash = {}", json!(place)));
+    /// Opens another view.
+    pub(crate) fn go(&mut self, address: &str) {
+        self.navigate(&format!("location.hash = {}", json!(address)));
     }
 
-    /// Waits until an expression is true in the page.
+    /// Presses the browser's Back button.
+    pub(crate) fn back(&mut self) {
+        self.navigate("history.back()");
+    }
+
+    /// Runs a statement that changes the address, and waits until the page has seen the change.
+    fn navigate(&mut self, statement: &str) {
+        self.value(&format!(
+            "new Promise((done) => {{ addEventListener('hashchange', () => done(1), {{ once: true }}); {statement}; }})"
+        ));
+    }
+
+    /// Loads the current address in a new document, as the browser's Reload button does.
+    pub(crate) fn reload(&mut self) {
+        self.is_well();
+        self.browser.reload();
+    }
+
+    /// Waits until an expression is true in the page. A failure shows the page's text.
     pub(crate) async fn sees(&mut self, what: &str, expression: &str) {
-        let browser = &mut self.browser;
-        wait::until_true(what, wait::LONG, async || browser.value(expression) == true).await;
+        let deadline = Instant::now() + wait::LONG;
+        while self.value(expression) != true {
+            assert!(
+                Instant::now() < deadline,
+                "the page does not show {what}:\n{}\n{:#?}",
+                self.text("body"),
+                self.browser.complaints()
+            );
+            sleep(std::time::Duration::from_millis(20)).await;
+        }
     }
 
-    /// Waits until the page's text has this.
+    /// Waits until the page's text contains this.
     pub(crate) async fn says(&mut self, text: &str) {
-        let expression = format!("document.body.innerText.includes({})", json!(text));
-        self.sees(text, &expression).await;
+        self.shows("body", text).await;
+    }
+
+    /// Waits until the text of the elements that match a selector contains this.
+    pub(crate) async fn shows(&mut self, selector: &str, text: &str) {
+        let expression = format!("textOf({}).includes({})", json!(selector), json!(text));
+        self.sees(&format!("{text:?} in {selector}"), &expression)
+            .await;
+    }
+
+    /// Waits until no element that matches a selector contains this text.
+    pub(crate) async fn lacks(&mut self, selector: &str, text: &str) {
+        let expression = format!("!textOf({}).includes({})", json!(selector), json!(text));
+        self.sees(&format!("{selector} without {text:?}"), &expression)
+            .await;
+    }
+
+    /// Returns the text of the elements that match a selector.
+    pub(crate) fn text(&mut self, selector: &str) -> String {
+        let text = self.value(&format!("textOf({})", json!(selector)));
+        text.as_str().unwrap().to_owned()
     }
 
     pub(crate) async fn press(&mut self, name: &str) {
@@ -65,6 +111,34 @@ impl Page {
 
     pub(crate) async fn enter(&mut self, name: &str, text: &str) {
         self.sees(name, &format!("enter({}, {})", json!(name), json!(text)))
+            .await;
+    }
+
+    /// Returns the value of a field, once the page has that field.
+    pub(crate) async fn field(&mut self, name: &str) -> String {
+        let field = format!("named('input, select, textarea', {})", json!(name));
+        self.sees(name, &format!("{field} !== undefined")).await;
+        let value = self.value(&format!("{field}.value"));
+        value.as_str().unwrap().to_owned()
+    }
+
+    /// Waits until a dialog is open.
+    pub(crate) async fn dialog(&mut self) {
+        self.sees("a dialog", "!!document.querySelector('dialog[open]')")
+            .await;
+    }
+
+    /// Submits the dialog, once it is open.
+    pub(crate) async fn submit(&mut self) {
+        let submit = "document.querySelector('dialog[open] [type=submit]:not([aria-disabled])')";
+        let click = format!("{{ const button = {submit}; button?.click(); !!button }}");
+        self.sees("a dialog", &click).await;
+    }
+
+    /// Submits the dialog, and waits until it closes.
+    pub(crate) async fn confirm(&mut self) {
+        self.submit().await;
+        self.sees("a closed dialog", "!document.querySelector('dialog')")
             .await;
     }
 

@@ -26,6 +26,7 @@ async fn a_guarded_cluster_is_shown_to_who_runs_it() {
         page.says("Operator token required").await;
         page.enter("Operator", "another").await;
         page.press("Open").await;
+        page.says("was rejected").await;
         page.says("admin.token").await;
         page.enter("Operator", &token).await;
         page.press("Open").await;
@@ -41,6 +42,9 @@ async fn a_guarded_cluster_is_shown_to_who_runs_it() {
         page.go("#/cluster");
         page.press(&format!("Kill {REGION}/1")).await;
         page.says(&format!("{REGION}/1 is killed")).await;
+        // This cluster has no control API.
+        let data = format!("--data {}", cluster.data().display());
+        page.shows("#said code", &data).await;
         page.press("Heal all").await;
         page.says(&format!("{REGION}/1 has restarted")).await;
         page.is_well();
@@ -140,7 +144,7 @@ async fn a_node_that_is_not_ready_shows_the_cause() {
     };
     page.press(&format!("Isolate {REGION}/2")).await;
     page.says("Not ready: no quorum").await;
-    page.says("No leader").await;
+    page.says("No quorum").await;
     page.press("Heal all").await;
     page.says("is leader in term").await;
     page.is_well();

@@ -1,307 +1,187 @@
-// The cluster as it is now: Regions, their nodes, who leads, what waits between Regions; and buttons that break it.
+// The Cluster page: the Regions, their nodes and leaders, the messages between them, and buttons that inject faults.
 
-import { ask, field } from './actions.js';
-import { clock, count, fill, h, length, many, moment, say, tell } from './dom.js';
-import { SHOWN_MS, changesASecond, forget, lanes, leaderOf, moments, note, partOf, shownMs } from './moments.js';
-import { Refusal, act, follow } from './server.js';
+import { fill, h, redraw, setText, svg } from './dom.js';
+import { actOnNode, advanceClocks, delay, healAll, isolate } from './faults.js';
+import { clock, count, duration, many } from './format.js';
+import { leaderOf, quorumLoss, roleOf } from './health.js';
+import { lanes, moments, seconds, shownMs, writesPerSecond } from './moments.js';
+import { address } from './route.js';
+import { cluster, subscribe } from './store.js';
 import { timeline } from './timeline.js';
+import { card, legend, smallAction } from './widgets.js';
 
-/** @import { Minutes, NodeTold, Part, RegionTold } from './moments.js' */
-/** @import { Second } from './timeline.js' */
+/** @import { NodeReport, RegionReport, Role } from './health.js' */
+/** @import { Route } from './route.js' */
 
-/** What is drawn moves on by about so much of its width at a time. */
-const STEP = 1 / 120;
+/** The timelines are redrawn when they have moved by this share of their width. */
+const REDRAW_SHARE = 1 / 120;
 
-/** @type {Record<Part, string>} */
-const WORDS = {
-  leader: 'leader', deposed: 'deposed', follower: 'follower', candidate: 'candidate', learner: 'learner',
-  paused: 'paused', killed: 'killed', stopped: 'stopped',
-};
+/** @type {Role[]} */
+const RUNNING = ['leader', 'deposed', 'follower', 'candidate', 'learner'];
 
-/**
- * What a person can do to a node: the button, its request, and the command that does it too.
- * @type {Record<string, { label: string, at: Part[], path: string, request: (node: string) => object, line: string }>}
- */
-const DEEDS = {
-  kill: {
-    label: 'Kill', at: ['leader', 'deposed', 'follower', 'candidate', 'learner', 'paused', 'stopped'],
-    path: 'nodes', request: (node) => ({ do: 'kill', node }), line: 'keyrum cluster kill',
-  },
-  pause: {
-    label: 'Pause', at: ['leader', 'deposed', 'follower', 'candidate', 'learner'],
-    path: 'nodes', request: (node) => ({ do: 'pause', node }), line: 'keyrum cluster pause',
-  },
-  cut: {
-    label: 'Isolate', at: ['leader', 'deposed', 'follower', 'candidate', 'learner'],
-    path: 'links', request: (party) => ({ party }), line: 'keyrum fault cut',
-  },
-  resume: {
-    label: 'Resume', at: ['paused'], path: 'nodes', request: (node) => ({ do: 'resume', node }), line: 'keyrum cluster resume',
-  },
-  restart: {
-    label: 'Restart', at: ['leader', 'deposed', 'follower', 'candidate', 'learner', 'killed', 'stopped'],
-    path: 'nodes', request: (node) => ({ do: 'restart', node }), line: 'keyrum cluster restart',
-  },
-};
+/** Each button of a node, and the roles in which it is offered. @type {[string, Role[], (node: string) => unknown][]} */
+const NODE_ACTIONS = [
+  ['Kill', [...RUNNING, 'paused', 'stopped'], (node) => actOnNode('kill', node)],
+  ['Pause', RUNNING, (node) => actOnNode('pause', node)],
+  ['Isolate', RUNNING, isolate],
+  ['Resume', ['paused'], (node) => actOnNode('resume', node)],
+  ['Restart', [...RUNNING, 'killed', 'stopped'], (node) => actOnNode('restart', node)],
+];
 
 /**
- * Does something to a node, a Region or all, and tells of it.
- * @param {string} path
- * @param {object} request
- * @param {string} line
- * @param {string} done
- */
-async function deed(path, request, line, done) {
-  try {
-    const told = await act(path, request);
-    const words = told.done?.join('; ');
-    tell(words === undefined ? done : words || 'There were no faults to clear', { line });
-  } catch (error) {
-    if (!(error instanceof Refusal)) throw error;
-    tell(error.message, { bad: true, line });
-  }
-}
-
-/** @param {string} party */
-const cutOff = (party) => deed('links', { party }, `keyrum fault cut ${party}`, `${party} is isolated from all other Regions until you choose Heal all`);
-
-/** @param {string} party */
-function slowDown(party) {
-  const ms = h('input', { type: 'number', min: '1', max: '300000', required: true, value: '80' });
-  ask({
-    title: `Delay ${party}`, verb: 'Delay', body: field('One-way delay in milliseconds', ms),
-    words: 'Adds latency to all traffic between this Region and other Regions until you choose Heal all. With about 200 ms or more, new connections cannot be established.',
-    line: () => `keyrum fault delay ${ms.value}ms ${party}`,
-    run: async () => {
-      await act('links', { party, later_by_ms: Number(ms.value) });
-      return `Traffic to and from ${party} is delayed by ${ms.value} ms`;
-    },
-  });
-}
-
-const PERIODS = [['1d', '1 day', 1], ['30d', '30 days', 30], ['365d', '1 year', 365]];
-
-function advance() {
-  const choice = h('select', { name: 'by' }, PERIODS.map(([value, label]) => h('option', { value }, label)));
-  const days = () => Number(PERIODS.find(([value]) => value === choice.value)?.[2]);
-  ask({
-    title: 'Advance the clocks',
-    words: 'Advances the clocks of all Regions together. Rotations, expirations and deletions that become due take place. You cannot move the clocks back.',
-    body: h('label', null, 'Time to add', choice),
-    verb: 'Advance',
-    line: () => `keyrum clock advance ${choice.value}`,
-    run: async () => {
-      const told = await act('clock', { by_ms: days() * 86_400_000 });
-      const sum = (/** @type {string} */ name) => told.moved.reduce((/** @type {number} */ all, /** @type {any} */ one) => all + one[name], 0);
-      return `The time is now ${moment(told.moved[0].now_ms)}. ${many(sum('keys_rotated'), 'key')} rotated, ${count(sum('keys_deleted'))} deleted`;
-    },
-  });
-}
-
-/** @param {string} name */
-const svg = (name) => document.createElementNS('http://www.w3.org/2000/svg', name);
-
-/**
- * A node's last minutes: blocks while it led, a line while it followed, nothing while it was gone.
+ * Draws a node's roles over the last minutes.
  * @param {Element} strip
  * @param {string} name
- * @param {number} id
- * @param {number} now
  */
-function drawLane(strip, name, id, now) {
-  const x = (/** @type {number} */ at) => Math.max(0, 100 - ((now - at) / shownMs(now)) * 100);
-  const drawn = (lanes.get(name) ?? []).map((stretch) => {
-    const bar = svg('rect');
-    const leads = stretch.part === 'leader';
-    const [y, height] = leads ? [3, 16] : stretch.part === 'follower' || stretch.part === 'learner' ? [10, 2] : [7, 8];
-    const left = x(stretch.from);
-    for (const [attribute, value] of Object.entries({
-      x: `${left}%`, width: `${Math.max(0.1, x(stretch.to) - left)}%`, y, height, class: leads ? `leads-${((id - 1) % 6) + 1}` : stretch.part,
-    })) bar.setAttribute(attribute, String(value));
-    return bar;
-  });
-  strip.replaceChildren(...drawn);
+function drawLane(strip, name) {
+  const x = (/** @type {number} */ at) => Math.max(0, 100 - ((cluster.now - at) / shownMs(cluster.now)) * 100);
+  fill(strip, (lanes.get(name) ?? []).map(({ from, to, part }) => {
+    const height = part === 'leader' ? 16 : part === 'follower' || part === 'learner' ? 2 : 8;
+    return svg('rect', { x: `${x(from)}%`, width: `${Math.max(0.1, x(to) - x(from))}%`, y: 11 - height / 2, height, class: part });
+  }));
 }
 
 /**
- * A node's row, and how it follows the node.
+ * Returns a node's row, and a function that updates it.
  * @param {string} region
  * @param {number} id
  */
 function nodeRow(region, id) {
   const name = `${region}/${id}`;
-  const part = h('span', { class: 'part' });
-  const applied = h('span', { class: 'number' });
-  const behind = h('span', { class: 'soft' });
-  const trouble = h('p', { class: 'trouble' });
-  const strip = svg('svg');
-  strip.setAttribute('class', 'lane');
-  strip.setAttribute('aria-hidden', 'true');
-  const buttons = Object.entries(DEEDS).map(([verb, { label, at, path, request, line }]) => ({
-    at,
-    button: h('button', {
-      type: 'button', class: 'quiet', 'data-verb': verb, 'aria-label': `${label} ${name}`,
-      onclick: () => deed(path, request(name), `${line} ${name}`, `${name} is isolated from all other nodes until you choose Heal all`),
-    }, label),
-  }));
-  const row = h('li', { class: 'node', 'data-node': name, 'data-nth': ((id - 1) % 6) + 1 },
-    h('div', { class: 'who' }, h('b', null, `Node ${id}`), part),
+  const [role, applied, behind] = ['part', 'number', 'soft'].map((kind) => h('span', { class: kind }));
+  const problem = h('p', { class: 'trouble' });
+  const strip = svg('svg', { class: 'lane', 'aria-hidden': 'true' });
+  const buttons = NODE_ACTIONS.map(([label, , run]) => smallAction(label, name, () => run(name)));
+  const element = h('li', { class: 'node', 'data-node': name },
+    h('div', { class: 'who' }, h('b', null, `Node ${id}`), role),
     h('div', { class: 'log' }, h('span', { class: 'soft' }, 'applied '), applied, behind),
-    h('div', { class: 'deeds acts' }, buttons.map(({ button }) => button)),
-    trouble);
-  row.insertBefore(strip, row.children[2]);
+    strip, h('div', { class: 'deeds acts' }, buttons), problem);
   return {
-    row,
+    element,
     /**
-     * @param {RegionTold} told
-     * @param {NodeTold} node
-     * @param {number} now
-     * @param {boolean} draws
+     * @param {RegionReport} report
+     * @param {NodeReport} node
+     * @param {boolean} redraws
      */
-    follow(told, node, now, draws) {
-      const is = partOf(told, node);
-      if (draws || row.dataset.part !== is) drawLane(strip, name, id, now);
-      if (row.dataset.part !== is) row.dataset.part = is;
-      say(part, WORDS[is]);
-      const furthest = Math.max(...told.nodes.map((other) => other.status?.applied ?? 0));
-      const own = node.status?.applied;
-      say(applied, own === undefined || own === null ? '–' : count(own));
-      const missing = own === undefined || own === null ? 0 : furthest - own;
-      say(behind, missing > 0 ? ` · ${count(missing)} behind` : '');
-      const notReady = is === 'paused' ? null : node.status?.not_ready;
-      say(trouble, notReady ? `Not ready: ${notReady.reason}` : node.trouble ?? node.status?.stopped ?? node.status?.mutations_stopped ?? '');
-      for (const { at, button } of buttons) button.hidden = !at.includes(is);
+    update(report, node, redraws) {
+      const current = roleOf(report, node);
+      if (redraws || element.dataset.part !== current) drawLane(strip, name);
+      if (element.dataset.part !== current) element.dataset.part = current;
+      setText(role, current === 'deposed' ? 'leader, no quorum' : current);
+      const own = node.status?.applied ?? undefined;
+      const missing = own === undefined ? 0 : Math.max(...report.nodes.map((other) => other.status?.applied ?? 0)) - own;
+      setText(applied, own === undefined ? '–' : count(own));
+      setText(behind, missing > 0 ? ` · ${count(missing)} behind` : '');
+      const notReady = current === 'paused' ? null : node.status?.not_ready;
+      setText(problem, notReady ? `Not ready: ${notReady.reason}` : node.trouble ?? node.status?.stopped ?? node.status?.mutations_stopped ?? '');
+      const hadFocus = buttons.find((button) => button === document.activeElement);
+      for (const [nth, button] of buttons.entries()) button.hidden = !NODE_ACTIONS[nth][1].includes(current);
+      if (hadFocus?.hidden) buttons.findLast((button) => !button.hidden)?.focus();
     },
   };
 }
 
-/** @param {string} region */
-function regionCard(region) {
-  const head = h('p', { class: 'soft state' });
-  const list = h('ul', { class: 'nodes' });
+/**
+ * Shows lines of text in a list, unless it has them already.
+ * @param {HTMLElement} list
+ * @param {string[]} lines
+ */
+function setLines(list, lines) {
+  if (list.textContent !== lines.join('')) fill(list, lines.map((line) => h('li', null, line)));
+}
+
+/**
+ * Returns a Region's card, and a function that updates it.
+ * @param {RegionReport} first
+ */
+function regionCard({ name, nodes }) {
+  const summary = h('p', { class: 'soft state' });
   const channels = h('ul', { class: 'channels' });
-  const apart = h('div', { class: 'apart acts' }, ...[/** @type {const} */ (['Isolate', cutOff]), /** @type {const} */ (['Delay…', slowDown])].map(([label, does]) => (
-    h('button', { type: 'button', class: 'quiet', 'aria-label': `${label} ${region}`, onclick: () => does(region) }, label))));
-  /** @type {Map<number, ReturnType<typeof nodeRow>>} */
-  const rows = new Map();
-  const card = h('section', { class: 'card region', 'aria-label': region, 'data-region': region },
-    h('header', null, h('h2', null, region), head, apart, h('a', { href: `#/keys/${region}` }, 'Keys')), list, channels);
+  const links = h('div', { class: 'buttons acts' }, smallAction('Isolate', name, () => isolate(name)), smallAction('Delay…', name, () => delay(name)));
+  const rows = nodes.map(({ id }) => nodeRow(name, id));
+  const element = h('section', { class: 'card region', 'aria-label': name, 'data-region': name },
+    h('header', null, h('h2', null, name), summary, links, h('a', { href: address(['keys', name]) }, 'Keys')),
+    h('ul', { class: 'nodes' }, rows.map((row) => row.element)), channels);
   return {
-    card,
+    element,
     /**
-     * @param {RegionTold} told
-     * @param {number} now
-     * @param {boolean} draws
+     * @param {RegionReport} report
+     * @param {boolean} redraws
      */
-    follow(told, now, draws) {
-      if (told.nodes.some((node) => !rows.has(node.id)) || rows.size !== told.nodes.length) {
-        rows.clear();
-        for (const node of told.nodes) rows.set(node.id, nodeRow(region, node.id));
-        fill(list, [...rows.values()].map(({ row }) => row));
-      }
-      for (const node of told.nodes) rows.get(node.id)?.follow(told, node, now, draws);
-      const leader = leaderOf(told);
-      // Alone, it has nobody to be cut from.
-      apart.hidden = !told.nodes.some((node) => node.status?.channels.length);
-      const speaks = leader ?? told.nodes.find((node) => node.status);
-      const status = speaks?.status;
-      card.classList.toggle('leaderless', !leader);
-      const changes = Math.round(changesASecond(region));
-      say(head, [
-        leader ? `Node ${leader.id} is leader in term ${leader.status?.term}` : 'No leader: writes wait for an election',
+    update(report, redraws) {
+      for (const [nth, node] of report.nodes.entries()) rows[nth].update(report, node, redraws);
+      const [leader, loss] = [leaderOf(report), quorumLoss(report)];
+      links.hidden = cluster.regions.length < 2;
+      const status = (leader ?? report.nodes.find((node) => node.status))?.status;
+      element.classList.toggle('leaderless', Boolean(loss));
+      const writes = Math.round(writesPerSecond(name));
+      setText(summary, [
+        loss ? `No quorum: ${loss}` : leader ? `Node ${leader.id} is leader in term ${leader.status?.term}` : 'The leader does not respond to the console',
         status && many(status.keys, 'key'),
-        changes && `${many(changes, 'write')} per second`,
-        status?.clock_offset_ms && `clock advanced by ${length(status.clock_offset_ms)}`,
+        writes > 0 && `${many(writes, 'write')} per second`,
+        status?.clock_offset_ms && `clock advanced by ${duration(status.clock_offset_ms)}`,
       ].filter(Boolean).join(' · '));
-      const lines = (leader?.status?.channels ?? []).map((channel) => {
-        const waits = channel.waiting
-          ? `${many(channel.waiting, 'message')} ${channel.waiting === 1 ? 'is pending' : 'are pending'}${channel.oldest_ms ? `, the oldest for ${length(channel.oldest_ms)}` : ''}`
+      setLines(channels, (leader?.status?.channels ?? []).map((channel) => {
+        const pending = channel.waiting
+          ? `${many(channel.waiting, 'message is', 'messages are')} pending${channel.oldest_ms ? `, the oldest for ${duration(channel.oldest_ms)}` : ''}`
           : `no pending messages, ${count(channel.delivered)} delivered`;
-        const why = channel.broken ?? (channel.waiting ? channel.last_error : null);
-        return `To ${channel.to}: ${waits}${why ? ` (${why})` : ''}`;
-      });
-      const text = lines.join('\n');
-      if (channels.dataset.text !== text) {
-        channels.dataset.text = text;
-        fill(channels, lines.map((line) => h('li', null, line)));
-      }
+        const cause = channel.broken ?? (channel.waiting ? channel.last_error : null);
+        return `To ${channel.to}: ${pending}${cause ? ` (${cause})` : ''}`;
+      }));
     },
   };
 }
 
 /**
  * @param {HTMLElement} main
- * @returns {() => void} ends the view
+ * @param {Route} route
  */
-export function clusterView(main) {
+export function clusterView(main, { signal }) {
   const regions = h('div', { class: 'regions' });
-  const seen = h('ol', { class: 'moments', role: 'log', 'aria-label': 'Cluster events' },
-    h('li', { class: 'soft' }, 'No events yet. Kill the leader to watch an election.'));
+  const events = h('ol', null, h('li', { class: 'soft' }, 'No events yet. Kill the leader to watch an election.'));
   const faults = h('ul', { class: 'faults' });
-  const inForce = h('section', { class: 'card', hidden: true }, h('h2', null, 'Active network and disk faults'), faults);
-  const past = h('span');
-  const calls = timeline();
-  const axis = h('p', { class: 'axis soft', 'aria-hidden': 'true' }, past, h('span', null, 'now'));
+  const faultsCard = card('Active faults', faults);
+  const start = h('span');
+  const requests = timeline();
+  const roles = legend('Legend of the node timelines', [
+    ['leader', 'Leader'], ['follower', 'Follower or learner'], ['candidate', 'Candidate, or leader without a quorum'], ['paused', 'Paused'], ['killed', 'Killed or stopped'],
+  ]);
   fill(main,
     h('div', { class: 'title' }, h('h1', { tabIndex: -1 }, 'Cluster'),
-      h('button', { type: 'button', class: 'acts', onclick: advance }, 'Advance the clocks…'),
-      h('button', {
-        type: 'button', id: 'heal', class: 'acts', onclick: () => deed('nodes', { do: 'heal' }, 'keyrum fault heal', ''),
-      }, 'Heal all')),
-    regions, inForce,
-    h('section', { class: 'card' }, h('h2', null, 'Events in the last ten minutes'), seen));
+      h('button', { type: 'button', class: 'acts', onclick: advanceClocks }, 'Advance the clocks…'),
+      h('button', { type: 'button', id: 'heal', class: 'acts', onclick: healAll }, 'Heal all')),
+    regions, faultsCard,
+    card('Events in the last ten minutes', h('div', { class: 'moments', role: 'log', tabIndex: 0, 'aria-label': 'Cluster events' }, events)));
 
-  /** @type {Map<string, ReturnType<typeof regionCard>>} */
-  const cards = new Map();
-  /** The newest moment of the list. @type {typeof moments[number] | undefined} */
+  /** @type {ReturnType<typeof regionCard>[]} */
+  let cards = [];
+  let members = '';
+  /** The newest event in the list. @type {typeof moments[number] | undefined} */
   let listed;
+  let drawnAt = 0;
 
-  /** @type {Second[]} */
-  let seconds = [];
-  /** Up to when all is known. */
-  let known = 0;
-  let drawn = 0;
-  let inForceNow = '';
-
-  /** @param {Minutes} told */
-  function look(told) {
-    const now = told.now_ms;
-    if (!told.regions) return;
-    if (!known) forget();
-    note(told, known);
-    known = now;
-    seconds = [...seconds, ...told.calls].filter(({ at_ms: at }) => at > now - SHOWN_MS);
-    if (told.regions.some((region) => !cards.has(region.name)) || cards.size !== told.regions.length) {
-      cards.clear();
-      for (const region of told.regions) cards.set(region.name, regionCard(region.name));
-      fill(regions, [...cards.values()].map(({ card }) => card), calls.part, axis);
+  subscribe(() => {
+    const { now } = cluster;
+    if (!now) return;
+    const current = JSON.stringify(cluster.regions.map(({ name, nodes }) => [name, nodes.map(({ id }) => id)]));
+    if (members !== current) {
+      [members, cards, drawnAt] = [current, cluster.regions.map(regionCard), 0];
+      redraw(regions, roles, cards.map(({ element }) => element), requests.element, h('p', { class: 'axis soft' }, start, h('span', null, 'now')));
     }
-    const draws = told.calls.length > 0 || now - drawn >= shownMs(now) * STEP;
-    for (const region of told.regions) cards.get(region.name)?.follow(region, now, draws);
-    if (draws) {
-      calls.follow(seconds, now);
-      say(past, `${length(shownMs(now))} ago`);
-      drawn = now;
+    const redraws = (seconds.at(-1)?.at_ms ?? 0) > drawnAt || now - drawnAt >= shownMs(now) * REDRAW_SHARE;
+    for (const [nth, report] of cluster.regions.entries()) cards[nth].update(report, redraws);
+    if (redraws) {
+      requests.update(now);
+      setText(start, clock(now - shownMs(now)));
+      drawnAt = now;
     }
-    const found = told.faults.at(-1)?.was ?? [];
-    const text = found.map((fault) => `${fault.node}: ${fault.what}`).join('\n');
-    if (text !== inForceNow) {
-      inForceNow = text;
-      inForce.hidden = !text;
-      fill(faults, text.split('\n').map((line) => h('li', null, line)));
-    }
-    if (listed !== moments[0]) {
-      const old = listed ? moments.indexOf(listed) : -1;
-      if (old < 0) fill(seen);
-      // Only what is new is put in, so that only that is read out.
-      seen.prepend(...moments.slice(0, old < 0 ? undefined : old).map(({ at, text: words, bad }) => h('li', { class: bad ? 'bad' : '' }, h('time', null, clock(at)), words)));
-      listed = moments[0];
-    }
-  }
-
-  return follow('minutes', () => ({ since: known }), look, () => {
-    // Another server may be there next, and remembers something else.
-    known = 0;
-    seconds = [];
-  });
+    faultsCard.hidden = !cluster.faults.length;
+    setLines(faults, cluster.faults.map(({ node, what }) => `${node}: ${what}`));
+    if (listed === moments[0]) return;
+    const known = listed ? moments.indexOf(listed) : -1;
+    if (known < 0) fill(events);
+    // Only new events are inserted, so that a screen reader announces only those.
+    events.prepend(...moments.slice(0, known < 0 ? undefined : known).map(({ at, text, bad }) => h('li', { class: bad ? 'bad' : '' }, h('time', null, clock(at)), text)));
+    listed = moments[0];
+  }, signal);
 }

@@ -1,71 +1,163 @@
-// What the Region's log knows of a key: who did what, when, and what came of it.
+// A key's history from the Regions' logs: who did what, when, and with which effects.
 
-import { fill, h, many, moment } from './dom.js';
+import { h, redraw } from './dom.js';
+import { many, moment, sentence, spaced } from './format.js';
 import { pastState } from './past.js';
-import { Refusal, show } from './server.js';
+import { saveParameters } from './route.js';
+import { show } from './server.js';
+import { watch } from './store.js';
+import { card, queryError } from './widgets.js';
 
-const spaced = (/** @type {string} */ name) => name.replace(/(?<=[a-z])(?=[A-Z])|_/g, ' ').toLowerCase();
+/** @import { Route } from './route.js' */
+/** @import { Result } from './store.js' */
+
+/**
+ * A log entry. Only the history of a multi-Region key has `sent`, `received` and `cause`.
+ * @typedef {{ region: string, index: number, at_ms: number, caller: string | null, command: string, events: any[],
+ *   sent?: { to: string, what: string, state: 'received' | 'pending' | 'no-effect' | 'unknown', received_at: number | null }[],
+ *   received?: { from: string, number: number, sent_at: number | null }[],
+ *   cause?: { region: string, index: number } | null }} Entry
+ *
+ * The newest entries first.
+ * @typedef {{ entries: Entry[], more: boolean, regions: { region: string, begins: number, gaps: any[], error: string | null }[] }} History
+ */
+
+/** Returns what identifies an entry among those of all Regions. @param {{ region: string, index: number | null }} entry */
+export const entryId = ({ region, index }) => `${region}/${index}`;
+
+/**
+ * Returns a function that fetches a key's newest entry as text. Concurrent calls share one request.
+ * @param {string} region
+ * @param {string} id
+ */
+export function newestEntry(region, id) {
+  /** @type {Promise<string> | undefined} */
+  let shared;
+  return (/** @type {AbortSignal} */ signal) => {
+    // Only calls of the same task share it: a request that is already in flight may miss a later write.
+    if (!shared) setTimeout(() => (shared = undefined));
+    shared ??= show('history', { region, key_id: id, limit: 1 }, signal).then(({ entries }) => (entries.length ? JSON.stringify(entries) : String(performance.now())));
+    return shared;
+  };
+}
 
 /**
  * @param {string} name
  * @param {any} value
  * @returns {string}
  */
-function read(name, value) {
+function valueInWords(name, value) {
   if (name.endsWith('_ms')) return moment(value);
-  if (Array.isArray(value)) return value.map((one) => read('', one)).join(', ');
-  if (value && typeof value === 'object') return value.id ?? JSON.stringify(value);
-  // The first digits of a material's id tell it from others.
+  if (Array.isArray(value)) return value.map((item) => valueInWords('', item)).join(', ');
+  if (value && typeof value === 'object') return value.id ?? value.operation ?? JSON.stringify(value);
+  // The first digits of a material's ID distinguish it from the others.
   return String(value).replace(/^([0-9a-f]{16})[0-9a-f]{48}$/, '$1…');
 }
 
 /** @param {any} event */
-function happened(event) {
-  const says = (/** @type {any} */ value) => value !== null && value !== '' && !(Array.isArray(value) && !value.length);
-  const told = Object.entries(event).filter(([member, value]) => !['event', 'key', 'epoch'].includes(member) && says(value));
-  const words = spaced(event.event);
-  return h('li', null, h('b', null, words[0].toUpperCase() + words.slice(1)),
-    told.map(([member, value]) => h('span', { class: 'fact' }, h('i', null, spaced(member.replace(/_ms$/, ''))), ` ${read(member, value)}`)));
+function eventRow(event) {
+  const isEmpty = (/** @type {any} */ value) => value === null || value === '' || (Array.isArray(value) && !value.length);
+  const members = Object.entries(event).filter(([name, value]) => !['event', 'key', 'epoch', 'policy'].includes(name) && !isEmpty(value));
+  return h('li', null, h('b', null, sentence(event.event)),
+    members.map(([name, value]) => h('span', { class: 'fact' }, ` · ${spaced(name.replace(/_ms$/, ''))} `, h('i', null, valueInWords(name, value)))));
 }
 
 /**
- * @param {HTMLElement} place
- * @param {string} region
+ * Returns the list, in which each protocol entry is folded under the request that caused it.
+ * @param {History} history
+ * @param {string} region the Region of the page
  * @param {string} id
  */
-export async function history(place, region, id) {
-  const list = h('ol', { class: 'history' });
-  const more = h('button', { type: 'button', onclick: () => load() }, 'Load more');
-  const told = h('p', { class: 'soft' });
-  fill(place, list, told, more);
-  let from = 0;
-  let found = 0;
-  /** @type {number[]} */
-  const entries = [];
+function list({ entries, more }, region, id) {
+  const loaded = new Set(entries.map(entryId));
+  /** @type {Map<string, Entry[]>} */
+  const effects = new Map();
+  const requests = entries.filter((entry) => {
+    const cause = entry.cause && entryId(entry.cause);
+    if (!cause || cause === entryId(entry) || !loaded.has(cause)) return true;
+    effects.set(cause, [entry, ...(effects.get(cause) ?? [])]);
+    return false;
+  }).filter((entry) => [entry, ...(effects.get(entryId(entry)) ?? [])].some((one) => one.region === region));
 
-  async function load() {
-    more.disabled = true;
-    try {
-      const page = await show('history', { region, key_id: id, from });
-      found += page.entries.length;
-      for (const entry of page.entries) {
-        entries.push(entry.index);
-        list.prepend(h('li', null,
-          h('p', null, h('time', null, moment(entry.at_ms)), ' ', h('b', null, entry.command), ' by ', h('span', { class: 'caller' }, entry.caller ?? 'Keyrum'),
-            h('span', { class: 'soft' }, ` · log entry ${entry.index}`),
-            h('button', { type: 'button', class: 'quiet', 'aria-label': `View the key after log entry ${entry.index}`, onclick: () => pastState(region, id, entries, entry.index) }, 'View state')),
-          h('ul', null, entry.events.map(happened))));
-      }
-      from = page.next ?? from;
-      more.hidden = page.next === null;
-      const since = page.begins > 1 ? `; the history starts at log entry ${page.begins}` : '';
-      fill(told, `${many(found, 'entry', 'entries')}, newest first${since}`);
-    } catch (error) {
-      if (!(error instanceof Refusal)) throw error;
-      fill(told, error.message);
-      more.hidden = false;
+  const summary = (/** @type {Entry} */ entry) => {
+    const where = entry.region === region ? '' : ` in ${entry.region}`;
+    const indexes = entries.filter((other) => other.region === entry.region).map(({ index }) => index).reverse();
+    return [
+      h('p', null, h('span', null, h('time', null, moment(entry.at_ms)), ' ', h('b', null, entry.command), ` by ${entry.caller ?? 'Keyrum'}`,
+        h('span', { class: 'soft' }, ` · log entry ${entry.index}${where}`)),
+      h('button', {
+        type: 'button', class: 'small', 'aria-label': `View state after log entry ${entry.index}${where}`,
+        onclick: () => pastState(entry.region, id, { indexes, from: more ? 0 : indexes[0] }, entry.index),
+      }, 'View state')),
+      h('ul', { class: 'events' }, entry.events.map(eventRow)),
+    ];
+  };
+  return {
+    count: requests.length,
+    element: h('ol', { class: 'history' }, requests.map((entry) => {
+      const folded = effects.get(entryId(entry));
+      return h('li', null, summary(entry), folded && h('details', null,
+        h('summary', { 'data-id': entryId(entry) }, many(folded.length, 'protocol entry', 'protocol entries')),
+        h('ol', { class: 'history' }, folded.map((effect) => h('li', null, summary(effect))))));
+    })),
+  };
+}
+
+/**
+ * Returns a key's history card, and lets the sequence diagram share its query.
+ * @param {Route} route
+ * @param {string} id
+ */
+export function keyHistory({ region, parameters, signal }, id) {
+  const isMultiRegion = id.startsWith('mrk-');
+  const [content, status] = [h('div'), h('p', { class: 'soft' }, 'Loading…')];
+  const more = h('button', { type: 'button', hidden: true, onclick: () => start(pages + 1) }, 'Load more');
+  /** @type {((result: Result<History>) => void)[]} */
+  const listeners = [];
+  let pages = 0;
+  let running = new AbortController();
+
+  /** @param {AbortSignal} abort @returns {Promise<History>} */
+  async function load(abort) {
+    const query = { region, key_id: id, ...(isMultiRegion && { all_regions: 'true' }) };
+    let page = await show('history', query, abort);
+    const entries = [...page.entries];
+    for (let loaded = 1; loaded < pages && page.next !== null; loaded += 1) {
+      page = await show('history', { ...query, cursor: page.next }, abort);
+      entries.push(...page.entries);
     }
-    more.disabled = false;
+    return { entries, more: page.next !== null, regions: page.regions };
   }
-  await load();
+
+  /** @param {Result<History>} result */
+  function draw(result) {
+    const history = result.value;
+    const shown = history && list(history, region, id);
+    const own = history?.regions.find((candidate) => candidate.region === region);
+    redraw(content, queryError(result), own?.error && h('p', { class: 'trouble' }, `Cannot read the history of ${region}: ${own.error}`), shown?.element);
+    status.textContent = shown ? [
+      `${many(shown.count, 'entry', 'entries')}, newest first`,
+      ...((own?.begins ?? 0) > 1 ? [`the history starts at log entry ${own?.begins}`] : []),
+      ...(own?.gaps ?? []).map(({ from, through }) => `log entries ${from} to ${through} are missing`),
+    ].join('; ') : '';
+    more.hidden = !history?.more;
+    for (const listener of listeners) listener(result);
+  }
+
+  /** @param {number} wanted how many pages to keep current */
+  function start(wanted) {
+    pages = wanted;
+    saveParameters({ pages: pages > 1 ? pages : undefined });
+    running.abort();
+    running = new AbortController();
+    const changesWithTime = (/** @type {History} */ { regions }) => regions.some(({ error }) => error);
+    watch({ regions: isMultiRegion ? undefined : [region], load, changesWithTime }, draw, AbortSignal.any([signal, running.signal]));
+  }
+
+  start(Math.max(1, Math.floor(Number(parameters.get('pages'))) || 1));
+  return {
+    element: card('History', [content, status, more]),
+    /** @param {(result: Result<History>) => void} listener */
+    onResult: (listener) => void listeners.push(listener),
+  };
 }

@@ -1,184 +1,227 @@
-// One key: what the API tells the chosen identity about it, and what can be done to it.
+// A key's page: what the KMS API returns to the chosen identity about the key, and the actions on it.
 
-import { addAlias, addTag, addUser, deleteAlias, describe, menu, putPolicy, removeTag, revokeGrant, rotateByPeriod } from './actions.js';
-import { date, fill, h } from './dom.js';
-import { history } from './history.js';
-import { USAGES, badge } from './keys.js';
+import { addAlias, addTag, deleteAlias, editDescription, editRotation, menu, removeTag, revokeGrant } from './actions.js';
+import { kmsCommand } from './commands.js';
+import { perform } from './dialog.js';
+import { fill, h, redraw, setText } from './dom.js';
+import { date } from './format.js';
+import { keyHistory, newestEntry } from './history.js';
+import { grantInWords, rotationInWords, tagInWords } from './key-details.js';
 import { deleteMaterial, importMaterial } from './material.js';
-import { inWords, partition } from './policy.js';
-import { Refusal, all, kms } from './server.js';
+import { addUser, editPolicy } from './policy-edit.js';
+import { partition, policyInWords } from './policy.js';
+import { protocolCard } from './protocol.js';
+import { address, keyAddress } from './route.js';
+import { kms, listAll } from './server.js';
+import { watch } from './store.js';
+import { KINDS } from './store-form.js';
+import { USAGES, badge, card, copyButton, copyable, facts, live, queryError, rows, smallAction } from './widgets.js';
 
+/** @import { Subject } from './actions.js' */
 /** @import { Part } from './dom.js' */
+/** @import { Route } from './route.js' */
+/** @import { Query } from './store.js' */
 
-/** @param {[string, Part | Part[]][]} pairs */
-export const facts = (pairs) => h('dl', { class: 'facts' }, pairs.map(([name, value]) => h('div', null, h('dt', null, name), h('dd', null, ...[value].flat()))));
+const MATERIALS = /** @type {Record<string, string>} */ ({
+  CURRENT: 'current', NON_CURRENT: 'decrypt only', PENDING_ROTATION: 'pending rotation', PENDING_MULTI_REGION_IMPORT_AND_ROTATION: 'pending import in other Regions',
+});
 
-const MATERIALS = /** @type {Record<string, string>} */ ({ CURRENT: 'current', NON_CURRENT: 'decrypt only', PENDING_ROTATION: 'pending rotation' });
-
-/** What has to happen before a member of a family is settled. */
-const NEXT = /** @type {Record<string, string>} */ ({
-  Creating: 'waiting for key material', Updating: 'the primary Region is changing',
-  PendingReplicaDeletion: 'waiting for all replicas to be deleted',
+/** What a member of a family waits for in each transient state. */
+const AWAITED = /** @type {Record<string, string>} */ ({
+  Creating: 'waiting for key material', Updating: 'the primary Region is changing', PendingReplicaDeletion: 'waiting for all replicas to be deleted',
 });
 
 /**
- * A multi-Region key in each of its Regions, as that Region's log has it.
- * @param {any} metadata
- * @param {string} account
+ * Returns the query of a key's metadata.
+ * @param {string} region
+ * @param {string} KeyId
+ * @returns {Query<any>}
  */
-async function family({ KeyId: id, MultiRegionConfiguration: { PrimaryKey: primary, ReplicaKeys: replicas = [] } }, account) {
-  const members = await Promise.all([primary, ...replicas].map(async ({ Region: region, Arn: KeyId }) => {
-    const link = h('a', { href: `#/keys/${region}/${account}/${id}` }, region);
-    try {
-      const member = (await kms(region, 'DescribeKey', { KeyId })).KeyMetadata;
-      const role = member.MultiRegionConfiguration?.MultiRegionKeyType === 'PRIMARY' ? 'primary' : 'replica';
-      const next = NEXT[member.KeyState];
-      return h('li', null, h('span', null, link, ` ${role}`, next ? h('span', { class: 'soft' }, `: ${next}`) : null), badge(member.KeyState));
-    } catch (error) {
-      if (!(error instanceof Refusal)) throw error;
-      return h('li', null, link, h('span', { class: 'trouble' }, error.message));
-    }
-  }));
-  return h('ul', { class: 'rows' }, members);
-}
+const metadataQuery = (region, KeyId) => ({
+  regions: [region], needsQuorum: true, load: async (signal) => (await kms(region, 'DescribeKey', { KeyId }, signal)).KeyMetadata,
+});
 
-const small = (/** @type {string} */ label, /** @type {string} */ about, /** @type {() => void} */ onclick) => (
-  h('button', { type: 'button', class: 'quiet acts', 'aria-label': `${label} ${about}`.trim(), onclick }, label));
+/** @param {any} metadata */
+const generalFacts = (metadata) => facts([
+  ['Description', metadata.Description || '–'],
+  ['Key ID', copyable('the key ID', metadata.KeyId)],
+  ['ARN', copyable('the ARN', metadata.Arn)],
+  ['Spec and usage', `${metadata.KeySpec}, ${USAGES[metadata.KeyUsage] ?? metadata.KeyUsage}`],
+  ['Origin', metadata.Origin],
+  ['Material expires', metadata.ValidTo && date(metadata.ValidTo)],
+  ['Created', date(metadata.CreationDate)],
+  ['Deletion date', metadata.DeletionDate && date(metadata.DeletionDate)],
+]);
 
 /**
- * One version of a key's material. Imported ones come and go one by one.
- * @param {import('./actions.js').Subject} subject
- * @param {any} one
+ * Returns a row for each member of a multi-Region key. Each has its own query, so that one Region cannot delay the others.
+ * @param {any} metadata
+ * @param {AbortSignal} signal
+ */
+function members({ KeyId: id, AWSAccountId: account, MultiRegionConfiguration: { PrimaryKey: primary, ReplicaKeys: replicas = [] } }, signal) {
+  return rows([primary, ...replicas].sort((one, other) => one.Region.localeCompare(other.Region)), ({ Region: region, Arn }) => {
+    const [role, state] = [h('span'), h('span')];
+    watch(metadataQuery(region, Arn), ({ value: member, error }) => {
+      if (error) return void [fill(role), fill(state, h('span', { class: 'trouble' }, error.message))];
+      const awaited = AWAITED[member.KeyState];
+      fill(role, ` ${member.MultiRegionConfiguration?.MultiRegionKeyType.toLowerCase()}`, awaited && h('span', { class: 'soft' }, `: ${awaited}`));
+      fill(state, badge(member.KeyState));
+    }, signal);
+    return [h('span', null, h('a', { href: keyAddress(region, account, id) }, region), role), state];
+  });
+}
+
+/**
+ * @param {Subject} subject
+ * @param {AbortSignal} signal
+ */
+function storeCard({ region, metadata: { CustomKeyStoreId, Origin, CloudHsmClusterId, XksKeyConfiguration } }, signal) {
+  const load = async (/** @type {AbortSignal} */ abort) => (await kms(region, 'DescribeCustomKeyStores', { CustomKeyStoreId }, abort)).CustomKeyStores[0];
+  return card('Custom key store', [
+    live({ regions: [region], needsQuorum: true, load }, (store) => facts([
+      ['Name', h('a', { href: address(['stores', region]) }, store.CustomKeyStoreName)],
+      ['Connection', [badge(store.ConnectionState), store.ConnectionState !== 'CONNECTED' && h('small', null, 'The key cannot be used until the key store is connected.')]],
+      ['Proxy', store.XksProxyConfiguration && store.XksProxyConfiguration.UriEndpoint + store.XksProxyConfiguration.UriPath],
+    ]), signal),
+    facts([['Type', KINDS[Origin]], ['ID', copyable('the key store ID', CustomKeyStoreId)], ['Cluster', CloudHsmClusterId], ['External key', XksKeyConfiguration?.Id]]),
+  ]);
+}
+
+/**
+ * Saves an asymmetric key's public key as a file.
+ * @param {Subject} subject
+ * @param {'PEM' | 'DER'} format
+ */
+const downloadPublicKey = ({ region, key: KeyId, metadata }, format) => perform(kmsCommand({ region, operation: 'GetPublicKey', input: { KeyId } }), async () => {
+  const { PublicKey } = await kms(region, 'GetPublicKey', { KeyId });
+  const content = format === 'DER' ? Uint8Array.from(atob(PublicKey), (character) => character.charCodeAt(0))
+    : `-----BEGIN PUBLIC KEY-----\n${PublicKey.match(/.{1,64}/g).join('\n')}\n-----END PUBLIC KEY-----\n`;
+  const link = h('a', { href: URL.createObjectURL(new Blob([content])), download: `publicKey-${metadata.KeyId}.${format.toLowerCase()}` });
+  link.click();
+  setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
+  return `Downloaded ${link.download}`;
+});
+
+/**
+ * Returns one version of a key's material. Imported versions can be deleted and reimported one by one.
+ * @param {Subject} subject
+ * @param {any} version
  */
 function material(subject, { KeyMaterialId: id, KeyMaterialState: state, ImportState: imported, ValidTo: until, RotationDate: at, RotationType: type }) {
   const short = id?.slice(0, 16) ?? '';
-  const since = at ? `${date(at)}, ${type === 'ON_DEMAND' ? 'on demand' : 'automatic'}` : state === 'PENDING_ROTATION' ? '' : 'original';
-  const button = imported === 'PENDING_IMPORT' ? small('Reimport', short, () => importMaterial(subject, id))
-    : imported === 'IMPORTED' ? small('Delete', short, () => deleteMaterial(subject, id)) : null;
-  return h('li', null,
-    h('span', null, h('code', null, short), ` ${imported === 'PENDING_IMPORT' ? 'must be reimported' : MATERIALS[state] ?? ''}`, until ? h('small', null, `expires ${date(until)}`) : null),
-    h('span', { class: 'soft' }, since, button));
+  const since = at ? `${date(at)}, ${type === 'ON_DEMAND' ? 'on demand' : 'automatic'}` : state?.startsWith('PENDING') ? '' : 'original';
+  return [
+    h('span', null, h('code', null, short), ` ${imported === 'PENDING_IMPORT' ? 'must be reimported' : MATERIALS[state] ?? ''}`,
+      h('small', null, since, until && `; expires ${date(until)}`)),
+    imported === 'PENDING_IMPORT' && smallAction('Reimport', short, () => importMaterial(subject, id)),
+    imported === 'IMPORTED' && smallAction('Delete', short, () => deleteMaterial(subject, id)),
+  ];
 }
 
 /**
- * @param {string} title
- * @param {(place: HTMLElement) => Promise<Part | Part[]>} load
- * @param {Part} [button]
+ * Returns the cards that have queries of their own.
+ * @param {Subject} subject
+ * @param {(alias: string | undefined) => void} onAlias
+ * @param {AbortSignal} signal
  */
-function part(title, load, button) {
-  const place = h('div');
-  const card = h('section', { class: 'card', 'aria-label': title }, h('header', null, h('h2', null, title), button), place);
-  (async () => {
-    try {
-      fill(place, ...[await load(place)].flat());
-    } catch (error) {
-      if (!(error instanceof Refusal)) throw error;
-      fill(place, h('p', { class: 'trouble' }, error.message));
-    }
-  })();
-  return card;
-}
-
-/** @param {string} text */
-export function policyInWords(text) {
-  /** @type {any[]} */
-  let statements;
-  try {
-    statements = [JSON.parse(text).Statement].flat();
-  } catch {
-    statements = [];
-  }
+function detailCards(subject, onAlias, signal) {
+  const { region, key: KeyId, metadata } = subject;
+  const isOwn = metadata.KeyManager === 'CUSTOMER';
+  const newest = newestEntry(region, metadata.KeyId);
+  /**
+   * Writes to other keys do not reload these queries, which would flood the Calls page and the audit trail.
+   * @template T
+   * @param {Query<T>['load']} load
+   * @param {(value: T) => Part | Part[]} render
+   * @param {Query<T>['changesWithTime']} [changesWithTime]
+   */
+  const section = (load, render, changesWithTime) => live({ regions: [region], needsQuorum: true, version: newest, load, changesWithTime }, render, signal);
+  const list = (/** @type {string} */ operation, /** @type {string} */ member) => (/** @type {AbortSignal} */ abort) => listAll(region, operation, { KeyId }, member, abort);
+  const rotation = async (/** @type {AbortSignal} */ abort) => ({
+    status: await kms(region, 'GetKeyRotationStatus', { KeyId }, abort),
+    versions: isOwn ? await listAll(region, 'ListKeyRotations', { KeyId, IncludeKeyMaterial: 'ALL_KEY_MATERIAL' }, 'Rotations', abort) : [],
+  });
+  const download = (/** @type {'PEM' | 'DER'} */ format) => h('button', {
+    type: 'button', class: 'small', 'aria-label': `Download ${format} of the public key`, onclick: () => downloadPublicKey(subject, format),
+  }, `Download ${format}`);
   return [
-    h('ul', { class: 'statements' }, statements.map((statement) => {
-      const { sid, allows, who, what, when } = inWords(statement);
-      return h('li', { class: allows ? 'allows' : 'denies' }, sid ? h('b', null, sid) : null,
-        h('p', null, allows ? 'Allows ' : 'Denies ', h('em', null, who), ': ', what, when ? h('span', { class: 'soft' }, ` if ${when}`) : null));
-    })),
-    h('details', null, h('summary', null, 'Policy JSON'), h('pre', null, text)),
+    metadata.CustomKeyStoreId && storeCard(subject, signal),
+    /^(RSA|ECC|SM2|ML)/.test(metadata.KeySpec) && card('Public key',
+      h('p', { class: 'soft' }, 'An X.509 SubjectPublicKeyInfo, for use outside KMS. The key must be enabled.'), download('PEM'), download('DER')),
+    card('Aliases', section(list('ListAliases', 'Aliases'), (aliases) => {
+      onAlias(aliases[0]?.AliasName);
+      return rows(aliases, ({ AliasName: name, AliasArn }) => [h('span', null, name),
+        h('span', { class: 'buttons' }, copyButton(`of ${name}`, () => AliasArn, 'Copy ARN'), isOwn && smallAction('Delete', name, () => deleteAlias(subject, name)))]);
+    }), isOwn && smallAction('Add', 'an alias', () => addAlias(subject))),
+    isOwn && card('Tags', section(list('ListResourceTags', 'Tags'), (tags) => rows(tags, (tag) => [
+      tagInWords(tag), smallAction('Remove', tag.TagKey, () => removeTag(subject, tag.TagKey, tag.TagValue)),
+    ])), smallAction('Add', 'a tag', () => addTag(subject))),
+    metadata.KeySpec === 'SYMMETRIC_DEFAULT' && !metadata.CustomKeyStoreId && card('Rotation', section(rotation, ({ status, versions }) => [
+      h('p', null, rotationInWords(status)),
+      status.OnDemandRotationStartDate && h('p', { class: 'pending' }, `An on-demand rotation has been in progress since ${date(status.OnDemandRotationStartDate)}`),
+      versions.length > 0 && rows(versions.toReversed(), (version) => material(subject, version)),
+    ], ({ status }) => Boolean(status.OnDemandRotationStartDate)),
+    isOwn && metadata.Origin === 'AWS_KMS' && h('span', { class: 'not-on-replica' }, smallAction('Change', 'the rotation settings', () => editRotation(subject)))),
+    card('Policy', section(async (abort) => (await kms(region, 'GetKeyPolicy', { KeyId }, abort)).Policy, policyInWords),
+      isOwn && smallAction('Add a user', '', () => addUser(subject)), isOwn && smallAction('Edit', 'the policy', () => editPolicy(subject))),
+    card('Grants', section(list('ListGrants', 'Grants'), (grants) => rows(grants, (grant) => [grantInWords(grant),
+      h('span', { class: 'buttons' }, copyButton(`of the grant ${grant.Name || grant.GrantId}`, () => grant.GrantId, 'Copy ID'),
+        smallAction('Revoke', grant.Name || grant.GrantId, () => revokeGrant(subject, grant.GrantId))),
+    ]))),
   ];
 }
 
 /**
  * @param {HTMLElement} main
- * @param {{ regions: string[], account: () => Promise<string> }} frame
- * @param {string} region
- * @param {string} account
- * @param {string} id
+ * @param {Route} route
  */
-export async function keyView(main, frame, region, account, id) {
-  const arn = `arn:${partition(region)}:kms:${region}:${account}:key/${id}`;
-  const back = h('p', { class: 'back' }, h('a', { href: `#/keys/${region}` }, `Keys in ${region}`));
-  const key = (await frame.account()) === account ? id : arn;
-  const then = () => void keyView(main, frame, region, account, id);
-  let metadata;
-  try {
-    metadata = (await kms(region, 'DescribeKey', { KeyId: key })).KeyMetadata;
-  } catch (error) {
-    if (!(error instanceof Refusal)) throw error;
-    fill(main, back, h('h1', { tabIndex: -1 }, id), h('p', { class: 'trouble' }, error.message),
-      h('section', { class: 'card', 'aria-label': 'History' }, h('h2', null, 'History'), h('div', { id: 'history' })));
-    await history(/** @type {HTMLElement} */ (main.querySelector('#history')), region, id);
-    return;
-  }
-  const rotates = metadata.KeySpec === 'SYMMETRIC_DEFAULT' && !metadata.CustomKeyStoreId;
-  const own = metadata.KeyManager === 'CUSTOMER';
-  /** @type {import('./actions.js').Subject} */
-  const subject = { region, key, metadata, rotation: undefined, regions: frame.regions, then };
+export function keyView(main, route) {
+  const { region, path: [account, id], signal } = route;
+  /** @type {Subject} */
+  const subject = { region, key: `arn:${partition(region)}:kms:${region}:${account}:key/${id}`, metadata: undefined };
   const title = h('h1', { tabIndex: -1 }, id);
-  const rotate = h('button', { type: 'button', class: 'quiet acts', hidden: true, onclick: () => rotateByPeriod(subject) }, 'Change');
-  let policy = '';
+  const [state, failure, general, family] = [h('span'), h('div'), h('div'), h('div')];
+  const actions = h('div', { class: 'menu acts', role: 'group', 'aria-label': 'Actions' });
+  const parts = h('div', { class: 'parts' });
+  const history = keyHistory(route, id);
+  /** Ends the queries of the cards. @type {AbortController | undefined} */
+  let details;
+  let memberQueries = new AbortController();
+  let memberRegions = '';
 
-  fill(main, back,
-    h('div', { class: 'title' }, title, badge(metadata.KeyState)),
-    own ? h('div', { class: 'menu acts', role: 'group', 'aria-label': 'Actions' }, menu(subject)) : null,
-    h('div', { class: 'parts' },
-      h('section', { class: 'card', 'aria-label': 'General' },
-        h('header', null, h('h2', null, 'General'), own ? small('Edit', 'the description', () => describe(subject)) : null),
-        facts([
-          ['Description', metadata.Description || '–'],
-          ['ARN', h('code', null, metadata.Arn)],
-          ['Spec and usage', `${metadata.KeySpec}, ${USAGES[metadata.KeyUsage] ?? metadata.KeyUsage}`],
-          ['Origin', metadata.Origin],
-          ...(/** @type {[string, Part][]} */ (metadata.CustomKeyStoreId ? [['Key store', h('a', { href: `#/stores/${region}` }, metadata.CustomKeyStoreId)]] : [])),
-          ...(/** @type {[string, Part][]} */ (metadata.XksKeyConfiguration ? [['External key', metadata.XksKeyConfiguration.Id]] : [])),
-          ...(/** @type {[string, Part][]} */ (metadata.ValidTo ? [['Material expires', date(metadata.ValidTo)]] : [])),
-          ['Created', date(metadata.CreationDate)],
-          ...(/** @type {[string, Part][]} */ (metadata.DeletionDate ? [['Deletion date', date(metadata.DeletionDate)]] : [])),
-        ])),
-      metadata.MultiRegionConfiguration ? part('Regions', () => family(metadata, account)) : null,
-      part('Aliases', async () => {
-        const found = await all(region, 'ListAliases', { KeyId: key }, 'Aliases');
-        if (found[0]) fill(title, found[0].AliasName);
-        return found.length ? h('ul', { class: 'rows' }, found.map(({ AliasName: name }) => (
-          h('li', null, h('span', null, name), own ? small('Delete', name, () => deleteAlias(subject, name)) : null)))) : h('p', { class: 'soft' }, 'None');
-      }, own ? small('Add', 'an alias', () => addAlias(subject)) : null),
-      own ? part('Tags', async () => {
-        const found = await all(region, 'ListResourceTags', { KeyId: key }, 'Tags');
-        return found.length ? h('ul', { class: 'rows' }, found.map(({ TagKey: name, TagValue: value }) => (
-          h('li', null, h('span', null, h('b', null, name), ` ${value}`), small('Remove', name, () => removeTag(subject, name)))))) : h('p', { class: 'soft' }, 'None');
-      }, small('Add', 'a tag', () => addTag(subject))) : null,
-      rotates ? part('Rotation', async () => {
-        const status = await kms(region, 'GetKeyRotationStatus', { KeyId: key });
-        subject.rotation = status;
-        rotate.hidden = !own || metadata.Origin !== 'AWS_KMS';
-        const materials = own ? await all(region, 'ListKeyRotations', { KeyId: key, IncludeKeyMaterial: 'ALL_KEY_MATERIAL' }, 'Rotations') : [];
-        return [
-          h('p', null, status.KeyRotationEnabled ? `Every ${status.RotationPeriodInDays} days, next on ${date(status.NextRotationDate)}` : 'Automatic rotation is disabled'),
-          h('ul', { class: 'rows' }, materials.reverse().map((one) => material(subject, one))),
-        ];
-      }, rotate) : null,
-      part('Policy', async () => {
-        policy = (await kms(region, 'GetKeyPolicy', { KeyId: key })).Policy;
-        return policyInWords(policy);
-      }, own ? h('span', { class: 'deeds' }, small('Add a user', '', () => addUser(subject, policy)), small('Edit', 'the policy', () => putPolicy(subject, policy))) : null),
-      part('Grants', async () => {
-        const found = await all(region, 'ListGrants', { KeyId: key }, 'Grants');
-        return found.length ? h('ul', { class: 'rows' }, found.map((grant) => h('li', null,
-          h('span', null, h('b', null, grant.Name ?? grant.GrantId.slice(0, 12)), ` ${grant.GranteePrincipal ?? grant.GranteeServicePrincipal}: ${grant.Operations.join(', ')}`),
-          small('Revoke', grant.Name ?? grant.GrantId, () => revokeGrant(subject, grant.GrantId))))) : h('p', { class: 'soft' }, 'None');
-      })),
-    h('section', { class: 'card', 'aria-label': 'History' }, h('h2', null, 'History'), h('div', { id: 'history' })));
-  // What had the focus may have been replaced.
-  if (document.activeElement === document.body) title.focus({ preventScroll: true });
-  await history(/** @type {HTMLElement} */ (main.querySelector('#history')), region, id);
+  fill(main, h('p', { class: 'back' }, h('a', { href: address(['keys', region]) }, `Keys in ${region}`)),
+    h('div', { class: 'title' }, title, state), failure, actions,
+    id.startsWith('mrk-') && protocolCard(history, id, signal), parts, history.element);
+
+  watch(metadataQuery(region, subject.key), (result) => {
+    const metadata = result.value;
+    fill(failure, queryError(result));
+    fill(state, metadata && badge(metadata.KeyState));
+    if (!metadata) {
+      details?.abort();
+      [details, memberRegions] = [undefined, ''];
+      setText(title, id);
+      redraw(actions);
+      redraw(parts);
+      return;
+    }
+    subject.metadata = metadata;
+    const isOwn = metadata.KeyManager === 'CUSTOMER';
+    redraw(actions, isOwn && menu(subject));
+    redraw(general, generalFacts(metadata));
+    const configuration = metadata.MultiRegionConfiguration;
+    parts.classList.toggle('of-replica', configuration?.MultiRegionKeyType === 'REPLICA');
+    if (!details) {
+      details = new AbortController();
+      fill(parts, card('General', general, isOwn && smallAction('Edit', 'the description', () => editDescription(subject))),
+        configuration && card('Regions', family),
+        detailCards(subject, (alias) => setText(title, alias ?? id), AbortSignal.any([signal, details.signal])));
+    }
+    const regions = configuration && [configuration.PrimaryKey, ...(configuration.ReplicaKeys ?? [])].map(({ Region }) => Region).sort().join();
+    if (!regions || regions === memberRegions) return;
+    memberRegions = regions;
+    memberQueries.abort();
+    memberQueries = new AbortController();
+    redraw(family, members(metadata, AbortSignal.any([signal, details.signal, memberQueries.signal])));
+  }, signal);
 }

@@ -1,145 +1,134 @@
-// The frame: which view is shown, whether the server answers, and who its calls are from.
+// The frame around the views: routing, navigation and the Region selector.
 
-import { ask, field } from './actions.js';
+import { updateBanners } from './banners.js';
 import { callsView } from './calls.js';
 import { clusterView } from './cluster.js';
-import { byId, fill, h, say, tell } from './dom.js';
+import { byId, fill, h } from './dom.js';
+import { familiesView } from './families.js';
+import { startIdentity } from './identity.js';
 import { keyView } from './key.js';
 import { keysView } from './keys.js';
-import { familiesView } from './families.js';
-import { Refusal, identity, mayAct, onAnswer, show, showOperator, whoAmI } from './server.js';
+import { address, currentAddress } from './route.js';
+import { hasOperatorToken, mayAct, setOperatorToken } from './server.js';
+import { cluster, connect, invalidate, regionNames, subscribe } from './store.js';
 import { storesView } from './stores.js';
 import { whatIfView } from './whatif.js';
+import { field, notify } from './widgets.js';
 import { wizardView } from './wizard.js';
 
-const main = byId('main');
-const connection = byId('connection');
+/** @import { Route } from './route.js' */
 
-/** The account that the identity belongs to, once it is known. @type {Promise<string> | undefined} */
-let account;
-
-const frame = {
-  /** @type {string[]} */
-  regions: [],
-
-  /** Looks which Regions there are. */
-  async look() {
-    frame.regions = (await show('cluster')).regions.map((/** @type {{ name: string }} */ region) => region.name);
-  },
-
-  account() {
-    account ??= whoAmI(frame.regions[0]).then((me) => {
-      byId('identity').title = me.Arn;
-      return me.Account;
-    }).catch((error) => {
-      account = undefined;
-      throw error;
-    });
-    return account;
-  },
+/** Each view, its entry in the navigation, and whether its address names a Region. @type {Record<string, [(main: HTMLElement, route: Route) => void, string, boolean]>} */
+const VIEWS = {
+  cluster: [clusterView, 'cluster', false],
+  calls: [callsView, 'calls', false],
+  keys: [(main, route) => (route.path.length >= 2 ? keyView : keysView)(main, route), 'keys', true],
+  create: [wizardView, 'keys', true],
+  stores: [storesView, 'stores', true],
+  families: [familiesView, 'families', true],
+  'what-if': [whatIfView, 'what-if', true],
 };
 
-onAnswer((answers) => {
-  connection.className = answers ? '' : 'away';
-  say(connection, answers ? 'Connected' : 'Keyrum is not responding');
-});
+/** The local storage item that holds the Region that was chosen last. */
+const REGION = 'keyrum-region';
 
-/** Ends the view that is shown. */
-let end = () => {};
-let shown = '';
+const selector = /** @type {HTMLSelectElement} */ (byId('region'));
 
-/** Views that belong to another one's place. @type {Record<string, string>} */
-const PLACES = { create: 'keys', stores: 'keys' };
-
-async function route() {
-  const [view = 'cluster', region, ...rest] = location.hash.replace(/^#\/?/, '').split('/').filter(Boolean).map(decodeURIComponent);
-  const place = location.hash;
-  shown = place;
-  end();
-  end = () => {};
-  for (const link of document.querySelectorAll('.top nav a')) {
-    const own = link.getAttribute('href') === `#/${PLACES[view] ?? view}`;
-    if (own) link.setAttribute('aria-current', 'page');
-    else link.removeAttribute('aria-current');
-  }
-  // A view of its own for each place, so that one that is still being filled cannot reach into the next.
-  const own = h('div', { class: 'view' });
-  const follow = (/** @type {() => void} */ ends) => {
-    if (shown === place) end = ends;
-    else ends();
-  };
-  fill(main, own);
-  try {
-    await frame.look();
-    if (shown !== place) return;
-    if (view === 'cluster') {
-      end = clusterView(own);
-    } else {
-      const chosen = frame.regions.includes(region) ? region : frame.regions[0];
-      if (view === 'calls') follow(callsView(own, frame));
-      else if (view === 'what-if') await whatIfView(own, frame, chosen, rest);
-      else if (view === 'create') await wizardView(own, frame, chosen, rest[0]);
-      else if (view === 'stores') follow(await storesView(own, frame, chosen));
-      else if (view === 'families') follow(await familiesView(own, frame, chosen));
-      else if (rest.length === 2) await keyView(own, frame, chosen, rest[0], rest[1]);
-      else await keysView(own, frame, chosen);
-    }
-  } catch (error) {
-    if (!(error instanceof Refusal)) throw error;
-    if (shown !== place) return;
-    if (error.code === '401') fill(own, operatorForm(error.message));
-    else fill(own, h('h1', { tabIndex: -1 }, 'Cannot load this page'), h('p', { class: 'trouble' }, error.message),
-      h('button', { type: 'button', onclick: route }, 'Try again'));
-  }
+/** Returns the Region of the address, or else the one that was chosen last. */
+function currentRegion() {
+  const saved = localStorage.getItem(REGION) ?? '';
+  return currentAddress().region || (regionNames().includes(saved) ? saved : regionNames()[0] ?? '');
 }
 
-/** @param {string} why */
-function operatorForm(why) {
+function updateSelector() {
+  const region = currentRegion();
+  const names = [...new Set([...regionNames(), region])];
+  if ([...selector.options].map(({ value }) => value).join() !== names.join()) fill(selector, names.map((name) => h('option', null, name)));
+  selector.value = region;
+}
+
+/** Returns why no view can be shown, or an empty string. */
+function obstacle() {
+  if (cluster.error?.code === '401') return 'token';
+  if (!cluster.regions.length) return 'connecting';
+  return regionNames().includes(currentRegion()) ? '' : 'region';
+}
+
+/** @param {string} title @param {string} text */
+const message = (title, text) => [h('div', { class: 'title' }, h('h1', { tabIndex: -1 }, title)), h('p', null, text)];
+
+function operatorForm() {
   const token = h('input', { type: 'password', required: true, autocomplete: 'off' });
-  return h('form', {
-    class: 'card wizard', onsubmit: (/** @type {Event} */ event) => {
-      event.preventDefault();
-      showOperator(token.value);
-      route();
-    },
-  }, h('h1', { tabIndex: -1 }, 'Operator token required'), h('p', null, why),
-  h('div', { class: 'step' }, field('Operator token', token, 'The browser keeps the token until you close this tab')), h('div', { class: 'end' }, h('button', { type: 'submit', class: 'main' }, 'Open')));
+  const onsubmit = (/** @type {Event} */ event) => {
+    event.preventDefault();
+    setOperatorToken(token.value.replace(/[^ -~]/g, ''));
+    connect();
+  };
+  return h('form', { class: 'card wizard', onsubmit }, h('h1', { tabIndex: -1 }, 'Operator token required'), h('p', null, cluster.error?.message),
+    hasOperatorToken() && h('p', { class: 'trouble', role: 'alert' }, 'The token that you entered was rejected.'),
+    h('div', { class: 'step' }, field('Operator token', token, 'The browser keeps the token until you close this tab')),
+    h('div', { class: 'end' }, h('button', { type: 'submit', class: 'main' }, 'Open')));
 }
 
-const named = () => say(byId('identity'), `Acting as ${identity.accessKey}`);
+let view = new AbortController();
+let shownObstacle = '';
 
-byId('identity').addEventListener('click', () => {
-  const key = h('input', { required: true, value: identity.accessKey, spellcheck: false, autocomplete: 'off' });
-  const secret = h('input', { type: 'password', value: identity.secret, autocomplete: 'off' });
-  const session = h('input', { value: identity.session, spellcheck: false, autocomplete: 'off' });
-  ask({
-    title: 'Choose an identity', verb: 'Use',
-    words: 'The console signs its KMS requests with these credentials, and Keyrum authorizes them like any other request. A 12-digit access key ID stands for the root user of that account.',
-    body: [field('Access key ID', key), field('Secret access key', secret), field('Session token', session, 'Only for temporary credentials')],
-    line: () => 'aws sts get-caller-identity',
-    run: async () => {
-      const before = { ...identity };
-      Object.assign(identity, { accessKey: key.value.trim(), secret: secret.value, session: session.value.trim() });
-      account = undefined;
-      try {
-        await frame.look();
-        await frame.account();
-      } catch (error) {
-        Object.assign(identity, before);
-        throw error;
-      }
-      named();
-      return `Now calling as ${byId('identity').title}`;
-    },
-    then: route,
-  });
+/** Closes the current view, and opens the one that the address names. */
+function open() {
+  view.abort();
+  view = new AbortController();
+  shownObstacle = obstacle();
+  const { view: name, region: named, path, parameters } = currentAddress();
+  const [render, section, isRegional] = Object.hasOwn(VIEWS, name) ? VIEWS[name] : [];
+  const region = currentRegion();
+  for (const link of document.querySelectorAll('.top nav a')) link.ariaCurrent = link.getAttribute('href') === `#/${section}` ? 'page' : null;
+  updateSelector();
+  const element = h('div', { class: 'view' });
+  fill(byId('main'), element);
+  if (shownObstacle === 'token') {
+    fill(element, operatorForm());
+  } else if (shownObstacle === 'connecting') {
+    fill(element, message('Keyrum', 'Connecting…'));
+  } else if (shownObstacle === 'region') {
+    fill(element, message('Region not running', `This cluster has no running Region ${region}. Choose another Region at the top of the page.`));
+  } else if (!render) {
+    fill(element, message('Page not found', 'The console has no page at this address.'));
+  } else {
+    if (isRegional && !named) history.replaceState(null, '', address([name, region], Object.fromEntries(parameters)));
+    if (isRegional) localStorage.setItem(REGION, region);
+    render(element, { region, path, parameters, signal: view.signal });
+  }
+  document.title = `${element.querySelector('h1')?.textContent} · Keyrum`;
+}
+
+selector.addEventListener('change', () => {
+  const { view: name, region, path, parameters } = currentAddress();
+  localStorage.setItem(REGION, selector.value);
+  if (!region) return;
+  // Only a multi-Region key can exist in the other Region, and a key store cannot.
+  const keepsPath = name === 'what-if' || (name === 'keys' && path[1]?.startsWith('mrk-'));
+  parameters.delete('from');
+  location.hash = address([name, selector.value, ...(keepsPath ? path : [])], Object.fromEntries(parameters));
 });
 
-addEventListener('hashchange', async () => {
-  await route();
-  /** @type {HTMLElement | null} */ (main.querySelector('h1'))?.focus({ preventScroll: true });
+addEventListener('hashchange', () => {
+  // The arrow keys change a closed selector, so it must keep the focus.
+  const keepsFocus = document.activeElement === selector;
+  open();
+  if (!keepsFocus) /** @type {HTMLElement | null} */ (byId('main').querySelector('[data-start]') ?? byId('main').querySelector('h1'))?.focus({ preventScroll: true });
 });
-addEventListener('unhandledrejection', (event) => tell(`Unexpected error in the console: ${event.reason?.message ?? event.reason}`, { bad: true }));
+byId('skip').addEventListener('click', (event) => {
+  // Following the link would replace the view's address.
+  event.preventDefault();
+  byId('main').focus();
+});
+addEventListener('unhandledrejection', (event) => notify(`Unexpected error in the console: ${event.reason?.message ?? event.reason}`, { bad: true }));
 document.body.classList.toggle('looks', !mayAct);
-named();
-route();
+
+startIdentity(invalidate);
+subscribe(() => {
+  updateBanners();
+  if (document.activeElement !== selector) updateSelector();
+  if (obstacle() !== shownObstacle) open();
+});
+connect();

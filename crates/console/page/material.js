@@ -1,8 +1,10 @@
-// Material that was made elsewhere: wrapped in this page, so that it leaves it sealed only.
+// Imports and deletes key material. The page wraps the material, so it never leaves the browser in plaintext.
 
-import { ask, field } from './actions.js';
+import { Variable, aws, awsOptions } from './commands.js';
+import { openDialog, openKmsDialog, unchanged } from './dialog.js';
 import { h } from './dom.js';
-import { Refusal, kms, lines } from './server.js';
+import { RequestError, kms } from './server.js';
+import { field } from './widgets.js';
 
 /** @import { Subject } from './actions.js' */
 
@@ -101,16 +103,40 @@ function read(text) {
   try {
     return fromBase64(text.replace(/-----(BEGIN|END) PRIVATE KEY-----/g, '').replace(/\s/g, ''));
   } catch {
-    throw new Refusal('The key material must be base64, or a PEM file that starts with BEGIN PRIVATE KEY. Nothing was sent.');
+    throw new RequestError('The key material must be base64, or a PEM file that starts with BEGIN PRIVATE KEY. Nothing was sent.');
   }
 }
 
 /**
- * Gives a key material that was made elsewhere.
+ * Returns a shell script that wraps the material in a file with OpenSSL 3, and imports it.
+ * @param {string} region
+ * @param {Record<string, string>} parameters the request of GetParametersForImport
+ * @param {Record<string, any>} terms the other members of ImportKeyMaterial
+ */
+function importScript(region, parameters, terms) {
+  const file = new Variable('MATERIAL_FILE').shell();
+  const encrypt = 'openssl pkeyutl -encrypt -pubin -keyform DER -inkey "$d/public" -pkeyopt rsa_padding_mode:oaep -pkeyopt rsa_oaep_md:sha256 -pkeyopt rsa_mgf1_md:sha256';
+  const wrapping = parameters.WrappingAlgorithm === 'RSAES_OAEP_SHA_256' ? [`${encrypt} -in ${file} -out "$d/wrapped"`] : [
+    'openssl rand -out "$d/aes" 32',
+    `${encrypt} -in "$d/aes" -out "$d/wrapped"`,
+    `openssl enc -id-aes256-wrap-pad -iv A65959A6 -K "$(od -An -v -tx1 "$d/aes" | tr -d ' \\n')" -in ${file} >>"$d/wrapped"`,
+  ];
+  return `(${[
+    'set -e; d=$(mktemp -d); trap \'rm -r "$d"\' EXIT',
+    `${aws(region, `kms get-parameters-for-import ${awsOptions(parameters)} --query '[PublicKey,ImportToken]' --output text`)} >"$d/parameters"`,
+    'cut -f1 "$d/parameters" | openssl base64 -d -A >"$d/public"',
+    'cut -f2 "$d/parameters" | openssl base64 -d -A >"$d/token"',
+    ...wrapping,
+    aws(region, `kms import-key-material ${awsOptions(terms)} --encrypted-key-material "fileb://$d/wrapped" --import-token "fileb://$d/token"`),
+  ].join('\n')})`;
+}
+
+/**
+ * Imports key material.
  * @param {Subject} subject
  * @param {string} [named] the material that is given again
  */
-export function importMaterial({ region, key: KeyId, metadata, then }, named) {
+export function importMaterial({ region, key: KeyId, metadata }, named) {
   const { KeySpec: spec, KeyState: state } = metadata;
   const isPair = !(spec in SECRETS);
   const material = isPair ? h('textarea', { required: true, rows: 5, class: 'code', spellcheck: false })
@@ -142,29 +168,29 @@ export function importMaterial({ region, key: KeyId, metadata, then }, named) {
     h('option', { value: 'EXISTING_KEY_MATERIAL' }, 'Existing material with a new expiration date')) : undefined;
   const until = h('input', { type: 'datetime-local' });
   const terms = () => ({
-    ...(until.value ? { ExpirationModel: 'KEY_MATERIAL_EXPIRES', ValidTo: Date.parse(until.value) / 1000 }
+    ...(until.value ? { ExpirationModel: 'KEY_MATERIAL_EXPIRES', ValidTo: Date.parse(`${until.value}Z`) / 1000 }
       : { ExpirationModel: 'KEY_MATERIAL_DOES_NOT_EXPIRE' }),
     ...(kind && { ImportType: kind.value }),
     ...(named && { KeyMaterialId: named }),
   });
   const form = isPair ? 'A PKCS #8 private key, as PEM or as base64-encoded DER' : `${SECRETS[spec]} bytes${spec.startsWith('HMAC') ? ' or more' : ''}, base64-encoded`;
-  ask({
-    title: named ? 'Reimport key material' : 'Import key material', verb: 'Import', then,
+  const parameters = { KeyId, WrappingAlgorithm: isPair ? 'RSA_AES_KEY_WRAP_SHA_256' : 'RSAES_OAEP_SHA_256', WrappingKeySpec: 'RSA_3072' };
+  openDialog({
+    title: named ? 'Reimport key material' : 'Import key material', verb: 'Import',
     words: 'Keep a copy of the key material, because you cannot export it. If the material is lost, data encrypted with it cannot be decrypted.',
     body: [
       kind ? field('Import type', kind) : null,
       h('div', { class: 'adding' }, field('Material', material, form), draw),
-      field('Or from a file', file), field('Expires', until, 'Leave empty for material that never expires'),
+      field('Or from a file', file, `The command reads the ${isPair ? 'DER' : 'raw'} bytes from the file that MATERIAL_FILE names`), field('Expires (UTC)', until, 'Leave empty for material that never expires'),
     ],
-    line: () => lines(region, 'ImportKeyMaterial', {
-      KeyId, EncryptedKeyMaterial: 'fileb://wrapped', ImportToken: 'fileb://token', ...terms(),
-    })['AWS CLI'],
+    command: () => importScript(region, parameters, { KeyId, ...terms() }),
     run: async () => {
-      if (!crypto.subtle) throw new Refusal('The browser can wrap key material only on localhost or over HTTPS. Nothing was sent. Open the console through http://localhost.');
+      if (!crypto.subtle) throw new RequestError('The browser can wrap key material only on localhost or over HTTPS. Nothing was sent. Open the console through http://localhost.');
       const plain = read(material.value);
-      const WrappingAlgorithm = isPair ? 'RSA_AES_KEY_WRAP_SHA_256' : 'RSAES_OAEP_SHA_256';
-      const { PublicKey, ImportToken } = await kms(region, 'GetParametersForImport', { KeyId, WrappingAlgorithm, WrappingKeySpec: 'RSA_3072' });
-      const EncryptedKeyMaterial = inBase64(await wrap(PublicKey, plain, isPair));
+      const { PublicKey, ImportToken } = await kms(region, 'GetParametersForImport', parameters);
+      const EncryptedKeyMaterial = inBase64(await wrap(PublicKey, plain, isPair).catch(() => {
+        throw new RequestError(`The key material is too long for a key of type ${spec}. Nothing was imported.`);
+      }));
       await kms(region, 'ImportKeyMaterial', { KeyId, ImportToken, EncryptedKeyMaterial, ...terms() });
       return 'Key material imported';
     },
@@ -176,15 +202,12 @@ export function importMaterial({ region, key: KeyId, metadata, then }, named) {
  * @param {Subject} subject
  * @param {string} [KeyMaterialId]
  */
-export function deleteMaterial({ region, key: KeyId, then }, KeyMaterialId) {
-  const input = { KeyId, ...(KeyMaterialId && { KeyMaterialId }) };
-  ask({
-    title: 'Delete the imported material', verb: 'Delete', danger: true, then,
+export function deleteMaterial({ region, key: KeyId, metadata }, KeyMaterialId) {
+  const current = async () => (await kms(region, 'DescribeKey', { KeyId })).KeyMetadata.CurrentKeyMaterialId;
+  openKmsDialog({
+    region, title: 'Delete the imported material', verb: 'Delete', danger: true, done: 'Key material deleted',
     words: 'The key cannot be used until the same material is imported again.',
-    line: () => lines(region, 'DeleteImportedKeyMaterial', input),
-    run: async () => {
-      await kms(region, 'DeleteImportedKeyMaterial', input);
-      return 'Key material deleted';
-    },
+    operation: 'DeleteImportedKeyMaterial', input: () => ({ KeyId, ...(KeyMaterialId && { KeyMaterialId }) }),
+    verify: KeyMaterialId ? undefined : unchanged('the current key material', metadata.CurrentKeyMaterialId, current, String),
   });
 }

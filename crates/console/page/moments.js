@@ -1,56 +1,34 @@
-// The last minutes of the cluster: who led when, what stood still, and what happened. What was before the page was
-// opened, the server remembers.
+// The last minutes of the cluster: each node's role over time, the requests of each second, and a list of events. The
+// server remembers the time before the page was opened.
 
-import { length } from './dom.js';
+import { duration } from './format.js';
+import { leaderOf, roleOf } from './health.js';
+
+/** @import { NodeReport, RegionReport, Role } from './health.js' */
 
 /**
- * A node as `GET cluster` tells of it.
- * @typedef {{ id: number, condition: string, trouble: string | null, status?: Status }} NodeTold
+ * One event of the stream: the Regions now, the cluster and its faults at each change, and the requests by second.
+ * @typedef {{ now_ms: number, regions: RegionReport[] | null, cluster: { at_ms: number, was: RegionReport[] }[],
+ *   faults: { at_ms: number, was: Fault[] }[], calls: Second[], data_directory: string, control_api: boolean }} Minutes
  *
- * @typedef {{ role: string, term: number, leader: number | null, last_log: number | null, applied: number | null,
- *   keys: number, region_clock: number, clock_offset_ms: number, stopped: string | null,
- *   mutations_stopped: string | null, channels: Channel[], not_ready?: { cause: string, reason: string } | null }} Status
+ * One holder's part of an active fault. `with` names the other ends of a network fault.
+ * @typedef {{ node: string, what: string, number: number, kind: string, with: string | { these: string[] } | null }} Fault
  *
- * @typedef {{ to: string, waiting: number, delivered: number, oldest_ms: number | null, last_error: string | null,
- *   broken: string | null }} Channel
+ * The requests of one second. `half_ms` is their p50 latency, and `most_ms` their p99.
+ * @typedef {{ at_ms: number, done: number, refused: number, failed: number, half_ms: number | null, most_ms: number | null }} Second
  *
- * @typedef {{ name: string, nodes: NodeTold[] }} RegionTold
- *
- * What a node does: a part in its group, or why it has none.
- * @typedef {'leader' | 'deposed' | 'follower' | 'candidate' | 'learner' | 'paused' | 'killed' | 'stopped'} Part
- *
- * @typedef {{ from: number, to: number, part: Part }} Stretch
+ * @typedef {{ from: number, to: number, part: Role }} Stretch
  */
 
-/** How far back the lanes show at most; at first they show less. */
-export const SHOWN_MS = 10 * 60_000;
+/** How far back the lanes reach at most, and at first. */
+const SHOWN_MS = 10 * 60_000;
 const SHOWN_FIRST_MS = 30_000;
 
-/** How many moments the list has. */
+/** How many events the list keeps. */
 const REMEMBERED = 200;
 
-/**
- * The node that leads: of several that think so, the one of the newest term. A leader without a quorum does not count.
- * @param {RegionTold} region
- */
-export function leaderOf(region) {
-  const leaders = region.nodes.filter((node) => node.condition === 'running' && node.status?.role === 'leader'
-    && node.status.not_ready?.cause !== 'quorum');
-  return leaders.reduce((/** @type {NodeTold | undefined} */ newest, node) => (
-    newest && (newest.status?.term ?? 0) > (node.status?.term ?? 0) ? newest : node), undefined);
-}
-
-/**
- * @param {RegionTold} region
- * @param {NodeTold} node
- * @returns {Part}
- */
-export function partOf(region, node) {
-  if (node.condition === 'paused' || node.condition === 'killed') return node.condition;
-  if (!node.status || node.status.stopped) return 'stopped';
-  const role = /** @type {Part} */ (node.status.role);
-  return role === 'leader' && leaderOf(region) !== node ? 'deposed' : role;
-}
+/** Oldest first. @type {Second[]} */
+export const seconds = [];
 
 let began = 0;
 
@@ -71,7 +49,7 @@ const RATED_MS = 6000;
  * How many entries a Region's log grows by in a second.
  * @param {string} region
  */
-export function changesASecond(region) {
+export function writesPerSecond(region) {
   const seen = logs.get(region) ?? [];
   const [first, last] = [seen[0], seen.at(-1)];
   return first && last && last.at > first.at ? ((last.applied - first.applied) * 1000) / (last.at - first.at) : 0;
@@ -83,47 +61,39 @@ export const moments = [];
 /** @type {Map<string, { leader: number | undefined, since: number }>} */
 const led = new Map();
 
-const SAID = {
+const EVENTS = {
   killed: 'was killed', paused: 'is paused', stopped: 'has stopped', deposed: 'still acts as leader, but has been replaced or has lost its quorum',
 };
-
-/**
- * What `GET minutes` tells: the Regions now, the cluster and its faults whenever they changed, and the calls by seconds.
- * @typedef {{ now_ms: number, regions: RegionTold[] | null, cluster: { at_ms: number, was: RegionTold[] }[],
- *   faults: { at_ms: number, was: FaultTold[] }[], calls: import('./timeline.js').Second[] }} Minutes
- *
- * @typedef {{ node: string, what: string, number: number }} FaultTold
- */
 
 /** Forgets what the page has seen: the server remembers it. */
 export function forget() {
   for (const known of [lanes, led, faults, logs]) known.clear();
-  moments.length = 0;
+  moments.length = seconds.length = 0;
   began = 0;
 }
 
 /**
- * Notes what has changed.
- * @param {Minutes} told
- * @param {number} since by the server's clock, as all of it
+ * Records an event of the stream.
+ * @param {Minutes} report
+ * @param {number} since the server's time at the previous event
  */
-export function note(told, since) {
-  const { now_ms: now, regions, cluster } = told;
+export function record(report, since) {
+  const { now_ms: now, regions, cluster } = report;
   const changes = [
     ...cluster.map(({ at_ms: at, was }, nth) => ({ at, was, until: cluster[nth + 1]?.at_ms ?? now })),
-    ...told.faults.map(({ at_ms: at, was }) => ({ at, faulty: was })),
+    ...report.faults.map(({ at_ms: at, was }) => ({ at, faulty: was })),
   ].sort((one, other) => one.at - other.at);
   began ||= changes[0]?.at ?? now;
   for (const change of changes) {
     if ('faulty' in change) {
-      noteFaults(change.faulty, change.at);
+      recordFaults(change.faulty, change.at);
       continue;
     }
-    // It was so all the time.
+    // The state lasted for the whole interval.
     for (const at of [Math.max(change.at, since), change.until]) {
       for (const region of change.was) {
-        for (const node of region.nodes) noteNode(region, node, at);
-        noteLeader(region, at);
+        for (const node of region.nodes) recordNode(region, node, at);
+        recordLeader(region, at);
       }
     }
   }
@@ -132,25 +102,27 @@ export function note(told, since) {
     const recent = (logs.get(region.name) ?? []).filter(({ at }) => at > now - RATED_MS);
     logs.set(region.name, [...recent, { at: now, applied }]);
   }
+  seconds.push(...report.calls);
+  while (seconds.length && seconds[0].at_ms <= now - SHOWN_MS) seconds.shift();
   moments.length = Math.min(moments.length, REMEMBERED);
 }
 
-/** What is in force, by its number. @type {Map<number, string>} */
+/** The active faults, by number. @type {Map<number, string>} */
 const faults = new Map();
 
 /**
- * @param {FaultTold[]} told
+ * @param {Fault[]} report
  * @param {number} now
  */
-function noteFaults(told, now) {
+function recordFaults(report, now) {
   for (const [number, words] of faults) {
-    if (told.some((fault) => fault.number === number)) continue;
+    if (report.some((fault) => fault.number === number)) continue;
     faults.delete(number);
     add(now, `${words}: cleared`, false);
   }
-  for (const { number, what } of told) {
+  for (const { number, what } of report) {
     if (faults.has(number)) continue;
-    const nodes = new Set(told.filter((fault) => fault.number === number).map(({ node }) => node));
+    const nodes = new Set(report.filter((fault) => fault.number === number).map(({ node }) => node));
     const words = `${[...nodes].join(', ')}: ${what}`;
     faults.set(number, words);
     add(now, words, true);
@@ -158,13 +130,13 @@ function noteFaults(told, now) {
 }
 
 /**
- * @param {RegionTold} region
- * @param {NodeTold} node
+ * @param {RegionReport} region
+ * @param {NodeReport} node
  * @param {number} now
  */
-function noteNode(region, node, now) {
+function recordNode(region, node, now) {
   const name = `${region.name}/${node.id}`;
-  const part = partOf(region, node);
+  const part = roleOf(region, node);
   const lane = (lanes.get(name) ?? []).filter((stretch) => stretch.to > now - SHOWN_MS);
   lanes.set(name, lane);
   const last = lane.at(-1);
@@ -173,19 +145,19 @@ function noteNode(region, node, now) {
   lane.push({ from: now, to: now, part });
   if (!last) return;
   const away = ['killed', 'paused', 'stopped'];
-  if (part in SAID) {
+  if (part in EVENTS) {
     const reason = part === 'stopped' ? node.trouble ?? node.status?.stopped : undefined;
-    add(now, `${name} ${SAID[/** @type {keyof typeof SAID} */ (part)]}${reason ? `: ${reason}` : ''}`, true);
+    add(now, `${name} ${EVENTS[/** @type {keyof typeof EVENTS} */ (part)]}${reason ? `: ${reason}` : ''}`, true);
   } else if (away.includes(last.part)) {
     add(now, `${name} ${last.part === 'paused' ? 'has resumed' : 'has restarted'}`, false);
   }
 }
 
 /**
- * @param {RegionTold} region
+ * @param {RegionReport} region
  * @param {number} now
  */
-function noteLeader(region, now) {
+function recordLeader(region, now) {
   const leader = leaderOf(region);
   const before = led.get(region.name);
   if (before && before.leader === leader?.id) return;
@@ -195,7 +167,7 @@ function noteLeader(region, now) {
     add(now, `${region.name} has no leader`, true);
     return;
   }
-  const after = before.leader === undefined ? `, ${length(now - before.since)} after the previous leader was lost` : '';
+  const after = before.leader === undefined ? `, ${duration(now - before.since)} after the previous leader was lost` : '';
   add(now, `${region.name}/${leader.id} became leader in term ${leader.status?.term}${after}`, false);
 }
 

@@ -1,77 +1,73 @@
 // A key as it was after an entry of its Region's log.
 
-import { date, fill, h, moment } from './dom.js';
-import { facts, policyInWords } from './key.js';
-import { USAGES, badge } from './keys.js';
-import { Refusal, show } from './server.js';
+import { openModal } from './dialog.js';
+import { fill, h } from './dom.js';
+import { date, moment } from './format.js';
+import { grantInWords, rotationInWords, tagInWords } from './key-details.js';
+import { policyInWords } from './policy.js';
+import { requestError, show } from './server.js';
+import { USAGES, badge, facts, rows } from './widgets.js';
 
 /** @import { Part } from './dom.js' */
 
-/** @param {any[]} items @param {(item: any) => Part | Part[]} item */
-const list = (items, item) => (items.length ? h('ul', { class: 'rows' }, items.map((one) => h('li', null, ...[item(one)].flat()))) : h('p', { class: 'soft' }, 'None'));
-
-/** @param {string} title @param {...Part} parts */
-const part = (title, ...parts) => h('section', null, h('h3', null, title), ...parts);
+/** @param {string} title @param {Part | Part[]} content */
+const section = (title, content) => h('section', null, h('h3', null, title), content);
 
 /** @param {any} past */
-function whole(past) {
-  const { KeyMetadata: key, Rotation: rotation } = past;
+function details(past) {
+  const { KeyMetadata: key } = past;
+  const family = key.MultiRegionConfiguration;
   return [
     facts([
       ['State', badge(key.KeyState)],
       ['Description', key.Description || '–'],
       ['Spec and usage', `${key.KeySpec}, ${USAGES[key.KeyUsage] ?? key.KeyUsage}`],
-      ...(/** @type {[string, Part][]} */ (key.DeletionDate ? [['Deletion date', date(key.DeletionDate)]] : [])),
-      ...(/** @type {[string, Part][]} */ (key.MultiRegionConfiguration ? [['Regions', `${key.MultiRegionConfiguration.MultiRegionKeyType.toLowerCase()}; primary in ${key.MultiRegionConfiguration.PrimaryKey.Region}`]] : [])),
-      ['Rotation', rotation.KeyRotationEnabled ? `Every ${rotation.RotationPeriodInDays} days, next on ${date(rotation.NextRotationDate)}` : 'Automatic rotation is disabled'],
+      ['Deletion date', key.DeletionDate && date(key.DeletionDate)],
+      ['Regions', family && `${family.MultiRegionKeyType.toLowerCase()}; primary in ${family.PrimaryKey.Region}`],
+      ['Rotation', rotationInWords(past.Rotation)],
     ]),
-    part('Aliases', list(past.Aliases, (alias) => alias.AliasName)),
-    part('Tags', list(past.Tags, (tag) => h('span', null, h('b', null, tag.TagKey), ` ${tag.TagValue}`))),
-    part('Material', list(past.Materials, (one) => [h('code', null, one.KeyMaterialId.slice(0, 16)), h('span', { class: 'soft' }, one.RotationDate ? date(one.RotationDate) : 'original')])),
-    part('Policy', ...policyInWords(past.Policy)),
-    part('Grants', list(past.Grants, (grant) => `${grant.Name ?? grant.GrantId.slice(0, 12)}: ${grant.GranteePrincipal ?? grant.GranteeServicePrincipal} can call ${grant.Operations.join(', ')}`)),
+    section('Aliases', rows(past.Aliases, (/** @type {any} */ alias) => alias.AliasName)),
+    section('Tags', rows(past.Tags, tagInWords)),
+    section('Material', rows(past.Materials, (/** @type {any} */ version) => [
+      h('code', null, version.KeyMaterialId.slice(0, 16)), h('span', { class: 'soft' }, version.RotationDate ? date(version.RotationDate) : 'original'),
+    ])),
+    section('Policy', policyInWords(past.Policy)),
+    section('Grants', rows(past.Grants, grantInWords)),
   ];
 }
 
 /**
- * Shows a key's states, beginning with the one after an entry of its history.
+ * Opens a dialog that steps through a key's states.
  * @param {string} region
  * @param {string} id
- * @param {number[]} entries its history's entries, oldest first
- * @param {number} at
+ * @param {{ indexes: number[], from: number }} history the indexes of the key's entries, oldest first, and an index
+ *   that is not after the key's creation
+ * @param {number} at the first entry to show
  */
-export function pastState(region, id, entries, at) {
-  const title = h('h2', { tabIndex: -1 });
-  const told = h('p', { class: 'soft' });
-  const place = h('div', { class: 'past', role: 'status' });
-  let nth = entries.indexOf(at);
-  const step = (/** @type {string} */ label, /** @type {number} */ by) => h('button', {
+export function pastState(region, id, { indexes, from }, at) {
+  const [title, summary] = [h('h2'), h('p', { class: 'soft', role: 'status' })];
+  const content = h('div', { class: 'past' });
+  let nth = indexes.indexOf(at);
+  const stepper = (/** @type {string} */ label, /** @type {number} */ by) => h('button', {
     type: 'button', onclick: () => {
+      if (indexes[nth + by] === undefined) return;
       nth += by;
       load();
     },
   }, label);
-  const [earlier, later] = [step('Earlier', -1), step('Later', 1)];
-  const dialog = h('dialog', { class: 'large', 'aria-label': 'Past state of the key', onclose: () => dialog.remove() }, title, told, place,
-    h('div', { class: 'end' }, earlier, later, h('button', { type: 'button', class: 'main', onclick: () => dialog.close() }, 'Close')));
+  const [earlier, later] = [stepper('Earlier', -1), stepper('Later', 1)];
 
   async function load() {
-    const entry = entries[nth];
-    earlier.disabled = nth === 0;
-    later.disabled = nth === entries.length - 1;
-    fill(title, `After log entry ${entry}`);
-    try {
-      const past = await show('past', { region, key_id: id, at: entry, from: entries[0] });
-      if (entry !== entries[nth]) return;
-      fill(told, `${moment(past.entry.at_ms)}, ${past.entry.command} by ${past.entry.caller ?? 'Keyrum'}`);
-      fill(place, past.deleted ? h('p', null, 'The key was deleted.') : whole(past));
-    } catch (error) {
-      if (!(error instanceof Refusal)) throw error;
-      fill(told);
-      fill(place, h('p', { class: 'trouble' }, error.message));
-    }
+    const index = indexes[nth];
+    earlier.ariaDisabled = nth === 0 ? 'true' : null;
+    later.ariaDisabled = nth === indexes.length - 1 ? 'true' : null;
+    fill(title, `After log entry ${index} in ${region}`);
+    const past = await show('past', { region, key_id: id, at: index, from }).catch((error) => ({ error: requestError(error) }));
+    if (index !== indexes[nth]) return;
+    fill(summary, past.entry && `${moment(past.entry.at_ms)}, ${past.entry.command} by ${past.entry.caller ?? 'Keyrum'}`);
+    fill(content, past.error ? h('p', { class: 'trouble' }, past.error.message) : past.deleted ? h('p', null, 'The key was deleted.') : details(past));
   }
-  document.body.append(dialog);
-  dialog.showModal();
+  const dialog = openModal({ class: 'large', 'aria-label': 'Past state of the key' }, title, summary, content,
+    h('footer', null, h('div', { class: 'end' }, earlier, later, h('button', { type: 'button', class: 'main', onclick: () => dialog.close() }, 'Close'))));
   load();
 }

@@ -1,4 +1,23 @@
-// Key policies: what a statement says in words, and the policy that the real console writes for a new key.
+// Key policies: a statement in words, and the policy that the AWS console writes for a new key.
+
+import { h } from './dom.js';
+import { copyButton } from './widgets.js';
+
+/** The pattern of an IAM user's, a role's or a session's ARN. */
+export const PRINCIPAL = 'arn:aws[a-z\\-]*:(iam|sts)::[0-9]{12}:.+';
+
+/** The longest key policy, in bytes. Source: AWS KMS API Reference, PutKeyPolicy. */
+const POLICY_BYTES_MAX = 32_768;
+
+/** Returns why a policy is not JSON, or an empty string. @param {string} text */
+export function jsonError(text) {
+  try {
+    JSON.parse(text);
+    return '';
+  } catch (error) {
+    return `The policy is not valid JSON: ${/** @type {Error} */ (error).message}`;
+  }
+}
 
 /** @param {any} value @returns {any[]} */
 const list = (value) => (value === undefined ? [] : Array.isArray(value) ? value : [value]);
@@ -46,6 +65,16 @@ export function inWords(statement) {
     when: conditions.join(' and '),
   };
 }
+
+/** Returns a policy's statements in words, and its text. @param {string} text */
+export const policyInWords = (text) => [
+  h('ul', { class: 'statements' }, (jsonError(text) ? [] : list(JSON.parse(text).Statement)).map((statement) => {
+    const { sid, allows, who: principals, what, when } = inWords(statement);
+    return h('li', { class: allows ? 'allows' : 'denies' }, sid ? h('b', null, sid) : null,
+      h('p', null, allows ? 'Allows ' : 'Denies ', h('em', null, principals), ': ', what, when ? h('span', { class: 'soft' }, ` if ${when}`) : null));
+  })),
+  h('details', null, h('summary', null, 'Policy JSON'), h('pre', null, text), copyButton('the policy', () => text)),
+];
 
 /** What users of a key may do. Source: AWS KMS Developer Guide, "Default key policy". */
 const USES = /** @type {Record<string, string[]>} */ ({
@@ -96,9 +125,12 @@ export function consolePolicy(key) {
   return { Id: 'key-consolepolicy-3', Version: '2012-10-17', Statement };
 }
 
+/** Returns a text that is equal for statements that allow the same. @param {any} statement */
+const permissions = ({ Effect, Action, Resource, Condition }) => JSON.stringify([Effect, list(Action).toSorted(), list(Resource), Condition]);
+
 /**
- * A policy that lets one more user or account use the key: in the statements that the real console writes, which are
- * added where they are missing.
+ * Returns a policy that lets one more user or account use the key. The principal joins the statements that the AWS
+ * console writes. If one is missing or was edited to allow something else, a new statement is added.
  * @param {string} text
  * @param {string} region
  * @param {any} metadata
@@ -113,9 +145,16 @@ export function withUser(text, region, metadata, person) {
   });
   const own = list(policy.Statement);
   for (const statement of /** @type {any[]} */ (made.Statement.slice(1))) {
-    const there = own.find(({ Sid, Effect, Principal }) => Sid === statement.Sid && Effect === 'Allow' && Principal?.AWS);
-    if (there) there.Principal.AWS = [...new Set([...list(there.Principal.AWS), ...list(statement.Principal.AWS)])];
-    else own.push(statement);
+    const named = own.filter(({ Sid }) => String(Sid).startsWith(statement.Sid));
+    const same = named.find((other) => other.Principal?.AWS && permissions(other) === permissions(statement));
+    if (!same) {
+      let Sid = statement.Sid;
+      for (let nth = 2; named.some((other) => other.Sid === Sid); nth += 1) Sid = `${statement.Sid} ${nth}`;
+      own.push({ ...statement, Sid });
+    } else if (!list(same.Principal.AWS).includes(statement.Principal.AWS)) {
+      same.Principal.AWS = [...list(same.Principal.AWS), statement.Principal.AWS];
+    }
   }
-  return JSON.stringify({ ...policy, Statement: own });
+  const indented = JSON.stringify({ ...policy, Statement: own }, null, 2);
+  return new Blob([indented]).size <= POLICY_BYTES_MAX ? indented : JSON.stringify(JSON.parse(indented));
 }

@@ -1,178 +1,186 @@
-// What the page asks of its server: what the cluster looks like, and KMS calls signed by whom the person chose.
+// The page's requests: views and actions of the console's backend, event streams, and signed KMS requests.
 
-/** @returns {HTMLMetaElement} */
-const tokenPlace = () => /** @type {HTMLMetaElement} */ (document.querySelector('meta[name="keyrum-token"]'));
+/** @param {string} name @param {Document} page */
+const meta = (name, page = document) => /** @type {HTMLMetaElement | null} */ (page.querySelector(`meta[name="${name}"]`))?.content;
 
-let token = tokenPlace().content;
+let token = meta('keyrum-token') ?? '';
 
-/** Whether the server lets this page do things, and not only show them. */
-export const mayAct = /** @type {HTMLMetaElement | null} */ (document.querySelector('meta[name="keyrum-may"]'))?.content !== 'look';
+/** Whether the console allows changes, or is read-only. */
+export const mayAct = meta('keyrum-may') !== 'look';
 
-/** Shows the server who runs it, where that takes a token. It ends with the browser's tab. */
+/** The session storage item that holds the operator token. */
 const OPERATOR = 'keyrum-operator';
 
-/** @param {string} shown */
-export const showOperator = (shown) => sessionStorage.setItem(OPERATOR, shown.trim());
+/** @param {string} operatorToken */
+export const setOperatorToken = (operatorToken) => sessionStorage.setItem(OPERATOR, operatorToken.trim());
 
-/** Why something was not done, in words for the person. */
-export class Refusal extends Error {
+export const hasOperatorToken = () => sessionStorage.getItem(OPERATOR) !== null;
+
+/** A request that failed or was not sent, with a message for the user. */
+export class RequestError extends Error {
   /**
    * @param {string} message
-   * @param {string} [code]
-   * @param {boolean} [unknown]
+   * @param {string} [code] the AWS error name, or else the HTTP status
+   * @param {{ unknown?: boolean, transient?: boolean }} [details]
    */
-  constructor(message, code = '', unknown = false) {
+  constructor(message, code = '', { unknown = false, transient = false } = {}) {
     super(message);
     this.code = code;
-    /** Whether it may have been done, or may be done later. */
+    /** Whether the request may have been applied, or may be applied later. */
     this.unknown = unknown;
+    /** Whether the same request may succeed later. */
+    this.transient = transient;
   }
 }
 
-/** Is told after each question whether the server answers. @type {(answers: boolean) => void} */
-let listener = () => {};
-
-/** @param {typeof listener} told */
-export const onAnswer = (told) => {
-  listener = told;
-};
+/**
+ * Returns a failed request's error, and rethrows any other exception.
+ * @param {unknown} error
+ */
+export function requestError(error) {
+  if (error instanceof RequestError) return error;
+  throw error;
+}
 
 /**
- * Notes whether the server answers.
+ * Converts a network failure to a `RequestError`.
  * @template T
- * @param {Promise<T>} answer
- * @param {boolean} [acts]
+ * @param {Promise<T>} response
+ * @param {boolean} [writes]
  */
-async function reach(answer, acts = false) {
+async function reach(response, writes = false) {
   try {
-    const reached = await answer;
-    listener(true);
-    return reached;
+    return await response;
   } catch (error) {
     if (!(error instanceof TypeError)) throw error;
-    listener(false);
-    throw new Refusal('Keyrum is not responding. Check that it is still running.', 'NoAnswer', acts);
+    throw new RequestError('Keyrum is not responding. Check that it is still running.', 'NoResponse', { unknown: writes, transient: true });
   }
 }
 
 /**
  * @param {string} path
  * @param {RequestInit} init
+ * @param {boolean} [writes]
  * @returns {Promise<Response>}
  */
-async function send(path, init) {
+async function send(path, init, writes = false) {
   const operator = sessionStorage.getItem(OPERATOR);
-  const shown = () => ({ ...init, headers: { ...init.headers, 'x-keyrum-console': token, ...(operator && { 'x-keyrum-operator': operator }) } });
-  const acts = init.method === 'POST';
+  const withTokens = () => ({ ...init, headers: { ...init.headers, 'x-keyrum-console': token, ...(operator && { 'x-keyrum-operator': operator }) } });
   const sent = token;
-  const answer = await reach(fetch(path, shown()), acts);
-  if (answer.status !== 403) return answer;
-  await reach(refreshToken(), acts);
+  const response = await reach(fetch(path, withTokens()), writes);
+  if (response.status !== 403) return response;
+  await reach(refreshToken());
   // A concurrent request may have refreshed it first, so it is compared with the token that was sent.
-  if (token === sent) return answer;
-  return reach(fetch(path, shown()), acts);
+  if (token === sent) return response;
+  return reach(fetch(path, withTokens()), writes);
 }
 
-/** A server that was started again has another token, which is in its page. */
+/** Fetches the token of a restarted server from its page. */
 async function refreshToken() {
-  const page = new DOMParser().parseFromString(await (await fetch('./')).text(), 'text/html');
-  const found = /** @type {HTMLMetaElement | null} */ (page.querySelector('meta[name="keyrum-token"]'))?.content;
-  if (found) token = found;
+  token = meta('keyrum-token', new DOMParser().parseFromString(await (await fetch('./')).text(), 'text/html')) ?? token;
 }
 
 /**
- * @param {Response} answer
+ * @param {Response} response
+ * @param {boolean} [writes]
  * @returns {Promise<any>}
  */
-async function read(answer) {
-  const body = await answer.json();
-  if (!answer.ok) throw new Refusal(body.error ?? body.message ?? `HTTP status ${answer.status}`, String(answer.status));
-  return body;
-}
-
-/**
- * @param {string} what
- * @param {Record<string, string | number>} query
- * @param {RequestInit} [init]
- */
-function get(what, query, init) {
-  const pairs = Object.entries(query).map(([name, value]) => [name, String(value)]);
-  const text = new URLSearchParams(pairs).toString();
-  return send(text ? `${what}?${text}` : what, { ...init, method: 'GET' });
-}
-
-/**
- * Something to show.
- * @param {string} what
- * @param {Record<string, string | number>} [query]
- */
-export const show = async (what, query = {}) => read(await get(what, query));
-
-/**
- * Reads server-sent events, each of one line, up to a break. The browser's own reader of them cannot show the token.
- * @param {Response} answer
- * @param {(told: any) => void} tell
- */
-async function hear(answer, tell) {
-  if (!answer.ok || !answer.body) throw await read(answer);
-  const [reader, decoder] = [answer.body.getReader(), new TextDecoder()];
-  for (let text = ''; ;) {
-    const { done, value } = await reach(reader.read());
-    if (done) throw new Refusal('Keyrum closed the live connection. The console tries to reconnect every second.');
-    const events = (text + decoder.decode(value, { stream: true })).split('\n\n');
-    text = events.pop() ?? '';
-    for (const event of events) tell(JSON.parse(event.slice('data: '.length)));
+async function parse(response, writes = false) {
+  const text = await reach(response.text(), writes);
+  try {
+    return text ? JSON.parse(text) : {};
+  } catch {
+    return { message: text };
   }
 }
 
-/** After a break. */
-const AGAIN_MS = 1000;
-
-/**
- * Has something told whenever it changes, while the page is seen: a browser has few connections to a server.
- * @param {string} what
- * @param {() => Record<string, string | number>} query from where it goes on
- * @param {(told: any) => void} tell
- * @param {(why: Refusal) => void} fail
- * @returns {() => void} ends it
- */
-export function follow(what, query, tell, fail) {
-  const end = new AbortController();
-  (async () => {
-    while (!end.signal.aborted) {
-      const turned = new AbortController();
-      document.addEventListener('visibilitychange', () => turned.abort(), { once: true });
-      const signal = AbortSignal.any([end.signal, turned.signal]);
-      try {
-        if (document.hidden) await new Promise((done) => signal.addEventListener('abort', done));
-        else await hear(await get(what, query(), { headers: { accept: 'text/event-stream' }, signal }), tell);
-      } catch (error) {
-        if (signal.aborted) continue;
-        if (!(error instanceof Refusal)) throw error;
-        fail(error);
-        await new Promise((done) => setTimeout(done, AGAIN_MS));
-      }
-    }
-  })();
-  return () => end.abort();
+/** @param {Response} response */
+async function read(response) {
+  const body = await parse(response);
+  if (response.ok) return body;
+  throw new RequestError(body.error ?? body.message ?? `HTTP status ${response.status}`, String(response.status), { transient: response.status >= 500 });
 }
 
 /**
- * Something to do to the cluster.
- * @param {string} what
+ * @param {string} view
+ * @param {Record<string, string | number>} query
+ * @param {RequestInit} init
+ */
+function get(view, query, init) {
+  const text = new URLSearchParams(Object.entries(query).map(([name, value]) => [name, String(value)])).toString();
+  return send(text ? `${view}?${text}` : view, { ...init, method: 'GET' });
+}
+
+/**
+ * Returns a view of the backend.
+ * @param {string} view
+ * @param {Record<string, string | number>} [query]
+ * @param {AbortSignal} [signal]
+ */
+export const show = async (view, query = {}, signal) => read(await get(view, query, { signal }));
+
+/**
+ * Executes an action of the backend.
+ * @param {string} action
  * @param {object} body
+ * @param {AbortSignal} [signal]
  */
-export async function act(what, body) {
-  return read(await send(what, { method: 'POST', body: JSON.stringify(body) }));
+export const act = async (action, body, signal) => read(await send(action, { method: 'POST', body: JSON.stringify(body), signal }, action !== 'explain'));
+
+/**
+ * Reads server-sent events until the connection closes. `EventSource` cannot send the token.
+ * @param {Response} response
+ * @param {(event: any) => void} onEvent
+ */
+async function readEvents(response, onEvent) {
+  if (!response.ok || !response.body) throw await read(response);
+  const [reader, decoder] = [response.body.getReader(), new TextDecoder()];
+  for (let text = ''; ;) {
+    const { done, value } = await reach(reader.read());
+    if (done) throw new RequestError('Keyrum closed the live connection. The console tries to reconnect every second.', 'NoResponse');
+    const events = (text + decoder.decode(value, { stream: true })).split('\n\n');
+    text = events.pop() ?? '';
+    for (const event of events) onEvent(JSON.parse(event.slice('data: '.length)));
+  }
+}
+
+const RECONNECT_MS = 1000;
+
+/**
+ * Follows an event stream until `end` aborts. A hidden page disconnects, because browsers allow few connections to a server.
+ * @param {string} view
+ * @param {() => Record<string, string | number>} query returns the position at which to continue
+ * @param {(event: any) => void} onEvent
+ * @param {(error: RequestError) => void} onError
+ * @param {AbortSignal} end
+ */
+export async function follow(view, query, onEvent, onError, end) {
+  while (!end.aborted) {
+    const attempt = new AbortController();
+    const signal = AbortSignal.any([end, attempt.signal]);
+    document.addEventListener('visibilitychange', () => attempt.abort(), { signal });
+    try {
+      if (document.hidden) await new Promise((done) => signal.addEventListener('abort', done));
+      else await readEvents(await get(view, query(), { headers: { accept: 'text/event-stream' }, signal }), onEvent);
+    } catch (error) {
+      if (signal.aborted) continue;
+      onError(requestError(error));
+      attempt.abort();
+      await new Promise((done) => setTimeout(done, RECONNECT_MS));
+    }
+  }
 }
 
 /**
- * Who the page's KMS calls are from. Kept in memory alone.
+ * The credentials that sign the page's KMS requests.
  * @typedef {{ accessKey: string, secret: string, session: string }} Identity
  */
 
+/** The secret of the default identity, which Keyrum does not check. */
+export const PUBLIC_SECRET = 'test';
+
 /** @type {Identity} */
-export const identity = { accessKey: 'test', secret: 'test', session: '' };
+export const identity = { accessKey: 'test', secret: PUBLIC_SECRET, session: '' };
 
 const utf8 = new TextEncoder();
 const hex = (/** @type {ArrayBuffer} */ bytes) => Array.from(new Uint8Array(bytes), (byte) => byte.toString(16).padStart(2, '0')).join('');
@@ -187,132 +195,88 @@ async function mac(key, text) {
 }
 
 /**
- * Signature Version 4 of a request to the endpoint's own path, without a query.
- * @param {{ region: string, service: string, headers: Record<string, string>, body: string }} request
- * @returns {Promise<Record<string, string>>} its headers
+ * @typedef {{ region: string, service: string, headers: Record<string, string>, body: string, signer: Identity,
+ *   writes?: boolean, signal?: AbortSignal }} ApiRequest
  */
-async function signed({ region, service, headers, body }) {
+
+/**
+ * Returns a request's headers with a Signature Version 4 for the path `/`.
+ * @param {ApiRequest} request
+ * @returns {Promise<Record<string, string>>}
+ */
+async function sign({ region, service, headers, body, signer: { accessKey, secret, session } }) {
+  if (!/^[ -~]*$/.test(accessKey + session)) throw new RequestError('An access key ID and a session token can contain only ASCII characters.');
   const time = `${new Date().toISOString().slice(0, 19).replace(/[-:]/g, '')}Z`;
   const day = time.slice(0, 8);
-  const all = { ...headers, 'x-amz-date': time, ...(identity.session && { 'x-amz-security-token': identity.session }) };
+  const all = { ...headers, 'x-amz-date': time, ...(session && { 'x-amz-security-token': session }) };
   const lines = Object.entries({ ...all, host: location.host }).sort(([one], [other]) => (one < other ? -1 : 1));
   const names = lines.map(([name]) => name).join(';');
   const scope = `${day}/${region}/${service}/aws4_request`;
-  // Browsers offer it to pages of this machine and of HTTPS. Elsewhere an identity that is declared cannot sign.
+  // Browsers offer Web Crypto only on localhost and over HTTPS. Elsewhere a declared identity cannot sign.
   let signature = '0'.repeat(64);
   if (globalThis.crypto?.subtle) {
     const digest = async (/** @type {string} */ text) => hex(await crypto.subtle.digest('SHA-256', utf8.encode(text)));
     const canonical = ['POST', '/', '', ...lines.map(([name, value]) => `${name}:${value}`), '', names, await digest(body)].join('\n');
-    let key = /** @type {BufferSource} */ (utf8.encode(`AWS4${identity.secret}`));
+    let key = /** @type {BufferSource} */ (utf8.encode(`AWS4${secret}`));
     for (const part of [day, region, service, 'aws4_request']) key = await mac(key, part);
     signature = hex(await mac(key, ['AWS4-HMAC-SHA256', time, scope, await digest(canonical)].join('\n')));
   }
-  const authorization = `AWS4-HMAC-SHA256 Credential=${identity.accessKey}/${scope}, SignedHeaders=${names}, Signature=${signature}`;
-  return { ...all, authorization };
+  return { ...all, authorization: `AWS4-HMAC-SHA256 Credential=${accessKey}/${scope}, SignedHeaders=${names}, Signature=${signature}` };
+}
+
+/** @param {ApiRequest} request */
+async function call(request) {
+  const response = await send('api', { method: 'POST', headers: await sign(request), body: request.body, signal: request.signal }, request.writes);
+  const body = await parse(response, request.writes);
+  if (response.ok) return body;
+  const error = body.Error ?? body;
+  const code = String(error.__type ?? error.Code ?? response.status).replace(/^.*#/, '');
+  throw new RequestError(error.message ?? error.Message ?? error.error ?? code, code, {
+    unknown: Boolean(request.writes) && response.headers.get('x-keyrum-outcome') === 'unknown',
+    transient: response.status >= 500 || code === 'ThrottlingException',
+  });
 }
 
 /**
- * @param {string} region
- * @param {string} service
- * @param {Record<string, string>} headers
- * @param {string} body
- */
-async function call(region, service, headers, body) {
-  const answer = await send('api', { method: 'POST', headers: await signed({ region, service, headers, body }), body });
-  const text = await answer.text();
-  const read = text ? JSON.parse(text) : {};
-  if (answer.ok) return read;
-  const error = read.Error ?? read;
-  const code = String(error.__type ?? error.Code ?? answer.status).replace(/^.*#/, '');
-  const unknown = answer.headers.get('x-keyrum-outcome') === 'unknown';
-  throw new Refusal(error.message ?? error.Message ?? code, code, unknown);
-}
-
-/**
- * A KMS operation.
+ * Calls a KMS operation. Reads are linearizable whatever the cluster's read mode is, because writes are based on them.
  * @param {string} region
  * @param {string} operation
  * @param {object} input
+ * @param {AbortSignal} [signal]
  */
-export const kms = (region, operation, input) => call(region, 'kms', {
-  'content-type': 'application/x-amz-json-1.1',
-  'x-amz-target': `TrentService.${operation}`,
-}, JSON.stringify(input));
+export const kms = (region, operation, input, signal) => call({
+  region, service: 'kms', body: JSON.stringify(input), signer: identity, signal, writes: !/^(Describe|Get|List)/.test(operation),
+  headers: { 'content-type': 'application/x-amz-json-1.1', 'x-amz-target': `TrentService.${operation}`, 'x-keyrum-consistency': 'linearizable' },
+});
 
 /**
- * Who the identity is, as the service sees it.
+ * Returns the account and ARN behind credentials.
  * @param {string} region
+ * @param {Identity} [signer]
  * @returns {Promise<{ Account: string, Arn: string }>}
  */
-export async function whoAmI(region) {
-  const body = 'Action=GetCallerIdentity&Version=2011-06-15';
-  const answer = await call(region, 'sts', { accept: 'application/json', 'content-type': 'application/x-www-form-urlencoded' }, body);
-  return answer.GetCallerIdentityResponse.GetCallerIdentityResult;
+export async function whoAmI(region, signer = identity) {
+  const headers = { accept: 'application/json', 'content-type': 'application/x-www-form-urlencoded' };
+  const response = await call({ region, service: 'sts', headers, body: 'Action=GetCallerIdentity&Version=2011-06-15', signer });
+  return response.GetCallerIdentityResponse.GetCallerIdentityResult;
 }
 
 /**
- * All pages of a list.
+ * Returns the items of all pages of a KMS list operation.
  * @param {string} region
  * @param {string} operation
  * @param {object} input
- * @param {string} list
+ * @param {string} member the response member that holds the items
+ * @param {AbortSignal} [signal]
  * @returns {Promise<any[]>}
  */
-export async function all(region, operation, input, list) {
-  const found = [];
+export async function listAll(region, operation, input, member, signal) {
+  const items = [];
   let Marker;
   do {
-    const page = await kms(region, operation, { ...input, ...(Marker && { Marker }) });
-    found.push(...(page[list] ?? []));
+    const page = await kms(region, operation, { ...input, ...(Marker && { Marker }) }, signal);
+    items.push(...(page[member] ?? []));
     Marker = page.Truncated ? page.NextMarker : undefined;
   } while (Marker);
-  return found;
-}
-
-export const quoted = (/** @type {string} */ text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
-
-const dashed = (/** @type {string} */ name) => name.replace(/(?<=[a-z0-9])(?=[A-Z])/g, '-').toLowerCase();
-
-/**
- * A KMS call as others make it: a line for the AWS CLI, and one for boto3.
- * @param {string} region
- * @param {string} operation
- * @param {Record<string, any>} input
- */
-export const lines = (region, operation, input) => ({ 'AWS CLI': awsLine(region, operation, input), boto3: botoLine(region, operation, input) });
-
-/**
- * @param {any} value
- * @returns {string}
- */
-function python(value) {
-  if (typeof value === 'boolean') return value ? 'True' : 'False';
-  if (Array.isArray(value)) return `[${value.map(python).join(', ')}]`;
-  if (value && typeof value === 'object') return `{${Object.entries(value).map(([name, one]) => `${python(name)}: ${python(one)}`).join(', ')}}`;
-  // What JSON writes for a text or a number, Python reads as such.
-  return JSON.stringify(value);
-}
-
-/**
- * @param {string} region
- * @param {string} operation
- * @param {Record<string, any>} input
- */
-function botoLine(region, operation, input) {
-  const words = Object.entries(input).map(([name, value]) => `${name}=${python(value)}`);
-  return `boto3.client("kms", region_name="${region}").${dashed(operation).replaceAll('-', '_')}(${words.join(', ')})`;
-}
-
-/**
- * @param {string} region
- * @param {string} operation
- * @param {Record<string, any>} input
- */
-function awsLine(region, operation, input) {
-  const words = Object.entries(input).map(([name, value]) => {
-    if (value === true) return `--${dashed(name)}`;
-    if (value === false) return `--no-${dashed(name)}`;
-    return `--${dashed(name)} ${quoted(typeof value === 'object' ? JSON.stringify(value) : String(value))}`;
-  });
-  return ['aws kms', dashed(operation), ...words, `--region ${region}`].join(' ');
+  return items;
 }

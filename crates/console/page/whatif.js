@@ -1,111 +1,160 @@
-// May somebody do something, and why: asked of the Region itself, with the policies, identities and grants it has.
+// The What if page: the Region evaluates a request with its current policies, identities and grants, without executing it.
 
-import { command, fill, h } from './dom.js';
+import { keyrumDataCommand } from './commands.js';
+import { fill, h, redraw } from './dom.js';
 import { inWords } from './policy.js';
-import { Refusal, act, quoted, show, whoAmI } from './server.js';
+import { address } from './route.js';
+import { RequestError, act, requestError, show, whoAmI } from './server.js';
+import { watch } from './store.js';
+import { commandBox, field, queryError } from './widgets.js';
 
-/** @param {any} told */
-const place = (told) => `Statement ${told.number} of the ${told.policy}${told.sid ? `, “${told.sid}”` : ''}`;
+/** @import { Route } from './route.js' */
 
-/** @param {any} told */
-function statement(told) {
-  const { who, what, when } = inWords(told.statement ?? {});
-  const whom = told.policy === 'key policy' ? `${who}: ` : '';
-  const verb = told.effect === 'Allow' ? 'Allows' : 'Denies';
-  return h('li', { class: told.applies ? verb.toLowerCase() : 'idle' }, h('b', null, place(told)),
-    h('p', null, `${verb} ${whom}${what}`, when ? h('span', { class: 'soft' }, ` if ${when}`) : null),
-    told.applies ? null : h('p', { class: 'soft' }, `Does not apply: ${told.why_not}`));
+/** @param {any} weighed */
+function statement(weighed) {
+  const { who, what, when } = inWords(weighed.statement ?? {});
+  const verb = weighed.effect === 'Allow' ? 'Allows' : 'Denies';
+  return h('li', { class: weighed.applies ? verb.toLowerCase() : 'idle' },
+    h('b', null, `Statement ${weighed.number} of the ${weighed.policy}${weighed.sid ? `, “${weighed.sid}”` : ''}`),
+    h('p', null, `${verb} ${weighed.policy === 'key policy' ? `${who}: ` : ''}${what}`, when ? h('span', { class: 'soft' }, ` if ${when}`) : null),
+    weighed.applies ? null : h('p', { class: 'soft' }, `Does not apply: ${weighed.why_not}`));
 }
 
-/** @param {any} told */
-const decision = (told) => h('section', { class: 'decision' },
-  h('h3', null, told.action, ' on ', h('code', null, told.resource)),
-  h('p', { class: told.allowed ? 'good' : 'trouble' }, told.allowed ? 'Allowed' : `Not allowed: ${told.reason}`),
-  told.grant ? h('p', null, 'Allowed by the grant ', h('b', null, told.grant.name ?? told.grant.id), `, for ${told.grant.operations.join(', ')}`) : null,
-  h('ul', { class: 'statements' }, told.statements.map(statement)));
+/** @param {any} decided */
+const decision = (decided) => h('div', { class: 'decision' },
+  h('h2', null, decided.action, ' on ', h('code', null, decided.resource)),
+  h('p', { class: decided.allowed ? 'good' : 'trouble' }, decided.allowed ? 'Allowed' : `Not allowed: ${decided.reason}`),
+  decided.grant ? h('p', null, 'Allowed by the grant ', h('b', null, decided.grant.name ?? decided.grant.id), `, for ${decided.grant.operations.join(', ')}`) : null,
+  h('ul', { class: 'statements' }, decided.statements.map(statement)));
 
 /**
- * What decided, and what would have allowed it.
+ * Returns what decided a request, and what would allow it.
  * @param {any} why
  */
 export const explanation = (why) => h('div', { class: 'why' },
-  why.advice.length ? [h('h3', null, 'How to allow this request'), h('ul', { class: 'advice' }, why.advice.map((/** @type {string} */ line) => h('li', null, line)))] : null,
+  why.advice.length ? [h('h2', null, 'How to allow this request'), h('ul', { class: 'advice' }, why.advice.map((/** @type {string} */ line) => h('li', null, line)))] : null,
   why.decisions.map(decision));
 
-/** @param {any} told */
-function verdict(told) {
-  const [state, words] = told.allowed === null ? ['open', 'Not evaluated'] : told.allowed ? ['good', 'Allowed'] : ['bad', 'Denied'];
-  const also = told.allowed === null ? 'The request fails before authorization is checked: ' : told.allowed && told.message ? 'The request is authorized, but fails for another reason: ' : '';
-  return [h('p', { class: `verdict ${state}` }, words), told.message ? h('p', null, also, told.message) : null, explanation(told)];
+/** @param {any} result */
+function verdict(result) {
+  const [colour, word] = result.allowed === null ? ['pending', 'Not evaluated'] : result.allowed ? ['good', 'Allowed'] : ['bad', 'Denied'];
+  const prefix = result.allowed === null ? 'The request fails before authorization is checked: ' : result.allowed ? 'The request is authorized, but fails for another reason: ' : '';
+  return [h('p', { class: `verdict ${colour}` }, word), result.message ? h('p', null, prefix, result.message) : null, explanation(result)];
 }
 
 /**
- * Lines such as team=payments.
+ * Parses lines such as team=payments. Spaces are part of the value, as they are for KMS.
  * @param {string} text
  * @returns {[string, string][]}
  */
-const pairs = (text) => text.split('\n').map((line) => line.trim()).filter(Boolean).map((line) => {
+const pairs = (text) => text.split('\n').filter((line) => line.trim()).map((line) => {
   const at = line.indexOf('=');
-  if (at < 1) throw new Refusal(`“${line}” is not a valid pair. Use the form name=value.`);
+  if (at < 1) throw new RequestError(`“${line}” is not a valid pair. Use the form name=value.`);
   return [line.slice(0, at), line.slice(at + 1)];
 });
 
+/** @param {string} text @returns {Record<string, any>} */
+function parseRequest(text) {
+  try {
+    const request = JSON.parse(text.trim() || '{}');
+    if (request?.constructor === Object) return request;
+  } catch {
+    // Reported below.
+  }
+  throw new RequestError('The other request parameters must be a JSON object, such as {"KeySpec": "AES_256"}.');
+}
+
+/** Request members that are evaluated, but never put into the address. */
+const SECRETS = ['GrantToken', 'GrantTokens', 'Plaintext', 'Message', 'KeyStorePassword', 'XksProxyAuthenticationCredential', 'ImportToken', 'EncryptedKeyMaterial'];
+
+/** @param {Record<string, any>} request */
+const requestText = (request) => (Object.keys(request).length ? JSON.stringify(request) : '');
+
+/**
+ * Returns the address of the page that repeats a denied request.
+ * @param {string} region
+ * @param {{ principal: string, operation: string, request: Record<string, any>, conditions: Record<string, string[]>, omitted: string[] }} question
+ */
+export function whatIfAddress(region, { principal, operation, request, conditions, omitted }) {
+  const { KeyId: key = '', ...rest } = request;
+  const context = Object.entries(rest.EncryptionContext ?? {});
+  // A context that does not fit the form name=value stays in the JSON.
+  const fitsLines = context.every(([name, value]) => /^[^=\r\n]+$/.test(name) && !/[\r\n]/.test(value));
+  if (fitsLines) delete rest.EncryptionContext;
+  return address(['what-if', region, principal, operation, key], {
+    context: fitsLines ? context.map((pair) => pair.join('=')).join('\n') : '',
+    conditions: Object.entries(conditions).flatMap(([name, values]) => values.map((value) => `${name}=${value}`)).join('\n'),
+    request: requestText(rest), omitted: omitted.join(', '),
+  });
+}
+
 /**
  * @param {HTMLElement} main
- * @param {{ regions: string[] }} frame
- * @param {string} region
- * @param {string[]} asked principal, operation and key
+ * @param {Route} route
  */
-export async function whatIfView(main, frame, region, [principal = '', operation = '', key = '']) {
-  const input = (/** @type {string} */ value, /** @type {Record<string, any>} */ more) => h('input', { value, spellcheck: false, autocomplete: 'off', ...more });
-  const lines = (/** @type {string} */ placeholder) => h('textarea', { rows: 2, spellcheck: false, class: 'code', placeholder });
-  const where = h('select', null, frame.regions.map((name) => h('option', { selected: name === region }, name)));
+export function whatIfView(main, { region, path: [principal = '', operation = '', key = ''], parameters, signal }) {
+  const input = (/** @type {string} */ value, /** @type {object} */ properties) => h('input', { value, spellcheck: false, autocomplete: 'off', ...properties });
+  const lines = (/** @type {string} */ name, /** @type {string} */ placeholder) => {
+    const value = parameters.get(name) ?? '';
+    return h('textarea', { rows: Math.min(6, Math.max(2, value.split('\n').length + 1)), spellcheck: false, class: 'code', placeholder, value });
+  };
   const who = input(principal, { required: true, list: 'people' });
   const what = input(operation, { required: true, list: 'operations', placeholder: 'Encrypt' });
   const which = input(key, { placeholder: 'Key ID, ARN or alias' });
-  const context = lines('team=payments');
-  const conditions = lines('aws:SourceIp=192.0.2.1');
+  const [context, conditions, other] = [lines('context', 'team=payments'), lines('conditions', 'aws:SourceIp=192.0.2.1'), lines('request', '{"KeySpec": "AES_256"}')];
   const answer = h('div', { role: 'status', class: 'answer' });
-  const choices = (/** @type {string} */ id) => h('datalist', { id });
-  const [people, operations] = [choices('people'), choices('operations')];
-  const field = (/** @type {string} */ label, /** @type {HTMLElement} */ element) => h('label', null, label, element);
+  const [people, operations] = ['people', 'operations'].map((id) => h('datalist', { id }));
+  let running = new AbortController();
 
-  async function look() {
-    try {
-      const [given, wanted] = [pairs(context.value), pairs(conditions.value)];
-      /** @type {Record<string, string[]>} */
-      const values = {};
-      for (const [name, value] of wanted) (values[name] ??= []).push(value);
-      const question = {
-        principal: who.value.trim(), operation: what.value.trim(), key: which.value.trim() || null,
-        encryption_context: Object.fromEntries(given), conditions: values,
-      };
-      const told = await act('explain', { region: where.value, question });
-      const words = [question.principal, question.operation, question.key ?? '', `--region=${where.value}`,
-        ...given.map((pair) => `--encryption-context=${pair.join('=')}`), ...wanted.map((pair) => `--condition=${pair.join('=')}`)];
-      fill(answer, verdict(told), command(`keyrum policy explain ${words.filter(Boolean).map(quoted).join(' ')}`));
-    } catch (error) {
-      if (!(error instanceof Refusal)) throw error;
-      fill(answer, h('p', { class: 'trouble' }, error.message));
-    }
+  /** Evaluates the form now and after every write to the Region. @param {boolean} isSubmitted */
+  function evaluate(isSubmitted) {
+    running.abort();
+    running = new AbortController();
+    const [given, wanted, request] = [pairs(context.value), pairs(conditions.value), parseRequest(other.value)];
+    const operands = [who.value.trim(), what.value.trim(), which.value.trim()];
+    const here = address(['what-if', region, ...operands], {
+      context: context.value, conditions: conditions.value, omitted: parameters.get('omitted') ?? '',
+      request: requestText(Object.fromEntries(Object.entries(request).filter(([name]) => !SECRETS.includes(name)))),
+    });
+    if (isSubmitted && here !== location.hash) history.pushState(null, '', here);
+    const question = {
+      principal: operands[0], operation: operands[1], key: operands[2] || null, request, encryption_context: Object.fromEntries(given),
+      conditions: Object.fromEntries(wanted.map(([name]) => [name, wanted.filter(([same]) => same === name).map(([, value]) => value)])),
+    };
+    const command = keyrumDataCommand('policy explain', operands.filter(Boolean), [
+      `--region=${region}`, ...given.map((pair) => `--encryption-context=${pair.join('=')}`), ...wanted.map((pair) => `--condition=${pair.join('=')}`),
+      ...(requestText(request) ? [`--request=${requestText(request)}`] : []),
+    ]);
+    fill(answer, h('p', { class: 'soft' }, 'Evaluating…'));
+    watch({ regions: [region], needsQuorum: true, load: (abort) => act('explain', { region, question }, abort) }, (result) => {
+      redraw(answer, queryError(result), result.value && [...verdict(result.value), commandBox(command)]);
+    }, AbortSignal.any([signal, running.signal]));
   }
 
-  const form = h('form', {
-    class: 'card question',
-    onsubmit: (/** @type {Event} */ event) => {
-      event.preventDefault();
-      look();
-    },
-  }, field('Region', where), field('Principal', who), field('Operation', what), field('Key', which),
-  field('Encryption context', context), field('Condition keys', conditions), people, operations,
-  h('div', { class: 'end' }, h('button', { type: 'submit', class: 'main' }, 'Evaluate')));
+  const tryToEvaluate = (/** @type {boolean} */ isSubmitted) => {
+    try {
+      evaluate(isSubmitted);
+    } catch (error) {
+      fill(answer, h('p', { class: 'trouble' }, requestError(error).message));
+    }
+  };
+  const onsubmit = (/** @type {Event} */ event) => {
+    event.preventDefault();
+    tryToEvaluate(true);
+  };
   fill(main, h('div', { class: 'title' }, h('h1', { tabIndex: -1 }, 'What if')),
-    h('p', { class: 'soft lead' }, 'Check whether a principal is allowed to call an operation, and why. Keyrum evaluates the request as a dry run and changes nothing.'),
-    h('div', { class: 'asking' }, form, answer));
-  const offer = (/** @type {Element} */ list, /** @type {string[]} */ names) => fill(list, names.map((value) => h('option', { value })));
-  const [known, named] = await Promise.all([show('people').catch(() => ({ people: [] })), show('operations')]);
-  offer(people, known.people);
-  offer(operations, named.operations);
-  if (principal && operation) await look();
-  else if (!who.value) who.value = (await whoAmI(region).catch(() => ({ Arn: '' }))).Arn;
+    h('p', { class: 'soft lead' }, `Check whether a principal is allowed to call an operation in ${region}, and why. Keyrum evaluates the request as a dry run and changes nothing.`),
+    parameters.has('omitted') && h('p', { class: 'note' }, `The original request also had ${parameters.get('omitted')}, which Keyrum does not record. Add it to the other request parameters if it matters.`),
+    h('div', { class: 'asking' }, h('form', { class: 'card question', onsubmit },
+      field('Principal', who), field('Operation', what), field('Key', which), field('Encryption context', context, 'One name=value pair per line'),
+      field('Condition keys', conditions, 'One name=value pair per line'), field('Other request parameters', other, 'A JSON object'), people, operations,
+      h('div', { class: 'end' }, h('button', { type: 'submit', class: 'main' }, 'Evaluate'))), answer));
+
+  for (const [list, view] of /** @type {const} */ ([[people, 'people'], [operations, 'operations']])) {
+    watch({ regions: view === 'people' ? [region] : [], needsQuorum: true, load: (abort) => show(view, { region }, abort) }, ({ value }) => {
+      fill(list, (value?.[view] ?? []).map((/** @type {string} */ name) => h('option', { value: name })));
+    }, signal);
+  }
+  if (principal && operation) tryToEvaluate(false);
+  else if (!principal) whoAmI(region).then(({ Arn }) => (who.value ||= Arn), requestError);
 }

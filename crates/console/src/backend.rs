@@ -37,7 +37,15 @@ pub(crate) struct Backend {
 #[derive(Deserialize)]
 struct LinkFault {
     party: Party,
+    /// The other end of the link. Without it, the fault affects all links of `party`.
+    other: Option<Party>,
     later_by_ms: Option<u64>,
+}
+
+/// The fault to clear.
+#[derive(Deserialize)]
+struct FaultNumber {
+    number: u64,
 }
 
 impl Backend {
@@ -67,7 +75,13 @@ impl Backend {
             "faults" => {
                 let faults = self.controller.faults().await?.faults.into_iter();
                 let faults = faults.map(|fault| {
-                    json!({ "node": fault.holder, "what": fault.description, "number": fault.number })
+                    json!({
+                        "node": fault.holder,
+                        "what": fault.description,
+                        "number": fault.number,
+                        "kind": fault.fault,
+                        "with": fault.details["with"],
+                    })
                 });
                 Ok(json!({ "faults": faults.collect::<Vec<_>>() }))
             }
@@ -75,7 +89,7 @@ impl Backend {
             "history" => Ok(json!(self.controller.history_for(query.clone()).await?)),
             "past" => decisions::past(&self.best_node(&region(query)?).await?, query).await,
             "calls" => decisions::calls(self.nodes().await?, query).await,
-            "people" => self.principals().await,
+            "people" => self.principals(parameter(query, "region")?).await,
             "stand-ins" => Ok(self.mock_stores.clone()),
             _ => Err(not_found(view)),
         }
@@ -83,13 +97,13 @@ impl Backend {
 
     async fn execute(&self, action: &str, body: &[u8]) -> JsonResult {
         match action {
-            "nodes" if parse_body::<Value>(body)?["do"] == "heal" => {
-                let healed = self.controller.heal(None).await?;
-                match healed.failed.is_empty() {
-                    true => Ok(json!({ "done": healed.done })),
-                    false => Err(HttpError(409, healed.failed.join("; "))),
-                }
+            "nodes" if parse_body::<Value>(body)?["do"] == "heal" => self.heal(None).await,
+            "heal" => {
+                self.heal(Some(parse_body::<FaultNumber>(body)?.number))
+                    .await
             }
+            "hold" => self.inject(FaultSpec::Hold {}).await,
+            "step" => Ok(json!(self.controller.step().await?)),
             "nodes" => {
                 let done = self.controller.act(parse_body(body)?).await?;
                 Ok(json!({ "done": [done.message] }))
@@ -136,9 +150,14 @@ impl Backend {
         Ok(admins.into_values().collect())
     }
 
-    /// Returns the declared users and roles, which a policy can name. The first Region has the newest ones.
-    async fn principals(&self) -> JsonResult {
-        for region in self.cluster.find().await?.order {
+    /// Returns the declared users and roles, which a policy can name: those that one Region knows, or else those of the
+    /// first Region that responds.
+    async fn principals(&self, region: Option<Region>) -> JsonResult {
+        let regions = match region {
+            Some(region) => vec![region],
+            None => self.cluster.find().await?.order,
+        };
+        for region in regions {
             let Ok(admin) = self.best_node(&region).await else {
                 continue;
             };
@@ -174,7 +193,8 @@ impl Backend {
     }
 
     async fn break_links(&self, fault: LinkFault) -> JsonResult {
-        let (targets, direction) = (vec![OrLeader::Named(fault.party)], Direction::Both);
+        let ends = [fault.party].into_iter().chain(fault.other);
+        let (targets, direction) = (ends.map(OrLeader::Named).collect(), Direction::Both);
         let spec = match fault.later_by_ms {
             None => FaultSpec::Cut {
                 targets,
@@ -190,8 +210,21 @@ impl Backend {
                 jitter_ms: 0,
             },
         };
+        self.inject(spec).await
+    }
+
+    async fn inject(&self, spec: FaultSpec) -> JsonResult {
         let request = FaultRequest { spec, for_ms: None };
         Ok(json!({ "number": self.controller.inject(request).await?.number }))
+    }
+
+    /// Clears one fault. Without a number it clears all, and also starts and resumes nodes.
+    async fn heal(&self, number: Option<u64>) -> JsonResult {
+        let healed = self.controller.heal(number).await?;
+        match healed.failed.is_empty() {
+            true => Ok(json!({ "done": healed.done })),
+            false => Err(HttpError(409, healed.failed.join("; "))),
+        }
     }
 }
 

@@ -12,6 +12,7 @@ mod recent_history;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
 
@@ -62,29 +63,59 @@ const PAGE: &str = include_str!("../page/index.html");
 /// The colours of everything that Keyrum shows in a browser, on paper and dark.
 pub const COLOURS: &str = include_str!("../page/colours.css");
 
+/// Pairs the name of each file in `page/` with its text.
+macro_rules! page_files {
+    ($($name:literal),* $(,)?) => {
+        &[$(($name, include_str!(concat!("../page/", $name)))),*]
+    };
+}
+
 /// The page's other files.
-const FILES: &[(&str, &str)] = &[
-    ("colours.css", COLOURS),
-    ("icon.svg", include_str!("../page/icon.svg")),
-    ("console.css", include_str!("../page/console.css")),
-    ("main.js", include_str!("../page/main.js")),
-    ("dom.js", include_str!("../page/dom.js")),
-    ("server.js", include_str!("../page/server.js")),
-    ("cluster.js", include_str!("../page/cluster.js")),
-    ("moments.js", include_str!("../page/moments.js")),
-    ("keys.js", include_str!("../page/keys.js")),
-    ("key.js", include_str!("../page/key.js")),
-    ("history.js", include_str!("../page/history.js")),
-    ("actions.js", include_str!("../page/actions.js")),
-    ("material.js", include_str!("../page/material.js")),
-    ("stores.js", include_str!("../page/stores.js")),
-    ("families.js", include_str!("../page/families.js")),
-    ("timeline.js", include_str!("../page/timeline.js")),
-    ("wizard.js", include_str!("../page/wizard.js")),
-    ("policy.js", include_str!("../page/policy.js")),
-    ("calls.js", include_str!("../page/calls.js")),
-    ("whatif.js", include_str!("../page/whatif.js")),
-    ("past.js", include_str!("../page/past.js")),
+const FILES: &[(&str, &str)] = page_files![
+    "actions.js",
+    "aliases.js",
+    "banners.js",
+    "calls.js",
+    "cluster.js",
+    "colours.css",
+    "commands.js",
+    "console.css",
+    "dialog.js",
+    "diff.js",
+    "dom.js",
+    "draft.js",
+    "families.js",
+    "faults.js",
+    "format.js",
+    "health.js",
+    "history.js",
+    "icon.svg",
+    "identity.js",
+    "key-details.js",
+    "key.js",
+    "keys.js",
+    "main.js",
+    "material.js",
+    "moments.js",
+    "past.js",
+    "policy-edit.js",
+    "policy.js",
+    "protocol.js",
+    "replicate.js",
+    "route.js",
+    "search.js",
+    "sequence.js",
+    "server.js",
+    "store-advice.js",
+    "store-form.js",
+    "store.js",
+    "stores.js",
+    "tags.js",
+    "timeline.js",
+    "whatif.js",
+    "widgets.js",
+    "wizard-steps.js",
+    "wizard.js",
 ];
 
 /// Who may use a console, and for what.
@@ -96,6 +127,8 @@ pub struct Access {
     pub own_address: Option<IpAddr>,
     /// Whether it only shows.
     pub only_shows: bool,
+    /// Whether its endpoint serves the control API, so that `keyrum` commands can name the endpoint.
+    pub control_api: bool,
     /// Where the token is, and the token itself, for all that no signature guards: the table of all keys, the log,
     /// the nodes. `None` where every caller may do everything anyway.
     pub operator: Option<(String, String)>,
@@ -112,6 +145,9 @@ pub struct Console {
     /// The calls of the endpoint, if they come by here.
     calls: OnceLock<Feed>,
     only_shows: bool,
+    control_api: bool,
+    /// The cluster's data directory, for the `keyrum` commands that the page shows.
+    directory: PathBuf,
     operator: Option<(String, Secret)>,
     minutes: Arc<RecentHistory>,
     /// Whether the cluster is looked at: a node that starts again has another listener, and the same console.
@@ -173,6 +209,8 @@ impl Console {
         world.entropy.fill(&mut bytes);
         let token = hex(&bytes);
         let operator = access.operator;
+        let directory = &cluster.directory;
+        let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.clone());
         Self {
             world: world.clone(),
             cluster: Arc::new(Backend::new(world, cluster, mock_stores)),
@@ -181,6 +219,8 @@ impl Console {
             shared: access.shared,
             own_address: access.own_address,
             only_shows: access.only_shows,
+            control_api: access.control_api,
+            directory,
             operator: operator.map(|(place, token)| (place, Secret::new(&token))),
             calls: OnceLock::new(),
             minutes: Arc::default(),
@@ -233,7 +273,13 @@ impl Console {
         let answer = match parts.method {
             Method::GET => self.show(name, asked(parts)).await,
             Method::POST if self.only_shows && name != QUESTION => refusal(403, ONLY_SHOWS),
-            Method::POST => self.cluster.act(name, &request.body).await,
+            Method::POST => {
+                let response = self.cluster.act(name, &request.body).await;
+                if name != QUESTION {
+                    self.minutes.sample_now();
+                }
+                response
+            }
             _ => refusal(405, "The console accepts only GET and POST requests."),
         };
         ConsoleOutcome::Response(hook_answer(answer))
@@ -260,10 +306,15 @@ impl Console {
     fn minutes(&self, query: &BTreeMap<String, String>) -> HookAnswer {
         let since = query.get("since").map_or(Ok(0), |since| since.parse());
         match since {
-            Ok(since) => HookAnswer {
-                status: 200,
-                json: self.minutes.tell(since, &*self.world.clock).to_string(),
-            },
+            Ok(since) => {
+                let mut minutes = self.minutes.tell(since, &*self.world.clock);
+                minutes["data_directory"] = json!(self.directory.to_string_lossy());
+                minutes["control_api"] = json!(self.control_api);
+                HookAnswer {
+                    status: 200,
+                    json: minutes.to_string(),
+                }
+            }
             Err(_) => refusal(
                 400,
                 "The parameter `since` must be a Unix time in milliseconds.",
@@ -367,7 +418,7 @@ mod tests {
     fn the_page_is_small() {
         let files = FILES.iter().map(|(_, text)| lean(text).len());
         let all = files.sum::<usize>() + PAGE.len();
-        assert!(all < 150_000, "{all} bytes");
+        assert!(all < 220_000, "{all} bytes");
         let text = "/** @param {string} a */\nconst f = (/** @type {any} */ a) => {\n  // Why.\n  g('b://c'); };\n";
         assert_eq!(lean(text), "const f = (a) => {\ng('b://c'); };");
     }

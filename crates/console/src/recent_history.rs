@@ -9,6 +9,8 @@ use keyrum_runtime::{World, lock};
 use keyrum_server::{Calls, Totals};
 use keyrum_types::{Clock, UnixMillis};
 use serde_json::{Value, json};
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use crate::backend::Backend;
 
@@ -23,11 +25,15 @@ const FAULTS_EVERY: Duration = Duration::from_secs(4);
 const WATCHED_MS: u64 = 5000;
 
 /// Of a node's status, what says which part it has in its group.
-const OF_STATUS: [&str; 5] = ["not_ready", "role", "term", "leader", "stopped"];
+const OF_STATUS: [&str; 6] = ["not_ready", "role", "term", "leader", "stopped", "voters"];
 
 /// What is known.
 #[derive(Default)]
-pub(super) struct RecentHistory(Mutex<Timeline>);
+pub(super) struct RecentHistory {
+    timeline: Mutex<Timeline>,
+    /// Ends the samplers' pauses.
+    wake: watch::Sender<()>,
+}
 
 #[derive(Default)]
 struct Timeline {
@@ -44,9 +50,14 @@ struct Timeline {
 }
 
 impl RecentHistory {
+    /// Takes the next samples at once, so that the page shows the effect of its action.
+    pub(super) fn sample_now(&self) {
+        self.wake.send_replace(());
+    }
+
     /// What came after `since`; of the cluster and its faults also how they were then.
     pub(super) fn tell(&self, since: u64, clock: &dyn Clock) -> Value {
-        let mut kept = lock(&self.0);
+        let mut kept = lock(&self.timeline);
         // Nothing is noted meanwhile, so nothing falls between two answers.
         let now = clock.now();
         kept.asked = now;
@@ -96,6 +107,9 @@ pub(super) async fn watch(
         PolledView::Cluster => ("cluster", EVERY),
         PolledView::Faults => ("faults", FAULTS_EVERY),
     };
+    let Some(mut wake) = minutes.upgrade().map(|minutes| minutes.wake.subscribe()) else {
+        return;
+    };
     loop {
         let Some(cluster) = cluster.upgrade() else {
             return;
@@ -106,7 +120,7 @@ pub(super) async fn watch(
             return;
         };
         let is_watched = {
-            let mut kept = lock(&minutes.0);
+            let mut kept = lock(&minutes.timeline);
             let now = world.clock.now();
             match (looked, told) {
                 (PolledView::Cluster, Some(mut told)) => {
@@ -121,7 +135,8 @@ pub(super) async fn watch(
             now.0.saturating_sub(kept.asked.0) < WATCHED_MS
         };
         drop(minutes);
-        tokio::time::sleep(if is_watched { every / 2 } else { every }).await;
+        let pause = if is_watched { every / 2 } else { every };
+        let _ = timeout(pause, wake.changed()).await;
     }
 }
 
@@ -135,7 +150,7 @@ pub(super) async fn watch_calls(world: World, calls: Weak<Calls>, minutes: Weak<
         };
         let totals = Totals::of(&calls);
         let since = totals.since(former.as_ref().unwrap_or(&totals));
-        let mut kept = lock(&minutes.0);
+        let mut kept = lock(&minutes.timeline);
         let now = world.clock.now();
         if since != Totals::default() {
             kept.calls.push_back((now, since));
@@ -194,7 +209,7 @@ mod tests {
         let kept: Vec<_> = changes.iter().map(|(_, was)| was.clone()).collect();
         assert_eq!(kept, [json!(3), json!(4), json!(5)]);
         let minutes = RecentHistory::default();
-        lock(&minutes.0).cluster = changes;
+        lock(&minutes.timeline).cluster = changes;
         let told = minutes.tell(26 * 60_000, &*World::real().clock);
         assert_eq!(told["cluster"].as_array().unwrap().len(), 1);
     }

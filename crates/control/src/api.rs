@@ -72,6 +72,11 @@ impl ControlServer {
         })
     }
 
+    /// Returns whether the API executes requests.
+    pub fn is_enabled(&self) -> bool {
+        self.disabled.is_none()
+    }
+
     fn new(cluster: LocalCluster, disabled: Option<&'static str>) -> Self {
         Self {
             cluster,

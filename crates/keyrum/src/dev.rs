@@ -174,6 +174,7 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
     let console = (!args.console.no_console).then(|| {
         let access = Access {
             shared: args.console.share_console,
+            control_api: true,
             ..Access::default()
         };
         console::create(&world, &topology, &cluster, access)

@@ -94,9 +94,12 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
         directory: root.clone(),
         supervisor: Some(supervisor.clone()),
     };
-    let console = access.map(|access| console::create(&world, &topology, &cluster, access));
+    let control = ControlServer::for_topology(cluster.clone(), &topology);
+    let console = access.map(|mut access| {
+        access.control_api = control.is_enabled();
+        console::create(&world, &topology, &cluster, access)
+    });
     let has_console = console.is_some();
-    let control = ControlServer::for_topology(cluster, &topology);
     let server = host
         .front
         .listen(&world, &topology, &args.config, console, control);

@@ -1,0 +1,101 @@
+// A multi-Region key's protocol card: the sequence diagram, and the buttons that hold messages, step through them and
+// cut links.
+
+import { fill, h, redraw } from './dom.js';
+import { cutLink, cutsBetween, heal, hold, holds, step } from './faults.js';
+import { sequenceDiagram } from './sequence.js';
+import { cluster, regionNames, subscribe, unavailable } from './store.js';
+import { card, legend, queryError } from './widgets.js';
+
+/** @import { History, keyHistory } from './history.js' */
+/** @import { Result } from './store.js' */
+
+/** @param {string} from @param {string} to */
+function whyUndelivered(from, to) {
+  const down = [from, to].find(unavailable);
+  if (down) return `${down} has no quorum`;
+  if (cutsBetween(from, to).length) return 'link cut';
+  return holds().length ? 'held' : 'in flight';
+}
+
+/**
+ * @param {ReturnType<typeof keyHistory>} history
+ * @param {string} id
+ * @param {AbortSignal} signal
+ */
+export function protocolCard(history, id, signal) {
+  const controls = h('div', { class: 'menu acts', role: 'group', 'aria-label': 'Protocol controls' });
+  const note = h('div');
+  const viewport = h('div', { class: 'sequence', tabIndex: 0, role: 'group', 'aria-label': 'Sequence diagram' });
+  /** @type {Result<History>} */
+  let result = {};
+  let drawArrows = () => {};
+  let isBusy = false;
+  let [followsNewest, laidOutWidth] = [true, 0];
+  viewport.addEventListener('scroll', () => {
+    // A resize scrolls too.
+    if (viewport.clientWidth === laidOutWidth) followsNewest = viewport.scrollHeight - viewport.scrollTop - viewport.clientHeight < 24;
+  });
+
+  /** @param {string} key identifies the button while its label changes @param {string} label @param {(() => Promise<void>) | undefined} run */
+  const button = (key, label, run) => h('button', {
+    type: 'button', 'data-id': key, 'aria-disabled': run ? undefined : 'true',
+    onclick: async () => {
+      if (isBusy || !run) return;
+      isBusy = true;
+      await run().finally(() => (isBusy = false));
+    },
+  }, label);
+
+  function draw() {
+    const { entries = [], regions = [], more = false } = result.value ?? {};
+    const errors = new Map(regions.flatMap(({ region, error }) => (error ? [[region, error]] : [])));
+    const diagram = sequenceDiagram(entries.toReversed(), { order: regionNames(), errors, whyUndelivered });
+    const { lanes } = diagram;
+    const held = holds();
+    redraw(controls,
+      button('hold', held.length ? 'Release' : 'Hold', held.length ? () => heal(held, 'The held messages are released') : hold),
+      button('step', 'Step', held.length ? () => step(id) : undefined),
+      lanes.flatMap((one, nth) => lanes.slice(nth + 1).map((other) => {
+        const cuts = cutsBetween(one, other);
+        return button(`${one} ${other}`, `${cuts.length ? 'Restore' : 'Cut'} link ${one} – ${other}`,
+          () => (cuts.length ? heal(cuts, `The link between ${one} and ${other} is restored`) : cutLink(one, other)));
+      })));
+    fill(note, queryError(result), more && h('p', { class: 'soft' }, 'Older entries are not shown. Choose Load more in the history.'));
+    const { scrollTop, scrollLeft } = viewport;
+    viewport.hidden = !lanes.length;
+    fill(viewport, diagram.element);
+    drawArrows = diagram.drawArrows;
+    viewport.scrollTo(scrollLeft, scrollTop);
+    layOut();
+  }
+
+  /** Draws the arrows, and keeps the newest entry in view unless the user has scrolled up. */
+  function layOut() {
+    drawArrows();
+    if (followsNewest) viewport.scrollTop = viewport.scrollHeight;
+    laidOutWidth = viewport.clientWidth;
+  }
+
+  history.onResult((latest) => {
+    result = latest;
+    draw();
+  });
+  let conditions = '';
+  subscribe(() => {
+    const current = JSON.stringify([cluster.faults, regionNames().filter(unavailable)]);
+    if (current !== conditions) draw();
+    conditions = current;
+  }, signal);
+  const observer = new ResizeObserver(layOut);
+  observer.observe(viewport);
+  signal.addEventListener('abort', () => observer.disconnect());
+
+  return card('Multi-Region protocol', [
+    h('p', { class: 'soft' }, 'Each box is a committed entry of a Region’s Raft log. To walk through a replication or a change of the primary, choose Hold, start the change, and then Step through the held messages.'),
+    controls, note, viewport,
+    legend('Legend of the sequence diagram', [
+      ['request', 'Command'], ['entry', 'Applied message'], ['delivered', 'Delivered message'], ['undelivered', 'Undelivered message'], ['band', 'No primary'],
+    ]),
+  ]);
+}

@@ -1,0 +1,120 @@
+//! A second client, which changes the cluster under an open page.
+
+use keyrum_tests::http::Raw;
+use keyrum_tests::{Dev, wait};
+use serde_json::{Value, json};
+
+use super::{ACCOUNT, REGION};
+
+/// Sends KMS and control requests as JSON.
+pub(super) struct Client {
+    endpoint: String,
+    region: &'static str,
+}
+
+impl Client {
+    pub(super) fn of(dev: &Dev) -> Self {
+        Self::at(&dev.ready.endpoint, REGION)
+    }
+
+    pub(super) fn at(endpoint: &str, region: &'static str) -> Self {
+        Self {
+            endpoint: endpoint.to_owned(),
+            region,
+        }
+    }
+
+    /// Returns the response of a KMS request, or its error.
+    pub(super) async fn try_call(&self, operation: &str, input: Value) -> Result<Value, String> {
+        let request = Raw::kms(operation, input.to_string()).signed(ACCOUNT, self.region);
+        let request = request.header("x-keyrum-consistency", "linearizable");
+        let response = request.send(&self.endpoint).await.unwrap();
+        match response.status.is_success() {
+            true => Ok(serde_json::from_str(&response.text()).unwrap_or_default()),
+            false => Err(response.text()),
+        }
+    }
+
+    /// Returns the response of a KMS request. A busy machine can miss the 250 ms that an XKS proxy has, so it retries
+    /// after that error.
+    pub(super) async fn call(&self, operation: &str, input: Value) -> Value {
+        wait::until(operation, wait::LONG, async || {
+            match self.try_call(operation, input.clone()).await {
+                Err(error) if error.contains("XksProxyUriUnreachable") => None,
+                result => Some(result.unwrap()),
+            }
+        })
+        .await
+    }
+
+    /// Creates a key, and returns its ID.
+    pub(super) async fn create_key(&self, input: Value) -> String {
+        let key = self.call("CreateKey", input).await;
+        key["KeyMetadata"]["KeyId"].as_str().unwrap().to_owned()
+    }
+
+    /// Creates a multi-Region key with an enabled replica in eu-west-1, and returns its ID.
+    pub(super) async fn create_family(&self) -> String {
+        let id = self.create_key(json!({ "MultiRegion": true })).await;
+        let replica = json!({ "KeyId": id, "ReplicaRegion": "eu-west-1" });
+        self.call("ReplicateKey", replica).await;
+        self.control("POST", "settle", json!({})).await;
+        id
+    }
+
+    pub(super) async fn describe(&self, key: &str) -> Value {
+        self.call("DescribeKey", json!({ "KeyId": key })).await["KeyMetadata"].take()
+    }
+
+    pub(super) async fn policy(&self, key: &str) -> Value {
+        let response = self.call("GetKeyPolicy", json!({ "KeyId": key })).await;
+        serde_json::from_str(response["Policy"].as_str().unwrap()).unwrap()
+    }
+
+    /// Adds a statement that denies Encrypt for the encryption context `env=prod`.
+    pub(super) async fn deny(&self, key: &str, sid: &str) {
+        let statement = json!({
+            "Sid": sid, "Effect": "Deny", "Principal": "*", "Action": "kms:Encrypt", "Resource": "*",
+            "Condition": { "StringEquals": { "kms:EncryptionContext:env": "prod" } },
+        });
+        self.add_statement(key, statement).await;
+    }
+
+    pub(super) async fn add_statement(&self, key: &str, statement: Value) {
+        let mut policy = self.policy(key).await;
+        policy["Statement"].as_array_mut().unwrap().push(statement);
+        let input = json!({ "KeyId": key, "Policy": policy.to_string() });
+        self.call("PutKeyPolicy", input).await;
+    }
+
+    /// Creates a disconnected key store in the mock HSM, and returns the input that names it.
+    pub(super) async fn create_hsm_store(&self, name: &str, password: &str) -> Value {
+        let input = json!({
+            "CustomKeyStoreName": name,
+            "CloudHsmClusterId": "cluster-keyrumstandin",
+            "TrustAnchorCertificate": "-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----\n",
+            "KeyStorePassword": password,
+        });
+        self.call("CreateCustomKeyStore", input).await
+    }
+
+    /// Connects or disconnects a key store, and waits until that has ended.
+    pub(super) async fn switch_store(&self, operation: &str, store: &Value) {
+        self.call(operation, store.clone()).await;
+        self.control("POST", "settle", json!({})).await;
+    }
+
+    /// Sends a request to the control API.
+    pub(super) async fn control(&self, method: &'static str, path: &str, body: Value) {
+        let mut request = Raw::beside(method, path);
+        request.body = body.to_string().into();
+        let response = request.send(&self.endpoint).await.unwrap();
+        assert!(response.status.is_success(), "{}", response.text());
+    }
+}
+
+/// Returns the `Sid` of each statement.
+pub(super) fn sids(policy: &Value) -> Vec<&str> {
+    let statements = policy["Statement"].as_array().unwrap().iter();
+    statements.filter_map(|one| one["Sid"].as_str()).collect()
+}

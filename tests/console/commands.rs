@@ -1,0 +1,381 @@
+//! Runs every command that the console shows, as a user who pastes it into a fresh terminal.
+
+use keyrum_prerequisites::{aws_cli, boto3, openssl};
+use keyrum_tests::{Dev, wait};
+use serde_json::json;
+
+use super::client::Client;
+use super::{ACCOUNT, Page, REGION, key_address, small, with_identities};
+
+/// Texts that the AWS CLI would take for an option or a file, and one that needs quoting.
+const AWKWARD: [&str; 3] = ["--draft", "file://x", "it's \"$HOME\"  `x`\\\n\té"];
+
+/// A page, and a terminal that has no AWS settings.
+struct Terminal {
+    page: Page,
+    endpoint: String,
+    home: tempfile::TempDir,
+    /// The button that selects the commands' tool.
+    tool: &'static str,
+    exported: Vec<(&'static str, String)>,
+}
+
+impl Terminal {
+    fn open(dev: &Dev, tool: &'static str) -> Option<Self> {
+        Some(Self {
+            page: Page::open(dev, "/")?,
+            endpoint: dev.ready.endpoint.clone(),
+            home: tempfile::tempdir().unwrap(),
+            tool,
+            exported: Vec::new(),
+        })
+    }
+
+    /// Returns the command that is shown inside an element, for this terminal's tool if it has that choice.
+    async fn shown(&mut self, within: &str) -> String {
+        let find = format!("document.querySelector('{within} .command')");
+        self.page.sees("a command", &format!("!!{find}")).await;
+        let tool = json!(self.tool);
+        let text = self.page.value(&format!(
+            "[...{find}.querySelectorAll('button')].find((one) => one.textContent === {tool})?.click(), \
+             {find}.querySelector('code').textContent"
+        ));
+        text.as_str().unwrap().to_owned()
+    }
+
+    /// Runs a command, and returns its output.
+    async fn run(&self, command: &str) -> String {
+        assert!(
+            command.contains(&self.endpoint) || command.starts_with("keyrum "),
+            "this would call AWS: {command}"
+        );
+        let path = std::env::var("PATH").unwrap();
+        let is_python = command.starts_with("import boto3");
+        let mut shell = tokio::process::Command::new(if is_python { "python3" } else { "sh" });
+        for (name, _) in std::env::vars()
+            .filter(|(name, _)| name.starts_with("AWS_") || name.starts_with("KEYRUM_"))
+        {
+            shell.env_remove(name);
+        }
+        let link = self.home.path().join("keyrum");
+        if !link.exists() {
+            std::os::unix::fs::symlink(keyrum_tests::keyrum(), link).unwrap();
+        }
+        shell
+            .args(["-c", command])
+            .current_dir(self.home.path())
+            .env("PATH", format!("{}:{path}", self.home.path().display()))
+            .env("AWS_CONFIG_FILE", "/dev/null")
+            .env("AWS_SHARED_CREDENTIALS_FILE", "/dev/null")
+            .env("AWS_EC2_METADATA_DISABLED", "true")
+            .envs(self.exported.clone());
+        let output = shell.output().await.unwrap();
+        let errors = String::from_utf8_lossy(&output.stderr);
+        // A busy machine can miss the 250 ms that an XKS proxy has.
+        if errors.contains("XksProxyUriUnreachable") && errors.contains("in time") {
+            return Box::pin(self.run(command)).await;
+        }
+        assert!(output.status.success(), "{command}\n{errors}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Opens a dialog, fills it in, and runs its command instead of submitting it.
+    async fn instead_of(&mut self, button: &str, fields: &[(&str, &str)]) -> String {
+        self.page.press(button).await;
+        self.page.dialog().await;
+        for (name, text) in fields {
+            self.page.enter(name, text).await;
+        }
+        let command = self.shown("dialog").await;
+        for (_, secret) in &self.exported {
+            assert!(!command.contains(secret), "{command}");
+        }
+        self.page.value("document.querySelector('dialog').close()");
+        self.run(&command).await
+    }
+
+    /// Presses a button that acts at once, and returns the command that the page then shows.
+    async fn after(&mut self, button: &str) -> String {
+        self.page.value("press('Close this message')");
+        self.page.press(button).await;
+        self.shown("#said").await
+    }
+}
+
+async fn key_commands(terminal: &mut Terminal, other: &Client) {
+    let page = &mut terminal.page;
+    page.go(&format!("#/create/{REGION}"));
+    page.press("Multi-Region key").await;
+    page.press("Next").await;
+    page.enter("Alias", "pasted").await;
+    page.enter("Description", AWKWARD[0]).await;
+    page.enter("Tag key", "-first").await;
+    for _ in 0..3 {
+        page.press("Next").await;
+    }
+    let command = terminal.shown("main").await;
+    terminal.run(&command).await;
+    let key = other.describe("alias/pasted").await;
+    assert_eq!(key["Description"], AWKWARD[0]);
+    let id = key["KeyId"].as_str().unwrap();
+    terminal.page.go(&key_address(id));
+    for text in &AWKWARD[1..] {
+        terminal
+            .instead_of("Edit the description", &[("Description", text)])
+            .await;
+        assert_eq!(other.describe(id).await["Description"], *text);
+    }
+    let grant = json!({
+        "KeyId": id, "Name": "granted", "GranteePrincipal": format!("arn:aws:iam::{ACCOUNT}:root"), "Operations": ["Decrypt"],
+    });
+    other.call("CreateGrant", grant).await;
+    let policy = other
+        .policy(id)
+        .await
+        .to_string()
+        .replace("Enable IAM User Permissions", "It's edited");
+    let steps: [(&str, &[(&str, &str)], &str); 16] = [
+        (
+            "Add a tag",
+            &[("Key", "--tag"), ("Value", "file://x")],
+            "--tag file://x",
+        ),
+        ("Remove --tag", &[], "Key untagged"),
+        ("Add an alias", &[("Alias", "alias/second")], "alias/second"),
+        ("Delete alias/second", &[], "Alias deleted"),
+        ("Edit the policy", &[("Policy", &policy)], "It's edited"),
+        (
+            "Add a user",
+            &[("IAM user or role", "111122223333")],
+            "Allows account 111122223333",
+        ),
+        ("Revoke granted", &[], "Grant revoked"),
+        (
+            "Change the rotation",
+            &[("Rotation period", "100")],
+            "Every 100 days",
+        ),
+        ("Rotate now", &[], "on demand"),
+        ("Disable…", &[], "Key disabled"),
+        ("Schedule deletion", &[], "Pending deletion"),
+        ("Cancel deletion", &[], "Key deletion canceled"),
+        ("Enable…", &[], "Key enabled"),
+        (
+            "Replicate…",
+            &[
+                ("Alias", "copy"),
+                ("Description", "https://example.invalid"),
+            ],
+            "eu-west-1 Replica Enabled",
+        ),
+        ("Move the primary", &[], "us-east-1 Replica Enabled"),
+        ("Make primary", &[], "us-east-1 Primary Enabled"),
+    ];
+    for (button, fields, effect) in steps {
+        terminal.instead_of(button, fields).await;
+        terminal.page.shows("main", effect).await;
+    }
+    let replica = Client::at(&terminal.endpoint, "eu-west-1")
+        .describe("alias/copy")
+        .await;
+    assert_eq!(replica["Description"], "https://example.invalid");
+
+    let signer = other
+        .create_key(json!({ "KeySpec": "ECC_NIST_P256", "KeyUsage": "SIGN_VERIFY" }))
+        .await;
+    terminal.page.go(&key_address(&signer));
+    terminal.page.browser.ask(
+        "Browser.setDownloadBehavior",
+        json!({ "behavior": "allow", "downloadPath": terminal.home.path() }),
+    );
+    let command = terminal.after("Download PEM").await;
+    terminal.run(&command).await;
+    let public = other.call("GetPublicKey", json!({ "KeyId": signer })).await;
+    let expected = format!(
+        "-----BEGIN PUBLIC KEY-----{}-----END PUBLIC KEY-----",
+        public["PublicKey"].as_str().unwrap()
+    );
+    let file = terminal.home.path().join(format!("publicKey-{signer}.pem"));
+    wait::until_true("the downloaded public key", wait::LONG, async || {
+        std::fs::read_to_string(&file).is_ok_and(|pem| pem.replace('\n', "") == expected)
+    })
+    .await;
+}
+
+async fn store_commands(terminal: &mut Terminal) {
+    let secret = "TheStandInProxyOfKeyrumTakesThisSecretFromEverybody";
+    terminal.exported = vec![
+        ("KEY_STORE_PASSWORD", "kmsPswd".to_owned()),
+        ("XKS_SECRET_ACCESS_KEY", secret.to_owned()),
+    ];
+    terminal.page.go(&format!("#/stores/{REGION}"));
+    terminal.instead_of("Create external key store", &[]).await;
+    terminal.instead_of("Create CloudHSM key store", &[]).await;
+    terminal
+        .instead_of("Edit cluster", &[("Name", "-hsm"), ("Password", "kmsPswd")])
+        .await;
+    let connect = terminal.after("Connect -hsm").await;
+    terminal.page.shows(".store .badge", "Connected").await;
+    terminal.instead_of("Disconnect -hsm", &[]).await;
+    terminal.instead_of("Delete outside", &[]).await;
+    terminal.page.lacks("main", "outside").await;
+    terminal.page.shows(".store .badge", "Disconnected").await;
+    terminal.run(&connect).await;
+    terminal.page.shows(".store .badge", "Connected").await;
+}
+
+async fn kms_commands(tool: &'static str) {
+    let dev = small().await;
+    let Some(mut terminal) = Terminal::open(&dev, tool) else {
+        return;
+    };
+    key_commands(&mut terminal, &Client::of(&dev)).await;
+    store_commands(&mut terminal).await;
+    terminal.page.is_well();
+}
+
+/// Catches an AWS CLI command that names no endpoint or credentials, that reads a value as an option or a file, that
+/// shows a secret, or that has another effect than its dialog.
+#[tokio::test(flavor = "multi_thread")]
+async fn aws_cli_commands_work_in_a_fresh_terminal() {
+    if aws_cli() {
+        kms_commands("AWS CLI").await;
+    }
+}
+
+/// Catches the same defects in the boto3 programs.
+#[tokio::test(flavor = "multi_thread")]
+async fn boto3_programs_work_in_a_fresh_terminal() {
+    if boto3() {
+        kms_commands("boto3").await;
+    }
+}
+
+/// Catches an import script that cannot run, and a command that shows a declared identity's secret or runs as another
+/// identity than the page.
+#[tokio::test(flavor = "multi_thread")]
+async fn import_scripts_run_as_the_chosen_identity() {
+    const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
+    if !aws_cli() || !openssl() {
+        return;
+    }
+    let dev = with_identities().await;
+    let Some(mut terminal) = Terminal::open(&dev, "AWS CLI") else {
+        return;
+    };
+    let other = Client::of(&dev);
+    let file = terminal.home.path().join("secret bytes");
+    terminal.exported = vec![
+        ("MATERIAL_FILE", file.display().to_string()),
+        ("SECRET_ACCESS_KEY", SECRET.to_owned()),
+    ];
+    let private = aws_lc_rs::signature::EcdsaKeyPair::generate(
+        &aws_lc_rs::signature::ECDSA_P256_SHA256_ASN1_SIGNING,
+    );
+    let private = private.unwrap().to_pkcs8v1().unwrap();
+    for (spec, usage, material) in [
+        ("SYMMETRIC_DEFAULT", "ENCRYPT_DECRYPT", &[7; 32][..]),
+        ("ECC_NIST_P256", "SIGN_VERIFY", private.as_ref()),
+    ] {
+        let id = other
+            .create_key(json!({ "Origin": "EXTERNAL", "KeySpec": spec, "KeyUsage": usage }))
+            .await;
+        std::fs::write(&file, material).unwrap();
+        terminal.page.go(&key_address(&id));
+        terminal.instead_of("Import material", &[]).await;
+        terminal.page.shows(".title", "Enabled").await;
+    }
+    terminal.instead_of("Delete material", &[]).await;
+    terminal.page.shows(".title", "Pending import").await;
+    let ada = [
+        ("Access key ID", "AKIAIOSFODNN7EXAMPLE"),
+        ("Secret access key", SECRET),
+    ];
+    let caller = terminal.instead_of("Acting as test", &ada).await;
+    assert!(caller.contains("user/engineering/ada"), "{caller}");
+    terminal.page.is_well();
+}
+
+/// Catches a `keyrum` command that does not find this cluster from another directory, or has another effect than its
+/// button.
+#[tokio::test(flavor = "multi_thread")]
+async fn keyrum_commands_find_their_cluster() {
+    let dev = small().await;
+    let Some(mut terminal) = Terminal::open(&dev, "") else {
+        return;
+    };
+    let other = Client::of(&dev);
+    let id = other.create_family().await;
+    let node = "[data-node='eu-west-1/1']";
+    for (button, effect, undo, undone) in [
+        (
+            "Pause eu-west-1/1",
+            (node, "paused"),
+            "Resume eu-west-1/1",
+            (node, "Pause"),
+        ),
+        (
+            "Kill eu-west-1/1",
+            (node, "killed"),
+            "Restart eu-west-1/1",
+            (node, "Pause"),
+        ),
+        (
+            "Isolate eu-west-1",
+            (".faults", "cut from"),
+            "Heal all",
+            (".moments li:first-child", "cleared"),
+        ),
+    ] {
+        let command = terminal.after(button).await;
+        terminal.page.shows(effect.0, effect.1).await;
+        let undoing = terminal.after(undo).await;
+        terminal.page.shows(undone.0, undone.1).await;
+        terminal.run(&command).await;
+        terminal.page.shows(effect.0, effect.1).await;
+        terminal.run(&undoing).await;
+        terminal.page.shows(undone.0, undone.1).await;
+        terminal.page.lacks("#banners", "no quorum").await;
+    }
+    terminal.instead_of("Advance the clocks", &[]).await;
+    terminal.page.says("clock advanced by 1 day").await;
+    terminal
+        .instead_of("Delay… eu-west-1", &[("One-way", "5")])
+        .await;
+    terminal.page.shows(".faults", "delay of 5ms").await;
+    other.control("DELETE", "faults", json!({})).await;
+
+    terminal.page.go(&key_address(&id));
+    let cut = terminal.after("Cut link").await;
+    let restore = terminal.after("Restore link").await;
+    terminal.page.says("Cut link").await;
+    let number = terminal.run(&cut).await;
+    terminal.page.says("Restore link").await;
+    // The shown command names the fault that the button has already cleared.
+    let mut restore: Vec<_> = restore.split(' ').collect();
+    restore[3] = number.split([' ', ':']).nth(1).unwrap();
+    terminal.run(&restore.join(" ")).await;
+    terminal.page.says("Cut link").await;
+    let hold = terminal.after("Hold").await;
+    let step = terminal.after("Step").await;
+    terminal.after("Release").await;
+    terminal.page.lacks("#banners", "A hold is active").await;
+    terminal.run(&hold).await;
+    let moved = json!({ "KeyId": id, "PrimaryRegion": "eu-west-1" });
+    other.call("UpdatePrimaryRegion", moved).await;
+    terminal.run(&step).await;
+    terminal.page.says("Steps up as the primary").await;
+
+    other.deny(&id, "NoProd").await;
+    terminal.page.go(&format!(
+        "#/what-if/{REGION}/{ACCOUNT}/Encrypt/{id}?context=env%3Dprod%0A--x%3D%27"
+    ));
+    let explain = terminal.shown(".answer").await;
+    assert!(terminal.run(&explain).await.starts_with("DENIED"));
+    let unlock = terminal.page.value(
+        "import('./store-advice.js').then(({ advice }) => \
+         advice('AWS_CLOUDHSM', 'USER_LOCKED_OUT', false).querySelector('code').textContent)",
+    );
+    terminal.run(unlock.as_str().unwrap()).await;
+    terminal.page.is_well();
+}
