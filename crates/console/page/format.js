@@ -4,11 +4,10 @@
  * Returns a date and time, such as 2026-01-31 12:00:00 UTC.
  * @param {number} ms
  */
-export function moment(ms) {
-  const at = new Date(ms);
-  if (Number.isNaN(at.getTime())) return '–';
-  return `${at.toISOString().slice(0, 10)} ${clock(ms)}`;
-}
+export const moment = (ms) => (Number.isNaN(new Date(ms).getTime()) ? '–' : `${day(ms)} ${clock(ms)}`);
+
+/** Returns the date alone. @param {number} ms */
+export const day = (ms) => new Date(ms).toISOString().slice(0, 10);
 
 /**
  * Formats a timestamp of the KMS API.

@@ -1,7 +1,7 @@
 // The Keys page: a Region's keys in a table that the server searches and paginates.
 
 import { fill, h, redraw } from './dom.js';
-import { count, many, moment } from './format.js';
+import { clock, count, day, many } from './format.js';
 import { address, keyAddress } from './route.js';
 import { emptyRow, searchBar, table } from './search.js';
 import { show } from './server.js';
@@ -19,12 +19,12 @@ const row = (key, region) => h('tr', null,
     key.aliases.length > 1 ? h('span', { class: 'soft' }, ` and ${many(key.aliases.length - 1, 'more alias', 'more aliases')}`) : null,
     key.aliases.length ? h('code', { class: 'id' }, key.id) : null),
   h('td', { class: 'text' }, key.description),
-  h('td', null, badge(key.state), key.deletion_ms ? h('small', null, `on ${moment(key.deletion_ms)}`) : null),
+  h('td', null, badge(key.state), key.deletion_ms ? h('small', null, `on ${day(key.deletion_ms)} UTC`) : null),
   h('td', null, key.spec, h('small', null, USAGES[key.usage] ?? key.usage)),
   h('td', null, key.managed ? 'AWS managed' : { PRIMARY: 'Primary', REPLICA: 'Replica' }[/** @type {string} */ (key.multi_region)] ?? 'Single Region',
     key.origin === 'AWS_KMS' ? null : h('small', null, `Origin ${key.origin}`)),
   h('td', { class: key.rotation_days ? '' : 'nothing' }, key.rotation_days ? `Every ${count(key.rotation_days)} days` : '–'),
-  h('td', null, moment(key.created_ms)));
+  h('td', null, day(key.created_ms), h('small', null, clock(key.created_ms))));
 
 /**
  * @param {HTMLElement} main
