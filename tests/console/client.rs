@@ -1,7 +1,7 @@
 //! A second client, which changes the cluster under an open page.
 
+use keyrum_tests::Dev;
 use keyrum_tests::http::Raw;
-use keyrum_tests::{Dev, wait};
 use serde_json::{Value, json};
 
 use super::{ACCOUNT, REGION};
@@ -35,16 +35,9 @@ impl Client {
         }
     }
 
-    /// Returns the response of a KMS request. A busy machine can miss the 250 ms that an XKS proxy has, so it retries
-    /// after that error.
+    /// Returns the response of a KMS request that must succeed.
     pub(super) async fn call(&self, operation: &str, input: Value) -> Value {
-        wait::until(operation, wait::LONG, async || {
-            match self.try_call(operation, input.clone()).await {
-                Err(error) if error.contains("XksProxyUriUnreachable") => None,
-                result => Some(result.unwrap()),
-            }
-        })
-        .await
+        self.try_call(operation, input).await.unwrap()
     }
 
     /// Creates a key, and returns its ID.

@@ -10,6 +10,9 @@ use super::{ACCOUNT, Page, REGION, key_address, small, with_identities};
 /// Texts that the AWS CLI would take for an option or a file, and one that needs quoting.
 const AWKWARD: [&str; 3] = ["--draft", "file://x", "it's \"$HOME\"  `x`\\\n\té"];
 
+/// The names of a dialog's fields, and the texts to enter.
+type Fields<'a> = &'a [(&'a str, &'a str)];
+
 /// A page, and a terminal that has no AWS settings.
 struct Terminal {
     page: Page,
@@ -69,18 +72,20 @@ impl Terminal {
             .env("AWS_SHARED_CREDENTIALS_FILE", "/dev/null")
             .env("AWS_EC2_METADATA_DISABLED", "true")
             .envs(self.exported.clone());
-        let output = shell.output().await.unwrap();
-        let errors = String::from_utf8_lossy(&output.stderr);
         // A busy machine can miss the 250 ms that an XKS proxy has.
-        if errors.contains("XksProxyUriUnreachable") && errors.contains("in time") {
-            return Box::pin(self.run(command)).await;
-        }
+        let output = wait::until("a response of the proxy", wait::LONG, async || {
+            let output = shell.output().await.unwrap();
+            let errors = String::from_utf8_lossy(&output.stderr);
+            (!errors.contains("XksProxyUriUnreachable")).then_some(output)
+        })
+        .await;
+        let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{command}\n{errors}");
         String::from_utf8(output.stdout).unwrap()
     }
 
     /// Opens a dialog, fills it in, and runs its command instead of submitting it.
-    async fn instead_of(&mut self, button: &str, fields: &[(&str, &str)]) -> String {
+    async fn instead_of(&mut self, button: &str, fields: Fields<'_>) -> String {
         self.page.press(button).await;
         self.page.dialog().await;
         for (name, text) in fields {
@@ -134,7 +139,7 @@ async fn key_commands(terminal: &mut Terminal, other: &Client) {
         .await
         .to_string()
         .replace("Enable IAM User Permissions", "It's edited");
-    let steps: [(&str, &[(&str, &str)], &str); 16] = [
+    let steps: [(&str, Fields<'_>, &str); 16] = [
         (
             "Add a tag",
             &[("Key", "--tag"), ("Value", "file://x")],

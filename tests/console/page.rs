@@ -1,5 +1,7 @@
 //! The console in a browser, used as a person would: by the names of its buttons and fields.
 
+use std::time::Duration;
+
 use keyrum_tests::{Browser, Dev, wait};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -19,6 +21,9 @@ window.enter = (name, text) => {
 };
 window.textOf = (selector) => [...document.querySelectorAll(selector)].map((one) => one.innerText).join('\n');
 ";
+
+/// The pause between two checks of a condition. Each check makes the browser lay out the page.
+const POLL_PAUSE: Duration = Duration::from_millis(50);
 
 /// The console of a cluster.
 pub(crate) struct Page {
@@ -76,7 +81,7 @@ impl Page {
                 self.text("body"),
                 self.browser.complaints()
             );
-            sleep(std::time::Duration::from_millis(20)).await;
+            sleep(POLL_PAUSE).await;
         }
     }
 
