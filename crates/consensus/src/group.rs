@@ -193,6 +193,14 @@ impl Group {
             .map_err(|error| StopReason(error.to_string()))
     }
 
+    /// Returns where the history begins, if it was trimmed for lack of disk space or at startup.
+    pub fn history_trimmed_early(&self) -> Option<LogIndex> {
+        let store = &self.inner.store;
+        store
+            .history_was_trimmed_early()
+            .then(|| store.history_begins())
+    }
+
     /// The log index from which this node's history has no gap.
     pub fn history_begins(&self) -> LogIndex {
         self.inner

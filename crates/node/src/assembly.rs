@@ -399,6 +399,7 @@ fn store_config(history: History, is_bounded: bool) -> StoreConfig {
             History::Entries(count) => Retention::Entries(count),
             History::Bytes(bytes) => Retention::Bytes(bytes),
         },
+        refills_history: history == History::All,
         ..StoreConfig::default()
     }
 }

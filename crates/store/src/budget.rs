@@ -1,6 +1,7 @@
 //! How much of its disk a store may use.
 
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 use keyrum_types::LogIndex;
@@ -46,6 +47,8 @@ pub(crate) struct Budget {
     path: PathBuf,
     pub(crate) retention: Retention,
     measured: Mutex<Measured>,
+    /// Whether the history was trimmed for lack of space, or at startup.
+    pub(crate) has_trimmed_early: AtomicBool,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -62,6 +65,7 @@ impl Budget {
             path,
             retention,
             measured: Mutex::default(),
+            has_trimmed_early: AtomicBool::new(false),
         }
     }
 

@@ -8,12 +8,13 @@ pub(crate) mod patch;
 pub(crate) mod reclaim;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use keyrum_types::LogIndex;
 
 use self::coverage::Coverage;
 use crate::StoreError;
-use crate::budget::{Budget, first_within};
+use crate::budget::{Budget, Retention, first_within};
 use crate::disk::{DiskFile, Folder};
 use crate::error::Of;
 use crate::journal::{HISTORY, Journal};
@@ -151,6 +152,10 @@ impl History {
             .history_bytes_max(is_space_current.then_some(used))
             .filter(|limit| used > *limit)
         {
+            budget.has_trimmed_early.fetch_or(
+                budget.retention != Retention::Bytes(limit),
+                Ordering::Relaxed,
+            );
             // The index never displaces more than half of the rows.
             let limit = limit - index_bytes.min(limit / 2);
             let parts = patches.chain(places.sizes(LogIndex::MAX)).collect();

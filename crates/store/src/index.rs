@@ -186,13 +186,13 @@ impl Index {
         let (from, through) = search.range;
         let held = lock(&shared.history_ranges).within(from, through);
         let is_filtered = !search.terms.is_empty() || search.times != (0, u64::MAX);
-        let mut plan = Plan::Scan(held.clone());
+        let (mut plan, mut beyond) = (Plan::Scan(held.clone()), None);
         if is_filtered && held.count() > 0 {
             let mut open = lock(&self.open);
             // Under the lock, so that the index of a closed store is not opened again.
             shared.check()?;
             match self.plan(&mut open, shared, schema, search, &held) {
-                Ok(indexed) => plan = indexed,
+                Ok(indexed) => (plan, beyond) = indexed,
                 Err(IndexError::History(error)) => return Err(error),
                 Err(IndexError::Unavailable) => self.delete(&mut open),
                 Err(IndexError::Failed) => {
@@ -201,13 +201,19 @@ impl Index {
                 }
             }
         }
-        match plan {
-            Plan::Indexing { done, total } => Ok(Found::Indexing { done, total }),
-            Plan::Scan(ranges) => scan(shared, &ranges, search.newest_first),
-            Plan::Candidates(indexes, rest) => fetch(shared, search, &indexes, rest),
-        }
+        let (rows, rest) = match plan {
+            Plan::Indexing { done, total } => return Ok(Found::Indexing { done, total }),
+            Plan::Scan(ranges) => scan(shared, &ranges, search.newest_first)?,
+            Plan::Candidates(indexes, rest) => fetch(shared, search, &indexes, rest)?,
+        };
+        let rest = rest
+            .into_iter()
+            .chain(beyond)
+            .reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)));
+        Ok(Found::Rows { rows, rest })
     }
 
+    /// Returns the plan for the start of `held`, and the range that follows the part that it covers.
     fn plan(
         &self,
         open: &mut Option<OpenIndex>,
@@ -215,7 +221,7 @@ impl Index {
         schema: &Schema,
         search: &Search,
         held: &Ranges,
-    ) -> Result<Plan, IndexError> {
+    ) -> Result<(Plan, Option<IndexRange>), IndexError> {
         shared.budget.refresh(None);
         let has_space = shared.budget.spare_bytes() >= SPARE_BYTES_MIN;
         let directory = self
@@ -225,8 +231,8 @@ impl Index {
             .ok_or(IndexError::Unavailable)?;
         let floor = lock(&shared.history).coverage.floor();
         if open
-            .as_ref()
-            .is_some_and(|index| is_mostly_trimmed(&index.manifest, floor))
+            .as_mut()
+            .is_some_and(|index| !index.is_untouched() || is_mostly_trimmed(&index.manifest, floor))
         {
             self.delete(open);
         }
@@ -236,26 +242,46 @@ impl Index {
                 !is_mostly_trimmed(manifest, floor) && describes(manifest, shared)
             })?),
         };
-        if let Some(range) = held.without(&index.manifest.indexed).first() {
+        let unindexed = held.without(&index.manifest.indexed);
+        // A few rows are scanned instead, because small batches would bloat the index.
+        let is_worthwhile = unindexed.count() >= NEIGHBOURS || index.manifest.indexed.count() == 0;
+        if let Some(range) = unindexed.first().filter(|_| is_worthwhile) {
             extend(index, shared, schema, range)?;
             self.bytes.store(files::size(directory), Ordering::Relaxed);
         }
         let (left, total) = (held.without(&index.manifest.indexed).count(), held.count());
-        if left > 0 {
-            return Ok(Plan::Indexing {
-                done: total - left,
-                total,
-            });
+        if left >= NEIGHBOURS {
+            return Ok((
+                Plan::Indexing {
+                    done: total - left,
+                    total,
+                },
+                None,
+            ));
         }
+        let (from, through) = (
+            held.first().map_or(0, |first| first.0),
+            held.last().map_or(0, |last| last.1),
+        );
+        let Some(part) =
+            index
+                .manifest
+                .indexed
+                .around(if search.newest_first { through } else { from })
+        else {
+            return Ok((Plan::Scan(held.clone()), None));
+        };
+        let beyond = Ranges::of(from, through).without(&Ranges::of(part.0, part.1));
         let (earliest, latest) = postings::range_of_times(&index.database, search.times)?;
-        let held = held.within(earliest, latest);
-        Ok(match held.first().zip(held.last()) {
+        let held = held.within(part.0.max(earliest), part.1.min(latest));
+        let plan = match held.first().zip(held.last()) {
             Some(((from, _), (_, through))) if !search.terms.is_empty() => {
                 let (indexes, rest) = postings::find(&index.database, search, (from, through))?;
                 Plan::Candidates(indexes, rest)
             }
             _ => Plan::Scan(held),
-        })
+        };
+        Ok((plan, beyond.first()))
     }
 }
 
@@ -305,6 +331,7 @@ fn extend(
     read.and(failure.map_or(Ok(()), Err))
         .map_err(IndexError::History)?;
     batch.write(&index.database)?;
+    index.flush()?;
     let manifest = &mut index.manifest;
     manifest.indexed.insert((from, end));
     if let Some(row) = last {
@@ -315,11 +342,14 @@ fn extend(
     Ok(())
 }
 
+/// Rows, and the range that remains to be searched.
+type Step = (Vec<LogRow>, Option<IndexRange>);
+
 /// Reads the rows of the first or last few hundred log indexes.
-fn scan(shared: &Shared, ranges: &Ranges, newest_first: bool) -> Result<Found, StoreError> {
+fn scan(shared: &Shared, ranges: &Ranges, newest_first: bool) -> Result<Step, StoreError> {
     let mut rows = Vec::new();
     let Some((first, last)) = ranges.first().zip(ranges.last()) else {
-        return Ok(Found::Rows { rows, rest: None });
+        return Ok((rows, None));
     };
     let window = match newest_first {
         true => (last.0.max(last.1.saturating_sub(NEIGHBOURS - 1)), last.1),
@@ -333,10 +363,7 @@ fn scan(shared: &Shared, ranges: &Ranges, newest_first: bool) -> Result<Found, S
         rows.reverse();
     }
     let rest = Ranges::of(first.0, last.1).without(&Ranges::of(window.0, window.1));
-    Ok(Found::Rows {
-        rows,
-        rest: rest.first(),
-    })
+    Ok((rows, rest.first()))
 }
 
 /// Reads the rows at these log indexes, which are in the order of the search.
@@ -345,7 +372,7 @@ fn fetch(
     search: &Search,
     indexes: &[LogIndex],
     mut rest: Option<IndexRange>,
-) -> Result<Found, StoreError> {
+) -> Result<Step, StoreError> {
     let (mut rows, mut bytes) = (Vec::new(), 0);
     for group in indexes.chunk_by(|one, next| one / NEIGHBOURS == next / NEIGHBOURS) {
         let (first, last) = (group[0], group[group.len() - 1]);
@@ -368,5 +395,5 @@ fn fetch(
             rows[start..].reverse();
         }
     }
-    Ok(Found::Rows { rows, rest })
+    Ok((rows, rest))
 }

@@ -29,6 +29,8 @@ pub(crate) struct Recovered {
     pub(crate) history: History,
     /// The size of the latest snapshot, or 0.
     pub(crate) snapshot_bytes: u64,
+    /// Whether the history was trimmed while the store could not write.
+    pub(crate) was_trimmed: bool,
     pub(crate) committed: Option<Vec<u8>>,
 }
 
@@ -83,6 +85,7 @@ pub(crate) fn recover(folder: &dyn Folder, file_bytes_max: u64) -> Result<Recove
     let snapshot = log.state.snapshot;
     Ok(Recovered {
         log,
+        was_trimmed: trimmed.is_some(),
         history: History::new(history, coverage, history_last, file_bytes_max),
         snapshot_bytes: snapshot
             .and_then(|index| snapshot::bytes(folder, index))

@@ -45,6 +45,8 @@ pub struct StoreConfig {
     pub file_bytes_max: u64,
     /// How much event history is kept; everything by default.
     pub history: Retention,
+    /// Whether history that was trimmed or dropped earlier counts as missing, so that it is fetched again.
+    pub refills_history: bool,
 }
 
 impl Default for StoreConfig {
@@ -53,6 +55,7 @@ impl Default for StoreConfig {
             recent_bytes_max: 1 << 20,
             file_bytes_max: 8 << 20,
             history: Retention::All,
+            refills_history: false,
         }
     }
 }
@@ -91,14 +94,18 @@ impl Store {
     ) -> Result<Self, StoreError> {
         let path = folder;
         let folder: Arc<dyn Folder> = Arc::from(disk.open(path)?);
-        let budget = Budget::new(disk.clone(), path.to_owned(), config.history);
+        let mut budget = Budget::new(disk.clone(), path.to_owned(), config.history);
         // sled needs real files.
         let index = Index::new((!disk.inline()).then(|| path.join(INDEX)));
         // Recovery writes, so a full disk needs room first.
         budget.refresh(None);
         index.yield_space(budget.spare_bytes());
         reclaim(&*folder, &budget)?;
-        let recovered = recovery::recover(&*folder, config.file_bytes_max)?;
+        let mut recovered = recovery::recover(&*folder, config.file_bytes_max)?;
+        *budget.has_trimmed_early.get_mut() = recovered.was_trimmed;
+        if config.refills_history {
+            recovered.history.coverage.want_everything();
+        }
         let (log, committed) = (recovered.log, recovered.committed);
         budget.refresh(Some(recovered.snapshot_bytes));
         let shared = Arc::new(Shared {

@@ -145,6 +145,12 @@ fn a_full_disk_is_trimmed_before_anything_is_written() {
                 .count()
         };
         let before = files();
+        drop(open(Retention::Entries(50)));
+        assert_eq!(
+            files(),
+            before,
+            "nothing is trimmed before a snapshot while the disk has room"
+        );
         faults.put(1, DiskFault::Full { after: 0 });
         assert!(open(retention).unwrap_err().lacks_room());
         assert_eq!(files() < before / 3, is_trimmed, "{retention:?}");
@@ -220,6 +226,29 @@ fn the_index_is_reused_only_if_it_is_intact() {
     for damage in damages {
         damage(&index).unwrap();
         assert_eq!(sevens(&open(&path), 599), (expected.clone(), 600));
+    }
+
+    // Damage to an open index must not get a valid checksum, with or without a search in between.
+    for searches_first in [false, true] {
+        let mut store = open(&path);
+        assert_eq!(sevens(&store, 599), (expected.clone(), 0));
+        let file = std::fs::read_dir(&index)
+            .unwrap()
+            .next()
+            .unwrap()
+            .unwrap()
+            .path()
+            .join("db");
+        let modified = || file.metadata().unwrap().modified().unwrap();
+        let (before, zeros) = (modified(), vec![0; file.metadata().unwrap().len() as usize]);
+        while modified() == before {
+            std::fs::write(&file, &zeros).unwrap();
+        }
+        if !searches_first {
+            drop(store);
+            store = open(&path);
+        }
+        assert_eq!(sevens(&store, 599), (expected.clone(), 600));
     }
 
     let other = directory.path().join("b");

@@ -75,9 +75,17 @@ impl Storage {
         self.blocking.run(move || disk.space(&path)).await
     }
 
-    /// Reports free space forever, so that a full disk ends readiness before a write fails on it.
+    /// Reports free space forever, so that a full disk ends readiness before a write fails on it. Warns once if
+    /// the history had to be trimmed.
     pub(super) async fn watch_space(self: Arc<Self>, group: Group) {
+        let mut has_warned = false;
         loop {
+            if let Some(begins) = group.history_trimmed_early().filter(|_| !has_warned) {
+                has_warned = true;
+                tracing::warn!(region = %group.region(), node = group.node(), begins,
+                    "old event history was deleted to fit the free disk space or the `history` setting; to keep more, \
+                     enlarge the disk or raise the setting");
+            }
             if let Some(space) = self.space().await {
                 group.report_free_space(space.free_bytes);
             }

@@ -1,5 +1,7 @@
 //! The store's operations on the event history.
 
+use std::sync::atomic::Ordering;
+
 use keyrum_types::LogIndex;
 
 use super::coverage::Part;
@@ -63,6 +65,15 @@ impl Store {
     pub fn search_history(&self, schema: &Schema, search: &Search) -> Result<Found, StoreError> {
         let shared = &self.inner.shared;
         shared.index.search(shared, schema, search)
+    }
+
+    /// Returns whether the history has been trimmed for lack of disk space or at startup, since the store was opened.
+    pub fn history_was_trimmed_early(&self) -> bool {
+        self.inner
+            .shared
+            .budget
+            .has_trimmed_early
+            .load(Ordering::Relaxed)
     }
 
     /// Returns the size of the index's files.

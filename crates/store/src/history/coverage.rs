@@ -114,6 +114,13 @@ impl Coverage {
         }
     }
 
+    /// Makes everything that is not held count as missing.
+    pub(crate) fn want_everything(&mut self) {
+        // The first patch may reach below the floor, and its rows are still valid.
+        self.floor = 0;
+        self.update();
+    }
+
     /// Records that the journal will never get the rows of a range.
     pub(crate) fn skip(&mut self, (from, through): IndexRange) {
         self.journal = self.journal.without(&Ranges::of(from, through));

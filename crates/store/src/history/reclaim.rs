@@ -13,6 +13,7 @@ use crate::budget::{Budget, Retention, first_within};
 use crate::disk::Folder;
 use crate::error::Of;
 use crate::journal::{self, HISTORY};
+use crate::real::ROOM_BYTES;
 use crate::snapshot;
 
 const MARKER: &str = "trimmed.";
@@ -45,7 +46,13 @@ impl Trimmed {
 
 /// Deletes the files that the retention limit no longer allows.
 pub(crate) fn reclaim(folder: &dyn Folder, budget: &Budget) -> Result<(), StoreError> {
-    if budget.retention == Retention::All {
+    // A number of entries is normally applied with each snapshot.
+    let is_needed = match budget.retention {
+        Retention::All => false,
+        Retention::Entries(_) => budget.spare_bytes() < 2 * ROOM_BYTES,
+        Retention::Bytes(_) => true,
+    };
+    if !is_needed {
         return Ok(());
     }
     // A file that was never synced may have no readable first row.

@@ -2,11 +2,13 @@
 //!
 //! sled can panic on damaged files, and release builds abort on a panic. So sled only ever opens an empty directory, or
 //! files that match the checksum that was recorded when it closed them. The index therefore needs no syncs.
+//! While sled has the files open, their modification time shows whether another program has written to them.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::SystemTime;
 
 use keyrum_types::LogIndex;
 
@@ -20,6 +22,10 @@ const MANIFEST: &str = "manifest";
 /// The version of the layout in `postings`.
 const LAYOUT: u32 = 1;
 const CACHE_BYTES: u64 = 4 << 20;
+/// sled's segment size.
+const SEGMENT_BYTES: u64 = 512 << 10;
+/// The key of the record that is written last before a close. sled drops everything after a damaged record.
+const SEAL: &[u8] = b"seal";
 
 /// What an index contains.
 #[derive(Debug, Default)]
@@ -30,6 +36,14 @@ pub(super) struct Manifest {
     pub(super) newest_row: (LogIndex, u32),
 }
 
+impl Manifest {
+    fn seal(&self) -> Vec<u8> {
+        [self.newest_row.0, self.indexed.count()]
+            .map(u64::to_le_bytes)
+            .concat()
+    }
+}
+
 pub(super) struct OpenIndex {
     pub(super) database: sled::Db,
     pub(super) manifest: Manifest,
@@ -37,6 +51,8 @@ pub(super) struct OpenIndex {
     directory: PathBuf,
     /// sled's directory.
     path: PathBuf,
+    /// The length and the modification time of sled's main file after the last flush.
+    stamp: (u64, SystemTime),
 }
 
 impl OpenIndex {
@@ -49,7 +65,9 @@ impl OpenIndex {
         // sled deletes a temporary database's path when its last thread lets go of it, so no path is used twice.
         static OPENED: AtomicU64 = AtomicU64::new(0);
         let path = directory.join(format!("open-{}", OPENED.fetch_add(1, Ordering::Relaxed)));
-        let manifest = match read_manifest(directory, version).filter(usable) {
+        let found = read_manifest(directory, version).filter(usable);
+        let seal = found.as_ref().map(|manifest| manifest.seal().into());
+        let manifest = match found {
             Some(manifest) => {
                 fs::remove_file(directory.join(MANIFEST))?;
                 fs::rename(directory.join(CLOSED), &path)?;
@@ -67,17 +85,51 @@ impl OpenIndex {
             .temporary(true)
             .flush_every_ms(None)
             .cache_capacity(CACHE_BYTES);
+        let database = database::open(&config)?;
+        if database.get(SEAL).map_err(into_io)? != seal {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        database.flush().map_err(into_io)?;
+        let (directory, stamp) = (directory.to_owned(), stamp(&path)?);
         Ok(Self {
-            database: database::open(&config)?,
+            database,
             manifest,
             version,
-            directory: directory.to_owned(),
+            directory,
             path,
+            stamp,
         })
     }
 
-    pub(super) fn close(self) -> io::Result<()> {
+    /// Writes what sled has buffered. This also lets it reuse the space of replaced pages.
+    pub(super) fn flush(&mut self) -> io::Result<()> {
         self.database.flush().map_err(into_io)?;
+        self.stamp = stamp(&self.path)?;
+        Ok(())
+    }
+
+    /// Returns whether no other program has changed the files since the last flush.
+    pub(super) fn is_untouched(&mut self) -> bool {
+        let Ok(now) = stamp(&self.path) else {
+            return false;
+        };
+        // sled cuts free segments off the end in the background.
+        if (SEGMENT_BYTES..self.stamp.0).contains(&now.0) && now.0.is_multiple_of(SEGMENT_BYTES) {
+            self.stamp = now;
+        }
+        now == self.stamp
+    }
+
+    pub(super) fn close(mut self) -> io::Result<()> {
+        if !self.is_untouched() {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        // Nothing vouches for the log entries after the newest row.
+        self.manifest.indexed = self.manifest.indexed.within(0, self.manifest.newest_row.0);
+        self.database
+            .insert(SEAL, self.manifest.seal())
+            .map_err(into_io)?;
+        self.flush()?;
         let closed = self.directory.join(CLOSED);
         fs::rename(&self.path, &closed)?;
         drop(self.database);
@@ -90,9 +142,9 @@ impl OpenIndex {
             newest,
             row_checksum.into(),
         ];
-        // Nothing vouches for the log entries after the newest row.
-        let indexed = self.manifest.indexed.within(0, newest);
-        let ranges = indexed
+        let ranges = self
+            .manifest
+            .indexed
             .as_slice()
             .iter()
             .flat_map(|range| [range.0, range.1]);
@@ -104,6 +156,11 @@ impl OpenIndex {
         bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
         fs::write(self.directory.join(MANIFEST), bytes)
     }
+}
+
+fn stamp(path: &Path) -> io::Result<(u64, SystemTime)> {
+    let metadata = fs::metadata(path.join("db"))?;
+    Ok((metadata.len(), metadata.modified()?))
 }
 
 /// Returns the manifest, if it and all of sled's files are as they were at a clean close.

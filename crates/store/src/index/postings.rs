@@ -90,10 +90,6 @@ impl Batch {
                 .insert(time_key(time, index), &[])
                 .map_err(into_io)?;
         }
-        // Only a flush lets sled reuse the space of replaced pages.
-        if self.rows >= CHUNK {
-            database.flush().map_err(into_io)?;
-        }
         Ok(())
     }
 }
