@@ -179,6 +179,30 @@ async fn a_gap_that_no_node_can_fill_is_reported() {
     );
 }
 
+/// Catches a node with `history = "all"` that does not fetch what an older version or setting made it drop.
+#[tokio::test(flavor = "multi_thread")]
+async fn all_fetches_what_was_dropped_earlier() {
+    let mut cluster = Cluster::up(&Shape {
+        lines: "history = \"all\"".to_owned(),
+        ..Shape::one_region(3)
+    })
+    .await;
+    sdk::churn(&sdk::client(cluster.endpoint(), HERE, "test"), 20).await;
+    let nodes = cluster.agree().await;
+    cluster.stop().await;
+    open_store(&nodes[0].data).cut_history_before(15).unwrap();
+    cluster.start().await;
+    wait::until_true("whole histories", wait::LONG, async || {
+        node_ranges(&cluster)
+            .await
+            .iter()
+            .all(|ranges| ranges.len() == 1 && ranges[0][0] == 0)
+    })
+    .await;
+    let (succeeded, results, _) = log(&cluster, "verify").await;
+    assert!(succeeded, "{results:?}");
+}
+
 /// Changes a text in a stopped node's history, and the record's checksum with it.
 fn forge(node: &Path, old: &[u8], new: &[u8]) {
     let file = node.join("store/history/00000000000000000000");
@@ -325,6 +349,28 @@ async fn queries_filter_page_and_follow() {
             response.text()
         );
     }
+
+    // A relative time must not move between pages, whatever the clock does.
+    let query = format!("log?region={HERE}&key_id={key}&since=1d&limit=1");
+    let page = async |query: &str| {
+        Raw::beside("GET", query)
+            .send(cluster.endpoint())
+            .await
+            .unwrap()
+            .json()
+    };
+    let next = page(&query).await["next"].as_str().unwrap().to_owned();
+    assert!(
+        cluster
+            .ask("clock", &["advance", "2d"])
+            .await
+            .status
+            .success()
+    );
+    assert_eq!(
+        page(&format!("{query}&cursor={next}")).await["entries"][0]["command"],
+        "DisableKey"
+    );
 
     followed(&key).await;
     cluster.command(&["kill", "us-east-1/leader"]).await;

@@ -91,6 +91,11 @@ async fn a_node_stays_within_its_volume() {
         },
     )
     .await;
+    assert!(
+        dev.output().contains("old event history was deleted"),
+        "{}",
+        dev.output()
+    );
     let page = Raw::beside("GET", &format!("log?region={HERE}&key_id={key}&limit=1"));
     let page = page.send(&dev.ready.endpoint).await.unwrap().json();
     assert_eq!(page["entries"][0]["command"], "PutKeyPolicy");

@@ -18,6 +18,7 @@ pub use self::query::{
 };
 use self::region::{RegionNodes, Source};
 use crate::Failure;
+use crate::controller::Rejected;
 use crate::running::RunningCluster;
 
 /// A page ends early once the rows of its entries have this many bytes.
@@ -95,14 +96,15 @@ pub async fn page(
 ) -> Result<HistoryPage, Failure> {
     query.check()?;
     if let Some(region) = &query.region {
-        cluster.check_region(region)?;
+        check_region(cluster, region)?;
     }
     let Some(region) = query.region.as_ref().filter(|_| !query.all_regions) else {
         return family::page(cluster, query, progress).await;
     };
     let mut nodes = RegionNodes::find(cluster, region).await?;
+    let reference_ms = query.reference_ms(region, nodes.now_ms());
     let wanted = region::Wanted {
-        filter: query.filter(nodes.now_ms()),
+        filter: query.filter(reference_ms),
         range: query.range(region, nodes.through()),
         newest_first: !query.oldest_first,
         limit: query.limit,
@@ -110,7 +112,13 @@ pub async fn page(
         with_messages: false,
     };
     let found = nodes.search(&wanted, progress).await?;
-    let at = |position: LogIndex| Cursor::from_iter([(region.clone(), position)]);
+    let at = |position: LogIndex| Cursor {
+        positions: [(region.clone(), position)].into(),
+        clocks: reference_ms
+            .map(|ms| (region.clone(), ms))
+            .into_iter()
+            .collect(),
+    };
     let entries = found.entries.into_iter().map(|logged| Entry {
         region: region.clone(),
         logged,
@@ -138,7 +146,7 @@ pub async fn past(
     key: KeyId,
     at: LogIndex,
 ) -> Result<Value, Failure> {
-    cluster.check_region(region)?;
+    check_region(cluster, region)?;
     let nodes = RegionNodes::find(cluster, region).await?;
     let begins = |source: &&Source| {
         source
@@ -153,4 +161,15 @@ pub async fn past(
         .min_by_key(begins)
         .expect("a node responded");
     Ok(best.admin.past(&key.to_string(), at, 0).await?)
+}
+
+/// Fails unless the cluster has this Region.
+pub fn check_region(cluster: &RunningCluster, region: &Region) -> Result<(), Rejected> {
+    match cluster.regions.contains_key(region) {
+        true => Ok(()),
+        false => Err(Rejected::invalid(format!(
+            "the running cluster has no Region {region}; it has {}",
+            cluster.names()
+        ))),
+    }
 }

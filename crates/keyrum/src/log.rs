@@ -97,6 +97,7 @@ impl Printer {
     async fn print_rest(&mut self) -> Result<HistoryPage, Failure> {
         loop {
             let page = self.page(&self.query).await?;
+            self.report_skipped(&page);
             self.print(page.entries.iter())?;
             self.query.cursor = Some(page.next.clone().unwrap_or_else(|| page.end.clone()));
             if page.next.is_none() || self.is_closed() {
@@ -136,6 +137,35 @@ impl Printer {
             self.printed += 1;
         }
         self.out.flush()
+    }
+
+    /// Says so if entries after the cursor were trimmed or lost before this page was read.
+    fn report_skipped(&self, page: &HistoryPage) {
+        let end = page.next.as_ref().unwrap_or(&page.end);
+        for coverage in &page.regions {
+            let region = &coverage.region;
+            let position = self
+                .query
+                .cursor
+                .as_ref()
+                .and_then(|cursor| cursor.position(region));
+            let Some((start, end)) = position
+                .filter(|start| *start > 0)
+                .zip(end.position(region))
+            else {
+                continue;
+            };
+            let gaps = coverage.gaps.iter().map(|gap| (gap.from, gap.through + 1));
+            for (from, to) in [(0, coverage.begins)].into_iter().chain(gaps) {
+                let (from, to) = (from.max(start), to.min(end));
+                if from < to {
+                    output::remark(&format!(
+                        "keyrum: skipped log entries {from} to {} of {region}, which are no longer available",
+                        to - 1
+                    ));
+                }
+            }
+        }
     }
 
     fn is_closed(&self) -> bool {

@@ -23,6 +23,8 @@ struct Reading {
     coverage: Coverage,
     /// The entries that pass the query's other filters; `None` if it has none.
     selected: Option<BTreeSet<LogIndex>>,
+    /// The time to which relative times refer.
+    reference_ms: Option<u64>,
 }
 
 pub(super) async fn page(
@@ -46,6 +48,7 @@ pub(super) async fn page(
             read(cluster, region, query, Some(first?), progress).await
         });
     let (mut lanes, mut selected, mut regions) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    let mut clocks = query.cursor.clone().unwrap_or_default().clocks;
     for (region, reading) in cluster.order.iter().zip(join_all(second).await) {
         match reading {
             Ok(reading) => {
@@ -55,6 +58,7 @@ pub(super) async fn page(
                     (is_relevant || query.region.as_ref() == Some(region))
                         .then_some(reading.coverage),
                 );
+                clocks.extend(reading.reference_ms.map(|ms| (region.clone(), ms)));
                 selected.insert(region, reading.selected);
                 lanes.insert(region.clone(), reading.lane);
             }
@@ -100,8 +104,9 @@ pub(super) async fn page(
         .clone()
         .filter(|_| query.oldest_first)
         .unwrap_or_default();
+    end.clocks = clocks;
     for (region, lane) in &lanes {
-        let position = end.0.entry(region.clone()).or_default();
+        let position = end.positions.entry(region.clone()).or_default();
         *position = (lane.through + 1).max(*position);
     }
     let next = (entries.len() > query.limit).then(|| {
@@ -118,7 +123,11 @@ pub(super) async fn page(
                 entry.logged.index + u64::from(query.oldest_first),
             )
         });
-        next.0.extend(passed);
+        next.positions.extend(passed);
+        for region in lanes.keys() {
+            next.positions.entry(region.clone()).or_default();
+        }
+        next.clocks.clone_from(&end.clocks);
         next
     });
     Ok(HistoryPage {
@@ -138,7 +147,12 @@ async fn read(
     progress: IndexProgress<'_>,
 ) -> Result<Reading, Failure> {
     let mut nodes = RegionNodes::find(cluster, region).await?;
-    let (filter, through) = (query.filter(nodes.now_ms()), nodes.through());
+    let reference_ms = earlier
+        .as_ref()
+        .map_or(query.reference_ms(region, nodes.now_ms()), |earlier| {
+            earlier.reference_ms
+        });
+    let (filter, through) = (query.filter(reference_ms), nodes.through());
     let mut wanted = Wanted {
         filter: HistoryFilter {
             key_id: query.key_id,
@@ -171,6 +185,7 @@ async fn read(
             lane,
             coverage,
             selected: None,
+            reference_ms,
         }
     });
     reading.lane.entries.append(&mut found.entries);

@@ -17,6 +17,8 @@ use crate::controller::Rejected;
 /// The most entries in a page, and the default.
 pub const LIMIT_MAX: usize = 1000;
 const LIMIT_DEFAULT: usize = 100;
+/// A smaller number is more likely a year or a duration without its unit than a Unix time.
+const UNIX_SECONDS_MIN: u64 = 100_000_000;
 /// A smaller Unix time is in seconds, and a larger one in milliseconds.
 const UNIX_SECONDS_MAX: u64 = 100_000_000_000;
 
@@ -160,7 +162,10 @@ impl HistoryQuery {
             Some((Moment::Ago(since), Moment::Ago(until))) => since < until,
             _ => false,
         };
-        let regions = self.cursor.iter().flat_map(|cursor| cursor.0.keys());
+        let regions = self
+            .cursor
+            .iter()
+            .flat_map(|cursor| cursor.positions.keys());
         let problem = if self.all_regions && !self.key_id.is_some_and(|id| id.is_multi_region()) {
             "a query of all Regions needs the ID of a multi-Region key, which starts with mrk-"
         } else if !self.all_regions && self.region.is_none() {
@@ -175,11 +180,23 @@ impl HistoryQuery {
         Err(Rejected::invalid(problem.to_owned()))
     }
 
-    /// Returns the filter for a Region whose clock shows `now_ms`.
-    pub(super) fn filter(&self, now_ms: u64) -> HistoryFilter {
+    /// Returns the time to which relative times refer in a Region whose clock shows `now_ms`, if the query has any.
+    pub(super) fn reference_ms(&self, region: &Region, now_ms: u64) -> Option<u64> {
+        let is_relative = [self.since, self.until]
+            .iter()
+            .any(|moment| matches!(moment, Some(Moment::Ago(_))));
+        let first_page = self
+            .cursor
+            .as_ref()
+            .and_then(|cursor| cursor.clocks.get(region));
+        is_relative.then(|| first_page.copied().unwrap_or(now_ms))
+    }
+
+    /// Returns the filter for a Region with this reference time.
+    pub(super) fn filter(&self, reference_ms: Option<u64>) -> HistoryFilter {
         let resolve = |moment: Moment| match moment {
             Moment::At(ms) => ms,
-            Moment::Ago(ms) => now_ms.saturating_sub(ms),
+            Moment::Ago(ms) => reference_ms.unwrap_or(0).saturating_sub(ms),
         };
         HistoryFilter {
             key_id: self.key_id,
@@ -198,7 +215,7 @@ impl HistoryQuery {
         };
         match (
             self.oldest_first,
-            cursor.0.get(region).copied().unwrap_or(0),
+            cursor.positions.get(region).copied().unwrap_or(0),
         ) {
             (true, position) => (position, through),
             (false, 0) => (1, 0),
@@ -210,20 +227,38 @@ impl HistoryQuery {
 /// A position in the logs of some Regions: for each, the first log index after the position.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Cursor(pub(super) BTreeMap<Region, LogIndex>);
+pub struct Cursor {
+    pub(super) positions: BTreeMap<Region, LogIndex>,
+    /// Each Region's clock at the first page, so that a relative time means the same on every page.
+    pub(super) clocks: BTreeMap<Region, u64>,
+}
+
+impl Cursor {
+    /// Returns the first log index of a Region after this position.
+    pub fn position(&self, region: &Region) -> Option<LogIndex> {
+        self.positions.get(region).copied()
+    }
+}
 
 impl FromIterator<(Region, LogIndex)> for Cursor {
     fn from_iter<I: IntoIterator<Item = (Region, LogIndex)>>(positions: I) -> Self {
-        Self(positions.into_iter().collect())
+        Self {
+            positions: positions.into_iter().collect(),
+            clocks: BTreeMap::new(),
+        }
     }
 }
 
 impl From<Cursor> for String {
     fn from(cursor: Cursor) -> Self {
-        let positions = cursor
-            .0
-            .iter()
-            .map(|(region, index)| format!("{region}.{index}"));
+        let positions =
+            cursor
+                .positions
+                .iter()
+                .map(|(region, index)| match cursor.clocks.get(region) {
+                    Some(now_ms) => format!("{region}.{index}.{now_ms}"),
+                    None => format!("{region}.{index}"),
+                });
         positions.collect::<Vec<_>>().join("_")
     }
 }
@@ -232,12 +267,20 @@ impl TryFrom<String> for Cursor {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let position = |part: &str| {
-            let (region, index) = part.split_once('.')?;
-            Some((region.parse().ok()?, index.parse().ok()?))
-        };
-        let cursor: Option<Self> = text.split('_').map(position).collect();
-        cursor.ok_or_else(|| "expected the `next` or `end` value of an earlier response".to_owned())
+        let mut cursor = Self::default();
+        let read = text.split('_').try_for_each(|part| {
+            let mut fields = part.splitn(3, '.');
+            let region: Region = fields.next()?.parse().ok()?;
+            cursor
+                .positions
+                .insert(region.clone(), fields.next()?.parse().ok()?);
+            if let Some(now_ms) = fields.next() {
+                cursor.clocks.insert(region, now_ms.parse().ok()?);
+            }
+            Some(())
+        });
+        read.map(|()| cursor)
+            .ok_or_else(|| "expected the `next` or `end` value of an earlier response".to_owned())
     }
 }
 
@@ -272,6 +315,7 @@ impl FromStr for Moment {
         let at = text
             .parse()
             .ok()
+            .filter(|number| *number >= UNIX_SECONDS_MIN)
             .map(unix)
             .or_else(|| date_time(text).and_then(ms));
         at.map(Self::At).or_else(|| ago().map(Self::Ago)).ok_or_else(|| {
@@ -309,7 +353,9 @@ fn date_time(text: &str) -> Option<Duration> {
 impl fmt::Display for Moment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Self::At(ms) if ms < UNIX_SECONDS_MAX => write!(f, "{}", ms / 1000),
+            Self::At(ms) if ms < UNIX_SECONDS_MAX => {
+                humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms)).fmt(f)
+            }
             Self::At(ms) => write!(f, "{ms}"),
             Self::Ago(ms) => write!(f, "{ms}ms"),
         }
@@ -393,6 +439,7 @@ mod tests {
         for text in [
             "",
             "yesterday",
+            "2026",
             "2026-13-01",
             "2026-03-01T12:00+2",
             "-5m",
@@ -407,7 +454,7 @@ mod tests {
     fn a_query_survives_its_url() {
         let url = "region=us-east-1&key_id=mrk-00000000000000000000000000000001&alias=a/b&since=5m&until=2026-03-01\
                    &principal=111122223333:user/a%2Bb%26c&operation=create-key&all_regions=true&order=oldest&limit=7\
-                   &cursor=eu-west-1.4_us-east-1.9";
+                   &cursor=eu-west-1.4_us-east-1.9.1772366400000";
         let query = HistoryQuery::from_pairs(form_pairs(url)).unwrap();
         assert_eq!(query.principal.as_deref(), Some("111122223333:user/a+b&c"));
         assert_eq!(query.operation.as_deref(), Some("CreateKey"));

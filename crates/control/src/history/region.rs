@@ -68,7 +68,7 @@ impl RegionNodes {
                 let admin = cluster.admin(world, name)?;
                 Some((name.clone(), admin.status().await, admin))
             });
-        let (mut sources, mut cause) = (Vec::new(), String::new());
+        let (mut sources, mut cause) = (Vec::new(), None);
         for (name, status, admin) in join_all(asked).await.into_iter().flatten() {
             match status.map(|status| {
                 (
@@ -83,16 +83,20 @@ impl RegionNodes {
                     status,
                 }),
                 Ok((None, _)) => {
-                    cause = format!(" (node {name} runs an older version of Keyrum; upgrade it)")
+                    cause = Some(format!(
+                        "node {name} runs an older version of Keyrum; upgrade it, or use that version's command"
+                    ))
                 }
                 Err(AdminError::NoAnswer { .. }) => {}
-                Err(error) => cause = format!(" ({error})"),
+                Err(error) => cause = Some(error.to_string()),
             }
         }
         if sources.is_empty() {
-            let message = format!(
-                "no node of {region} responds{cause}; check the nodes with `keyrum cluster status`"
-            );
+            let message = cause.unwrap_or_else(|| {
+                format!(
+                    "no node of {region} responds; check the nodes with `keyrum cluster status`"
+                )
+            });
             return Err(Rejected::unavailable(message).into());
         }
         // A fixed order, so that few nodes build an index.

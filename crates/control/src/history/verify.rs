@@ -34,6 +34,8 @@ pub struct Verification {
     pub keys_compared: usize,
     /// What differs, the earliest first.
     pub differences: Vec<Difference>,
+    /// The histories that could not be read, and why.
+    pub read_errors: Vec<String>,
     /// What could not be checked, for people.
     pub not_covered: Vec<String>,
 }
@@ -53,7 +55,7 @@ pub async fn verify(
     region: &Region,
     progress: &(dyn Fn(u64, u64) + Sync),
 ) -> Result<Verification, Failure> {
-    cluster.check_region(region)?;
+    super::check_region(cluster, region)?;
     let mut nodes = RegionNodes::find(cluster, region).await?;
     let mut report = Verification {
         region: region.clone(),
@@ -67,6 +69,7 @@ pub async fn verify(
         is_whole_state: false,
         keys_compared: 0,
         differences: Vec::new(),
+        read_errors: Vec::new(),
         not_covered: nodes
             .unreachable
             .iter()
@@ -206,12 +209,9 @@ async fn read_part(
                     |error| error.to_string(),
                     |_| "its history ends there".to_owned(),
                 );
-                report.differs(
-                    from,
-                    format!(
-                        "the history of node {name} cannot be read from entry {from} on: {cause}"
-                    ),
-                );
+                report.read_errors.push(format!(
+                    "the history of node {name} cannot be read from entry {from} on: {cause}"
+                ));
                 source.held = source.held.without(&Ranges::of(from, LogIndex::MAX));
             }
         }

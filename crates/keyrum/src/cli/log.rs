@@ -31,7 +31,7 @@ pub(crate) enum Log {
     /// Check that the nodes' histories agree, and that replaying them gives each node's state
     ///
     /// The command names the first entry that differs, and lists what it could not cover. It exits with status 1 if
-    /// something differs or a Region does not respond. The cluster keeps serving requests meanwhile.
+    /// something differs or cannot be read. The cluster keeps serving requests meanwhile.
     #[command(after_help = "Examples:
   # Verify every Region
   keyrum log verify")]

@@ -43,7 +43,7 @@ pub(super) async fn follow(mut printer: Printer, last: HistoryPage) -> Result<()
                 output::remark(
                     "keyrum: the cluster was reset or restored; following its new history",
                 );
-                printer.query.cursor = None;
+                (printer.query.cursor, printer.query.since) = (None, None);
             }
         }
         let error = match printer.print_rest().await {

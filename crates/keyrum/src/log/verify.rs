@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use keyrum_control::history;
 use keyrum_control::history::verify::{self, Verification};
 use keyrum_node::output;
 use keyrum_node::progress::Progress;
@@ -20,7 +21,7 @@ pub(crate) async fn verify(args: LogVerify) -> Result<ExitCode, Failure> {
     let progress = Progress::new(regions.len(), "Regions verified".to_owned());
     let mut has_failed = false;
     for region in &regions {
-        cluster.check_region(region)?;
+        history::check_region(&cluster, region)?;
         let report = |done: u64, total: u64| {
             progress.working_on(format!("{region}: {done} of {total} log entries"))
         };
@@ -30,7 +31,7 @@ pub(crate) async fn verify(args: LogVerify) -> Result<ExitCode, Failure> {
         progress.step();
         has_failed |= !result
             .as_ref()
-            .is_ok_and(|result| result.differences.is_empty());
+            .is_ok_and(|result| result.differences.is_empty() && result.read_errors.is_empty());
         output::print(&visible(&match (result, args.json) {
             (Ok(result), true) => format!("{}\n", json!(result)),
             (Ok(result), false) => describe(&result),
@@ -51,6 +52,7 @@ pub(crate) async fn verify(args: LogVerify) -> Result<ExitCode, Failure> {
 fn describe(result: &Verification) -> String {
     let verdict = match (result.differences.first(), result.not_covered.is_empty()) {
         (Some(first), _) => format!("DIFFERS, first at log entry {}", first.index),
+        (None, _) if !result.read_errors.is_empty() => "NOT VERIFIED".to_owned(),
         (None, true) => "ok".to_owned(),
         (None, false) => "ok as far as covered".to_owned(),
     };
@@ -82,6 +84,12 @@ fn describe(result: &Verification) -> String {
             .not_covered
             .iter()
             .map(|what| format!("  Not covered: {what}.")),
+    );
+    lines.extend(
+        result
+            .read_errors
+            .iter()
+            .map(|error| format!("  Error: {error}.")),
     );
     if !result.differences.is_empty() {
         let advice = "Keep a copy of the data directory. If one node differs from the others, replace it with `keyrum cluster remove` and `keyrum cluster add`.";
