@@ -34,7 +34,7 @@ const FOUND: [(&str, u64, &str); 28] = [
     ("vote-not-synced", 1, "ballots"),
     ("read-without-read-index", 5, "session-order"),
     ("leader-restored", 1, "session-order"),
-    ("requests-forgotten", 1, "replicas-agree"),
+    ("requests-forgotten", 2, "replicas-agree"),
     ("authorize-before-decide", 1, "authorization"),
     ("digest-skipped", 3, "replicas-agree"),
     ("lying-disks", 1, "run"),
@@ -45,7 +45,7 @@ const FOUND: [(&str, u64, &str); 28] = [
     ("step-up-before-step-down", 1, "families"),
     ("rotate-unconfirmed", 2, "families"),
     ("claimed-delivery", 1, "channels"),
-    ("candidate-at-once", 1, "linearizable"),
+    ("candidate-at-once", 10, "linearizable"),
     ("leader-stays", 1, "served"),
     ("integrity-unchecked", 1, "key-stores"),
     ("leaving-store-serves", 1, "key-stores"),
@@ -56,7 +56,7 @@ const FOUND: [(&str, u64, &str); 28] = [
     ("folder-shared", 1, "run"),
     ("old-messages-dropped", 2, "channels"),
     ("renewal-unseen", 1, "healed"),
-    ("terms-compared", 2, "no-self-stop"),
+    ("terms-compared", 1, "no-self-stop"),
     ("reunion-only-resends", 1, "families"),
 ];
 
