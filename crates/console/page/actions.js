@@ -81,9 +81,10 @@ export const removeTag = (subject, name, value) => openKmsDialog({
 });
 
 /** @param {Subject} subject */
-export const editDescription = ({ region, key: KeyId }) => afterReading(async () => {
-  const read = async () => (await kms(region, 'DescribeKey', { KeyId })).KeyMetadata.Description ?? '';
-  const seen = await read();
+export const editDescription = ({ region, key: KeyId }) => afterReading(async (signal) => {
+  /** @param {AbortSignal} [abort] */
+  const read = async (abort) => (await kms(region, 'DescribeKey', { KeyId }, abort)).KeyMetadata.Description ?? '';
+  const seen = await read(signal);
   const text = h('textarea', { rows: 3, maxLength: 8192, value: seen });
   openKmsDialog({
     region, title: 'Change the description', verb: 'Save', done: 'Description updated', operation: 'UpdateKeyDescription',
@@ -92,12 +93,13 @@ export const editDescription = ({ region, key: KeyId }) => afterReading(async ()
 });
 
 /** @param {Subject} subject */
-export const editRotation = ({ region, key: KeyId }) => afterReading(async () => {
-  const read = async () => {
-    const status = await kms(region, 'GetKeyRotationStatus', { KeyId });
+export const editRotation = ({ region, key: KeyId }) => afterReading(async (signal) => {
+  /** @param {AbortSignal} [abort] */
+  const read = async (abort) => {
+    const status = await kms(region, 'GetKeyRotationStatus', { KeyId }, abort);
     return status.KeyRotationEnabled ? Number(status.RotationPeriodInDays) : 0;
   };
-  const period = await read();
+  const period = await read(signal);
   const days = h('input', { type: 'number', min: '90', max: '2560', required: true, value: String(period || 365) });
   const off = h('input', { type: 'checkbox', oninput: () => (days.disabled = off.checked) });
   openKmsDialog({

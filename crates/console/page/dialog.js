@@ -9,12 +9,18 @@ import { commandBox, notify, submitButton } from './widgets.js';
 /** @import { Command } from './commands.js' */
 /** @import { Part } from './dom.js' */
 
+/** Ends the reads of the dialog that is about to open. */
+let opening = new AbortController();
+
+addEventListener('hashchange', () => opening.abort());
+
 /**
  * Opens a modal dialog, and returns the focus afterwards even if the view was redrawn meanwhile.
  * @param {Record<string, any>} properties
  * @param {...Part} content
  */
 export function openModal(properties, ...content) {
+  opening.abort();
   const restoreFocus = rememberFocus(document);
   const dialog = h('dialog', properties, ...content);
   // A dialog belongs to the view that opened it.
@@ -141,21 +147,18 @@ export async function perform(command, run) {
   invalidate();
 }
 
-/** Keeps a double click from opening two dialogs. */
-let isOpening = false;
-
 /**
- * Opens a dialog that must first read something, and reports a failure of that read.
- * @param {() => Promise<unknown>} open
+ * Opens a dialog that must first read something, and reports a failure of that read. The signal aborts when the user
+ * leaves the view or opens another dialog, so that a slow read cannot open its dialog over another key's page.
+ * @param {(signal: AbortSignal) => Promise<unknown>} open
  */
 export async function afterReading(open) {
-  if (isOpening) return;
-  isOpening = true;
+  opening.abort();
+  opening = new AbortController();
+  const { signal } = opening;
   try {
-    await open();
+    await open(signal);
   } catch (error) {
-    notify(requestError(error).message, { bad: true });
-  } finally {
-    isOpening = false;
+    if (!signal.aborted) notify(requestError(error).message, { bad: true });
   }
 }

@@ -11,8 +11,8 @@ import { check, field } from './widgets.js';
 
 /** @import { Subject } from './actions.js' */
 
-/** @param {Subject} subject @returns {Promise<string>} */
-export const readPolicy = async ({ region, key }) => (await kms(region, 'GetKeyPolicy', { KeyId: key, PolicyName: 'default' })).Policy;
+/** @param {Subject} subject @param {AbortSignal} [signal] @returns {Promise<string>} */
+export const readPolicy = async ({ region, key }, signal) => (await kms(region, 'GetKeyPolicy', { KeyId: key, PolicyName: 'default' }, signal)).Policy;
 
 /** @param {Subject} subject @param {string} Policy */
 const putCall = ({ region, key }, Policy) => ({ region, operation: 'PutKeyPolicy', input: { KeyId: key, PolicyName: 'default', Policy } });
@@ -48,8 +48,8 @@ async function writePolicy(subject, base, policy, onConflict) {
 }
 
 /** @param {Subject} subject */
-export const editPolicy = (subject) => afterReading(async () => {
-  let base = await readPolicy(subject);
+export const editPolicy = (subject) => afterReading(async (signal) => {
+  let base = await readPolicy(subject, signal);
   const editor = h('textarea', { rows: 14, class: 'code', value: base, spellcheck: false, required: true });
   const [conflict, changes] = [h('div', { class: 'conflict' }), h('div')];
   const compare = () => {
@@ -86,8 +86,8 @@ export const editPolicy = (subject) => afterReading(async () => {
  * Allows one more principal to use the key, with the statements that the wizard writes.
  * @param {Subject} subject
  */
-export const addUser = (subject) => afterReading(async () => {
-  let base = await readPolicy(subject);
+export const addUser = (subject) => afterReading(async (signal) => {
+  let base = await readPolicy(subject, signal);
   const name = h('input', { required: true, pattern: `\\s*(${PRINCIPAL}|[0-9]{12})\\s*`, spellcheck: false, list: 'principals' });
   const suggestions = h('datalist', { id: 'principals' });
   const [conflict, changes] = [h('div', { class: 'conflict' }), h('div')];

@@ -30,9 +30,11 @@ const ifAllowed = (read) => read.catch((error) => {
 });
 
 /** @param {Subject} subject */
-export const replicate = (subject) => afterReading(async () => {
+export const replicate = (subject) => afterReading(async (signal) => {
   const { region, key, metadata } = subject;
-  const [primaryPolicy, primaryTags = []] = await Promise.all([ifAllowed(readPolicy(subject)), ifAllowed(listAll(region, 'ListResourceTags', { KeyId: key }, 'Tags'))]);
+  const [primaryPolicy, primaryTags = []] = await Promise.all([
+    ifAllowed(readPolicy(subject, signal)), ifAllowed(listAll(region, 'ListResourceTags', { KeyId: key }, 'Tags', signal)),
+  ]);
   let base = primaryPolicy;
   const target = h('select', { required: true }, freeRegions(metadata).map((name) => h('option', null, name)));
   const alias = h('input', { pattern: ALIAS, maxLength: 250, spellcheck: false });

@@ -118,8 +118,8 @@ const withoutSecrets = (input) => ({
  * @param {string} region
  * @param {string} kind
  */
-export const createStore = (region, kind) => afterReading(async () => {
-  const mocks = await show('stand-ins');
+export const createStore = (region, kind) => afterReading(async (signal) => {
+  const mocks = await show('stand-ins', {}, signal);
   const mock = Boolean(mocks.cluster);
   const name = text(mock ? (kind === 'AWS_CLOUDHSM' ? 'cluster' : 'outside') : '', { required: true, maxLength: 256 });
   const form = fieldsOf(kind, { ...mocks, mock, isNew: true });
@@ -145,9 +145,10 @@ const settingsOf = ({ CustomKeyStoreName, CloudHsmClusterId, XksProxyConfigurati
  * @param {string} region
  * @param {string} CustomKeyStoreId
  */
-export const editStore = (region, CustomKeyStoreId) => afterReading(async () => {
-  const read = async () => (await kms(region, 'DescribeCustomKeyStores', { CustomKeyStoreId })).CustomKeyStores[0];
-  const store = await read();
+export const editStore = (region, CustomKeyStoreId) => afterReading(async (signal) => {
+  /** @param {AbortSignal} [abort] */
+  const read = async (abort) => (await kms(region, 'DescribeCustomKeyStores', { CustomKeyStoreId }, abort)).CustomKeyStores[0];
+  const store = await read(signal);
   const opened = settingsOf(store);
   let seen = opened;
   const name = text(store.CustomKeyStoreName, { required: true, maxLength: 256 });
