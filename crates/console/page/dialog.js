@@ -49,17 +49,22 @@ export const writeError = (error) => (error.unknown
 
 /**
  * Opens a form that runs an action. An error stays in the dialog, together with what the user entered.
- * @param {DialogContent & { command: () => Command | undefined, run: () => Promise<string | PartialFailure> }} action
- *   `run` returns the message for success
+ * @param {DialogContent & { command: () => Command | undefined, run: (canceled: AbortSignal) => Promise<string | PartialFailure> }} action
+ *   `run` returns the message for success. If it reads before it writes, it checks `canceled` between the two
  * @returns {() => void} updates the command after a change that is not an input event
  */
 export function openDialog({ title, words, body, verb, danger, large, command, run }) {
   const failure = h('p', { class: 'trouble', role: 'alert' });
   const shown = h('div');
   const submit = submitButton(verb, danger);
+  const cancellation = new AbortController();
+  const cancel = () => {
+    cancellation.abort(new RequestError('Nothing was changed, because you canceled the action.', 'Canceled'));
+    dialog.close();
+  };
   const form = h('form', { method: 'dialog' },
     h('h2', null, title), words ? h('p', { class: 'soft' }, words) : null, body, shown,
-    h('footer', null, failure, h('div', { class: 'end' }, h('button', { type: 'button', onclick: () => dialog.close() }, 'Cancel'), submit)));
+    h('footer', null, failure, h('div', { class: 'end' }, h('button', { type: 'button', onclick: cancel }, 'Cancel'), submit)));
   const update = () => {
     const current = command();
     fill(shown, current && commandBox(current));
@@ -73,7 +78,7 @@ export function openDialog({ title, words, body, verb, danger, large, command, r
     fill(failure);
     const used = command();
     try {
-      const done = await run();
+      const done = await run(cancellation.signal);
       dialog.close();
       if (typeof done === 'string') notify(done, { command: used });
       else notify(done.message, { bad: true, command: done.remaining });
@@ -89,6 +94,8 @@ export function openDialog({ title, words, body, verb, danger, large, command, r
   });
   update();
   const dialog = openModal({ 'aria-label': title, class: large ? 'large' : '' }, form);
+  // A file field sends the same event when its picker is dismissed.
+  dialog.addEventListener('cancel', (event) => event.target === dialog && cancel());
   // The command is focusable because it scrolls, but the user starts at a field or a button.
   if (shown.contains(document.activeElement)) /** @type {HTMLElement} */ (danger ? submit.previousSibling : submit).focus();
   return update;
@@ -105,9 +112,10 @@ export function openKmsDialog({ region, operation, input, shownInput = input, ve
   return openDialog({
     ...content,
     command: () => kmsCommand({ region, operation: name(), input: shownInput() }),
-    run: async () => {
+    run: async (canceled) => {
       const [chosen, request] = [name(), input()];
       await verify?.();
+      canceled.throwIfAborted();
       await kms(region, chosen, request);
       return done;
     },

@@ -184,13 +184,14 @@ export function importMaterial({ region, key: KeyId, metadata }, named) {
       field('Or from a file', file, `The command reads the ${isPair ? 'DER' : 'raw'} bytes from the file that MATERIAL_FILE names`), field('Expires (UTC)', until, 'Leave empty for material that never expires'),
     ],
     command: () => importScript(region, parameters, { KeyId, ...terms() }),
-    run: async () => {
+    run: async (canceled) => {
       if (!crypto.subtle) throw new RequestError('The browser can wrap key material only on localhost or over HTTPS. Nothing was sent. Open the console through http://localhost.');
       const plain = read(material.value);
       const { PublicKey, ImportToken } = await kms(region, 'GetParametersForImport', parameters);
       const EncryptedKeyMaterial = inBase64(await wrap(PublicKey, plain, isPair).catch(() => {
         throw new RequestError(`The key material is too long for a key of type ${spec}. Nothing was imported.`);
       }));
+      canceled.throwIfAborted();
       await kms(region, 'ImportKeyMaterial', { KeyId, ImportToken, EncryptedKeyMaterial, ...terms() });
       return 'Key material imported';
     },

@@ -30,11 +30,13 @@ const latestWrites = ({ region, metadata }) => show('history', { region, key_id:
  * @param {Subject} subject
  * @param {string} base
  * @param {string} policy
+ * @param {AbortSignal} canceled
  * @param {(current: string) => string} onConflict returns what the user can do
  */
-async function writePolicy(subject, base, policy, onConflict) {
+async function writePolicy(subject, base, policy, canceled, onConflict) {
   const before = await latestWrites(subject);
   const current = await readPolicy(subject);
+  canceled.throwIfAborted();
   if (current !== base) throw new RequestError(`Nothing was saved, because another client has changed the key policy. ${onConflict(current)}`, 'Conflict');
   const { region, operation, input } = putCall(subject, policy);
   await kms(region, operation, input);
@@ -78,7 +80,7 @@ export const editPolicy = (subject) => afterReading(async (signal) => {
     title: 'Change the key policy', verb: 'Save', large: true, body: [field('Policy', editor), conflict, changes],
     words: 'The new policy takes effect on every node at the same position in the Region’s Raft log.',
     command: () => kmsCommand(putCall(subject, editor.value)),
-    run: () => writePolicy(subject, base, editor.value, onConflict),
+    run: (canceled) => writePolicy(subject, base, editor.value, canceled, onConflict),
   });
 });
 
@@ -99,7 +101,7 @@ export const addUser = (subject) => afterReading(async (signal) => {
     words: 'The principal is added to the key policy statements that allow use of the key. All other statements stay as they are.',
     body: [field('IAM user or role, or another AWS account', name, 'An ARN or a 12-digit account ID. For an account, its IAM policies decide which principals can use the key'), suggestions, conflict, changes],
     command: () => (name.validity.valid ? kmsCommand(putCall(subject, policy())) : undefined),
-    run: () => writePolicy(subject, base, policy(), (current) => {
+    run: (canceled) => writePolicy(subject, base, policy(), canceled, (current) => {
       fill(conflict, diff('Changes by the other client', base, current));
       base = current;
       compare();

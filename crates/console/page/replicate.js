@@ -72,12 +72,13 @@ export const replicate = (subject) => afterReading(async (signal) => {
       field('Key policy', policy, `${base === undefined ? 'You may not read the primary’s policy' : 'A copy of the primary’s policy'}. Leave empty for the default key policy`), conflict,
     ],
     command: () => kmsCommand(...calls()),
-    run: async () => {
+    run: async (canceled) => {
       const [replication, naming] = calls();
       const down = unavailable(target.value);
       if (down) throw down;
       if (naming) await requireUnused(naming.region, withPrefix(alias.value));
       await verifyPolicy();
+      canceled.throwIfAborted();
       await kms(region, replication.operation, replication.input);
       try {
         if (naming) await kms(naming.region, naming.operation, naming.input);
