@@ -42,7 +42,7 @@ const blank = () => ({
   alias: '', description: '', tags: /** @type {[string, string][]} */ ([]), typedTag: /** @type {[string, string]} */ (['', '']),
   administrators: /** @type {string[]} */ ([]), mayDelete: true, users: /** @type {string[]} */ ([]), accounts: /** @type {string[]} */ ([]),
   /** The user's version of the policy. It counts only while the form still generates `base`. */
-  edited: /** @type {{ base: string, text: string } | null} */ (null),
+  edited: /** @type {{ base: string, text: string, account: string } | null} */ (null),
 });
 
 /** @typedef {ReturnType<typeof blank>} Draft */

@@ -187,7 +187,8 @@ function policyEditor({ draft, region, save }, account) {
   const [changes, command] = [h('div', { class: 'conflict' }), h('div')];
   const update = () => {
     const isEdited = editor.value !== generated;
-    draft.edited = isEdited ? { base: generated, text: editor.value } : null;
+    // After a reload the page acts as the default identity until the secret is entered again, which must not erase the edits.
+    if (isEdited || draft.edited?.account === account) draft.edited = isEdited ? { base: generated, text: editor.value, account } : null;
     editor.setCustomValidity(jsonError(editor.value));
     fill(changes, isEdited && [diff('Your edits, which override the administrators and users above', generated, editor.value), h('button', { type: 'button', onclick: reset }, 'Discard the edits')]);
     fill(command, commandBox(kmsCommand(...creationCalls(draft, region, editor.value))));
