@@ -3,7 +3,7 @@
 import { byId, h, redraw, setText } from './dom.js';
 import { holds, outages } from './faults.js';
 import { quorumLoss } from './health.js';
-import { cluster } from './store.js';
+import { cluster, isCutOff } from './store.js';
 
 /** Returns each banner's colour, headline and explanation. */
 function banners() {
@@ -13,6 +13,7 @@ function banners() {
       const loss = quorumLoss(region);
       return loss ? [['bad', `${region.name} has no quorum:`, `${loss}. Writes and linearizable reads there fail, and its data on this page may be out of date.`]] : [];
     }),
+    ...cluster.regions.filter(isCutOff).map(({ name }) => ['bad', `${name} is cut off from its clients.`, 'KMS requests to it fail or time out, including the console’s own.']),
     ...outages().map((region) => ['bad', `${region} has an injected outage.`, 'Its clients’ KMS requests fail. The console’s own requests are exempt.']),
     ...(holds().length ? [['pending', 'A hold is active.', 'Transient states such as Creating and Updating last until you step or release it.']] : []),
   ];

@@ -12,7 +12,7 @@ import { card, legend, queryError } from './widgets.js';
 
 /** @param {string} from @param {string} to */
 function whyUndelivered(from, to) {
-  const down = [from, to].find(unavailable);
+  const down = [from, to].find((name) => unavailable(name)?.code === 'NoQuorum');
   if (down) return `${down} has no quorum`;
   if (cutsBetween(from, to).length) return 'link cut';
   return holds().length ? 'held' : 'in flight';

@@ -80,14 +80,22 @@ export function connect() {
   }, stream.signal);
 }
 
+/** Returns whether faults partition all running nodes of a Region from their clients. @param {RegionReport} region */
+export function isCutOff({ name, nodes }) {
+  const running = nodes.filter(({ condition }) => condition === 'running');
+  const cuts = cluster.faults.filter((fault) => fault.kind === 'cut' && fault.with === 'clients');
+  return running.length > 0 && running.every(({ id }) => cuts.some(({ node }) => node === `${name}/${id}`));
+}
+
 /**
- * Returns the error of a Region without a quorum. Requests to it would only time out, and occupy the browser's few
- * connections meanwhile.
+ * Returns the error of a Region that has no quorum or is cut off from its clients. Requests to it would only time out,
+ * and occupy the browser's few connections meanwhile.
  * @param {string} name
  */
 export function unavailable(name) {
   const region = cluster.regions.find((candidate) => candidate.name === name);
-  return region && quorumLoss(region) ? new RequestError(`${name} has no quorum.`, 'NoQuorum', { transient: true }) : undefined;
+  if (region && quorumLoss(region)) return new RequestError(`${name} has no quorum.`, 'NoQuorum', { transient: true });
+  return region && isCutOff(region) ? new RequestError(`${name} is cut off from its clients.`, 'CutOff', { transient: true }) : undefined;
 }
 
 /** Returns a text that changes whenever a read from these Regions may return something else. @param {string[]} [names] */
@@ -108,7 +116,7 @@ const PAUSE_MS = 400;
  * @typedef {object} Query
  * @property {string[]} [regions] the Regions that it reads; all by default
  * @property {(signal: AbortSignal) => Promise<T>} load
- * @property {boolean} [needsQuorum] whether it fails at once while one of `regions` has no quorum
+ * @property {boolean} [needsQuorum] whether it fails at once while one of `regions` is unavailable
  * @property {(signal: AbortSignal) => Promise<string>} [version] a cheap check: `load` is skipped while this returns the same
  * @property {(value: T) => boolean} [changesWithTime] whether a value can change without a log entry
  */
