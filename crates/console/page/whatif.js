@@ -67,6 +67,8 @@ function parseRequest(text) {
 /** Request members that are evaluated, but never put into the address. */
 const SECRETS = ['GrantToken', 'GrantTokens', 'Plaintext', 'Message', 'KeyStorePassword', 'XksProxyAuthenticationCredential', 'ImportToken', 'EncryptedKeyMaterial'];
 
+const CHANGED = 'The request has changed. Choose Evaluate to check it.';
+
 /** @param {Record<string, any>} request */
 const requestText = (request) => (Object.keys(request).length ? JSON.stringify(request) : '');
 
@@ -142,10 +144,15 @@ export function whatIfView(main, { region, path: [principal = '', operation = ''
     event.preventDefault();
     tryToEvaluate(true);
   };
+  // A verdict must not stay next to a request that it was not given for.
+  const oninput = () => {
+    running.abort();
+    if (answer.firstChild && answer.textContent !== CHANGED) fill(answer, h('p', { class: 'soft' }, CHANGED));
+  };
   fill(main, h('div', { class: 'title' }, h('h1', { tabIndex: -1 }, 'What if')),
     h('p', { class: 'soft lead' }, `Check whether a principal is allowed to call an operation in ${region}, and why. Keyrum evaluates the request as a dry run and changes nothing.`),
     parameters.has('omitted') && h('p', { class: 'note' }, `The original request also had ${parameters.get('omitted')}, which Keyrum does not record. Add it to the other request parameters if it matters.`),
-    h('div', { class: 'asking' }, h('form', { class: 'card question', onsubmit },
+    h('div', { class: 'asking' }, h('form', { class: 'card question', onsubmit, oninput },
       field('Principal', who), field('Operation', what), field('Key', which), field('Encryption context', context, 'One name=value pair per line'),
       field('Condition keys', conditions, 'One name=value pair per line'), field('Other request parameters', other, 'A JSON object'), people, operations,
       h('div', { class: 'end' }, h('button', { type: 'submit', class: 'main' }, 'Evaluate'))), answer));
