@@ -1,8 +1,10 @@
 // What to do about a custom key store whose connection failed. Source: AWS KMS API Reference, `ConnectionErrorCode`.
 
-import { keyrumDataCommand } from './commands.js';
+import { keyrumCommand, keyrumDataCommand } from './commands.js';
 import { h } from './dom.js';
 import { commandBox } from './widgets.js';
+
+/** @import { Fault } from './moments.js' */
 
 /** The cause and the fix of each error code, by the type of key store. @type {Record<string, Record<string, [string, string]>>} */
 const ADVICE = {
@@ -36,12 +38,16 @@ const ADVICE = {
  * @param {string} kind
  * @param {string} code
  * @param {boolean} isDisconnected
+ * @param {Fault[]} [faults] the cluster's active faults
  */
-export function advice(kind, code, isDisconnected) {
+export function advice(kind, code, isDisconnected, faults = []) {
+  const mock = kind === 'AWS_CLOUDHSM' ? 'HSM' : 'proxy';
   const [cause, fix] = ADVICE[kind][code] ?? [`The ${kind === 'AWS_CLOUDHSM' ? 'CloudHSM cluster' : 'proxy'} reported an internal error.`, 'Check its log and Keyrum’s.'];
   return h('div', { class: 'trouble advice-steps' }, h('p', null, `The ${isDisconnected ? 'last ' : ''}connection failed. ${cause} (${code})`),
     h('ol', null,
       !isDisconnected && h('li', null, 'Choose Disconnect. A failed key store cannot be edited, connected or deleted.'),
+      faults.filter(({ node }) => node === `key store ${mock}`).map(({ what, number }) => h('li', null,
+        `If this key store uses the mock ${mock}, clear its injected fault (${what}):`, commandBox(keyrumCommand('fault', 'heal', String(number))))),
       h('li', null, fix, code === 'USER_LOCKED_OUT' && [' This command unlocks the mock HSM:', commandBox(keyrumDataCommand('hsm unlock', [], []))]),
       h('li', null, 'Choose Connect.')));
 }

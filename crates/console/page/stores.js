@@ -6,6 +6,7 @@ import { fill, h } from './dom.js';
 import { date } from './format.js';
 import { address } from './route.js';
 import { kms, listAll } from './server.js';
+import { cluster } from './store.js';
 import { advice } from './store-advice.js';
 import { KINDS, createStore, editStore } from './store-form.js';
 import { badge, copyable, facts, live } from './widgets.js';
@@ -55,7 +56,7 @@ function storeCard(region, store, error) {
       actions.filter(([, states]) => states.includes(state)).map(([label, , onclick]) => h('button', {
         type: 'button', 'aria-label': `${label} ${name}`, 'data-id': `${id} ${label.replace('Disconnect', 'Connect')}`, onclick,
       }, label)))),
-    error && advice(kind, error, state !== 'FAILED'),
+    error && advice(kind, error, state !== 'FAILED', cluster.faults),
     facts([
       ['Type', KINDS[kind]], ['ID', copyable(`the ID of ${name}`, id)], ['Cluster', store.CloudHsmClusterId],
       ['Proxy', proxy && proxy.UriEndpoint + proxy.UriPath], ['VPC service', proxy?.VpcEndpointServiceName], ['Credential', proxy?.AccessKeyId],
@@ -70,7 +71,10 @@ function storeCard(region, store, error) {
 export function storesView(main, { region, signal }) {
   /** The API drops the error code on Disconnect, which is only the first step of the repair. @type {Map<string, string>} */
   const errors = new Map();
-  const list = live(storesQuery(region), (stores) => (stores.length ? stores.map((store) => {
+  const query = storesQuery(region);
+  // The advice names the active faults, so the cards are also redrawn when those change.
+  const load = async (/** @type {AbortSignal} */ abort) => ({ stores: await query.load(abort), faults: cluster.faults });
+  const list = live({ regions: query.regions, needsQuorum: true, load }, ({ stores }) => (stores.length ? stores.map((store) => {
     const id = store.CustomKeyStoreId;
     if (store.ConnectionErrorCode) errors.set(id, store.ConnectionErrorCode);
     else if (!store.ConnectionState.startsWith('DISCONNECT')) errors.delete(id);
