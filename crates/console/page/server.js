@@ -42,6 +42,8 @@ export function requestError(error) {
   throw error;
 }
 
+const NO_RESPONSE = 'Keyrum is not responding. Check that it is still running.';
+
 /**
  * Converts a network failure to a `RequestError`.
  * @template T
@@ -53,7 +55,7 @@ async function reach(response, writes = false) {
     return await response;
   } catch (error) {
     if (!(error instanceof TypeError)) throw error;
-    throw new RequestError('Keyrum is not responding. Check that it is still running.', 'NoResponse', { unknown: writes, transient: true });
+    throw new RequestError(NO_RESPONSE, 'NoResponse', { unknown: writes, transient: true });
   }
 }
 
@@ -146,6 +148,9 @@ async function readEvents(response, onEvent) {
 
 const RECONNECT_MS = 1000;
 
+/** The server sends an event at least every five seconds. A stream that is silent for this long has failed. */
+const SILENCE_MS = 15_000;
+
 /**
  * Follows an event stream until `end` aborts. A hidden page disconnects, because browsers allow few connections to a server.
  * @param {string} view
@@ -159,9 +164,25 @@ export async function follow(view, query, onEvent, onError, end) {
     const attempt = new AbortController();
     const signal = AbortSignal.any([end, attempt.signal]);
     document.addEventListener('visibilitychange', () => attempt.abort(), { signal });
+    let watchdog = 0;
+    signal.addEventListener('abort', () => clearTimeout(watchdog));
+    const expectEvent = () => {
+      clearTimeout(watchdog);
+      watchdog = setTimeout(() => {
+        onError(new RequestError(NO_RESPONSE, 'NoResponse'));
+        attempt.abort();
+      }, SILENCE_MS);
+    };
     try {
-      if (document.hidden) await new Promise((done) => signal.addEventListener('abort', done));
-      else await readEvents(await get(view, query(), { headers: { accept: 'text/event-stream' }, signal }), onEvent);
+      if (document.hidden) {
+        await new Promise((done) => signal.addEventListener('abort', done));
+        continue;
+      }
+      expectEvent();
+      await readEvents(await get(view, query(), { headers: { accept: 'text/event-stream' }, signal }), (event) => {
+        expectEvent();
+        onEvent(event);
+      });
     } catch (error) {
       if (signal.aborted) continue;
       onError(requestError(error));
