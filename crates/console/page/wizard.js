@@ -55,6 +55,8 @@ export function wizardView(main, { region, path: [store = ''], parameters, signa
     const policy = /** @type {HTMLTextAreaElement} */ (form.elements.namedItem('policy')).value;
     const [creation, naming] = creationCalls(draft, region, policy);
     await checkAlias();
+    // The user may have canceled during the check.
+    if (signal.aborted) return;
     const { KeyMetadata: key } = await kms(region, creation.operation, creation.input);
     isCreated = true;
     deleteDraft(id);
