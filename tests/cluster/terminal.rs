@@ -121,7 +121,7 @@ async fn answers_say_what_is_the_matter() {
         .unwrap();
     let words = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(
-        words.contains(&format!("no log entry mentions the key {id}")),
+        words.contains(&format!("no matching log entry mentions the key {id}")),
         "{words}"
     );
 }

@@ -59,6 +59,7 @@ async fn every_documented_operation_responds_as_documented() {
         ("DELETE", "snapshots/{handle}", ""),
         ("POST", "settle", ""),
         ("GET", "calls", ""),
+        ("GET", "log", ""),
         (
             "POST",
             "faults",
@@ -90,7 +91,12 @@ async fn every_documented_operation_responds_as_documented() {
     ];
     for (method, path, body) in steps {
         let filled = path.replace("{number}", "2").replace("{handle}", handle);
-        let (status, response) = send(endpoint, method, &filled, body).await;
+        let query = if path == "log" {
+            "?region=us-east-1"
+        } else {
+            ""
+        };
+        let (status, response) = send(endpoint, method, &(filled + query), body).await;
         assert_eq!(status, 200, "{method} {path}: {response}");
         let operation = &api["paths"][format!("/_keyrum/{path}")][method.to_lowercase()];
         let schema = &operation["responses"]["200"]["content"]["application/json"]["schema"];
