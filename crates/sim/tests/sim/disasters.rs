@@ -24,8 +24,8 @@ fn the_runbook_recovers_from_each_disaster() {
 #[test]
 fn resending_records_does_not_repair_a_log_loss() {
     let mut missing = vec!["key material", "is still in state Updating"];
-    // Seeds 4 and 5 suffice, unless a change of timing moves them.
-    for seed in 4..=15 {
+    // The first two seeds suffice, unless a change of timing moves them.
+    for seed in [64].into_iter().chain(19..=29) {
         let run = Run {
             plant: Some("reunion-only-resends"),
             ..with("log-loss", seed)
