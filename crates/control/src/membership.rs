@@ -20,6 +20,9 @@ use crate::admin::Admin;
 use crate::running::RunningCluster;
 use crate::supervisor::error::SupervisorError;
 
+/// How often the other nodes are asked whether one has taken over from a leader that removes itself.
+const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
 /// How long to wait for a majority of a Region's nodes to respond, which covers a restart.
 const MAJORITY_WAIT: Duration = Duration::from_secs(5);
 
@@ -161,8 +164,29 @@ impl GroupStatus {
 
     /// Removes a node from the group.
     pub(crate) async fn remove(&self, node: &NodeName) -> Result<(), SupervisorError> {
-        let (member, _) = self.leader()?;
-        Ok(member.remove(node.id).await?)
+        let (member, status) = self.leader()?;
+        // A leader that removes itself can be deposed before it learns the outcome, and never hears of its successor.
+        // Repeating a removal is harmless.
+        let successor = tokio::select! {
+            removed = member.remove(node.id) => return Ok(removed?),
+            successor = self.successor(status), if status.node == node.id => successor,
+        };
+        Ok(successor.remove(node.id).await?)
+    }
+
+    /// Waits until another node leads a quorum in a later term than `former`.
+    async fn successor(&self, former: &NodeStatus) -> &Admin {
+        loop {
+            sleep(SUCCESSOR_POLL_INTERVAL).await;
+            for admin in &self.admins {
+                let is_successor = |status: NodeStatus| {
+                    status.node != former.node && status.term > former.term && status.leads_quorum()
+                };
+                if admin.status().await.is_ok_and(is_successor) {
+                    return admin;
+                }
+            }
+        }
     }
 
     /// Returns the newest leader, or else any node, which forwards a change once there is a leader. A follower is not
