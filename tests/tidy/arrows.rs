@@ -33,6 +33,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("cluster", &[]),
     // What the tests preload into a node's process: it knows files, and nothing of Keyrum.
     ("powerloss", &[]),
+    // Replaces a dependency of openraft.
+    ("base2histogram", &[]),
     // What tests need of the machine.
     ("prerequisites", &[]),
     // Generates the reference pages from the source files and the binary, without linking Keyrum.
