@@ -9,9 +9,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use keyrum_types::UnixMillis;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+
+use crate::blob_encoding::BASE64;
 
 /// Any JSON value, and the two forms that checking turns it into.
 #[expect(missing_docs, reason = "the variants are JSON's types")]
@@ -294,7 +295,7 @@ impl ObjectWriter {
         self.out.push(b'"');
         let start = self.out.len();
         self.out.resize(start + value.len().div_ceil(3) * 4, 0);
-        STANDARD
+        BASE64
             .encode_slice(value, &mut self.out[start..])
             .expect("padded base64 takes exactly four bytes for every three");
         self.out.push(b'"');

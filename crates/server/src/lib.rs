@@ -11,6 +11,7 @@
 mod admin;
 pub mod answers;
 pub mod audit;
+mod blob_encoding;
 mod client_link;
 pub mod console;
 mod endpoint;

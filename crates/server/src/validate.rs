@@ -7,9 +7,9 @@
 use std::fmt::Write as _;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use keyrum_service::CUSTOM_MATERIAL_TAG;
 
+use crate::blob_encoding::BASE64;
 use crate::error::ApiError;
 use crate::fields::Fields;
 use crate::json::{self, Blob, Members, Value};
@@ -157,7 +157,7 @@ impl Validator {
         match (&shape.kind, &mut *value) {
             (Kind::Text, Value::Text(text)) => self.text(shape, text, path),
             (Kind::Blob, Value::Text(text)) => {
-                let decoded = STANDARD.decode(text.as_bytes());
+                let decoded = BASE64.decode(text.as_bytes());
                 let blob =
                     Blob::new(decoded.map_err(|_| WrongType("Invalid Base64 value".to_owned()))?);
                 self.length(shape, blob.len(), path, |out| out.push_str("Value"));

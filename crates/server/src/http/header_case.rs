@@ -5,7 +5,7 @@
 
 use std::convert::Infallible;
 use std::future::pending;
-use std::sync::{LazyLock, OnceLock};
+use std::sync::OnceLock;
 
 use futures_util::FutureExt as _;
 use http_body_util::Empty;
@@ -26,7 +26,12 @@ const SAMPLE: &[u8] = b"POST / HTTP/1.1\r\n\
     Expires: 0\r\n\
     Pragma: 0\r\n\r\n";
 
-static SPELLING: LazyLock<Extensions> = LazyLock::new(|| {
+thread_local! {
+    /// One for each thread, because every clone changes reference counts that cores would otherwise contend for.
+    static SPELLING: Extensions = parse_sample();
+}
+
+fn parse_sample() -> Extensions {
     let parsed = OnceLock::new();
     let service = service_fn(|request: Request<Incoming>| {
         parsed.get_or_init(|| request.extensions().clone());
@@ -42,9 +47,9 @@ static SPELLING: LazyLock<Extensions> = LazyLock::new(|| {
     parsed
         .into_inner()
         .expect("hyper parses the sample in one poll")
-});
+}
 
 /// Makes hyper write a response's header names in the case that AWS uses.
 pub(super) fn apply<B>(response: &mut Response<B>) {
-    *response.extensions_mut() = SPELLING.clone();
+    *response.extensions_mut() = SPELLING.with(Extensions::clone);
 }
