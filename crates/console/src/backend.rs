@@ -14,13 +14,15 @@ use keyrum_control::controller::{Controller, LocalCluster};
 use keyrum_control::faults::{FaultRequest, FaultSpec};
 use keyrum_control::http::{HttpError, JsonResult, parse_body, respond, respond_detached};
 use keyrum_control::leader::OrLeader;
-use keyrum_control::status::{self, NodeReport};
+use keyrum_control::{Failure, status};
 use keyrum_peers::faults::{Direction, Party};
 use keyrum_runtime::{BoxFuture, World};
 use keyrum_server::HookAnswer;
 use keyrum_types::Region;
 use serde::Deserialize;
 use serde_json::{Value, json};
+
+use crate::sample::ClusterSample;
 
 /// A request's query parameters.
 type Query = BTreeMap<String, String>;
@@ -71,7 +73,7 @@ impl Backend {
 
     async fn view(&self, view: &str, query: &Query) -> JsonResult {
         match view {
-            "cluster" => self.regions().await,
+            "cluster" => Ok(json!({ "regions": self.sample().await?.in_full() })),
             "faults" => {
                 let faults = self.controller.faults().await?.faults.into_iter();
                 let faults = faults.map(|fault| {
@@ -118,19 +120,9 @@ impl Backend {
         }
     }
 
-    async fn regions(&self) -> JsonResult {
-        let cluster = self.cluster.find().await?;
-        let reports = status::report(&cluster).await?;
-        let regions = cluster.order.iter().map(|region| {
-            let nodes = reports
-                .iter()
-                .filter(|report| report.region() == region.as_str());
-            let nodes: Vec<_> = nodes
-                .map(|report| show_node(report, cluster.running()))
-                .collect();
-            json!({ "name": region, "nodes": nodes })
-        });
-        Ok(json!({ "regions": regions.collect::<Vec<_>>() }))
+    /// Returns the status of every node.
+    pub(crate) async fn sample(&self) -> Result<ClusterSample, Failure> {
+        ClusterSample::of(&self.cluster.find().await?).await
     }
 
     async fn best_node(&self, region: &Region) -> Result<Admin, HttpError> {
@@ -229,22 +221,6 @@ impl Backend {
 }
 
 /// `running` is how the report describes a running process.
-fn show_node(report: &NodeReport, running: &str) -> Value {
-    let is_running = [running, status::SILENT].contains(&&*report.process);
-    let is_silent = is_running && report.status.is_none();
-    let id = report
-        .node
-        .rsplit('/')
-        .next()
-        .and_then(|id| id.parse::<u64>().ok());
-    json!({
-        "id": id,
-        "condition": if is_running { "running" } else { &report.process },
-        "trouble": report.said.as_deref().or(is_silent.then_some("the node does not respond")),
-        "status": report.status,
-    })
-}
-
 /// Parses an optional query parameter.
 fn parameter<T: FromStr>(query: &Query, name: &str) -> Result<Option<T>, HttpError> {
     let parse = |text: &String| {

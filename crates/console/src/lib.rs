@@ -8,6 +8,7 @@
 mod backend;
 mod live;
 mod recent_history;
+mod sample;
 
 use std::collections::BTreeMap;
 use std::fmt;

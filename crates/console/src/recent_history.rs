@@ -10,9 +10,9 @@ use keyrum_server::{Calls, Totals};
 use keyrum_types::{Clock, UnixMillis};
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 use crate::backend::Backend;
+use crate::sample::ClusterSample;
 
 /// How far back it reaches.
 const KEPT_MS: u64 = 10 * 60_000;
@@ -23,9 +23,6 @@ const FAULTS_EVERY: Duration = Duration::from_secs(4);
 
 /// For so long after a question somebody watches.
 const WATCHED_MS: u64 = 5000;
-
-/// Of a node's status, what says which part it has in its group.
-const OF_STATUS: [&str; 6] = ["not_ready", "role", "term", "leader", "stopped", "voters"];
 
 /// What is known.
 #[derive(Default)]
@@ -40,7 +37,7 @@ struct Timeline {
     /// When it was asked for last.
     asked: UnixMillis,
     /// The Regions as they were at the last look.
-    latest: Value,
+    latest: Option<ClusterSample>,
     /// The cluster whenever it was another than before.
     cluster: VecDeque<(UnixMillis, Value)>,
     /// The faults whenever they were others than before.
@@ -80,7 +77,7 @@ impl RecentHistory {
         });
         json!({
             "now_ms": now.0,
-            "regions": kept.latest,
+            "regions": kept.latest.as_ref().map(ClusterSample::in_full),
             "cluster": changes(&kept.cluster),
             "faults": changes(&kept.faults),
             "calls": calls.collect::<Vec<_>>(),
@@ -103,9 +100,9 @@ pub(super) async fn watch(
     cluster: Weak<Backend>,
     minutes: Weak<RecentHistory>,
 ) {
-    let (what, every) = match looked {
-        PolledView::Cluster => ("cluster", EVERY),
-        PolledView::Faults => ("faults", FAULTS_EVERY),
+    let every = match looked {
+        PolledView::Cluster => EVERY,
+        PolledView::Faults => FAULTS_EVERY,
     };
     let Some(mut wake) = minutes.upgrade().map(|minutes| minutes.wake.subscribe()) else {
         return;
@@ -114,7 +111,10 @@ pub(super) async fn watch(
         let Some(cluster) = cluster.upgrade() else {
             return;
         };
-        let told = show(&cluster, what).await;
+        let (sample, faults) = match looked {
+            PolledView::Cluster => (cluster.sample().await.ok(), None),
+            PolledView::Faults => (None, show(&cluster, "faults").await),
+        };
         drop(cluster);
         let Some(minutes) = minutes.upgrade() else {
             return;
@@ -122,21 +122,21 @@ pub(super) async fn watch(
         let is_watched = {
             let mut kept = lock(&minutes.timeline);
             let now = world.clock.now();
-            match (looked, told) {
-                (PolledView::Cluster, Some(mut told)) => {
-                    note(&mut kept.cluster, now, parts(&told));
-                    kept.latest = told["regions"].take();
-                }
-                (PolledView::Faults, Some(mut told)) => {
-                    note(&mut kept.faults, now, told["faults"].take());
-                }
-                (_, None) => {}
+            if let Some(sample) = sample {
+                note(&mut kept.cluster, now, sample.roles());
+                kept.latest = Some(sample);
+            }
+            if let Some(mut faults) = faults {
+                note(&mut kept.faults, now, faults["faults"].take());
             }
             now.0.saturating_sub(kept.asked.0) < WATCHED_MS
         };
         drop(minutes);
         let pause = if is_watched { every / 2 } else { every };
-        let _ = timeout(pause, wake.changed()).await;
+        tokio::select! {
+            () = world.sleep_aligned(pause) => {}
+            _ = wake.changed() => {}
+        }
     }
 }
 
@@ -144,7 +144,7 @@ pub(super) async fn watch(
 pub(super) async fn watch_calls(world: World, calls: Weak<Calls>, minutes: Weak<RecentHistory>) {
     let mut former = None;
     loop {
-        tokio::time::sleep(EVERY).await;
+        world.sleep_aligned(EVERY).await;
         let (Some(calls), Some(minutes)) = (calls.upgrade(), minutes.upgrade()) else {
             return;
         };
@@ -178,21 +178,6 @@ fn note(changes: &mut VecDeque<(UnixMillis, Value)>, now: UnixMillis, is: Value)
     while changes.get(1).is_some_and(|(at, _)| at.0 < begin) {
         changes.pop_front();
     }
-}
-
-/// The parts that nodes have in their groups, without what changes all the time.
-fn parts(told: &Value) -> Value {
-    let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let regions = list(&told["regions"]).into_iter().map(|region| {
-        let nodes = list(&region["nodes"]).into_iter().map(|mut node| {
-            if let Some(status) = node.get_mut("status").and_then(Value::as_object_mut) {
-                status.retain(|name, _| OF_STATUS.contains(&name.as_str()));
-            }
-            node
-        });
-        json!({ "name": region["name"], "nodes": nodes.collect::<Vec<_>>() })
-    });
-    Value::Array(regions.collect())
 }
 
 #[cfg(test)]
