@@ -37,7 +37,7 @@ use std::process::ExitCode;
 
 use clap::CommandFactory;
 use keyrum_node::output;
-use keyrum_runtime::{Tasks, World, background_threads};
+use keyrum_runtime::{Tasks, World, background_threads, serving_threads};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::cli::{Cli, Verb};
@@ -125,9 +125,7 @@ fn start(verb: Verb) -> Result<ExitCode, Failure> {
     {
         return lab::sim(args);
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()?;
+    let runtime = serving_threads()?;
     {
         let _entered = runtime.enter();
         keyrum_control::signals::outlive_large_files();

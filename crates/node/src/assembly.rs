@@ -232,7 +232,7 @@ impl Running {
         let courier = tasks.spawn_background(async move { carrying.run_courier().await });
         let connecting = service.clone();
         let key_stores = tasks.spawn_background(async move { connecting.run_key_stores().await });
-        let space = tasks.spawn_background(storage.clone().watch_space(group));
+        let space = tasks.spawn_background(storage.clone().watch_space(world.clone(), group));
         Ok(Self {
             name,
             service,

@@ -1,17 +1,15 @@
 //! A node's TLS credentials: the certificate it shows to peers, and the authorities it trusts. They lie in
 //! files and are read again when these change; links made with former TLS credentials are made anew.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use std::{fmt, io};
 
 use arc_swap::ArcSwap;
-use keyrum_runtime::{Blocking, lock};
+use keyrum_runtime::{Blocking, FileStamps, World, lock};
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{Clock, NodeId, Region, UnixMillis};
 use rustls::client::WebPkiServerVerifier;
@@ -113,15 +111,11 @@ struct Content {
 
 /// The last look at the files.
 struct Look {
-    seen: Seen,
+    seen: FileStamps,
     problem: Option<String>,
     /// Sets that links may still hold.
     former: Vec<Weak<Set>>,
 }
-
-/// What tells one content of the files from the next, without reading them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Seen([Option<(u64, u64, Option<SystemTime>)>; 3]);
 
 impl TlsCredentials {
     /// Reads a node's TLS credentials in the folder of certificates. What fits together is taken even if no
@@ -193,20 +187,23 @@ impl TlsCredentials {
         self.changes.subscribe()
     }
 
+    /// Returns whether the files must be read again. Files with a problem always must: they may change within one
+    /// tick of the file system's clock, and a certificate may become valid.
+    fn is_stale(&self) -> bool {
+        let seen = self.files.seen();
+        // The lock is held while the files are read, which the caller must not wait for.
+        let look = self.look.try_lock();
+        !look.is_ok_and(|look| seen == look.seen && look.problem.is_none())
+    }
+
     /// Reads the files again if they have changed. As long as what they hold cannot be used, the
     /// former TLS credentials stay in use.
     fn look(&self) {
-        if planted::is(Bug::RenewalUnseen) {
+        if planted::is(Bug::RenewalUnseen) || !self.is_stale() {
             return;
         }
         let mut look = lock(&self.look);
-        let seen = self.files.seen();
-        // What was wrong is read again: files may change within one tick of their times, and a
-        // certificate's date may come.
-        if seen == look.seen && look.problem.is_none() {
-            return;
-        }
-        look.seen = seen;
+        look.seen = self.files.seen();
         let read = self.files.read_by(dates(&self.clock));
         let read = read.map_err(|error| error.to_string());
         let read = read.and_then(|set| {
@@ -264,15 +261,18 @@ const ADVICE: &str = "run `keyrum cluster certs rotate` to issue a new one (no r
 /// Looks at the files for as long as the node runs.
 pub async fn watch(
     credentials: Arc<TlsCredentials>,
-    blocking: Blocking,
+    world: World,
     mut closing: watch::Receiver<bool>,
 ) {
     loop {
         tokio::select! {
             _ = closing.wait_for(|closing| *closing) => return,
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = world.sleep_aligned(LOOK_EVERY) => {}
         }
-        credentials.look_and_tell(blocking).await;
+        let polled = credentials.clone();
+        if world.blocking.poll(move || polled.is_stale()).await {
+            credentials.look_and_tell(world.blocking).await;
+        }
     }
 }
 
@@ -311,12 +311,8 @@ pub(crate) fn are_operators(cert: &Path, key: &Path, authority: &Path, now: Unix
 }
 
 impl Files {
-    fn seen(&self) -> Seen {
-        let of = |path: &Path| {
-            let meta = fs::metadata(path).ok()?;
-            Some((meta.ino(), meta.len(), meta.modified().ok()))
-        };
-        Seen([of(&self.cert), of(&self.key), of(&self.authority)])
+    fn seen(&self) -> FileStamps {
+        FileStamps::of([&self.cert, &self.key, &self.authority])
     }
 
     pub(crate) fn read(&self) -> Result<Set, LinksError> {
@@ -526,6 +522,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for MadeWith<S> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use keyrum_runtime::World;
 
     use super::*;

@@ -11,6 +11,7 @@ use std::io;
 use std::num::NonZero;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::{JoinHandle, JoinSet};
@@ -181,6 +182,17 @@ async fn on<T: Send + 'static>(
     }
 }
 
+/// How long an idle thread for blocking work is kept. A start needs many such threads, and a running node few.
+const BLOCKING_KEEP_ALIVE: Duration = Duration::from_secs(2);
+
+/// Creates the threads that serve requests, one for each core.
+pub fn serving_threads() -> io::Result<Runtime> {
+    Builder::new_multi_thread()
+        .enable_all()
+        .thread_keep_alive(BLOCKING_KEEP_ALIVE)
+        .build()
+}
+
 /// Threads for background tasks: half as many as the machine has cores. One that finds nothing to do is
 /// woken for the next thing that may be: on two cores, a node's work on two threads takes longer than on one.
 pub fn background_threads() -> io::Result<Runtime> {
@@ -188,6 +200,7 @@ pub fn background_threads() -> io::Result<Runtime> {
     Builder::new_multi_thread()
         .worker_threads(cores.div_ceil(2))
         .enable_all()
+        .thread_keep_alive(BLOCKING_KEEP_ALIVE)
         .thread_name("keyrum-back")
         .on_thread_start(|| step_back(BACKGROUND_NICE))
         .build()
@@ -195,8 +208,6 @@ pub fn background_threads() -> io::Result<Runtime> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use tokio::sync::oneshot;
 
     use super::*;

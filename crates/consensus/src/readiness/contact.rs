@@ -15,7 +15,7 @@ use super::{Cause, NotReady, skew};
 use crate::group::Inner;
 use crate::reads::{ReadAnswer, ReadQuestion};
 
-/// The pause after a successful probe.
+/// The interval between successful probes.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The bounds of the exponential backoff after a failed probe.
@@ -66,8 +66,10 @@ pub(super) async fn watch(inner: &Inner) {
                 pause
             }
         };
-        if timeout(pause, leaders.changed()).await.is_ok() {
-            backoff = BACKOFF_MIN;
+        tokio::select! {
+            biased;
+            _ = leaders.changed() => backoff = BACKOFF_MIN,
+            () = inner.world.sleep_aligned(pause) => {}
         }
     }
 }

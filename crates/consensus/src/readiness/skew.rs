@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_millis(1500);
 /// Measures forever.
 pub(super) async fn watch(inner: &Inner) {
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        inner.world.sleep_aligned(INTERVAL).await;
         measure(inner).await;
     }
 }

@@ -36,7 +36,7 @@ impl Supervisor {
     pub(super) async fn keep_files(&self) {
         let mut is_failing = false;
         loop {
-            tokio::time::sleep(LOOK_AT_FILES_EVERY).await;
+            self.world.sleep_aligned(LOOK_AT_FILES_EVERY).await;
             let kept = self.folder().keep_record();
             match &kept {
                 Ok(true) => output::remark(

@@ -135,8 +135,12 @@ impl Place {
 
     /// The note about the file, if there is one.
     pub(super) fn noted(&self) -> Option<String> {
-        let file = fs::canonicalize(&self.path).ok()?;
-        fs::read_to_string(beside(&file, NOTE)).ok()
+        fs::read_to_string(self.note()?).ok()
+    }
+
+    /// Returns the path of the note, if the file exists.
+    pub(super) fn note(&self) -> Option<PathBuf> {
+        Some(beside(&fs::canonicalize(&self.path).ok()?, NOTE))
     }
 
     /// Removes the note about a file that was there before.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use keyrum_types::Entropy;
@@ -323,5 +323,15 @@ impl DomainKeys for DomainKeyFile {
 
     fn may_be_lost(&self) -> bool {
         true
+    }
+
+    fn files(&self) -> Vec<PathBuf> {
+        let region_key = self
+            .seen()
+            .region_key
+            .as_ref()
+            .map(|(path, _)| path.clone());
+        let files = [Some(self.place.path.clone()), self.place.note(), region_key];
+        files.into_iter().flatten().collect()
     }
 }

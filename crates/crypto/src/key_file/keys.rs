@@ -1,6 +1,7 @@
 //! Where a Region's domain key is kept, as the rest of the program sees it; and memory as such a place.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use keyrum_types::Entropy;
@@ -55,6 +56,11 @@ pub trait DomainKeys: Send + Sync {
     /// Whether what is kept may go without a word, so that [`DomainKeys::keep`] has to be called now and then.
     fn may_be_lost(&self) -> bool {
         false
+    }
+
+    /// Returns the files that [`DomainKeys::keep`] checks.
+    fn files(&self) -> Vec<PathBuf> {
+        Vec::new()
     }
 }
 

@@ -77,7 +77,7 @@ impl Storage {
 
     /// Reports free space forever, so that a full disk ends readiness before a write fails on it. Warns once if
     /// the history had to be trimmed.
-    pub(super) async fn watch_space(self: Arc<Self>, group: Group) {
+    pub(super) async fn watch_space(self: Arc<Self>, world: World, group: Group) {
         let mut has_warned = false;
         loop {
             if let Some(begins) = group.history_trimmed_early().filter(|_| !has_warned) {
@@ -86,10 +86,12 @@ impl Storage {
                     "old event history was deleted to fit the free disk space or the `history` setting; to keep more, \
                      enlarge the disk or raise the setting");
             }
-            if let Some(space) = self.space().await {
+            let storage = self.clone();
+            let check = move || storage.disk.space(&storage.path);
+            if let Some(space) = self.blocking.poll(check).await {
                 group.report_free_space(space.free_bytes);
             }
-            sleep(SPACE_INTERVAL).await;
+            world.sleep_aligned(SPACE_INTERVAL).await;
         }
     }
 

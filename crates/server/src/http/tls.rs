@@ -2,16 +2,15 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use keyrum_peers::TlsCredentials;
 use keyrum_peers::certs::Certificate;
-use keyrum_runtime::lock;
+use keyrum_runtime::{FileStamps, lock};
 use keyrum_types::text;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
@@ -75,19 +74,15 @@ struct Shared {
 /// The last look at the files.
 struct Look {
     next: Instant,
-    seen: Seen,
+    seen: FileStamps,
     /// Why what was seen could not be used, if it could not.
     failed: Option<TlsError>,
 }
 
-/// What tells one content of the two files from the next, without reading them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Seen([Option<(u64, u64, Option<SystemTime>)>; 2]);
-
 impl Tls {
     /// Reads both files. TLS 1.2 and 1.3 are spoken.
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
-        let seen = Seen::of(certificate, key);
+        let seen = FileStamps::of([certificate, key]);
         let (config, ends) = read(certificate, key)?;
         Ok(Self::required(Kind::Files(Arc::new(Shared {
             certificate: certificate.to_owned(),
@@ -171,7 +166,7 @@ impl Tls {
 
 impl Shared {
     fn look_again(&self, look: &mut Look) {
-        let seen = Seen::of(&self.certificate, &self.key);
+        let seen = FileStamps::of([&self.certificate, &self.key]);
         // A pair that did not fit is read again: files may change within one tick of their times.
         if seen == look.seen && look.failed.is_none() {
             return;
@@ -194,16 +189,6 @@ impl Shared {
                 look.failed = Some(error);
             }
         }
-    }
-}
-
-impl Seen {
-    fn of(certificate: &Path, key: &Path) -> Self {
-        let of = |path: &Path| {
-            let meta = fs::metadata(path).ok()?;
-            Some((meta.ino(), meta.len(), meta.modified().ok()))
-        };
-        Self([of(certificate), of(key)])
     }
 }
 

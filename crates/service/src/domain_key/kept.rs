@@ -1,17 +1,20 @@
 //! What a node does for its Region's key files, which may be lost while it runs, and for whoever has lost them.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::{Arc, MutexGuard};
 
 use keyrum_consensus::KeysTrouble;
 use keyrum_crypto::{Backup, NotKept, RegionPublicKey};
-use keyrum_runtime::lock;
+use keyrum_runtime::{FileStamps, lock};
 use keyrum_state::{DomainKeyStage, FIRST_DOMAIN_KEY_VERSION};
 use keyrum_types::SealedMaterial;
-use tokio::time::sleep;
 
 use super::RETRY;
 use crate::Service;
+
+/// Unchanged files are still read once a minute, which retries a write that failed.
+const POLLS_PER_FULL_CHECK: u32 = 60;
 
 /// A Region's keys as a node has them in memory, wrapped for whoever asked.
 pub struct HandedOut {
@@ -27,10 +30,24 @@ impl Service {
         if !self.inner.keys.may_be_lost() {
             return std::future::pending().await;
         }
-        loop {
-            sleep(RETRY).await;
+        let world = &self.inner.world;
+        let mut files: Arc<[PathBuf]> = Arc::new([]);
+        let (mut last, mut is_verified) = (None, false);
+        for poll in (1..=POLLS_PER_FULL_CHECK).cycle() {
+            world.sleep_aligned(RETRY).await;
+            let polled = files.clone();
+            let stamps = Some(world.blocking.poll(move || FileStamps::of(&*polled)).await);
+            let is_unchanged = stamps == last;
+            let is_due = poll == POLLS_PER_FULL_CHECK || self.keys_trouble().is_some();
+            if is_unchanged && is_verified && !is_due {
+                continue;
+            }
             let trouble = self.keep_key_files().await;
+            // A second write may have left the stamps as they were, so only files that have settled count.
+            (last, is_verified) = (stamps, is_unchanged);
             self.note_keys_trouble(trouble);
+            let keys = self.inner.keys.clone();
+            files = world.blocking.run(move || keys.files()).await.into();
         }
     }
 

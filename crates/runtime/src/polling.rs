@@ -1,0 +1,168 @@
+//! Cheap periodic checks.
+//!
+//! An idle process spends most of its CPU time on waking up. Periodic tasks therefore wake at the same moments, share
+//! one thread for their system calls, and read a file only after its metadata has changed.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::{LazyLock, mpsc};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use crate::blocking::Blocking;
+use crate::world::World;
+
+impl World {
+    /// Sleeps until the machine's clock reaches the next multiple of `period`, which takes at most `period`.
+    pub async fn sleep_aligned(&self, period: Duration) {
+        let period_ms = u64::try_from(period.as_millis()).map_or(u64::MAX, |ms| ms.max(1));
+        let begun = self.clock.now();
+        let elapsed_ms = begun.0 % period_ms;
+        sleep(Duration::from_millis(period_ms - elapsed_ms)).await;
+        // With a frozen clock, every sleep would be equally short.
+        if elapsed_ms > 0 && self.clock.now() == begun {
+            sleep(Duration::from_millis(elapsed_ms)).await;
+        }
+    }
+}
+
+type Check = Box<dyn FnOnce() + Send>;
+
+/// The queue of the thread that runs all checks. It is closed if that thread could not start.
+static CHECKS: LazyLock<mpsc::Sender<Check>> = LazyLock::new(|| {
+    let (queue, checks) = mpsc::channel::<Check>();
+    let thread = std::thread::Builder::new().name("keyrum-poll".to_owned());
+    if let Err(error) = thread.spawn(move || checks.into_iter().for_each(|check| check())) {
+        tracing::debug!(%error, "cannot start the thread for periodic checks");
+    }
+    queue
+});
+
+impl Blocking {
+    /// Runs a periodic check of file metadata, on a thread that all nodes of the process share. The check must not
+    /// open or write files, because it would delay all other checks.
+    pub async fn poll<T: Send + 'static>(self, check: impl FnOnce() -> T + Send + 'static) -> T {
+        if !matches!(self, Self::Threads) {
+            return self.run(check).await;
+        }
+        let (done, result) = oneshot::channel();
+        if let Err(mpsc::SendError(check)) = CHECKS.send(Box::new(move || drop(done.send(check()))))
+        {
+            self.run(check).await;
+        }
+        result.await.expect("a check does not panic")
+    }
+}
+
+/// The metadata of some files, which changes when one of them is written, replaced, deleted or given other permissions.
+/// Two writes within one tick of the file system's clock can leave equal stamps.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FileStamps(Vec<Option<Stamp>>);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Stamp {
+    inode: u64,
+    bytes: u64,
+    mode: u32,
+    modified: (i64, i64),
+    changed: (i64, i64),
+}
+
+impl FileStamps {
+    /// Reads the metadata, following symbolic links.
+    pub fn of(paths: impl IntoIterator<Item = impl AsRef<Path>>) -> Self {
+        let stamps = paths.into_iter().map(|path| {
+            let file = std::fs::metadata(path).ok()?;
+            Some(Stamp {
+                inode: file.ino(),
+                bytes: file.len(),
+                mode: file.mode(),
+                modified: (file.mtime(), file.mtime_nsec()),
+                changed: (file.ctime(), file.ctime_nsec()),
+            })
+        });
+        Self(stamps.collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt as _;
+    use std::sync::Arc;
+
+    use futures_util::future::join_all;
+    use keyrum_types::{Clock, UnixMillis};
+    use tokio::time::Instant;
+
+    use super::*;
+
+    struct TestClock {
+        origin_ms: u64,
+        running_since: Option<Instant>,
+    }
+
+    impl Clock for TestClock {
+        fn now(&self) -> UnixMillis {
+            let elapsed = self
+                .running_since
+                .map(|since| since.elapsed())
+                .unwrap_or_default();
+            UnixMillis(self.origin_ms + elapsed.as_millis() as u64)
+        }
+    }
+
+    /// Catches a sleep that misses the shared moment, and one that would spin on a frozen clock.
+    #[tokio::test(start_paused = true)]
+    async fn aligned_sleeps_end_at_multiples_of_the_period() {
+        for (origin_ms, runs, expected) in [
+            (1000, true, 200),
+            (1001, true, 199),
+            (1199, true, 1),
+            (1199, false, 200),
+        ] {
+            let clock = TestClock {
+                origin_ms,
+                running_since: runs.then(Instant::now),
+            };
+            let world = World {
+                clock: Arc::new(clock),
+                ..World::real()
+            };
+            let begun = Instant::now();
+            world.sleep_aligned(Duration::from_millis(200)).await;
+            assert_eq!(begun.elapsed(), Duration::from_millis(expected));
+        }
+    }
+
+    /// Catches simultaneous checks that start a thread each.
+    #[tokio::test]
+    async fn checks_share_one_thread() {
+        let name = || std::thread::current().name().map(str::to_owned);
+        for thread in join_all((0..100).map(|_| Blocking::Threads.poll(name))).await {
+            assert_eq!(thread.as_deref(), Some("keyrum-poll"));
+        }
+    }
+
+    /// Catches a change to a file that leaves its stamp as it was.
+    #[test]
+    fn stamps_change_with_the_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let [file, other] = ["file", "other"].map(|name| directory.path().join(name));
+        let changes: [&dyn Fn() -> std::io::Result<()>; 5] = [
+            &|| fs::write(&file, "one"),
+            &|| fs::write(&file, "longer"),
+            &|| fs::set_permissions(&file, Permissions::from_mode(0o400)),
+            &|| fs::write(&other, "second").and_then(|()| fs::rename(&other, &file)),
+            &|| fs::remove_file(&file),
+        ];
+        for change in changes {
+            let before = FileStamps::of([&file]);
+            assert_eq!(FileStamps::of([&file]), before);
+            change().unwrap();
+            assert_ne!(FileStamps::of([&file]), before);
+        }
+    }
+}
