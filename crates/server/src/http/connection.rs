@@ -27,6 +27,7 @@ use tokio_rustls::LazyConfigAcceptor;
 
 use super::body::{self, Lacking};
 use super::breakage::Breaker;
+use super::closing::Notice;
 use super::facts::{self, Origin, TlsFacts};
 use super::forwarding::{self, Destination};
 use super::request_uid::UidSource;
@@ -61,6 +62,8 @@ struct Activity {
     partial: AtomicBool,
     /// Whether this is HTTP/2, whose control frames must not be taken for heads.
     multiplexed: AtomicBool,
+    /// Whether a proxy has sent a request on this connection.
+    proxied: AtomicBool,
     uids: UidSource,
     breaker: Arc<Breaker>,
     stages: watch::Receiver<Stage>,
@@ -104,6 +107,7 @@ pub(super) async fn serve(
         begun: AtomicU64::new(0),
         partial: AtomicBool::new(false),
         multiplexed: AtomicBool::new(false),
+        proxied: AtomicBool::new(false),
         uids: UidSource::new(&*shared.entropy),
         breaker: breaker.clone(),
         stages: stages.clone(),
@@ -111,6 +115,7 @@ pub(super) async fn serve(
     let io = TokioIo::new(Observed {
         stream,
         activity: activity.clone(),
+        notice: Notice::default(),
     });
     let mut builder = auto::Builder::new(Spawner);
     builder
@@ -267,6 +272,8 @@ async fn answer(
     let told = facts::told(&mut parts.headers, shared.proxy.as_ref(), door.is_endpoint);
     if told.is_none() {
         parts.headers.remove(ASKS_NAMES);
+    } else {
+        running.0.proxied.store(true, Relaxed);
     }
     // A proxy has judged what it passes on.
     let page = match told {
@@ -329,7 +336,8 @@ async fn answer(
         headers.insert(REQUEST_ID, id.header());
     }
     headers.insert(header::DATE, shared.dates.header());
-    if is_http1 {
+    // The proxy sets the header case for its own client.
+    if is_http1 && told.is_none() {
         header_case::apply(&mut response);
     }
     response
@@ -376,6 +384,22 @@ impl Drop for Running {
 struct Observed {
     stream: BoxStream,
     activity: Arc<Activity>,
+    notice: Notice,
+}
+
+impl Observed {
+    /// Sends the closing notice, if a stopping server is ending a proxy's connection between two requests.
+    fn poll_notice(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let activity = &self.activity;
+        let is_due = activity.proxied.load(Relaxed)
+            && !activity.multiplexed.load(Relaxed)
+            && activity.running.load(Relaxed) == 0
+            && *activity.stages.borrow() == Stage::Finish;
+        match is_due {
+            true => self.notice.poll_write(&mut self.stream, cx),
+            false => Poll::Ready(Ok(())),
+        }
+    }
 }
 
 impl AsyncRead for Observed {
@@ -395,7 +419,7 @@ impl AsyncRead for Observed {
 
 /// Passes on what is written to a stream that only looks at what is read.
 macro_rules! passes_writes {
-    ($outer:ty) => {
+    ($outer:ty $(, $before_shutdown:ident)?) => {
         impl AsyncWrite for $outer {
             fn poll_write(
                 mut self: Pin<&mut Self>,
@@ -413,6 +437,7 @@ macro_rules! passes_writes {
                 mut self: Pin<&mut Self>,
                 cx: &mut Context<'_>,
             ) -> Poll<io::Result<()>> {
+                $(std::task::ready!(self.$before_shutdown(cx))?;)?
                 Pin::new(&mut self.stream).poll_shutdown(cx)
             }
 
@@ -431,7 +456,7 @@ macro_rules! passes_writes {
     };
 }
 
-passes_writes!(Observed);
+passes_writes!(Observed, poll_notice);
 
 /// A socket that an injected fault can reset.
 struct Breakable {

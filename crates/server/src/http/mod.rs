@@ -6,6 +6,7 @@
 
 mod body;
 mod breakage;
+mod closing;
 mod connection;
 mod facts;
 mod forwarding;
@@ -38,6 +39,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 pub use breakage::Breakage;
+pub(crate) use closing::CLOSING;
 pub use facts::{Origin, ProxyToken, RequestFacts, TlsFacts};
 pub use forwarding::{Destination, Forwarder, RequestBody};
 pub use live::Live;
@@ -270,9 +272,10 @@ impl Server {
     /// Takes no more connections and requests, waits for those taken for at most
     /// [`Limits::stop_wait`], then closes what is left.
     pub async fn stop(mut self) {
-        self.stage.send_replace(Stage::Finish);
-        // A panic in the accept loop has been reported; stopping goes on.
+        // The listener closes first, so that a client that reconnects is refused before it has sent anything.
+        self.accepting.abort();
         let _ = (&mut self.accepting).await;
+        self.stage.send_replace(Stage::Finish);
         if tokio::time::timeout(self.stop_wait, self.ended.recv())
             .await
             .is_err()
@@ -301,15 +304,11 @@ impl Drop for Counted {
 async fn accept(
     mut listener: Box<dyn Listener>,
     shared: Arc<Shared>,
-    mut stages: watch::Receiver<Stage>,
+    stages: watch::Receiver<Stage>,
     alive: mpsc::Sender<()>,
 ) {
     loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            _ = stages.changed() => return,
-        };
-        let (stream, from) = match accepted {
+        let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             // It was gone before it was taken; the others do not wait for that.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,

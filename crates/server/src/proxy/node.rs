@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use super::polling::Polled;
 use super::{NodeAt, Protected, ProxyWaits};
 use crate::endpoint::{CONSISTENCY, CONSISTENCY_IS_DEFAULT, TIME_LEFT, TRACEPARENT, word};
-use crate::http::{Incoming, Origin};
+use crate::http::{CLOSING, Incoming, Origin};
 use crate::paths::{METRICS, READINESS_PATH};
 use crate::sigv4::Claim;
 
@@ -116,7 +116,7 @@ impl Outgoing {
 /// Why a node gave no answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// Nothing of the request was sent.
+    /// Nothing of the request was sent, or a stopping node reported that it did not run it.
     NotSent,
     /// Something was sent: it may have taken effect.
     Unanswered,
@@ -191,6 +191,9 @@ impl Node {
                 () = self.given_up(outgoing, waits, deadline) => return Err(Failure::Unanswered),
             };
             request = match sent {
+                Ok(response) if response.headers().contains_key(CLOSING) => {
+                    return Err(Failure::NotSent);
+                }
                 Ok(response) => {
                     let whole_by = match outgoing.searches {
                         true => deadline.max(Instant::now() + waits.connect),

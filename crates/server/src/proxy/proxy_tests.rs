@@ -5,7 +5,7 @@ use hyper::header::HeaderValue;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
-use crate::http::{Limits, Server, plain_answer};
+use crate::http::{Limits, Options, Server, plain_answer};
 use crate::testing::{Answer, Client, SILENT, request, world};
 
 const FRONT: &str = "127.0.0.1:4599";
@@ -45,7 +45,11 @@ impl FakeNode {
             asked: Arc::default(),
             left: Arc::default(),
         };
-        let server = Server::start(world, NODES[number], node.clone(), Limits::default()).await;
+        let options = Options {
+            proxy: Some(ProxyToken::of_node(NODES[number])),
+            ..Options::default()
+        };
+        let server = Server::start(world, NODES[number], node.clone(), options).await;
         (node, server.unwrap())
     }
 
@@ -477,4 +481,65 @@ async fn half_answers_are_no_answers() {
             .body
             .starts_with(r#"{"__type":"DependencyTimeoutException""#)
     );
+}
+
+/// Catches a write that fails, or runs twice, because it crosses the graceful stop of a node.
+#[tokio::test(start_paused = true)]
+async fn a_stopping_node_fails_no_write() {
+    for steps in 0..20 {
+        let mut setting = setting().await;
+        // Afterwards the proxy has a connection to both nodes, and it is the first one's turn.
+        for _ in 0..2 {
+            setting.ask("EnableKey", "us-east-1").await;
+        }
+        let stopping = setting.servers.remove(0);
+        let stop = async {
+            for _ in 0..steps {
+                tokio::task::yield_now().await;
+            }
+            stopping.stop().await;
+        };
+        let (answer, ()) = tokio::join!(setting.ask("EnableKey", "us-east-1"), stop);
+        assert_eq!(answer.status, 200, "after {steps} steps: {}", answer.body);
+        let asked: u64 = setting.nodes.iter().map(FakeNode::asked).sum();
+        assert_eq!(asked, 3, "after {steps} steps");
+    }
+}
+
+/// Catches an idle connection of a proxy that is closed without the notice, and a notice that the proxy passes on.
+#[tokio::test(start_paused = true)]
+async fn a_closing_notice_sends_a_write_to_another_node() {
+    let mut setting = setting().await;
+    let mut headers = hyper::HeaderMap::new();
+    ProxyToken::of_node(NODES[0]).tell(&Origin::default(), &mut headers);
+    let (name, value) = headers.iter().next().unwrap();
+    let value = value.to_str().unwrap();
+    let mut stream = setting.world.network.connect(NODES[0]).await.unwrap();
+    let request =
+        format!("GET /_keyrum/health HTTP/1.1\r\nhost: localhost\r\n{name}: {value}\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
+    assert_ne!(stream.read(&mut [0; 4096]).await.unwrap(), 0);
+    setting.servers.remove(0).stop().await;
+    let mut notice = Vec::new();
+    stream.read_to_end(&mut notice).await.unwrap();
+    assert!(notice.starts_with(b"HTTP/1.1 500 "));
+
+    let mut listener = setting.world.network.listen(NODES[0]).await.unwrap();
+    let crossed = spawn(async move {
+        loop {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut request = [0; 4096];
+            assert_ne!(stream.read(&mut request).await.unwrap(), 0);
+            stream.write_all(&notice).await.unwrap();
+            if request.starts_with(b"POST") {
+                return;
+            }
+        }
+    });
+    setting.addresses.refresh().await;
+    for _ in 0..2 {
+        assert_eq!(setting.ask("EnableKey", "us-east-1").await.status, 200);
+    }
+    assert_eq!(setting.nodes[1].asked(), 2);
+    assert!(crossed.is_finished());
 }

@@ -1,0 +1,56 @@
+//! Tells a proxy that a stopping server did not run the request that it may just have sent.
+//!
+//! A request can cross the close of an idle connection, and the proxy would have to report an unknown outcome. So the
+//! server sends one last response before it closes. An idle proxy discards it with the connection. A proxy that is
+//! waiting takes it as the response to its request, and tries another node.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::LazyLock;
+use std::task::{Context, Poll, ready};
+
+use hyper::header::HeaderName;
+use keyrum_runtime::BoxStream;
+use tokio::io::AsyncWrite as _;
+
+use crate::error::ApiError;
+
+/// Marks the notice.
+pub(crate) const CLOSING: HeaderName = HeaderName::from_static("x-keyrum-closing");
+
+/// It is a valid error too, because a proxy of an older version passes it on to its client.
+static NOTICE: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let error =
+        ApiError::dependency_timeout("The node is stopping. Nothing was changed.".to_owned());
+    let (status, body) = (error.status, error.body());
+    let head = format!(
+        "HTTP/1.1 {status} \r\n{}: true\r\nconnection: close\r\ncontent-type: application/x-amz-json-1.1\r\n\
+         content-length: {}\r\n\r\n",
+        CLOSING.as_str(),
+        body.len()
+    );
+    [head.into_bytes(), body].concat()
+});
+
+/// The progress of writing the notice to one connection.
+#[derive(Default)]
+pub(super) struct Notice {
+    written: usize,
+}
+
+impl Notice {
+    /// Writes the rest of the notice. Every request that was run must have had its whole response.
+    pub(super) fn poll_write(
+        &mut self,
+        stream: &mut BoxStream,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        while self.written < NOTICE.len() {
+            match ready!(Pin::new(&mut *stream).poll_write(cx, &NOTICE[self.written..]))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                bytes => self.written += bytes,
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
