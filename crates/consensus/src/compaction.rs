@@ -16,17 +16,25 @@ impl Group {
     /// Takes a snapshot now and drops the log behind it.
     pub async fn snapshot(&self) -> Result<(), StopReason> {
         let target = self.inner.shared.live().index();
-        let asked = self.inner.raft.trigger().snapshot().await;
-        asked.map_err(|error| StopReason(error.to_string()))?;
+        let trigger = async || {
+            let asked = self.inner.raft.trigger().snapshot().await;
+            asked.map_err(|error| StopReason(error.to_string()))
+        };
+        trigger().await?;
         let mut applied = self.inner.shared.applied.subscribe();
         let deadline = Instant::now() + Duration::from_secs(60);
-        while self.inner.shared.snapshot_index.load(Ordering::Acquire) < target {
+        loop {
+            let latest = self.inner.shared.snapshot_index.load(Ordering::Acquire);
+            if latest >= target {
+                return Ok(());
+            }
             if Instant::now() > deadline || self.inner.stop_reason().is_some() {
                 return Err(StopReason("the snapshot was not created".to_owned()));
             }
+            // openraft ignores a trigger while it builds a snapshot, which may be of an earlier state.
+            trigger().await?;
             let _ = tokio::time::timeout(Duration::from_millis(20), applied.changed()).await;
         }
-        Ok(())
     }
 
     /// Forgets the log and every snapshot of before now: what this node would read again when it
