@@ -171,3 +171,33 @@ async fn a_new_region_waits_for_the_identities() {
     let is_served = async || call(&dev, "us-west-2", "ListKeys", json!({})).await.status == 200;
     wait::until_true("the new Region serves", wait::LONG, is_served).await;
 }
+
+/// Catches a large cluster that keeps a connection between every two Regions, and a message that is not delivered
+/// after its connection was closed.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_large_cluster_closes_unused_connections() {
+    const LIMIT: std::time::Duration = std::time::Duration::from_secs(60);
+    const REGIONS: &str = "us-east-1,us-east-2,us-west-1,us-west-2,eu-west-1,eu-west-2,eu-west-3,eu-north-1,\
+                           eu-south-1,eu-south-2,ap-south-1,ap-south-2";
+    let dev = small(&["--regions", REGIONS]).await;
+    let key = ok(&dev, HOME, "CreateKey", json!({ "MultiRegion": true })).await;
+    let key = &key["KeyMetadata"]["KeyId"];
+    for region in REGIONS.split(',').skip(1).take(2) {
+        let replicate = json!({ "KeyId": key, "ReplicaRegion": region });
+        ok(&dev, HOME, "ReplicateKey", replicate).await;
+        wait::until_true("the replica is enabled", LIMIT, async || {
+            let replica = call(&dev, region, "DescribeKey", json!({ "KeyId": key })).await;
+            replica.json()["KeyMetadata"]["KeyState"] == "Enabled"
+        })
+        .await;
+    }
+    // A connection between every two Regions would take 264 sockets, and each node listens on three.
+    wait::until_true("unused connections are closed", LIMIT, async || {
+        let files = std::fs::read_dir(format!("/proc/{}/fd", dev.pid())).unwrap();
+        let files = files.filter_map(|file| std::fs::read_link(file.ok()?.path()).ok());
+        let sockets = files.filter(|file| file.to_string_lossy().starts_with("socket:"));
+        sockets.count() < 80
+    })
+    .await;
+}

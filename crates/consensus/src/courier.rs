@@ -59,6 +59,18 @@ impl Group {
         }
     }
 
+    /// Closes the connections to another Region's nodes, once their calls have ended.
+    pub fn disconnect_from(&self, region: &Region) {
+        let neighbours = lock(&self.inner.neighbours);
+        for (_, client) in neighbours
+            .get(region)
+            .into_iter()
+            .flat_map(BTreeMap::values)
+        {
+            client.disconnect();
+        }
+    }
+
     /// Brings something to one node of another Region.
     pub async fn deliver(
         &self,

@@ -210,6 +210,13 @@ impl PeerClient {
         }
     }
 
+    /// Closes the connection once its calls have ended, unless it is still connecting. The next call reconnects.
+    pub fn disconnect(&self) {
+        if let Ok(mut slot) = self.inner.connection.try_lock() {
+            *slot = None;
+        }
+    }
+
     async fn connection(&self) -> Result<Arc<Connection>, CallError> {
         let slot = self.inner.connection.clone().lock_owned().await;
         if let Some(connection) = slot.as_ref().filter(|connection| connection.is_usable()) {

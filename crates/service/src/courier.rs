@@ -11,6 +11,7 @@
 mod batch;
 mod desk;
 mod reseal;
+mod unused;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
@@ -21,7 +22,7 @@ use keyrum_crypto::{KeyName, RegionKey, RegionPublicKey};
 use keyrum_runtime::lock;
 use keyrum_state::{Channel, Command, KeyRef};
 use keyrum_types::{LogIndex, NodeId, Region};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::agreement::DeliveryError;
@@ -64,6 +65,9 @@ const SIGHTINGS_MAX: usize = 1024;
 pub(crate) struct Couriers {
     own: Option<RegionKey>,
     pub(crate) look_up: Option<LookUp>,
+    /// Held during a lookup, so that couriers that fail together do not occupy a thread each.
+    pub(crate) looking_up: tokio::sync::Mutex<()>,
+    checks: Semaphore,
     /// What is sent to each other Region is wrapped to. Grows when Regions join.
     pub(crate) pinned: watch::Sender<BTreeMap<Region, RegionPublicKey>>,
     notes: Mutex<BTreeMap<Region, Note>>,
@@ -136,6 +140,8 @@ impl Couriers {
         Self {
             own,
             look_up,
+            looking_up: tokio::sync::Mutex::default(),
+            checks: Semaphore::new(unused::CHECKS_AT_ONCE),
             pinned: watch::Sender::new(pinned),
             notes: Mutex::default(),
         }
@@ -190,7 +196,7 @@ impl Service {
             outbox.borrow_and_update();
             leader.borrow_and_update();
             if group.is_leader() {
-                match self.carry(&mut route).await {
+                match self.carry_or_check(&mut route).await {
                     Ok(true) => {
                         pause = PAUSE_MIN;
                         continue;

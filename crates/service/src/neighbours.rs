@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use keyrum_crypto::{RegionKey, RegionPublicKey};
+use keyrum_runtime::spawn;
 use keyrum_types::{NodeId, Region};
 use tokio::time::sleep;
 
@@ -49,9 +50,14 @@ impl Service {
     /// Looks up where the nodes of the other Regions are and whether a Region has joined; gives the
     /// Regions that are known then.
     pub async fn look_up_neighbours(&self) -> Vec<Region> {
-        let inner = self.inner.clone();
-        let look_up = move || inner.couriers.look_up.as_ref()?();
-        let found = self.inner.world.blocking.run(look_up).await;
+        let (inner, looking) = (self.inner.clone(), self.inner.clone());
+        let look_up = move || looking.couriers.look_up.as_ref()?();
+        // In a task of its own: a courier that held the lock would not be polled while its parent waits for it.
+        let found = spawn(async move {
+            let _one_at_a_time = inner.couriers.looking_up.lock().await;
+            inner.world.blocking.run(look_up).await
+        });
+        let found = found.await.ok().flatten();
         if let Some(Found { addresses, pinned }) = found {
             self.inner.group.set_neighbours(&addresses);
             self.inner.couriers.pinned.send_if_modified(|known| {

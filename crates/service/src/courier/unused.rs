@@ -1,0 +1,55 @@
+//! Limits the cost of unused channels, which have never carried a message.
+//!
+//! A new leader checks its channel to every other Region, in case one of the two was restored from a backup. With 36
+//! Regions that makes 1,260 TLS connections, few of which are ever used again. In a large cluster, a leader therefore
+//! checks unused channels a few at a time, and closes each connection afterwards.
+
+use std::pin::pin;
+
+use keyrum_state::Channel;
+use keyrum_types::Region;
+use tokio::sync::SemaphorePermit;
+
+use super::Route;
+use crate::Service;
+use crate::agreement::DeliveryError;
+
+/// Up to this number of other Regions, connections stay open, which saves the first message a handshake.
+const CONNECTED_REGIONS_MAX: usize = 8;
+
+/// How many unused channels a leader checks at once.
+pub(super) const CHECKS_AT_ONCE: usize = 2;
+
+impl Service {
+    /// Carries one batch, or only checks the channel if it is unused. Returns whether there was a batch.
+    pub(super) async fn carry_or_check(&self, route: &mut Route) -> Result<bool, DeliveryError> {
+        let permit = self.permit_to_check(route).await;
+        let carried = self.carry(route).await;
+        if permit.is_some() && self.is_unused(&route.to) {
+            self.inner.group.disconnect_from(&route.to);
+        }
+        carried
+    }
+
+    /// Waits for a permit if the next call needs one. A message never waits.
+    async fn permit_to_check(&self, route: &Route) -> Option<SemaphorePermit<'_>> {
+        let group = &self.inner.group;
+        if route.agrees || group.neighbours().len() <= CONNECTED_REGIONS_MAX {
+            return None;
+        }
+        let mut outbox = group.outbox_changed();
+        let mut permit = pin!(self.inner.couriers.checks.acquire());
+        while self.is_unused(&route.to) {
+            tokio::select! {
+                biased;
+                permit = &mut permit => return permit.ok(),
+                changed = outbox.changed() => changed.ok()?,
+            }
+        }
+        None
+    }
+
+    fn is_unused(&self, region: &Region) -> bool {
+        self.inner.group.state().channel(region) == Channel::default()
+    }
+}
