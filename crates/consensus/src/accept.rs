@@ -87,10 +87,13 @@ pub(crate) async fn accept_peers(
                             _ => handler,
                         };
                         let in_order = matches!(purpose, Purpose::Replication | Purpose::Snapshot);
-                        let serve = keyrum_peers::serve(stream, in_order, handler, former);
+                        let serve = keyrum_peers::serve(stream, in_order, handler.clone(), former);
                         match purpose {
                             Purpose::Requests => serve.await,
                             _ => tasks.in_background(serve).await,
+                        }
+                        if matches!(purpose, Purpose::Heartbeat | Purpose::Replication) {
+                            handler.leader_disconnected(peer.id);
                         }
                     }
                     // A peer that goes away before it has greeted is nobody's fault.

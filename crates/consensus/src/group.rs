@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use crate::config::{GroupConfig, StopReason};
 use crate::delivery::Receiver;
 use crate::directory::Directory;
+use crate::election::LeaderContact;
 use crate::history::HistoryEntry;
 use crate::identity::Requests;
 use crate::log_storage::Promise;
@@ -68,6 +69,7 @@ pub(crate) struct Inner {
     pub(crate) mutations_stopped: ArcSwapOption<String>,
     /// openraft's view of itself, as of its last step.
     pub(crate) metrics: Metrics,
+    pub(crate) contact: LeaderContact,
     /// Whom this node follows.
     pub(crate) promise: Promise,
     /// How many questions to each other node have no answer yet: whether it still follows.

@@ -9,9 +9,10 @@ use keyrum_state::FEATURE_LEVEL_SUPPORTED;
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{LogIndex, NodeId, Region, UnixMillis};
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use crate::courier;
 use crate::digests::DigestAnswer;
@@ -44,6 +45,13 @@ impl NodeHandler {
         Self {
             node,
             courier_of: None,
+        }
+    }
+
+    /// Reports that a connection for a leader's heartbeats or log entries has closed.
+    pub(crate) fn leader_disconnected(&self, leader: NodeId) {
+        if let Some(inner) = self.node.upgrade() {
+            inner.contact.closed(leader);
         }
     }
 
@@ -98,7 +106,12 @@ async fn carry_out(
             let ids = request.prev_log_id.into_iter().chain(entries);
             inner.check_carried_out(&request.vote, ids).await?;
             inner.hold_vote_for(request.vote.leader_id);
-            answer(raft.append_entries(request).await)
+            let (leader, arrived) = (request.vote.leader_id.node_id, Instant::now());
+            let response = raft.append_entries(request).await;
+            if !matches!(response, Ok(AppendEntriesResponse::HigherVote(_))) {
+                inner.contact.accepted(leader, arrived);
+            }
+            answer(response)
         }
         Kind::Vote => {
             inner.check_newcomer()?;

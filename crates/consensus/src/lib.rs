@@ -14,6 +14,7 @@ mod delivery;
 mod digests;
 mod directory;
 mod domain;
+mod election;
 mod eventual;
 #[cfg(test)]
 mod follower_tests;

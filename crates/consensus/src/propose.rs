@@ -24,6 +24,9 @@ const PROPOSE_LIMIT: Duration = Duration::from_millis(4500);
 /// How long a node waits before it tries a leader again that did not take a command.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
+/// The first such pause. A new leader rejects proposals only until a quorum has responded to it.
+const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(1);
+
 /// How long another node may take to tell its clock.
 const CLOCK_TIMEOUT: Duration = Duration::from_millis(1500);
 
@@ -269,6 +272,7 @@ impl Group {
     ) -> Result<(LogIndex, Applied), ProposeError> {
         let mut place = span.traceparent();
         let mut leaders = self.inner.leader.subscribe();
+        let mut pause = FIRST_RETRY_PAUSE;
         loop {
             if let Some(reason) = self.inner.stop_reason() {
                 return Err(gave_up(*sent, ProposeError::Stopped { reason }));
@@ -281,6 +285,7 @@ impl Group {
             let answer = match leader {
                 None => {
                     let _ = tokio::time::timeout_at(deadline, leaders.changed()).await;
+                    pause = FIRST_RETRY_PAUSE;
                     continue;
                 }
                 Some(leader) if leader == self.inner.config.node => {
@@ -319,8 +324,11 @@ impl Group {
                     return Err(gave_up(*sent, ProposeError::MutationsStopped { reason }));
                 }
             }
-            let pause = (Instant::now() + RETRY_PAUSE).min(deadline);
-            let _ = tokio::time::timeout_at(pause, leaders.changed()).await;
+            let retry_at = (Instant::now() + pause).min(deadline);
+            pause = match tokio::time::timeout_at(retry_at, leaders.changed()).await {
+                Ok(_) => FIRST_RETRY_PAUSE,
+                Err(_) => RETRY_PAUSE.min(pause * 2),
+            };
         }
     }
 }

@@ -24,11 +24,9 @@ const ASK_AGAIN: Duration = Duration::from_millis(100);
 
 /// Watches over this node's leadership until it closes.
 pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {
-    let mut leader = inner.leader.subscribe();
-    let me = inner.config.node;
     let watch = async {
         let mut periods: u32 = 1;
-        while leader.wait_for(|leader| *leader == Some(me)).await.is_ok() {
+        while inner.wait_for_followers().await {
             sleep(inner.quorum_check_interval()).await;
             let stays_alone = inner.is_leader_alone().await
                 && !planted::is(Bug::LeaderStays)
@@ -49,15 +47,25 @@ pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>)
 }
 
 impl Inner {
+    /// Waits until this node leads a group that has other members. Returns false once openraft has stopped.
+    async fn wait_for_followers(&self) -> bool {
+        let (mut metrics, me) = (self.raft.server_metrics(), self.config.node);
+        let has_followers = metrics.wait_until(|metrics| {
+            let mut members = metrics.membership_config.membership().nodes();
+            metrics.current_leader == Some(me) && members.any(|(node, _)| *node != me)
+        });
+        has_followers.await.is_ok()
+    }
+
     /// Sends heartbeats whenever this node leads, until openraft stops.
     async fn send_heartbeats(&self) {
-        let (mut leader, me) = (self.leader.subscribe(), self.config.node);
-        while leader.wait_for(|leader| *leader == Some(me)).await.is_ok() {
+        while self.wait_for_followers().await {
             let silent = self.silent.load(Ordering::Acquire);
             if !silent && self.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
-            sleep(self.config.timing.heartbeat()).await;
+            let interval = self.config.timing.heartbeat();
+            self.world.sleep_aligned(interval).await;
         }
     }
 

@@ -28,7 +28,7 @@ use crate::monitor::monitor;
 use crate::network::Factory;
 use crate::timing::VOTE_HOLD_MAX;
 use crate::types::{Peer, Runtime, TypeConfig};
-use crate::{digests, domain, lost, quorum, readiness};
+use crate::{digests, domain, election, lost, quorum, readiness};
 
 /// Where a group's nodes are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -153,6 +153,7 @@ impl Group {
             leader: watch::Sender::new(None),
             mutations_stopped: ArcSwapOption::empty(),
             metrics,
+            contact: Default::default(),
             promise,
             asked: Arc::default(),
             lease_term: AtomicU64::new(0),
@@ -167,10 +168,9 @@ impl Group {
         });
         let handler = Arc::new(NodeHandler::new(Arc::downgrade(&inner)));
         if let Some(credentials) = links.credentials() {
-            let (credentials, blocking) = (credentials.clone(), inner.world.blocking);
             spawn(keyrum_peers::watch_credentials(
-                credentials,
-                blocking,
+                credentials.clone(),
+                inner.world.clone(),
                 inner.closing.subscribe(),
             ));
         }
@@ -196,6 +196,7 @@ impl Group {
             inner.closing.subscribe(),
         ));
         tasks.spawn_background(quorum::watch(inner.clone(), inner.closing.subscribe()));
+        tasks.spawn_background(election::watch(inner.clone(), inner.closing.subscribe()));
         tasks.spawn_background(readiness::watch(inner.clone(), inner.closing.subscribe()));
         if has_voted {
             let (inner, closing) = (inner.clone(), inner.closing.subscribe());

@@ -74,7 +74,7 @@ impl Timing {
     }
 
     /// Returns how long after its leader's last message a node grants no vote. It starts an election itself after
-    /// 1.5 to 2 times as long. Votes and heartbeats must complete in half of this time.
+    /// 1 to 2 times as long (see the `election` module). Votes and heartbeats must complete in half of this time.
     pub fn election_timeout(self) -> Duration {
         self.election_timeout
     }

@@ -62,7 +62,7 @@ pub(crate) struct Dev {
     /// Interval between a Raft leader's heartbeats, from 10ms to a third of the election timeout [default: 200ms]
     #[arg(long, value_parser = humantime::parse_duration, value_name = "DURATION")]
     pub(crate) heartbeat: Option<Duration>,
-    /// How long a follower waits for its leader before it votes for another node, from 100ms to 30s. Failover takes 1.5
+    /// How long a follower waits for its leader before it votes for another node, from 100ms to 30s. Failover takes 1
     /// to 2 times as long [default: 700ms]
     #[arg(long, value_parser = humantime::parse_duration, value_name = "DURATION")]
     pub(crate) election_timeout: Option<Duration>,

@@ -98,3 +98,19 @@ fn failover_follows_the_election_timeout() {
         assert!(expected.contains(&elections[0]), "{timeout}: {elections:?}");
     }
 }
+
+/// Catches followers that wait for the whole election timer after the leader's process has ended, and followers that
+/// elect another node while the leader may still hold its lease.
+#[test]
+fn a_crashed_leader_is_replaced_after_one_timeout() {
+    let topology =
+        format!("regions = 1\nheartbeat = '50ms'\nelection_timeout = '2s'\n{LIGHT_LOAD}");
+    let file = scenario("crash", &topology, 0.2, &["crash 4s 5s node = 'leader'"]);
+    for seed in 1..=3 {
+        let elections = elections(&Run::of(seed, &file).pass().1);
+        assert!(
+            (5.9..6.5).contains(&elections[0]),
+            "seed {seed}: {elections:?}"
+        );
+    }
+}

@@ -1,0 +1,116 @@
+//! Decides when a follower starts an election.
+//!
+//! openraft starts one after 1.5 to 2 election timeouts without a message from the leader. If the leader's connection
+//! was closed, its process has probably ended, so followers start as soon as they may vote: after one timeout.
+//!
+//! Only liveness depends on this module. Every election begins with a pre-vote, and both openraft and `vote_hold`
+//! reject it while a leader may hold a lease.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use keyrum_runtime::lock;
+use keyrum_types::NodeId;
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+use crate::group::Inner;
+
+/// After a leader's connection has closed, its followers take turns to start a pre-vote, so that they rarely compete.
+/// A turn fails if the follower's log is behind, or if another follower heard from the leader later.
+const TURNS: u32 = 10;
+const TURNS_PER_TIMEOUT: u32 = 50;
+
+/// When this node last accepted a message from each leader, and when it last lost a connection from it.
+#[derive(Default)]
+pub(crate) struct LeaderContact(Mutex<BTreeMap<NodeId, Contact>>);
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Contact {
+    accepted: Option<Instant>,
+    closed: Option<Instant>,
+}
+
+impl LeaderContact {
+    /// Records that openraft accepted a message that arrived at the given time.
+    pub(crate) fn accepted(&self, leader: NodeId, arrived: Instant) {
+        let mut contacts = lock(&self.0);
+        let accepted = &mut contacts.entry(leader).or_default().accepted;
+        // Log entries are accepted only once they are on disk, so a later heartbeat can overtake them.
+        *accepted = (*accepted).max(Some(arrived));
+    }
+
+    /// Records that a connection on which a node sent heartbeats or log entries has closed.
+    pub(crate) fn closed(&self, leader: NodeId) {
+        lock(&self.0).entry(leader).or_default().closed = Some(Instant::now());
+    }
+
+    fn with(&self, leader: NodeId) -> Contact {
+        lock(&self.0).get(&leader).copied().unwrap_or_default()
+    }
+}
+
+/// Runs until the node closes or openraft stops.
+pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {
+    let mut metrics = inner.raft.server_metrics();
+    loop {
+        let (role, leader) = {
+            let metrics = metrics.borrow_and_update();
+            (metrics.state, metrics.current_leader)
+        };
+        tokio::select! {
+            biased;
+            _ = closing.wait_for(|closing| *closing) => return,
+            changed = metrics.changed() => if changed.is_err() { return },
+            () = inner.watch_leader(role, leader) => {}
+        }
+    }
+}
+
+impl Inner {
+    /// Runs openraft's election timer only while it can expire, because it wakes the node ten times per timeout.
+    async fn watch_leader(&self, role: ServerState, leader: Option<NodeId>) {
+        let timer = self.raft.runtime_config();
+        let Some(leader) = leader.filter(|_| role != ServerState::Leader) else {
+            timer.tick(role != ServerState::Leader);
+            return pending().await;
+        };
+        let timing = self.config.timing;
+        let mut campaigned_after = None;
+        loop {
+            let Contact { accepted, closed } = self.contact.with(leader);
+            let expiry = accepted.map(|accepted| accepted + timing.election_timeout());
+            let expiry = expiry.filter(|expiry| *expiry > Instant::now());
+            timer.tick(expiry.is_none());
+            if expiry.is_none() && closed >= accepted && campaigned_after < accepted {
+                campaigned_after = accepted;
+                self.campaign(leader, accepted).await;
+            }
+            sleep_until(expiry.unwrap_or_else(|| Instant::now() + timing.heartbeat())).await;
+        }
+    }
+
+    /// Starts a pre-vote in each of this node's turns, unless it accepts another message from the leader.
+    async fn campaign(&self, leader: NodeId, accepted: Option<Instant>) {
+        let mut candidates = self.voters();
+        candidates.remove(&leader);
+        let timeout = self.config.timing.election_timeout();
+        let turn_length: Duration = timeout / TURNS_PER_TIMEOUT;
+        let begun = Instant::now();
+        let turns = (1..=TURNS).zip(candidates.iter().cycle());
+        for (turn, _) in turns.filter(|(_, node)| **node == self.config.node) {
+            sleep_until(begun + turn_length * turn).await;
+            if self.contact.with(leader).accepted != accepted {
+                return;
+            }
+            if self.check_lease_forgotten().is_ok() {
+                // It fails only if openraft has stopped.
+                let _ = self.raft.trigger().elect(true).await;
+            }
+        }
+    }
+}
