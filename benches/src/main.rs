@@ -33,6 +33,10 @@ use machine::Machine;
 use report::Report;
 use tokio::signal::unix::{SignalKind, signal};
 
+/// The allocator of `keyrum`, so that the bare server and the in-process benchmarks do not pay for a slower one.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Whatever ends a run early. Its text says what to do; nobody looks at its kind.
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
