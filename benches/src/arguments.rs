@@ -13,13 +13,14 @@ Parts, all of them unless some are named:
 
   encrypt   Encrypt 1 KiB on a leader against a bare HTTP server
   create    CreateKey on three nodes against puts of a three-member etcd
-  failover  how long a Region takes no change when its leader is killed
+  failover  how long writes stall when a leader is killed
+  handover  how long writes stall when a leader is stopped gracefully
   keys      many keys: memory, disk, restart, reads beside a snapshot
   primitives each algorithm beside its library and openssl, and through the API
   changes   how soon a family's change is everywhere in three Regions
   rotations 10,000 families rotated at once, and Encrypt beside it
   missed    a Region back after 100,000 missed messages
-  dev       two Regions in one process: start, idle cost
+  dev       `keyrum dev` with 2 and 36 Regions: start, restart, idle cost
   fixture   a test cluster: reset, restore, and the overhead of `lab explore`
   backup    online backup and restore of many keys: time and peak memory
   history   queries of the event history, and what its index costs
@@ -40,6 +41,7 @@ Options:
   --keys N        how many keys the part of that name makes; 100000 unless given
   --data DIR      where the clusters' disks are; the folder for temporary files unless given
   --keyrum FILE   the program to measure; built first unless given
+  --etcd FILE     another etcd to compare with, besides the one on PATH; may be repeated
 
 etcd comes from Debian: apt-get install etcd-server. Without it, what needs it is skipped.
 ";
@@ -50,6 +52,7 @@ pub(crate) enum Part {
     Encrypt,
     Create,
     Failover,
+    Handover,
     Keys,
     Primitives,
     Changes,
@@ -71,10 +74,11 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    const ALL: [Self; 21] = [
+    const ALL: [Self; 22] = [
         Self::Encrypt,
         Self::Create,
         Self::Failover,
+        Self::Handover,
         Self::Keys,
         Self::Primitives,
         Self::Changes,
@@ -102,6 +106,7 @@ impl fmt::Display for Part {
             Self::Encrypt => "encrypt",
             Self::Create => "create",
             Self::Failover => "failover",
+            Self::Handover => "handover",
             Self::Keys => "keys",
             Self::Primitives => "primitives",
             Self::Changes => "changes",
@@ -133,6 +138,7 @@ pub(crate) struct Arguments {
     pub(crate) keys: usize,
     pub(crate) data: PathBuf,
     pub(crate) keyrum: Option<PathBuf>,
+    pub(crate) etcds: Vec<PathBuf>,
 }
 
 impl Arguments {
@@ -145,6 +151,7 @@ impl Arguments {
             keys: 100_000,
             data: std::env::temp_dir(),
             keyrum: None,
+            etcds: Vec::new(),
         };
         let mut rest = given.iter();
         while let Some(word) = rest.next() {
@@ -154,6 +161,7 @@ impl Arguments {
                 "--write" => arguments.write = true,
                 "--data" => arguments.data = value()?.into(),
                 "--keyrum" => arguments.keyrum = Some(value()?.into()),
+                "--etcd" => arguments.etcds.push(value()?.into()),
                 "--seconds" => {
                     let seconds = value()?.parse().ok().filter(|s| (0.1..=600.0).contains(s));
                     arguments.slice_seconds = seconds.ok_or("--seconds takes 0.1 to 600")?;

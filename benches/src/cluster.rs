@@ -119,9 +119,20 @@ impl Cluster {
         folder: &Path,
         regions: &[&str],
     ) -> Result<Self, Failure> {
+        Self::dev_nodes(setting, folder, regions, 3).await
+    }
+
+    /// Starts Regions of this many nodes each in one process, and waits for its ready file.
+    pub(crate) async fn dev_nodes(
+        setting: &Setting,
+        folder: &Path,
+        regions: &[&str],
+        nodes: usize,
+    ) -> Result<Self, Failure> {
         std::fs::create_dir_all(folder)?;
         let mut command = Command::new(&setting.keyrum);
         command.args(["dev", "--port", "0", "--regions", &regions.join(",")]);
+        command.args(["--nodes", &nodes.to_string()]);
         Self::start(setting, command, folder).await
     }
 
@@ -218,6 +229,13 @@ impl Cluster {
     /// The node that leads the only Region.
     pub(crate) async fn leader(&self) -> Result<&Node, Failure> {
         first_leader(self.nodes()).await
+    }
+
+    /// The leader of the only Region, and its other nodes.
+    pub(crate) async fn leader_and_followers(&self) -> Result<(&Node, Vec<&Node>), Failure> {
+        let leader = self.leader().await?;
+        let followers = self.nodes().iter().filter(|node| node.api != leader.api);
+        Ok((leader, followers.collect()))
     }
 
     /// The node that leads a Region.

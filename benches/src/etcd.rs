@@ -1,10 +1,10 @@
-//! etcd as Debian packages it: three members on this machine, and puts over gRPC.
+//! The etcd baseline: three members on this machine, and puts over gRPC.
 //!
 //! A put needs two fields of protobuf and five bytes of framing, so both are written by hand over
 //! hyper's HTTP/2. Sources: etcd's `rpc.proto` (`PutRequest`, `StatusResponse`), gRPC over HTTP/2.
 
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -32,16 +32,38 @@ const CONNECTIONS: usize = 3;
 
 const START_LIMIT: Duration = Duration::from_secs(30);
 
-/// Whether etcd can be started at all.
-pub(crate) fn version() -> Option<String> {
-    let output = Command::new("etcd").arg("--version").output().ok()?;
-    let text = String::from_utf8(output.stdout).ok()?;
-    Some(
-        text.lines()
-            .next()?
-            .trim_start_matches("etcd Version: ")
-            .to_owned(),
-    )
+/// An etcd binary.
+pub(crate) struct Program {
+    path: PathBuf,
+    /// Such as `etcd 3.4.23`.
+    pub(crate) name: String,
+}
+
+impl Program {
+    /// Returns the etcd on `PATH`, if there is one, and the given ones. Each version appears once.
+    pub(crate) fn find(given: &[PathBuf]) -> Result<Vec<Self>, Failure> {
+        let mut found: Vec<Self> = Self::at(Path::new("etcd")).into_iter().collect();
+        for path in given {
+            let program = Self::at(path).ok_or_else(|| {
+                let path = path.display();
+                format!("`{path} --version` prints no etcd version; give --etcd the path of an etcd binary")
+            })?;
+            if found.iter().all(|other| other.name != program.name) {
+                found.push(program);
+            }
+        }
+        Ok(found)
+    }
+
+    fn at(path: &Path) -> Option<Self> {
+        let output = Command::new(path).arg("--version").output().ok()?;
+        let text = String::from_utf8(output.stdout).ok()?;
+        let version = text.lines().next()?.strip_prefix("etcd Version: ")?;
+        Some(Self {
+            path: path.to_owned(),
+            name: format!("etcd {version}"),
+        })
+    }
 }
 
 /// Three members that run.
@@ -58,7 +80,7 @@ struct Member {
 impl Etcd {
     /// Starts three members on a folder, with etcd's own defaults, and waits until all of them
     /// take puts.
-    pub(crate) async fn start(folder: &Path) -> Result<Self, Failure> {
+    pub(crate) async fn start(program: &Program, folder: &Path) -> Result<Self, Failure> {
         std::fs::create_dir_all(folder)?;
         let mut ports = Vec::new();
         // Kept until all are chosen, so that no two are the same.
@@ -80,7 +102,7 @@ impl Etcd {
         let mut members = Vec::new();
         for (at, (client, peer)) in ports.iter().enumerate() {
             let log = File::create(folder.join(format!("member{at}.log")))?;
-            let mut command = Command::new("etcd");
+            let mut command = Command::new(&program.path);
             command
                 .args(["--name", &format!("member{at}")])
                 .arg("--data-dir")

@@ -49,7 +49,8 @@ impl Caller {
         })
     }
 
-    async fn call(&mut self) -> Result<(), Failure> {
+    /// Makes one call.
+    pub(crate) async fn call(&mut self) -> Result<(), Failure> {
         match self {
             Self::Http {
                 connection,

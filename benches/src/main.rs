@@ -50,6 +50,8 @@ struct Setting {
     slice_seconds: f64,
     /// How many keys the part `keys` makes.
     keys: usize,
+    /// The versions of etcd to compare with.
+    etcds: Vec<etcd::Program>,
 }
 
 fn main() -> ExitCode {
@@ -82,6 +84,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         .prefix("keyrum-benches-")
         .tempdir_in(&arguments.data)?;
     let setting = Setting {
+        etcds: etcd::Program::find(&arguments.etcds)?,
         keyrum: match &arguments.keyrum {
             Some(program) => program.clone(),
             None => build()?,
@@ -126,6 +129,7 @@ async fn measure(parts: &[Part], setting: &Setting, report: &mut Report) {
             Part::Encrypt => parts::encrypt::run(setting, report).await,
             Part::Create => parts::create::run(setting, report).await,
             Part::Failover => parts::failover::run(setting, report).await,
+            Part::Handover => parts::handover::run(setting, report).await,
             Part::Keys => parts::keys::run(setting, report).await,
             Part::Primitives => parts::primitives::run(setting, report).await,
             Part::Changes => parts::regions::changes::run(setting, report).await,

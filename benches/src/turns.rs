@@ -9,6 +9,9 @@ use crate::process::cpu;
 /// How many turns each contestant has.
 pub(crate) const TURNS: usize = 5;
 
+/// Length of the unmeasured turn that warms a contestant up, in seconds.
+pub(crate) const WARM_UP_SECONDS: f64 = 0.5;
+
 /// The processes whose processor time is asked for.
 pub(crate) struct Watched {
     /// The one process that answers.
@@ -17,9 +20,24 @@ pub(crate) struct Watched {
     pub(crate) all: Vec<u32>,
 }
 
+impl Watched {
+    /// Watches a service in which every process answers.
+    pub(crate) fn all(pids: Vec<u32>) -> Self {
+        Self {
+            answering: pids.clone(),
+            all: pids,
+        }
+    }
+}
+
+/// Returns the order of the contestants in a turn. It rotates, so that none always goes first.
+pub(crate) fn order(turn: usize, contestants: usize) -> impl Iterator<Item = usize> {
+    (0..contestants).map(move |position| (position + turn) % contestants)
+}
+
 /// What came of one contestant's turns.
 pub(crate) struct Series {
-    name: &'static str,
+    name: String,
     /// Requests a second, turn by turn.
     rates: Vec<f64>,
     /// Processor time a request in the process that answers, turn by turn, in microseconds.
@@ -36,9 +54,9 @@ pub(crate) struct Series {
 
 impl Series {
     /// Nothing measured yet.
-    pub(crate) fn new(name: &'static str) -> Self {
+    pub(crate) fn new(name: &str) -> Self {
         Self {
-            name,
+            name: name.to_owned(),
             rates: Vec::new(),
             cpu_us: Vec::new(),
             requests: 0,
@@ -77,6 +95,17 @@ impl Series {
         Ok(())
     }
 
+    /// Fails if a request failed, because a rate with failures compares with nothing.
+    pub(crate) fn succeeded(&self) -> Result<(), Failure> {
+        match &self.failure {
+            None => Ok(()),
+            Some(failure) => {
+                let (name, count) = (&self.name, self.failures);
+                Err(format!("{name}: {count} requests failed, such as: {failure}").into())
+            }
+        }
+    }
+
     /// The median turn's requests a second.
     pub(crate) fn rate(&self) -> f64 {
         median(self.rates.clone())
@@ -98,7 +127,12 @@ impl Series {
         per_request_us(self.answering_cpu, self.requests)
     }
 
-    /// The median over turns of that time above what else was measured beside the same turn, in
+    /// CPU time per request, summed over all processes of the service, in microseconds.
+    pub(crate) fn total_cpu_us(&self) -> f64 {
+        per_request_us(self.all_cpu, self.requests)
+    }
+
+    /// The median over turns of the answering process's CPU time per request above what else was measured beside the same turn, in
     /// microseconds.
     pub(crate) fn cpu_us_above(&self, beside: &[f64]) -> f64 {
         let turns = self.cpu_us.iter().zip(beside);
@@ -160,6 +194,17 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
         n if n % 2 == 1 => values[n / 2],
         n => (values[n / 2 - 1] + values[n / 2]) / 2.0,
     }
+}
+
+/// The largest value; 0 of nothing.
+pub(crate) fn maximum(values: &[f64]) -> f64 {
+    values.iter().copied().fold(0.0, f64::max)
+}
+
+/// Lists values, rounded to whole numbers.
+pub(crate) fn listed(values: &[f64]) -> String {
+    let values: Vec<_> = values.iter().map(|value| format!("{value:.0}")).collect();
+    values.join(", ")
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! **Question.** What does Keyrum add to the least that an Encrypt over HTTP can cost, when the
 //! leader knows by its lease that it may answer, and when it proves it with a round to a quorum?
+//! And what does the cluster's endpoint cost, which forwards each request to a node?
 //!
 //! **Estimate.** The bare server spends about 5 us on a request. Keyrum adds the connection's
 //! bookkeeping and a request id (0.5 us), reading and checking the signature's scope and the input
@@ -8,7 +9,8 @@
 //! 50 us of processor time in three processes, and 64 callers share it some 30 at a time: 2 us
 //! more, all of it on the same cores, and a hand-over between tasks: about 45 %. The disk is not
 //! touched. The bound is the processor, so requests a second follow the processor time of *all*
-//! processes, the load's among it; that is why the table's details name it.
+//! processes, the load's among it; that is why the table's details name it. The endpoint
+//! is a second HTTP server and a client on the same cores, which doubles the system calls: 50 to 60 %.
 
 use std::path::Path;
 
@@ -20,7 +22,7 @@ use crate::client::{self, Call};
 use crate::cluster::{Cluster, THREE_NODES};
 use crate::load::{CALLERS, Caller};
 use crate::report::{Report, Row, Verdict};
-use crate::turns::{Series, TURNS, Watched};
+use crate::turns::{Series, TURNS, WARM_UP_SECONDS, Watched, order};
 use crate::{Failure, Setting};
 
 /// Length of the plaintext.
@@ -48,69 +50,81 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
         }
         Ok(callers)
     };
-    let ours = Watched {
+    let on_node = Watched {
         answering: vec![leader.pid],
         all: cluster.pids(),
     };
-    let theirs = Watched {
-        answering: vec![bare.pid()],
-        all: vec![bare.pid()],
+    let on_endpoint = Watched {
+        answering: vec![cluster.pid()],
+        all: [cluster.pids(), vec![cluster.pid()]].concat(),
     };
-
-    let mut floor = Series::new("bare server");
-    let mut lease = Series::new("Keyrum, lease");
-    let mut linearizable = Series::new("Keyrum, linearizable");
-    for turn in 0..=TURNS {
-        // The first turn is for warming up.
-        let (seconds, mut warm) = match turn {
-            0 => (
-                0.5,
-                Some([Series::new(""), Series::new(""), Series::new("")]),
-            ),
-            _ => (setting.slice_seconds, None),
-        };
-        let [a, b, c] = match &mut warm {
-            Some([a, b, c]) => [a, b, c],
-            None => [&mut floor, &mut lease, &mut linearizable],
-        };
-        a.turn(callers(bare.addr(), "lease").await?, &theirs, seconds)
-            .await?;
-        b.turn(callers(&leader.api, "lease").await?, &ours, seconds)
-            .await?;
-        c.turn(callers(&leader.api, "linearizable").await?, &ours, seconds)
+    let on_bare = Watched::all(vec![bare.pid()]);
+    let (node, endpoint) = (leader.api.as_str(), cluster.ready().endpoint.as_str());
+    let contestants = [
+        ("Bare server", bare.addr(), "lease", &on_bare),
+        ("Leader, lease", node, "lease", &on_node),
+        ("Leader, linearizable", node, "linearizable", &on_node),
+        ("Endpoint, lease", endpoint, "lease", &on_endpoint),
+        (
+            "Endpoint, linearizable",
+            endpoint,
+            "linearizable",
+            &on_endpoint,
+        ),
+    ];
+    for (_, addr, mode, watched) in contestants {
+        let callers = callers(addr, mode).await?;
+        Series::new("")
+            .turn(callers, watched, WARM_UP_SECONDS)
             .await?;
     }
+    let mut all = contestants.map(|(name, ..)| Series::new(name));
+    for turn in 0..TURNS {
+        for at in order(turn, all.len()) {
+            let (_, addr, mode, watched) = contestants[at];
+            let callers = callers(addr, mode).await?;
+            all[at]
+                .turn(callers, watched, setting.slice_seconds)
+                .await?;
+        }
+    }
+    for series in &all {
+        report.detail(series.line());
+        series.succeeded()?;
+    }
 
-    for (series, what, least, target) in [
+    let [floor, lease, linearizable, forwarded_lease, forwarded] = &all;
+    let (bare, port) = ("bare server", "leader's port");
+    for (what, series, (name, baseline), least) in [
+        ("Encrypt 1 KiB, lease reads", lease, (bare, floor), 85.0),
         (
-            &lease,
-            "Encrypt 1 KiB on the leader, lease, 64 callers",
-            0.6,
-            ">= 60 % of a bare server",
+            "Encrypt 1 KiB, linearizable reads",
+            linearizable,
+            (bare, floor),
+            75.0,
         ),
         (
-            &linearizable,
-            "Encrypt 1 KiB on the leader, linearizable, 64 callers",
-            0.4,
-            ">= 40 % of a bare server",
+            "Encrypt through the endpoint, linearizable reads",
+            forwarded,
+            (port, linearizable),
+            70.0,
+        ),
+        (
+            "Encrypt through the endpoint, lease reads",
+            forwarded_lease,
+            (port, lease),
+            70.0,
         ),
     ] {
-        let ratio = series.rate_against(&floor);
+        let percent = 100.0 * series.rate_against(baseline);
         report.row(&Row {
             what,
             group: THREE_NODES,
-            target,
-            figure: format!("{:.0}/s, bare {:.0}/s", series.rate(), floor.rate()),
-            ratio: format!(
-                "{:.1} % (server CPU: {:.1} %)",
-                100.0 * ratio,
-                100.0 * floor.cpu_us() / series.cpu_us().max(1e-9)
-            ),
-            verdict: Verdict::of(ratio >= least),
+            target: &format!(">= {least} % of the {name}"),
+            figure: format!("{:.0}/s; {name}: {:.0}/s", series.rate(), baseline.rate()),
+            ratio: format!("{percent:.1} %"),
+            verdict: Verdict::of(percent >= least),
         });
-    }
-    for series in [&floor, &lease, &linearizable] {
-        report.detail(series.line());
     }
     cluster.stop().await?;
     remove(&setting.folder.join("encrypt"));

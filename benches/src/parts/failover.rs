@@ -1,12 +1,11 @@
-//! **Question.** How long does a Region take no change when its leader's process is killed?
+//! **Question.** For how long does a Region acknowledge no write after its leader's process is killed?
 //!
-//! **Estimate.** Nobody tells the others: they notice that heartbeats (every 200 ms) stay away. A
-//! node asks for votes 1.05 to 1.4 s after the last one, the first of two some 1.15 s after it, so
-//! about 1.05 s after the kill; asking first whether it would win, the election, and a first entry
-//! of the new term on two disks take some 10 ms. etcd's members wait 1 to 2 s, the first of two
-//! some 1.3 s.
+//! **Estimate.** The followers have promised not to vote for 700 ms after the leader's last message, so no failover
+//! can be shorter. The leader is killed right after a write, when all of that vote lease is still ahead. A pre-vote,
+//! the election and the new term's first entry on two disks take about 10 ms more, and candidates need some random
+//! delay to avoid a split vote. etcd's members wait 1 to 2 s, the first of two about 1.3 s.
 
-use std::sync::Arc;
+use std::path::Path;
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -15,90 +14,105 @@ use tokio::time::{Instant, timeout};
 
 use crate::client::{self, Call};
 use crate::cluster::{Cluster, THREE_NODES};
-use crate::etcd::{self, Etcd};
+use crate::etcd::{self, Etcd, Program};
 use crate::parts::encrypt::remove;
 use crate::process::signal;
 use crate::report::{Report, Row, Verdict};
-use crate::turns::median;
+use crate::turns::{listed, maximum, median};
 use crate::{Failure, Setting};
 
 /// How many leaders are killed, each in a cluster of its own.
 const ROUNDS: usize = 7;
 
-/// How often a change is tried anew on the members that are left: one may have gone the way of
-/// the leader.
-const TRY_EVERY: Duration = Duration::from_millis(20);
+/// The default vote lease. Source: `VOTE_HOLD_MAX` in `keyrum-consensus`.
+const VOTE_LEASE_MS: f64 = 700.0;
+
+/// The target: how much longer than the vote lease the median failover may take.
+const MARGIN_MS: f64 = 150.0;
+
+/// How often another write is sent to the surviving members. Earlier ones may be waiting for the dead leader.
+const TRY_EVERY: Duration = Duration::from_millis(10);
 
 /// How long nothing may get through before the run is given up.
 const LIMIT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Failure> {
     let folder = setting.folder.join("failover");
-    let with_etcd = etcd::version().is_some();
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-    for round in 0..ROUNDS {
-        let cluster = Cluster::up(setting, &folder.join(format!("keyrum{round}"))).await?;
-        client::create_key(&cluster.ready().endpoint).await?;
-        let leader = cluster.leader().await?.clone();
-        let left: Arc<[String]> = cluster
-            .nodes()
-            .iter()
-            .filter(|node| node.pid != leader.pid)
-            .map(|node| node.api.clone())
-            .collect();
-        signal(leader.pid, Signal::KILL);
-        let change = |at: usize| {
-            let left = left.clone();
-            async move {
-                let call = Call::new("CreateKey", "{}");
-                client::once(&left[at % left.len()], &call).await.map(drop)
-            }
-        };
-        ours.push(first_change(change).await?);
-        cluster.kill().await?;
-        if with_etcd {
-            let etcd = Etcd::start(&folder.join(format!("etcd{round}"))).await?;
-            let left: Arc<[String]> = etcd.kill_leader().into();
-            let change = |at: usize| {
-                let left = left.clone();
-                async move { etcd::put_once(&left[at % left.len()], at).await }
-            };
-            theirs.push(first_change(change).await?);
+    let mut ours = Vec::new();
+    let mut theirs = vec![Vec::new(); setting.etcds.len()];
+    for _ in 0..ROUNDS {
+        ours.push(kill_keyrum(setting, &folder).await?);
+        remove(&folder);
+        for (program, times) in setting.etcds.iter().zip(&mut theirs) {
+            times.push(kill_etcd(program, &folder).await?);
+            remove(&folder);
         }
     }
-    let longest = |times: &[f64]| times.iter().copied().fold(0.0, f64::max);
-    let mut figure = format!(
-        "median {:.2} s, longest {:.2} s of {ROUNDS}",
-        median(ours.clone()),
-        longest(&ours)
-    );
-    let mut ratio = String::new();
-    if with_etcd {
-        let their_median = median(theirs.clone());
-        figure.push_str(&format!(
-            "; etcd {their_median:.2} s, {:.2} s",
-            longest(&theirs)
+    report.detail(format!("Keyrum, each failover: {} ms", listed(&ours)));
+    let mut medians = Vec::new();
+    for (program, times) in setting.etcds.iter().zip(theirs) {
+        report.detail(format!(
+            "{}, each failover: {} ms",
+            program.name,
+            listed(&times)
         ));
-        ratio = format!("{:.2} x", median(ours) / their_median);
+        medians.push((&program.name, median(times)));
     }
+    let (longest, ms) = (maximum(&ours), median(ours));
+    let mut figure = format!("median {ms:.0} ms, max {longest:.0} ms");
+    if let Some((etcd, ms)) = medians.iter().min_by(|a, b| a.1.total_cmp(&b.1)) {
+        figure.push_str(&format!("; {etcd}: median {ms:.0} ms"));
+    }
+    let limit = VOTE_LEASE_MS + MARGIN_MS;
     report.row(&Row {
-        what: "failover: from the SIGKILL of the leader to the next change acknowledged",
+        what: "Leader killed: time to the next write",
         group: THREE_NODES,
-        target: "",
+        target: &format!("<= {limit} ms (vote lease + {MARGIN_MS} ms)"),
         figure,
-        ratio,
-        verdict: Verdict::Reference,
+        ratio: format!("{:.2} of the limit", ms / limit),
+        verdict: Verdict::of(ms <= limit),
     });
-    remove(&folder);
     Ok(())
 }
 
-/// Begins a change every 20 ms until one succeeds; how many seconds that took.
-async fn first_change<F>(begin: impl Fn(usize) -> F) -> Result<f64, Failure>
+async fn kill_keyrum(setting: &Setting, folder: &Path) -> Result<f64, Failure> {
+    let cluster = Cluster::up(setting, folder).await?;
+    let (leader, followers) = cluster.leader_and_followers().await?;
+    // As with etcd, every member has served a write, and the last one has just renewed the lease.
+    for node in cluster.nodes() {
+        client::create_key(&node.api).await?;
+    }
+    let killed = Instant::now();
+    signal(leader.pid, Signal::KILL);
+    let write = |at: usize| {
+        let api = followers[at % followers.len()].api.clone();
+        async move {
+            client::once(&api, &Call::new("CreateKey", "{}"))
+                .await
+                .map(drop)
+        }
+    };
+    let ms = first_write(killed, write).await?;
+    cluster.kill().await?;
+    Ok(ms)
+}
+
+async fn kill_etcd(program: &Program, folder: &Path) -> Result<f64, Failure> {
+    let etcd = Etcd::start(program, folder).await?;
+    let killed = Instant::now();
+    let followers = etcd.kill_leader();
+    let write = |at: usize| {
+        let addr = followers[at % followers.len()].clone();
+        async move { etcd::put_once(&addr, at).await }
+    };
+    first_write(killed, write).await
+}
+
+/// Starts a write every [`TRY_EVERY`] until one succeeds. Returns the milliseconds from `since` until then.
+async fn first_write<F>(since: Instant, begin: impl Fn(usize) -> F) -> Result<f64, Failure>
 where
     F: Future<Output = Result<(), Failure>> + Send + 'static,
 {
-    let since = Instant::now();
     let through = async {
         let mut tries = JoinSet::new();
         for at in 0.. {
@@ -110,8 +124,8 @@ where
     };
     timeout(LIMIT, through)
         .await
-        .map_err(|_| "no change gets through after the leader was killed")?;
-    Ok(since.elapsed().as_secs_f64())
+        .map_err(|_| "no write succeeded after the leader was killed")?;
+    Ok(since.elapsed().as_secs_f64() * 1e3)
 }
 
 async fn any_success(tries: &mut JoinSet<Result<(), Failure>>) {

@@ -11,6 +11,7 @@ pub(crate) mod failover;
 pub(crate) mod fixture;
 pub(crate) mod granted;
 pub(crate) mod guarded;
+pub(crate) mod handover;
 pub(crate) mod history;
 pub(crate) mod hsm;
 pub(crate) mod keys;

@@ -1,0 +1,175 @@
+//! **Question.** What do clients that write through the followers notice when the leader is stopped with SIGTERM?
+//!
+//! **Estimate.** The leader transfers leadership, so nobody waits for a lease to expire. The successor catches up,
+//! wins an election with one synced vote on each of two nodes, and commits an entry: three round trips and syncs, or
+//! about 10 ms. The followers then forward their pending writes again, and none fails.
+
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::client::Call;
+use crate::cluster::{Cluster, THREE_NODES};
+use crate::load::Caller;
+use crate::parts::encrypt::remove;
+use crate::process::{LOOK_EVERY, gone, signal};
+use crate::report::{Report, Row, Verdict};
+use crate::turns::{listed, maximum, median};
+use crate::{Failure, Setting};
+
+/// How many leaders are stopped, each in a cluster of its own.
+const ROUNDS: usize = 7;
+
+/// Enough that writes are in flight at any moment, and too few to queue for the CPU.
+const WRITERS: usize = 8;
+
+/// How long the writers write before the signal.
+const BEFORE: Duration = Duration::from_millis(500);
+
+/// How long they write after the leader has exited. Longer than a vote lease, to include a second election.
+const AFTER: Duration = Duration::from_secs(1);
+
+/// The target: the longest stall of any writer in any round.
+const STALL_MS: f64 = 50.0;
+
+/// How long a writer may wait for its last acknowledgement before the run is given up.
+const LIMIT: Duration = Duration::from_secs(30);
+
+/// What one writer saw.
+#[derive(Default)]
+struct Writes {
+    acknowledged: Vec<Instant>,
+    failures: Vec<String>,
+}
+
+/// What all writers of a round saw.
+#[derive(Default)]
+struct Round {
+    calm_ms: f64,
+    stall_ms: f64,
+    failures: Vec<String>,
+}
+
+pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Failure> {
+    let folder = setting.folder.join("handover");
+    let (mut calm, mut stalls, mut failures) = (Vec::new(), Vec::new(), Vec::new());
+    for _ in 0..ROUNDS {
+        let round = stop_leader(setting, &folder).await?;
+        remove(&folder);
+        calm.push(round.calm_ms);
+        stalls.push(round.stall_ms);
+        failures.extend(round.failures);
+    }
+    report.detail(format!(
+        "Longest stall of {WRITERS} writers in each round: {} ms after SIGTERM, {} ms before",
+        listed(&stalls),
+        listed(&calm)
+    ));
+    if let Some(failure) = failures.first() {
+        report.detail(format!("First failed request: {failure}"));
+    }
+    let longest = maximum(&stalls);
+    report.row(&Row {
+        what: "Leader stopped gracefully: longest write stall",
+        group: THREE_NODES,
+        target: &format!("<= {STALL_MS} ms, no failed request"),
+        figure: format!(
+            "max {longest:.1} ms, median {:.1} ms; {} failed requests",
+            median(stalls),
+            failures.len()
+        ),
+        ratio: format!("{:.2} of the limit", longest / STALL_MS),
+        verdict: Verdict::of(longest <= STALL_MS && failures.is_empty()),
+    });
+    Ok(())
+}
+
+async fn stop_leader(setting: &Setting, folder: &Path) -> Result<Round, Failure> {
+    let cluster = Cluster::up(setting, folder).await?;
+    let (leader, followers) = cluster.leader_and_followers().await?;
+    let end = Arc::new(OnceLock::new());
+    let mut writers = JoinSet::new();
+    for (account, node) in (1..).zip(followers.iter().cycle().take(WRITERS)) {
+        let call = Call {
+            account,
+            ..Call::new("CreateKey", "{}")
+        };
+        writers.spawn(write(node.api.clone(), call.bytes(), end.clone()));
+    }
+    sleep(BEFORE).await;
+    if cluster.leader().await?.pid != leader.pid {
+        return Err("the leader changed before it was stopped".into());
+    }
+    let signalled = Instant::now();
+    signal(leader.pid, Signal::TERM);
+    gone(&[leader.pid]).await?;
+    end.get_or_init(|| Instant::now() + AFTER);
+    let all = timeout(LIMIT, writers.join_all())
+        .await
+        .map_err(|_| "no write succeeded after the leader was stopped")?;
+    let mut round = Round::default();
+    for writes in all {
+        let writes = writes?;
+        let [calm_ms, stall_ms] = longest_gaps_ms(&writes.acknowledged, signalled)
+            .ok_or("a writer had no write acknowledged before the leader was stopped")?;
+        round.calm_ms = round.calm_ms.max(calm_ms);
+        round.stall_ms = round.stall_ms.max(stall_ms);
+        round.failures.extend(writes.failures);
+    }
+    cluster.kill().await?;
+    Ok(round)
+}
+
+/// Writes without a pause until a write is acknowledged after `end`, so that no stall is cut short.
+async fn write(
+    addr: String,
+    request: Vec<u8>,
+    end: Arc<OnceLock<Instant>>,
+) -> Result<Writes, Failure> {
+    let mut writes = Writes::default();
+    let mut client = Caller::http(&addr, request.clone()).await?;
+    loop {
+        if let Err(failure) = client.call().await {
+            writes.failures.push(failure.to_string());
+            sleep(LOOK_EVERY).await;
+            client = Caller::http(&addr, request.clone()).await?;
+            continue;
+        }
+        let now = Instant::now();
+        writes.acknowledged.push(now);
+        if end.get().is_some_and(|end| now >= *end) {
+            return Ok(writes);
+        }
+    }
+}
+
+/// Returns the longest gap between acknowledgements that ended before the signal, and the longest that ended after
+/// it. Returns `None` if nothing was acknowledged before the signal.
+fn longest_gaps_ms(acknowledged: &[Instant], signalled: Instant) -> Option<[f64; 2]> {
+    acknowledged.first().filter(|first| **first <= signalled)?;
+    let mut longest = [0.0_f64; 2];
+    for pair in acknowledged.windows(2) {
+        let longest = &mut longest[usize::from(pair[1] > signalled)];
+        *longest = longest.max((pair[1] - pair[0]).as_secs_f64() * 1e3);
+    }
+    Some(longest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a stall that is missed or shortened because it began before the signal.
+    #[test]
+    fn a_gap_across_the_signal_counts_in_full() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let acknowledged = [1, 3, 4, 9, 10].map(at);
+        assert_eq!(longest_gaps_ms(&acknowledged, at(6)), Some([2e3, 5e3]));
+        assert_eq!(longest_gaps_ms(&acknowledged, at(0)), None);
+    }
+}
