@@ -1,5 +1,7 @@
 //! Processes: started and ended with their guard, and what the kernel knows of them.
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::io;
 use std::path::Path;
 use std::process::{Child, Command};
@@ -7,7 +9,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::time::{ClockId, clock_gettime};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::Failure;
 
@@ -143,6 +145,47 @@ pub(crate) fn cpu(pids: &[u32]) -> Result<Duration, Failure> {
     Ok(Duration::from_millis(ticks * TICK_MS))
 }
 
+/// Waits for `duration`, and returns the CPU time that a process used meanwhile.
+///
+/// The 10 ms ticks of [`cpu`] are too coarse for an idle process, so this sums each thread's nanoseconds. A thread
+/// takes its count with it when it exits, so the threads are sampled, and the ticks serve as a lower bound.
+pub(crate) async fn cpu_during(pid: u32, duration: Duration) -> Result<Duration, Failure> {
+    const SAMPLE_EVERY: Duration = Duration::from_millis(250);
+    // User time and system time are each rounded down to a tick.
+    const TICK_ERROR: Duration = Duration::from_millis(20);
+    let end = Instant::now() + duration;
+    let (ticks_before, mut latest) = (cpu(&[pid])?, thread_nanoseconds(pid)?);
+    let before: u64 = latest.values().sum();
+    while Instant::now() < end {
+        sleep_until(end.min(Instant::now() + SAMPLE_EVERY)).await;
+        latest.extend(thread_nanoseconds(pid)?);
+    }
+    let sampled = Duration::from_nanos(latest.values().sum::<u64>().saturating_sub(before));
+    Ok(sampled.max((cpu(&[pid])? - ticks_before).saturating_sub(TICK_ERROR)))
+}
+
+/// Returns the CPU time of each live thread. Source: the kernel's `Documentation/scheduler/sched-stats.rst`.
+fn thread_nanoseconds(pid: u32) -> Result<BTreeMap<OsString, u64>, Failure> {
+    let mut found = BTreeMap::new();
+    for thread in std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten() {
+        // The thread may have just exited.
+        if let Ok(text) = std::fs::read_to_string(thread.path().join("schedstat")) {
+            let first = text.split(' ').next().unwrap_or_default();
+            found.insert(thread.file_name(), first.parse()?);
+        }
+    }
+    if found.is_empty() {
+        return Err("idle CPU time needs a kernel with /proc/<pid>/schedstat".into());
+    }
+    Ok(found)
+}
+
+/// Returns the number of threads in a process.
+pub(crate) fn threads(pid: u32) -> Result<u32, Failure> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+    Ok(field(&text, "Threads:")?.parse()?)
+}
+
 /// Resident memory of a process, in bytes.
 pub(crate) fn resident_bytes(pid: u32) -> Result<u64, Failure> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
@@ -190,11 +233,13 @@ mod tests {
         let this = std::process::id();
         assert!(resident_bytes(this).unwrap() > 1 << 20);
         written_bytes(this).unwrap();
+        assert!(threads(this).unwrap() >= 1);
         let before = cpu(&[this]).unwrap();
         let mut sum = 0_u64;
         while cpu(&[this]).unwrap() == before {
             sum = std::hint::black_box(sum + 1);
         }
+        assert!(thread_nanoseconds(this).unwrap().values().sum::<u64>() > 0);
         assert!(!is_zombie(this));
     }
 }

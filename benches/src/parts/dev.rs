@@ -1,127 +1,181 @@
-//! **Question.** How soon can one work with the two-Region `keyrum dev`, and what does it cost to
-//! leave it running?
+//! **Question.** How soon does `keyrum dev` accept writes, and what does it cost to leave it running, with its two
+//! default Regions and with every Region of AWS?
 //!
-//! **Estimate.** Six nodes make or read their folders and certificates (0.1 s), open their stores
-//! (six syncs each: 10 ms) and elect two leaders (at most two election timeouts: 0.6 s): 0.8 s.
-//! Idle, each leader sends two followers a few heartbeats a second: some 40 messages a second of
-//! 60 us, 0.3 % of a core. Memory is six stores with 8 MiB of cache at most, mostly empty, and
-//! the threads' stacks: 50 MB. Nothing changes, so nothing is written.
+//! **Estimate.** Six nodes create or read their directories and certificates (0.1 s), open their stores (six syncs
+//! each: 10 ms) and elect two leaders. Idle, each leader sends two followers a few heartbeats per second: about 40
+//! messages per second of 60 µs, or 0.3 % of a core. Memory is six mostly empty stores and the threads' stacks: 50 MB.
+//! Nothing changes, so nothing is written. A Region of one node sends no heartbeats, and adds about 3 MB.
 
+use std::path::Path;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::client::{self, Call};
+use crate::client::Call;
 use crate::cluster::{Cluster, first_success};
 use crate::parts::encrypt::remove;
-use crate::process::{cpu, resident_bytes, written_bytes};
+use crate::process::{cpu_during, resident_bytes, threads, written_bytes};
 use crate::report::{Report, Row, Verdict};
+use crate::turns::{listed, median};
 use crate::{Failure, Setting};
 
 /// How long the cluster is left alone before it counts as idle.
 const SETTLE: Duration = Duration::from_secs(5);
 
-/// How long it is watched.
-const WATCH: Duration = Duration::from_secs(20);
+/// How long it is watched, in slices: 15 s by default.
+const WATCH_SLICES: f64 = 5.0;
 
-/// The limits: seconds until ready, percent of a core, bytes.
-const READY_SECONDS: f64 = 2.0;
-const CORE_PERCENT: f64 = 2.0;
-const MEMORY_BYTES: u64 = 100_000_000;
+const RESTARTS: usize = 5;
 
-const REGIONS: [&str; 2] = ["us-east-1", "eu-west-1"];
+const TWO_REGIONS: [&str; 2] = ["us-east-1", "eu-west-1"];
 
-const GROUP: &str = "2 x 3 nodes in one process, fsynced";
+/// The Regions of the `aws` partition. Source: botocore's `partitions.json`.
+const ALL_REGIONS: &str = "af-south-1 ap-east-1 ap-east-2 ap-northeast-1 ap-northeast-2 ap-northeast-3 ap-south-1 ap-south-2 \
+    ap-southeast-1 ap-southeast-2 ap-southeast-3 ap-southeast-4 ap-southeast-5 ap-southeast-6 ap-southeast-7 \
+    ca-central-1 ca-west-1 eu-central-1 eu-central-2 eu-north-1 eu-south-1 eu-south-2 eu-west-1 eu-west-2 \
+    eu-west-3 il-central-1 me-central-1 me-south-1 me-west-1 mx-central-1 sa-east-1 sa-west-1 us-east-1 us-east-2 \
+    us-west-1 us-west-2";
+
+const TWO: &str = "2 x 3 nodes in one process, fsynced";
+const ALL: &str = "36 x 1 nodes in one process, fsynced";
+
+/// What an idle cluster costs. Memory and threads are read at the end of the watch.
+struct Idle {
+    cpu_percent: f64,
+    megabytes: f64,
+    threads: f64,
+    written_bytes: u64,
+}
 
 pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Failure> {
     let folder = setting.folder.join("dev");
-    let (cluster, fresh) = start(setting).await?;
-    for region in cluster.ready().regions.keys() {
-        for _ in 0..5 {
-            let call = Call {
-                region,
-                ..Call::new("CreateKey", "{}")
-            };
-            client::once(&cluster.ready().endpoint, &call).await?;
-        }
-    }
-    cluster.stop().await?;
-    let (cluster, again) = start(setting).await?;
-    sleep(SETTLE).await;
-
-    let pids = [cluster.pid()];
-    let (cpu_before, written_before) = (cpu(&pids)?, written_bytes(cluster.pid())?);
-    let watched = Instant::now();
-    sleep(WATCH).await;
-    let percent =
-        (cpu(&pids)? - cpu_before).as_secs_f64() / watched.elapsed().as_secs_f64() * 100.0;
-    let written = written_bytes(cluster.pid())? - written_before;
-    let memory = resident_bytes(cluster.pid())?;
-
-    let slower = fresh.max(again).as_secs_f64();
-    let seconds = WATCH.as_secs();
-    let rows = [
-        (
-            "dev with two Regions: ready after its start",
-            "<= 2 s",
-            format!(
-                "{:.2} s fresh, {:.2} s again",
-                fresh.as_secs_f64(),
-                again.as_secs_f64()
-            ),
-            format!("{:.2} of the limit", slower / READY_SECONDS),
-            slower <= READY_SECONDS,
-        ),
-        (
-            "dev with two Regions: idle processor time",
-            "< 2 % of a core",
-            format!("{percent:.2} % over {seconds} s"),
-            format!("{:.2} of the limit", percent / CORE_PERCENT),
-            percent < CORE_PERCENT,
-        ),
-        (
-            "dev with two Regions: resident memory",
-            "< 100 MB",
-            format!("{:.1} MB", memory as f64 / 1e6),
-            format!("{:.2} of the limit", memory as f64 / MEMORY_BYTES as f64),
-            memory < MEMORY_BYTES,
-        ),
-        (
-            "dev with two Regions: disk writes while idle",
-            "none",
-            format!("{written} B over {seconds} s"),
-            String::new(),
-            written == 0,
-        ),
-    ];
-    for (what, target, figure, ratio, met) in rows {
-        report.row(&Row {
-            what,
-            group: GROUP,
-            target,
-            figure,
-            ratio,
-            verdict: Verdict::of(met),
-        });
+    let (mut cluster, fresh_ms) = start(setting, &folder, &TWO_REGIONS, 3).await?;
+    let two = idle(setting, &cluster, report).await?;
+    let mut restarts = Vec::new();
+    for _ in 0..RESTARTS {
+        cluster.stop().await?;
+        let ms;
+        (cluster, ms) = start(setting, &folder, &TWO_REGIONS, 3).await?;
+        restarts.push(ms);
     }
     cluster.stop().await?;
     remove(&folder);
+    report.detail(format!("2 Regions, each restart: {} ms", listed(&restarts)));
+
+    let regions: Vec<&str> = ALL_REGIONS.split(' ').collect();
+    let (cluster, all_ms) = start(setting, &folder, &regions, 1).await?;
+    report.detail(format!("36 Regions accepted writes after {all_ms:.0} ms"));
+    let all = idle(setting, &cluster, report).await?;
+    cluster.stop().await?;
+    remove(&folder);
+
+    let (core, restart_ms) = ("% of a core", median(restarts));
+    for (what, group, value, limit, unit, decimals) in [
+        ("2 Regions: idle CPU", TWO, two.cpu_percent, 0.5, core, 2),
+        ("2 Regions: idle memory", TWO, two.megabytes, 50.0, "MB", 1),
+        (
+            "2 Regions: restart to first write",
+            TWO,
+            restart_ms,
+            250.0,
+            "ms",
+            0,
+        ),
+        ("36 Regions: idle CPU", ALL, all.cpu_percent, 2.0, core, 2),
+        (
+            "36 Regions: idle memory",
+            ALL,
+            all.megabytes,
+            150.0,
+            "MB",
+            1,
+        ),
+        (
+            "36 Regions: idle threads",
+            ALL,
+            all.threads,
+            100.0,
+            "threads",
+            0,
+        ),
+        (
+            "2 Regions: first start to first write",
+            TWO,
+            fresh_ms,
+            2000.0,
+            "ms",
+            0,
+        ),
+    ] {
+        report.row(&Row {
+            what: &format!("`keyrum dev`, {what}"),
+            group,
+            target: &format!("<= {limit} {unit}"),
+            figure: format!("{value:.decimals$} {unit}"),
+            ratio: format!("{:.2} of the limit", value / limit),
+            verdict: Verdict::of(value <= limit),
+        });
+    }
+    report.row(&Row {
+        what: "`keyrum dev`, 2 Regions: idle disk writes",
+        group: TWO,
+        target: "0 B",
+        figure: format!("{} B", two.written_bytes),
+        ratio: String::new(),
+        verdict: Verdict::of(two.written_bytes == 0),
+    });
     Ok(())
 }
 
-/// Starts it and waits until it says that it is ready *and* every Region answers a linearizable
-/// read; how long that took from the start of the program.
-async fn start(setting: &Setting) -> Result<(Cluster, Duration), Failure> {
+/// Starts the cluster. Returns it with the milliseconds until it was ready *and* every Region had acknowledged a write.
+async fn start(
+    setting: &Setting,
+    folder: &Path,
+    regions: &[&str],
+    nodes: usize,
+) -> Result<(Cluster, f64), Failure> {
     let since = Instant::now();
-    let cluster = Cluster::dev(setting, &setting.folder.join("dev"), &REGIONS).await?;
-    let mut after = Duration::ZERO;
+    let cluster = Cluster::dev_nodes(setting, folder, regions, nodes).await?;
+    if cluster.ready().regions.len() != regions.len() {
+        return Err("`keyrum dev` did not start every Region".into());
+    }
+    let ms = write_everywhere(&cluster, since).await?;
+    Ok((cluster, ms))
+}
+
+/// Creates a key in each Region. Returns the milliseconds from `since` until the last was acknowledged.
+async fn write_everywhere(cluster: &Cluster, since: Instant) -> Result<f64, Failure> {
     for region in cluster.ready().regions.keys() {
         let call = Call {
             region,
-            consistency: Some("linearizable"),
-            ..Call::new("ListKeys", "{}")
+            ..Call::new("CreateKey", "{}")
         };
-        after = after.max(first_success(&cluster.ready().endpoint, &call, since).await?);
+        first_success(&cluster.ready().endpoint, &call, since).await?;
     }
-    Ok((cluster, after))
+    Ok(since.elapsed().as_secs_f64() * 1e3)
+}
+
+/// Leaves a cluster alone and measures it. Then checks that it still works, because a stuck cluster is cheap too.
+async fn idle(setting: &Setting, cluster: &Cluster, report: &mut Report) -> Result<Idle, Failure> {
+    let pid = cluster.pid();
+    let megabytes = || resident_bytes(pid).map(|bytes| bytes as f64 / 1e6);
+    let (first_threads, first_megabytes) = (threads(pid)?, megabytes()?);
+    sleep(SETTLE).await;
+    let written_before = written_bytes(pid)?;
+    let seconds = WATCH_SLICES * setting.slice_seconds;
+    let used = cpu_during(pid, Duration::from_secs_f64(seconds)).await?;
+    let idle = Idle {
+        cpu_percent: used.as_secs_f64() / seconds * 100.0,
+        megabytes: megabytes()?,
+        threads: threads(pid)?.into(),
+        written_bytes: written_bytes(pid)? - written_before,
+    };
+    let wake_ms = write_everywhere(cluster, Instant::now()).await?;
+    report.detail(format!(
+        "{} Regions: {first_threads} threads and {first_megabytes:.1} MB right after the start; {} threads after \
+         {seconds:.0} s of watching; one write to each Region then took {wake_ms:.1} ms in total",
+        cluster.ready().regions.len(),
+        idle.threads,
+    ));
+    Ok(idle)
 }
