@@ -115,7 +115,7 @@ fn filesystem(mounts: &str, path: &Path) -> String {
         .max_by_key(|(at, _)| at.len())
         .map_or("an unknown file system", |(_, kind)| kind);
     match kind {
-        "tmpfs" | "ramfs" => format!("{kind} (NO DISK: name a folder on one with --data)"),
+        "tmpfs" | "ramfs" => format!("{kind} (NO DISK: name a directory on one with --data)"),
         kind => kind.to_owned(),
     }
 }

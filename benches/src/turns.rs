@@ -153,8 +153,9 @@ impl Series {
             .map(|rate| format!("{:.1}", rate / 1e3))
             .collect();
         let mut line = format!(
-            "{}: {:.0}/s (turns {} k/s); p50 {:.2}, p99 {:.2}, max {:.1} ms; CPU a request {:.1} us \
-             where answered, {:.1} us in all its processes, {:.1} us in the load; cores busy {:.2} + {:.2}",
+            "{}: {:.0}/s (turns {} k/s); p50 {:.2}, p99 {:.2}, max {:.1} ms; CPU per request {:.1} µs in the \
+             responding process, {:.1} µs in all server processes, {:.1} µs in the load generator; busy cores \
+             {:.2} + {:.2}",
             self.name,
             self.rate(),
             turns.join(" "),
@@ -169,7 +170,7 @@ impl Series {
         );
         if let Some(failure) = &self.failure {
             line.push_str(&format!(
-                "; {} FAILED CALLS, such as {failure}",
+                "; {} FAILED REQUESTS, such as {failure}",
                 self.failures
             ));
         }

@@ -40,11 +40,11 @@ pub(crate) fn run(report: &mut Report) -> Result<(), Failure> {
     let bytes: usize = codec::encode_state(&state).map(|chunk| chunk.len()).sum();
     let snapshot = start.elapsed().as_secs_f64();
     report.row(&Row {
-        what: "state: CreateKey decoded and applied, one thread",
-        group: "in memory",
+        what: "State machine: decode and apply CreateKey",
+        group: "1 thread",
         target: "",
         figure: format!(
-            "{rate:.0}/s ({:.1} us); log entry {} B; snapshot {:.2} s, {:.1} MB",
+            "{rate:.0}/s ({:.1} µs); log entry {} B; snapshot {:.2} s, {:.1} MB",
             1e6 / rate,
             encoded[0].len(),
             snapshot,

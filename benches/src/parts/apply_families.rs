@@ -110,12 +110,12 @@ pub(crate) fn run(report: &mut Report) -> Result<(), Failure> {
         }
     }
     report.row(&Row {
-        what: "state: rotation of 10,000 families in three Regions applied, one thread",
-        group: "in memory",
+        what: "State machine: rotate 10,000 keys in 3 Regions",
+        group: "1 thread",
         target: "",
         figure: format!(
-            "{rotated:.0} us a family over all three; log entries {bytes:.0} B a family; made and \
-             replicated in {replicated:.0} us"
+            "{rotated:.0} µs per key in all Regions; log entries {bytes:.0} B per key; created and \
+             replicated in {replicated:.0} µs"
         ),
         ratio: String::new(),
         verdict: Verdict::Reference,

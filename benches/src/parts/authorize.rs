@@ -53,15 +53,15 @@ pub(crate) fn run(report: &mut Report) -> Result<(), Failure> {
     }
     row(
         report,
-        "authorization: the default policy",
+        "Authorization: default policy",
         1_000.0,
         root_ns.max(user_ns),
-        format!("root {root_ns:.0} ns; a user with a policy of their own {user_ns:.0} ns"),
+        format!("root {root_ns:.0} ns; user with an identity policy {user_ns:.0} ns"),
     );
     let ten = nanoseconds(&ten_conditions(), &user, PrincipalKind::User)?;
     row(
         report,
-        "authorization: ten conditions",
+        "Authorization: 10 conditions",
         5_000.0,
         ten,
         format!("{ten:.0} ns"),
@@ -91,12 +91,12 @@ pub(crate) fn run(report: &mut Report) -> Result<(), Failure> {
     let read = (thread_time().saturating_sub(start)).as_secs_f64() / 100.0 * 1e6;
     row(
         report,
-        "authorization: a policy of 32 KB",
+        "Authorization: 32 KB policy",
         50_000.0,
         figures.iter().copied().fold(0.0, f64::max),
         format!(
-            "for others {:.1} us; every statement's condition looked at {:.1} us; with a variable in \
-             each {:.1} us; reading it once {read:.0} us",
+            "other principals {:.1} µs; every condition evaluated {:.1} µs; with a variable in \
+             each {:.1} µs; parsing {read:.0} µs",
             figures[0] / 1e3,
             figures[1] / 1e3,
             figures[2] / 1e3
@@ -107,16 +107,16 @@ pub(crate) fn run(report: &mut Report) -> Result<(), Failure> {
 
 fn row(report: &mut Report, what: &'static str, target_ns: f64, ns: f64, figure: String) {
     let target = match target_ns {
-        50_000.0 => "at most 50 us",
-        5_000.0 => "at most 5 us",
-        _ => "at most 1 us",
+        50_000.0 => "<= 50 µs",
+        5_000.0 => "<= 5 µs",
+        _ => "<= 1 µs",
     };
     report.row(&Row {
         what,
-        group: "in memory, one thread",
+        group: "1 thread",
         target,
         figure,
-        ratio: format!("{:.2}", ns / target_ns),
+        ratio: format!("{:.2} of the limit", ns / target_ns),
         verdict: Verdict::of(ns <= target_ns),
     });
 }

@@ -69,16 +69,16 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
         return Err(format!("the restored cluster has {keys:?} keys").into());
     }
 
-    for (what, (seconds, peak_kib)) in [("online backup", backup), ("restore", restore)] {
+    for (what, (seconds, peak_kib)) in [("Online backup", backup), ("Restore", restore)] {
         report.row(&Row {
             what: &format!("{what} of {} keys, encrypted", setting.keys),
             group: "1 node, restored as 3",
-            target: "none",
+            target: "",
             figure: format!(
-                "{seconds:.2} s, peak {} MiB; a snapshot {baseline:.2} s",
+                "{seconds:.2} s, peak {} MiB; snapshot: {baseline:.2} s",
                 peak_kib >> 10
             ),
-            ratio: format!("{:.1} x", seconds / baseline),
+            ratio: format!("{:.1}x", seconds / baseline),
             verdict: Verdict::Reference,
         });
     }

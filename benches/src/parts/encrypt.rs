@@ -96,9 +96,14 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
     let [floor, lease, linearizable, forwarded_lease, forwarded] = &all;
     let (bare, port) = ("bare server", "leader's port");
     for (what, series, (name, baseline), least) in [
-        ("Encrypt 1 KiB, lease reads", lease, (bare, floor), 85.0),
         (
-            "Encrypt 1 KiB, linearizable reads",
+            "Encrypt 1 KiB, 64 clients, lease reads",
+            lease,
+            (bare, floor),
+            85.0,
+        ),
+        (
+            "Encrypt 1 KiB, 64 clients, linearizable reads",
             linearizable,
             (bare, floor),
             75.0,

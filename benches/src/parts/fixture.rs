@@ -61,14 +61,14 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
             saved["snapshot"].as_str().unwrap_or_default()
         );
         let figures = [
-            ("reset", RESET_MS, time(&mut connection, "reset").await?),
+            ("Reset", RESET_MS, time(&mut connection, "reset").await?),
             (
-                "restore of 100 keys",
+                "Restore of 100 keys",
                 RESTORE_MS,
                 time(&mut connection, &restore).await?,
             ),
             (
-                "lab explore: overhead per run",
+                "`lab explore`: overhead per run",
                 OVERHEAD_MS,
                 explore(setting, nodes)?,
             ),
@@ -80,8 +80,8 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
                 what,
                 group,
                 target: &format!("<= {limit} ms"),
-                figure: format!("{ms:.1} ms; a new cluster {baseline:.1} ms"),
-                ratio: format!("{:.2} x", ms / baseline),
+                figure: format!("{ms:.1} ms; new cluster: {baseline:.1} ms"),
+                ratio: format!("{:.2}x", ms / baseline),
                 verdict: Verdict::of(ms <= limit),
             });
         }

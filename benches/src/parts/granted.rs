@@ -239,15 +239,15 @@ pub(crate) fn run(report: &mut Report) -> Result<(), Failure> {
     let last = last.ok_or("no grants")?;
     let open = |_| GrantConstraints::default();
     let keys = [
-        ("each to somebody else", others, false),
-        ("all to the caller, by context", of_ada(&equals), false),
-        ("by a part of it", of_ada(&subset), false),
+        ("other grantees", others, false),
+        ("one grantee, by context", of_ada(&equals), false),
+        ("by a context subset", of_ada(&subset), false),
         (
             "by contexts alike in their longest pair",
             of_ada(&alike),
             false,
         ),
-        ("all but the last for Decrypt alone", of_ada(&open), true),
+        ("all but one for another operation", of_ada(&open), true),
     ];
     let (mut figures, mut worst) = (Vec::new(), 0.0_f64);
     for (what, grants, last_alone) in keys {
@@ -264,14 +264,14 @@ pub(crate) fn run(report: &mut Report) -> Result<(), Failure> {
             [(key, Encrypt(asked)), (yardstick, Encrypt(context(7)))],
         )?;
         worst = worst.max(us);
-        figures.push(format!("{what} {us:.1} us (yardstick {small:.2} us)"));
+        figures.push(format!("{what} {us:.1} µs (baseline {small:.2} µs)"));
     }
     report.row(&Row {
-        what: "authorization: a policy of 32 KB and 1,000 grants, Encrypt by one of them",
-        group: "in memory, one thread",
-        target: "at most 50 us",
+        what: "Authorization: 32 KB policy and 1,000 grants",
+        group: "1 thread",
+        target: "<= 50 µs",
         figure: figures.join("; "),
-        ratio: format!("{:.2}", worst / LIMIT_US),
+        ratio: format!("{:.2} of the limit", worst / LIMIT_US),
         verdict: Verdict::of(worst <= LIMIT_US),
     });
     Ok(())

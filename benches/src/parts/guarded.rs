@@ -68,8 +68,8 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
         watched(leader.pid, &guarded),
         watched(open_leader.pid, &open),
     );
-    let mut plain = Series::new("taken unchecked");
-    let mut checked = Series::new("signed, policy, grant, record");
+    let mut plain = Series::new("Encrypt without checks");
+    let mut checked = Series::new("Encrypt with signature, policy, grant and audit record");
     for turn in 0..=TURNS {
         // The first turn is for warming up.
         let (seconds, mut warm) = match turn {
@@ -92,15 +92,15 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
     }
     let added = checked.cpu_us() - plain.cpu_us();
     report.row(&Row {
-        what: "Encrypt 1 KiB on the leader, lease, 64 callers: signature, policy, grant and audit record",
+        what: "Encrypt with signature, policy, grant and audit record",
         group: THREE_NODES,
-        target: "<= 5 us of CPU more",
+        target: "<= 5 µs more CPU per request",
         figure: format!(
-            "{:.1} us where answered, without {:.1} us",
+            "{:.1} µs on the leader; without them: {:.1} µs",
             checked.cpu_us(),
             plain.cpu_us()
         ),
-        ratio: format!("+{added:.1} us"),
+        ratio: format!("+{added:.1} µs"),
         verdict: Verdict::of(added <= ADDED_US_MAX),
     });
     report.detail(plain.line());

@@ -55,11 +55,11 @@ async fn queries(setting: &Setting, report: &mut Report) -> Result<(), Failure> 
     }
     let [small_ms, large_ms] = times.map(median);
     report.row(&Row {
-        what: &format!("one key's history of {OWN_ENTRIES} entries among {LARGE} events"),
+        what: &format!("Query for one key's {OWN_ENTRIES} of {LARGE} events"),
         group: "1 node, fsynced",
-        target: &format!("<= 2 x that among {SMALL}, < 20 ms"),
-        figure: format!("p50 {large_ms:.2} ms; among {SMALL}: {small_ms:.2} ms"),
-        ratio: format!("{:.2} x", large_ms / small_ms),
+        target: &format!("<= 2x the time with {SMALL} events, < 20 ms"),
+        figure: format!("p50 {large_ms:.2} ms; with {SMALL} events: {small_ms:.2} ms"),
+        ratio: format!("{:.2}x", large_ms / small_ms),
         verdict: Verdict::of(large_ms <= 2.0 * small_ms && large_ms < 20.0),
     });
     let status = large.nodes()[0].status().await?;
@@ -76,9 +76,9 @@ async fn queries(setting: &Setting, report: &mut Report) -> Result<(), Failure> 
     let reopened = began.elapsed().as_secs_f64();
     large.stop().await?;
     report.row(&Row {
-        what: &format!("building the index of {LARGE} events"),
+        what: &format!("Index build, {LARGE} events"),
         group: "1 node, fsynced",
-        target: "none",
+        target: "",
         figure: format!(
             "{build:.1} s, {} MiB of files, {} MiB more memory; the history has {} MiB; first query after a clean restart {reopened:.2} s",
             index_bytes >> 20,
@@ -192,10 +192,14 @@ async fn writes(setting: &Setting, report: &mut Report) -> Result<(), Failure> {
     {
         let share = series.rate_against(baseline);
         report.row(&Row {
-            what: &format!("CreateKey {what}, 64 callers"),
+            what: &format!("CreateKey {what}, 64 clients"),
             group: THREE_NODES,
             target: "> 97 % of a cluster without an index",
-            figure: format!("{:.0}/s; without {:.0}/s", series.rate(), baseline.rate()),
+            figure: format!(
+                "{:.0}/s; without an index: {:.0}/s",
+                series.rate(),
+                baseline.rate()
+            ),
             ratio: format!("{:.1} %", share * 100.0),
             verdict: Verdict::of(share > 0.97),
         });

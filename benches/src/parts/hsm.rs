@@ -16,7 +16,7 @@ use crate::report::{Report, Row, Verdict};
 use crate::turns::{Series, TURNS, Watched};
 use crate::{Failure, Setting, client};
 
-const WHAT: &str = "Encrypt 1 KiB with one of 500 keys in SoftHSM, 1 caller";
+const WHAT: &str = "Encrypt 1 KiB with one of 500 keys in SoftHSM, 1 client";
 const LIBRARY: &str = "/usr/lib/softhsm/libsofthsm2.so";
 const CLUSTER: &str = "cluster-abcdefghijk";
 const PASSWORD: &str = "kmsPswd";
@@ -85,9 +85,9 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
     report.row(&Row {
         what: WHAT,
         group: "1 node",
-        target: "p50 <= 1.5 x that with one key",
-        figure: format!("p50 {many:.2} ms, with one key {one:.2} ms"),
-        ratio: format!("{:.2} x", many / one),
+        target: "p50 <= 1.5x that with one key",
+        figure: format!("p50 {many:.2} ms; with one key: {one:.2} ms"),
+        ratio: format!("{:.2}x", many / one),
         verdict: Verdict::of(many <= 1.5 * one && !failed),
     });
     for ((node, _), series) in nodes.into_iter().zip(series) {

@@ -2,7 +2,7 @@
 //! long does a restart take, and do readers feel a snapshot being built?
 //!
 //! **Estimate.** A key with its sealed material, tags and description has some 400 bytes, and the
-//! persistent maps and the allocator double that: 0.8 KB a key and node. A restart reads a
+//! persistent maps and the allocator double that: 0.8 KB per key and node. A restart reads a
 //! snapshot of 25 MB and the log and history behind it, checks and decodes it (3 us a key, on two
 //! cores for three nodes: 0.5 s), and elects a leader (0.5 s): about 1.2 s. A snapshot is built
 //! from a clone that costs nothing, by a thread beside the others: on two cores a reader waits at
@@ -48,7 +48,7 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
     let start = Instant::now();
     let keys = create(&cluster, setting.keys).await?;
     report.detail(format!(
-        "{} keys made in {:.1} s",
+        "{} keys created in {:.1} s",
         keys.len(),
         start.elapsed().as_secs_f64()
     ));
@@ -79,9 +79,9 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
     };
     let worst = per_key(&filled).max(per_key(&restarted));
     report.row(&Row {
-        what: &format!("memory of {count} keys"),
+        what: &format!("Memory per key, {count} keys"),
         group: THREE_NODES,
-        target: "<= 2 KB a key and node",
+        target: "<= 2 KB on each node",
         figure: format!(
             "{} B after creation, {} B after a restart (worst node)",
             per_key(&filled),
@@ -93,11 +93,11 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
     let limit = if count > ACCOUNT_KEYS { 5.0 } else { 3.0 };
     let slower = killed.everyone.max(stopped.everyone).as_secs_f64();
     report.row(&Row {
-        what: &format!("restart of all nodes with {count} keys"),
+        what: &format!("Restart of all nodes, {count} keys"),
         group: THREE_NODES,
-        target: &format!("ready within {limit} s"),
+        target: &format!("<= {limit} s"),
         figure: format!(
-            "every node answers after {:.2} s (killed), {:.2} s (stopped)",
+            "{:.2} s after SIGKILL, {:.2} s after a graceful stop",
             killed.everyone.as_secs_f64(),
             stopped.everyone.as_secs_f64()
         ),
@@ -106,13 +106,11 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
     });
     let p99 = quantile_ms(&meanwhile, 0.99);
     report.row(&Row {
-        what: &format!(
-            "DescribeKey while a snapshot of {count} keys is built, 8 callers on the leader"
-        ),
+        what: &format!("DescribeKey during a snapshot of {count} keys, 8 clients"),
         group: THREE_NODES,
         target: "p99 < 5 ms",
         figure: format!(
-            "p99 {p99:.2} ms of {} calls; otherwise {:.2} ms",
+            "p99 {p99:.2} ms of {} requests; otherwise {:.2} ms",
             meanwhile.len(),
             quantile_ms(&calm, 0.99)
         ),
@@ -135,12 +133,12 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
         mib(&restarted)
     ));
     report.detail(format!(
-        "on disk after creation: {} B a key and node",
+        "on disk after creation: {} B per key and node",
         disk.iter().max().map_or(0, |most| most / count as u64)
     ));
     for (how, times) in [("killed", &killed), ("stopped", &stopped)] {
         report.detail(format!(
-            "restart after all nodes were {how}: first answer of a node {:.2} s, of every node \
+            "restart after all nodes were {how}: first response of a node {:.2} s, of every node \
              {:.2} s, ready file {:.2} s",
             times.first.as_secs_f64(),
             times.everyone.as_secs_f64(),
@@ -269,7 +267,7 @@ async fn read_during_snapshots(
         meanwhile += with;
     }
     report.detail(format!(
-        "a snapshot took {:.2} s (median of {SNAPSHOTS}, beside {READERS} readers)",
+        "a snapshot took {:.2} s (median of {SNAPSHOTS}, with {READERS} readers)",
         crate::turns::median(took)
     ));
     Ok([calm, meanwhile])

@@ -226,10 +226,10 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
         all: vec![proxy.process.pid()],
     };
 
-    let mut direct = Series::new("the proxy alone, 1 caller");
-    let mut through = Series::new("Encrypt through the store, 1 caller");
-    let mut beside_none = Series::new("Encrypt with a key of Keyrum's own, 8 callers");
-    let mut beside = Series::new("the same beside 64 callers of a store that hangs");
+    let mut direct = Series::new("Proxy alone, 1 client");
+    let mut through = Series::new("Encrypt through the store, 1 client");
+    let mut beside_none = Series::new("Encrypt with a standard key, 8 clients");
+    let mut beside = Series::new("The same while 64 clients wait for a hung store");
     let others = async || -> Result<Vec<Caller>, Failure> {
         let mut callers = Vec::new();
         for _ in 0..OTHERS {
@@ -272,22 +272,22 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
 
     let added = through.ms(0.5) - direct.ms(0.5);
     report.row(&Row {
-        what: "Encrypt 1 KiB through an external key store, 1 caller",
+        what: "Encrypt 1 KiB through an external key store, 1 client",
         group: THREE_NODES,
-        target: "p50 <= that of its proxy alone + 150 us",
+        target: "p50 <= the proxy's + 150 µs",
         figure: format!(
-            "p50 {:.0} us, the proxy alone {:.0} us",
+            "p50 {:.0} µs; proxy alone: {:.0} µs",
             1e3 * through.ms(0.5),
             1e3 * direct.ms(0.5)
         ),
-        ratio: format!("+{:.0} us", 1e3 * added),
+        ratio: format!("+{:.0} µs", 1e3 * added),
         verdict: Verdict::of(added <= ADDED_MS && through.failures == 0),
     });
     let ratio = beside.ms(0.5) / beside_none.ms(0.5);
     report.row(&Row {
-        what: "Encrypt 1 KiB with another key, 8 callers, beside 64 of a store that hangs",
+        what: "Encrypt with another key while a key store hangs, 8 clients",
         group: THREE_NODES,
-        target: "p50 <= 1.1 x",
+        target: "p50 <= 1.1x",
         figure: format!(
             "p50 {:.2}, p99 {:.2} ms; otherwise {:.2} and {:.2} ms",
             beside.ms(0.5),
@@ -295,7 +295,7 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
             beside_none.ms(0.5),
             beside_none.ms(0.99),
         ),
-        ratio: format!("{ratio:.2} x"),
+        ratio: format!("{ratio:.2}x"),
         verdict: Verdict::of(ratio <= 1.1),
     });
     for series in [&direct, &through, &beside_none, &beside] {

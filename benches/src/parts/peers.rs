@@ -98,10 +98,10 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
     let cluster = Cluster::dev(setting, &folder, &["us-east-1", "eu-west-1"]).await?;
     let endpoint = cluster.ready().endpoint.clone();
     let mut peers = vec![Peer::new("keyrum dev", endpoint, cluster.pid(), None)];
-    for (name, program) in [("moto's server", "moto_server"), ("MiniStack", "ministack")] {
+    for (name, program) in [("moto", "moto_server"), ("MiniStack", "ministack")] {
         match start(name, program, &folder).await {
             Ok(peer) => peers.push(peer),
-            Err(why) => report.skipped(name, &format!("{why}; to have it: {INSTALL}")),
+            Err(why) => report.skipped(name, &format!("{why}; install it with: {INSTALL}")),
         }
     }
     for turn in 0..TURNS as u64 {
@@ -117,13 +117,13 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
         ] {
             report.row(&Row {
                 what: &format!(
-                    "{what} through `keyrum dev`, {CONNECTIONS} connections, beside {}",
+                    "{what}, {CONNECTIONS} clients: `keyrum dev` vs. {}",
                     other.name
                 ),
-                group: "2 x 3 nodes in one process, fsynced; the other in memory",
+                group: "2 x 3 nodes in one process, fsynced; baseline in memory",
                 target: "",
-                figure: format!("{:.0}/s; {:.0}/s", us.rate(), them.rate()),
-                ratio: format!("{:.1} x", us.rate_against(them)),
+                figure: format!("{:.0}/s; {}: {:.0}/s", us.rate(), other.name, them.rate()),
+                ratio: format!("{:.1}x", us.rate_against(them)),
                 verdict: Verdict::Reference,
             });
         }
@@ -160,7 +160,7 @@ async fn start(name: &'static str, program: &str, folder: &Path) -> Result<Peer,
     while let Err(error) = client::create_key(&addr).await {
         process.still_runs()?;
         if Instant::now() > deadline {
-            return Err(format!("{program} does not answer: {error}").into());
+            return Err(format!("{program} does not respond: {error}").into());
         }
         sleep(LOOK_EVERY).await;
     }

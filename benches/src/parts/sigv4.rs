@@ -52,11 +52,11 @@ const HEADERS: [(&str, &str); 9] = [
 pub(crate) fn run(setting: &Setting, report: &mut Report) -> Result<(), Failure> {
     let [known, unknown] = check(setting)?;
     report.row(&Row {
-        what: "a signature checked, signing key kept",
+        what: "SigV4 verification, cached signing key",
         group: "1 thread",
-        target: "<= 2.5 us",
-        figure: format!("{known:.2} us; of an unknown access key {unknown:.2} us"),
-        ratio: format!("{:.0} %", known / 2.5 * 100.0),
+        target: "<= 2.5 µs",
+        figure: format!("{known:.2} µs; unknown access key: {unknown:.2} µs"),
+        ratio: format!("{:.2} of the limit", known / 2.5),
         verdict: Verdict::of(known <= 2.5),
     });
     Ok(())

@@ -28,10 +28,13 @@ pub(crate) fn run(setting: &Setting, report: &mut Report) -> Result<(), Failure>
     let spent = thread_time().saturating_sub(begin);
     let each = us(spent) / f64::from(CALLS);
     report.row(&Row {
-        what: "a call's spans while nobody collects them",
+        what: "Spans of one request, tracing disabled",
         group: "1 thread",
-        target: "<= 1 % of a signature's check",
-        figure: format!("{:.1} ns; {signature:.2} us", each * 1e3),
+        target: "<= 1 % of SigV4 verification",
+        figure: format!(
+            "{:.1} ns; SigV4 verification: {signature:.2} µs",
+            each * 1e3
+        ),
         ratio: format!("{:.2} %", each / signature * 100.0),
         verdict: Verdict::of(each <= signature * SHARE),
     });

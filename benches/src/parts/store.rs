@@ -19,8 +19,8 @@ const LASTING: Duration = Duration::from_secs(2);
 
 pub(crate) fn run(setting: &Setting, report: &mut Report) -> Result<(), Failure> {
     for (what, rows) in [
-        ("store: appends of 1 row, each synced", 1),
-        ("store: appends of 64 rows, each synced", 64),
+        ("Store: synced appends of 1 row", 1),
+        ("Store: synced appends of 64 rows", 64),
     ] {
         let folder = setting.folder.join(format!("store-{rows}"));
         let rate = appends(&folder, rows)?;

@@ -114,14 +114,14 @@ impl Contest<'_> {
         let (ours, theirs) = (median(rates), median(theirs.clone()));
         let beside = match openssl {
             Some(figure) => format!("openssl {figure:.0}/s"),
-            None => "openssl has none".to_owned(),
+            None => "not in openssl".to_owned(),
         };
         self.report.row(&Row {
             what,
             group: "1 thread",
             target: if target { ">= 90 % of the library" } else { "" },
             figure: format!(
-                "{ours:.0}/s ({:.1} us), {name} {theirs:.0}/s, {beside}",
+                "{ours:.0}/s ({:.1} µs), {name} {theirs:.0}/s, {beside}",
                 1e6 / ours
             ),
             ratio: format!("{:.1} %", 100.0 * share),
@@ -139,11 +139,10 @@ pub(super) fn key(spec: KeySpec) -> Result<UsableKey, Failure> {
 }
 
 pub(super) fn run(setting: &Setting, report: &mut Report) -> Result<(), Failure> {
-    let version = openssl::version().unwrap_or_else(|| "there is no openssl".to_owned());
+    let version = openssl::version().unwrap_or_else(|| "no openssl".to_owned());
     report.detail(format!(
-        "primitives: messages of 1 KiB, keys taken apart before, a second is one of processor time, \
-         {TURNS} turns each; {version}, one \
-         run of a second each"
+        "Messages have 1 KiB, keys are already parsed, and rates are per second of CPU time: the median of {TURNS} \
+         turns, or one run of 1 s for {version}"
     ));
     let mut contest = Contest {
         report,

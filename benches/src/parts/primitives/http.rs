@@ -153,17 +153,20 @@ pub(super) async fn calls(setting: &Setting, report: &mut Report) -> Result<(), 
         report.row(&Row {
             what,
             group: GROUP,
-            target: "<= 15 us of CPU above its primitive",
+            target: "<= 15 µs more CPU than the primitive",
             figure: format!(
-                "{:.0}/s; {:.1} us of CPU a call, the primitive on every core {bare:.1} us",
+                "{:.0}/s; {:.1} µs of CPU per request; primitive: {bare:.1} µs",
                 series.rate(),
                 series.cpu_us()
             ),
-            ratio: format!("{above:.1} us above"),
+            ratio: format!("{above:+.1} µs"),
             verdict: Verdict::of(above <= ABOVE_US),
         });
         report.detail(series.line());
-        report.detail(format!("by a load that sleeps, {}", dozing.line()));
+        report.detail(format!(
+            "With a load generator that sleeps, {}",
+            dozing.line()
+        ));
     }
     cluster.stop().await?;
     remove(&folder);
@@ -189,10 +192,10 @@ pub(super) async fn new_keys(setting: &Setting, report: &mut Report) -> Result<(
     }
     let (ours, bare) = (quantile_ms(&made, 0.5), quantile_ms(&found, 0.5));
     report.row(&Row {
-        what: "CreateKey RSA_2048, 1 caller",
+        what: "CreateKey RSA_2048, 1 client",
         group: "1 node, fsynced",
-        target: "p50 <= the search for its primes + 10 ms",
-        figure: format!("p50 {ours:.1} ms, the search alone {bare:.1} ms, of {PAIRS} each"),
+        target: "p50 <= key generation + 10 ms",
+        figure: format!("p50 {ours:.1} ms; key generation alone: {bare:.1} ms ({PAIRS} keys each)"),
         ratio: format!("{:+.1} ms", ours - bare),
         verdict: Verdict::of(ours <= bare + LONGER_MS),
     });
@@ -226,11 +229,11 @@ pub(super) async fn new_keys(setting: &Setting, report: &mut Report) -> Result<(
     searching.shutdown().await;
     let p99 = quantile_ms(&busy, 0.99);
     report.row(&Row {
-        what: "Encrypt 1 KiB, 8 callers, beside CreateKey RSA_4096 on every core",
+        what: "Encrypt while every core creates RSA_4096 keys, 8 clients",
         group: GROUP,
         target: "p99 < 20 ms",
         figure: format!(
-            "p99 {p99:.2} ms of {} calls beside {} new keys; otherwise {:.2} ms",
+            "p99 {p99:.2} ms of {} requests during {} new keys; otherwise {:.2} ms",
             busy.len(),
             keys.load(Ordering::Relaxed),
             quantile_ms(&calm, 0.99)
@@ -272,11 +275,11 @@ async fn beside_signatures(
     }
     let p99 = quantile_ms(&busy, 0.99);
     report.row(&Row {
-        what: "Encrypt 1 KiB, 8 callers, beside Sign RSA_4096 by 64",
+        what: "Encrypt while 64 clients sign with RSA_4096, 8 clients",
         group: GROUP,
         target: "p99 < 20 ms",
         figure: format!(
-            "p50 {:.2}, p99 {p99:.2} ms of {} calls beside {} signatures, p50 {:.1} ms; otherwise {:.2} and {:.2} ms",
+            "p50 {:.2}, p99 {p99:.2} ms of {} requests during {} signatures, p50 {:.1} ms; otherwise {:.2} and {:.2} ms",
             quantile_ms(&busy, 0.5),
             busy.len(),
             signed.requests,

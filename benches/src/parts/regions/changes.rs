@@ -65,19 +65,19 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
     let create = quantile_ms(&found.create, 0.5);
     for (what, target, limit_ms, latency) in [
         (
-            "ReplicateKey until the replica is Enabled in the other Region",
+            "ReplicateKey: time until the replica is Enabled",
             "p99 < 50 ms",
             50.0,
             &found.replicate,
         ),
         (
-            "UpdatePrimaryRegion until both members are Enabled in their new parts",
+            "UpdatePrimaryRegion: time until both keys are Enabled",
             "p99 < 100 ms",
             100.0,
             &found.update,
         ),
         (
-            "RotateKeyOnDemand until the material is current in three Regions",
+            "RotateKeyOnDemand: time until 3 Regions have rotated",
             "p99 < 150 ms",
             150.0,
             &found.rotate,
@@ -90,7 +90,7 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
             target,
             figure: format!("p50 {p50:.1} ms, p99 {p99:.1} ms; CreateKey p50 {create:.2} ms"),
             ratio: format!(
-                "{:.1} x CreateKey; {:.2} of the limit",
+                "{:.1}x CreateKey; {:.2} of the limit",
                 p50 / create,
                 p99 / limit_ms
             ),
@@ -100,8 +100,7 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
     for (group, found) in [(GROUP, &found), (IN_DEV, &in_dev)] {
         report.detail(format!(
             "{group}, each change {ROUNDS} times: CreateKey {}, ReplicateKey {}, \
-             UpdatePrimaryRegion {}, RotateKeyOnDemand {}; members looked at every millisecond by \
-             DescribeKey, local, on the nodes that lead",
+             UpdatePrimaryRegion {}, RotateKeyOnDemand {}",
             line(&found.create),
             line(&found.replicate),
             line(&found.update),

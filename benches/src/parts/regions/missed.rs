@@ -74,17 +74,15 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
         return Err(format!("{here} has not all delivered: {channel}").into());
     }
     report.row(&Row {
-        what: "a Region back after 100,000 missed messages: until it is level",
+        what: "Catch-up of a Region after 100,000 missed messages",
         group: "2 Regions of 3 nodes, fsynced",
         target: "< 30 s",
-        figure: format!("{took:.1} s after its start; every node answers after {ready:.1} s"),
+        figure: format!("{took:.1} s; every node responds after {ready:.1} s"),
         ratio: format!("{:.2} of the limit", took / LIMIT_SECONDS),
         verdict: Verdict::of(took < LIMIT_SECONDS),
     });
     report.detail(format!(
-        "100,000 families in two Regions were made in {:.1} s and changed in {:.1} s with one \
-         Region killed; level when both outboxes are empty and all that was sent is known to be \
-         taken, by the status of the nodes that lead",
+        "100,000 multi-Region keys were created in {:.1} s, and changed in {:.1} s while one Region was down",
         made.as_secs_f64(),
         changed.as_secs_f64(),
     ));

@@ -97,13 +97,13 @@ async fn rotate_all(
     let rate = rotated as f64 / took.as_secs_f64();
     let (what, meanwhile_what, group) = match regions.len() {
         2 => (
-            "automatic rotation of 10,000 families in two Regions, all due at once",
-            "Encrypt in the two Regions meanwhile, 800/s",
+            "Automatic rotation of 10,000 keys in 2 Regions",
+            "Encrypt at 800/s during rotation in 2 Regions",
             "2 Regions of 3 nodes, fsynced",
         ),
         _ => (
-            "automatic rotation of 10,000 families in three Regions, all due at once",
-            "Encrypt in the three Regions meanwhile, 1,200/s",
+            "Automatic rotation of 10,000 keys in 3 Regions",
+            "Encrypt at 1,200/s during rotation in 3 Regions",
             "3 Regions of 3 nodes, fsynced",
         ),
     };
@@ -112,29 +112,27 @@ async fn rotate_all(
         group,
         target: ">= 300/s",
         figure: format!("{rate:.0}/s, all in {:.1} s", took.as_secs_f64()),
-        ratio: format!("{:.2} x the target", rate / 300.0),
+        ratio: format!("{:.2}x the target", rate / 300.0),
         verdict: Verdict::of(rate >= 300.0),
     });
     let [p99, calm_p99] = [&meanwhile, &calm].map(|latency| quantile_ms(latency, 0.99));
     report.row(&Row {
         what: meanwhile_what,
         group,
-        target: "p99 not doubled",
-        figure: format!("p99 {p99:.2} ms; just before {calm_p99:.2} ms"),
-        ratio: format!("{:.2} x", p99 / calm_p99),
+        target: "p99 <= 2x that before",
+        figure: format!("p99 {p99:.2} ms; before: {calm_p99:.2} ms"),
+        ratio: format!("{:.2}x", p99 / calm_p99),
         verdict: Verdict::of(p99 <= 2.0 * calm_p99),
     });
     report.detail(format!(
-        "10,000 families in {} Regions were made in {:.1} s; all rotations were begun after \
-         {:.1} s, and done when the couriers had nothing left to carry, by the status of the nodes \
-         that lead; then DescribeKey told one new material of each family in all Regions",
+        "10,000 keys in {} Regions were created in {:.1} s; all rotations had begun after {:.1} s",
         regions.len(),
         made.as_secs_f64(),
         begun.as_secs_f64(),
     ));
     for (when, latency) in [("before", &calm), ("during", &meanwhile)] {
         report.detail(format!(
-            "Encrypt {when} the rotations: {} calls, linearizable, p50 {:.2}, p90 {:.2}, p99 \
+            "Encrypt {when} the rotations: {} requests, linearizable, p50 {:.2}, p90 {:.2}, p99 \
              {:.2}, max {:.1} ms",
             latency.len(),
             quantile_ms(latency, 0.5),
