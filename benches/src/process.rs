@@ -23,6 +23,9 @@ const COMMAND_LIMIT: Duration = Duration::from_secs(120);
 /// depends on it.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(2);
 
+/// Linux counts in user space's ticks of 10 ms, whatever its own are.
+const TICK_MS: u64 = 10;
+
 /// A child process, ended at the latest when the guard is dropped.
 pub(crate) struct Guarded {
     child: Child,
@@ -131,9 +134,7 @@ fn stat(pid: u32) -> Result<Vec<String>, Failure> {
 }
 
 /// The processor time that processes have used, in all their threads.
-pub(crate) fn cpu(pids: &[u32]) -> Result<Duration, Failure> {
-    // Linux counts in user space's ticks of 10 ms, whatever its own are.
-    const TICK_MS: u64 = 10;
+fn cpu(pids: &[u32]) -> Result<Duration, Failure> {
     let mut ticks = 0;
     for &pid in pids {
         let fields = stat(pid)?;
@@ -145,23 +146,57 @@ pub(crate) fn cpu(pids: &[u32]) -> Result<Duration, Failure> {
     Ok(Duration::from_millis(ticks * TICK_MS))
 }
 
-/// Waits for `duration`, and returns the CPU time that a process used meanwhile.
+/// Measures the CPU time of processes from its start.
 ///
-/// The 10 ms ticks of [`cpu`] are too coarse for an idle process, so this sums each thread's nanoseconds. A thread
-/// takes its count with it when it exits, so the threads are sampled, and the ticks serve as a lower bound.
+/// The 10 ms ticks of [`cpu`] are too coarse for an idle process or a short turn, so this sums each thread's
+/// nanoseconds. A thread takes its count with it when it exits, so the ticks serve as a lower bound.
+pub(crate) struct CpuMeter {
+    pids: Vec<u32>,
+    ticks_before: Duration,
+    nanoseconds_before: u64,
+    /// The last count that was seen of each thread.
+    nanoseconds: BTreeMap<OsString, u64>,
+}
+
+impl CpuMeter {
+    /// Starts measuring.
+    pub(crate) fn start(pids: &[u32]) -> Result<Self, Failure> {
+        let mut meter = Self {
+            pids: pids.to_vec(),
+            ticks_before: cpu(pids)?,
+            nanoseconds_before: 0,
+            nanoseconds: BTreeMap::new(),
+        };
+        meter.nanoseconds_before = meter.sample()?;
+        Ok(meter)
+    }
+
+    /// Returns the CPU time since the start.
+    pub(crate) fn read(&mut self) -> Result<Duration, Failure> {
+        let sampled = self.sample()?.saturating_sub(self.nanoseconds_before);
+        // Each process's user time and system time are rounded down to a tick.
+        let tick_error = Duration::from_millis(2 * TICK_MS * self.pids.len() as u64);
+        let at_least = (cpu(&self.pids)? - self.ticks_before).saturating_sub(tick_error);
+        Ok(Duration::from_nanos(sampled).max(at_least))
+    }
+
+    fn sample(&mut self) -> Result<u64, Failure> {
+        for &pid in &self.pids {
+            self.nanoseconds.extend(thread_nanoseconds(pid)?);
+        }
+        Ok(self.nanoseconds.values().sum())
+    }
+}
+
+/// Waits for `duration`, and returns the CPU time that a process used meanwhile, including short-lived threads.
 pub(crate) async fn cpu_during(pid: u32, duration: Duration) -> Result<Duration, Failure> {
     const SAMPLE_EVERY: Duration = Duration::from_millis(250);
-    // User time and system time are each rounded down to a tick.
-    const TICK_ERROR: Duration = Duration::from_millis(20);
-    let end = Instant::now() + duration;
-    let (ticks_before, mut latest) = (cpu(&[pid])?, thread_nanoseconds(pid)?);
-    let before: u64 = latest.values().sum();
+    let (end, mut meter) = (Instant::now() + duration, CpuMeter::start(&[pid])?);
     while Instant::now() < end {
         sleep_until(end.min(Instant::now() + SAMPLE_EVERY)).await;
-        latest.extend(thread_nanoseconds(pid)?);
+        meter.sample()?;
     }
-    let sampled = Duration::from_nanos(latest.values().sum::<u64>().saturating_sub(before));
-    Ok(sampled.max((cpu(&[pid])? - ticks_before).saturating_sub(TICK_ERROR)))
+    meter.read()
 }
 
 /// Returns the CPU time of each live thread. Source: the kernel's `Documentation/scheduler/sched-stats.rst`.
@@ -175,7 +210,7 @@ fn thread_nanoseconds(pid: u32) -> Result<BTreeMap<OsString, u64>, Failure> {
         }
     }
     if found.is_empty() {
-        return Err("idle CPU time needs a kernel with /proc/<pid>/schedstat".into());
+        return Err("measuring CPU time needs a kernel with /proc/<pid>/schedstat".into());
     }
     Ok(found)
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::Failure;
 use crate::load::{self, Caller, Latency};
-use crate::process::cpu;
+use crate::process::CpuMeter;
 
 /// How many turns each contestant has.
 pub(crate) const TURNS: usize = 5;
@@ -77,15 +77,16 @@ impl Series {
         watched: &Watched,
         seconds: f64,
     ) -> Result<(), Failure> {
-        let this = [std::process::id()];
-        let before = (cpu(&watched.answering)?, cpu(&watched.all)?, cpu(&this)?);
+        let mut answering = CpuMeter::start(&watched.answering)?;
+        let mut all = CpuMeter::start(&watched.all)?;
+        let mut this = CpuMeter::start(&[std::process::id()])?;
         let load = load::run(callers, Duration::from_secs_f64(seconds)).await?;
-        let answering_cpu = cpu(&watched.answering)? - before.0;
+        let answering_cpu = answering.read()?;
         self.answering_cpu += answering_cpu;
         self.cpu_us
             .push(per_request_us(answering_cpu, load.requests));
-        self.all_cpu += cpu(&watched.all)? - before.1;
-        self.load_cpu += cpu(&this)? - before.2;
+        self.all_cpu += all.read()?;
+        self.load_cpu += this.read()?;
         self.rates.push(load.rate());
         self.requests += load.requests;
         self.elapsed += load.elapsed;
