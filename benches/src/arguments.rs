@@ -37,8 +37,8 @@ Parts, all of them unless some are named:
 Options:
 
   --write         keep the table in benches/RESULTS.md
-  --seconds S     length of a slice; 3 unless given
-  --keys N        how many keys the part of that name makes; 100000 unless given
+  --seconds S     length of a slice; 2 unless given
+  --keys N        how many keys `keys` and `backup` create; 1000000 unless given
   --data DIR      where the clusters' disks are; the folder for temporary files unless given
   --keyrum FILE   the program to measure; built first unless given
   --etcd FILE     another etcd to compare with, besides the one on PATH; may be repeated
@@ -147,8 +147,8 @@ impl Arguments {
         let mut arguments = Self {
             parts: Vec::new(),
             write: false,
-            slice_seconds: 3.0,
-            keys: 100_000,
+            slice_seconds: 2.0,
+            keys: 1_000_000,
             data: std::env::temp_dir(),
             keyrum: None,
             etcds: Vec::new(),
@@ -203,15 +203,15 @@ mod tests {
         }
         assert_eq!(parse("").unwrap(), parse("all").unwrap());
         assert_eq!(
-            parse("create --seconds 2 --write")
+            parse("create --seconds 3 --write")
                 .unwrap()
                 .unwrap()
                 .slice_seconds,
-            2.0
+            3.0
         );
         assert!(parse("failure").is_err() && parse("--seconds").is_err());
         assert!(parse("--seconds -1").is_err() && parse("--keys 0").is_err());
-        assert_eq!(parse("--keys 1000000").unwrap().unwrap().keys, 1_000_000);
+        assert_eq!(parse("--keys 5000").unwrap().unwrap().keys, 5_000);
         assert_eq!(parse("--help").unwrap(), None);
     }
 }

@@ -16,6 +16,9 @@ use crate::etcd::Putter;
 /// How many callers stand for load.
 pub(crate) const CALLERS: usize = 64;
 
+/// How many callers fill a cluster before a measurement. More callers share each sync, so the fill is shorter.
+const FILLERS: usize = 256;
+
 /// Latencies in nanoseconds, up to a minute, with three digits.
 pub(crate) type Latency = Histogram<u64>;
 
@@ -61,7 +64,7 @@ impl Caller {
     }
 }
 
-/// Sends `count` requests, each once, to these addresses through as many callers as stand for load,
+/// Sends `count` requests, each once, to these addresses through [`FILLERS`] callers,
 /// and reads the good answers' bodies; what was read, in the requests' order.
 pub(crate) async fn every<T: Send + 'static>(
     addrs: &[String],
@@ -71,7 +74,7 @@ pub(crate) async fn every<T: Send + 'static>(
 ) -> Result<Vec<T>, Failure> {
     let shared = Arc::new((AtomicUsize::new(0), request, read));
     let mut callers = JoinSet::new();
-    for at in 0..CALLERS {
+    for at in 0..FILLERS {
         let mut connection = Connection::open(&addrs[at % addrs.len()]).await?;
         let shared = shared.clone();
         callers.spawn(async move {

@@ -14,13 +14,23 @@ use crate::parts::keys::create;
 use crate::report::{Report, Row, Verdict};
 use crate::{Failure, Setting};
 
+/// The size that is measured first, if `--keys` asks for more.
+const SMALL: usize = 100_000;
+
 pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Failure> {
+    if setting.keys > SMALL {
+        back_up(setting, report, SMALL).await?;
+    }
+    back_up(setting, report, setting.keys).await
+}
+
+async fn back_up(setting: &Setting, report: &mut Report, count: usize) -> Result<(), Failure> {
     let (folder, restored) = (
         setting.folder.join("backup"),
         setting.folder.join("restored"),
     );
     let cluster = Cluster::up_alone(setting, &folder).await?;
-    create(&cluster, setting.keys).await?;
+    create(&cluster, count).await?;
     let began = Instant::now();
     cluster.leader().await?.snapshot().await?;
     let baseline = began.elapsed().as_secs_f64();
@@ -65,13 +75,13 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
         cluster.leader().await?.status().await?["keys"].as_u64(),
     );
     cluster.stop().await?;
-    if keys != Some(setting.keys as u64) {
+    if keys != Some(count as u64) {
         return Err(format!("the restored cluster has {keys:?} keys").into());
     }
 
     for (what, (seconds, peak_kib)) in [("Online backup", backup), ("Restore", restore)] {
         report.row(&Row {
-            what: &format!("{what} of {} keys, encrypted", setting.keys),
+            what: &format!("{what} of {count} keys, encrypted"),
             group: "1 node, restored as 3",
             target: "",
             figure: format!(
@@ -84,7 +94,7 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
     }
     let mib = file.metadata()?.len() >> 20;
     report.detail(format!(
-        "the file has {mib} MiB; the three restored nodes were ready after {:.2} s",
+        "The backup of {count} keys has {mib} MiB; the three restored nodes were ready after {:.2} s",
         started.as_secs_f64()
     ));
     remove(&folder);

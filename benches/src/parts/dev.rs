@@ -23,7 +23,7 @@ use crate::{Failure, Setting};
 const SETTLE: Duration = Duration::from_secs(5);
 
 /// How long it is watched, in slices: 15 s by default.
-const WATCH_SLICES: f64 = 5.0;
+const WATCH_SLICES: f64 = 7.5;
 
 const RESTARTS: usize = 5;
 

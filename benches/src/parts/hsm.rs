@@ -76,7 +76,7 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
             };
             let caller = Caller::http(&node.ready().endpoint, request.clone()).await?;
             series
-                .turn(vec![caller], &watched, setting.slice_seconds)
+                .turn(vec![caller], &watched, setting.slice_seconds / 4.0)
                 .await?;
         }
     }

@@ -1,9 +1,9 @@
-//! **Question.** With 100,000 keys, or as many as `--keys` says: what does a key cost in memory and on disk, how
+//! **Question.** With a million keys, or as many as `--keys` says: what does a key cost in memory and on disk, how
 //! long does a restart take, and do readers feel a snapshot being built?
 //!
 //! **Estimate.** A key with its sealed material, tags and description has some 400 bytes, and the
-//! persistent maps and the allocator double that: 0.8 KB per key and node. A restart reads a
-//! snapshot of 25 MB and the log and history behind it, checks and decodes it (3 us a key, on two
+//! persistent maps and the allocator double that: 0.8 KB per key and node. With 100,000 keys, a
+//! restart reads a snapshot of 25 MB and the log and history behind it, checks and decodes it (3 us a key, on two
 //! cores for three nodes: 0.5 s), and elects a leader (0.5 s): about 1.2 s. A snapshot is built
 //! from a clone that costs nothing, by a thread beside the others: on two cores a reader waits at
 //! most for a time slice or two of the scheduler, 1 to 3 ms.
@@ -34,7 +34,7 @@ const ACCOUNT_KEYS: usize = 100_000;
 const READERS: usize = 8;
 
 /// Snapshots that are built for the readers.
-const SNAPSHOTS: usize = 10;
+const SNAPSHOTS: usize = 5;
 
 /// How long a cluster is left alone before its memory is read.
 const SETTLE: Duration = Duration::from_secs(2);

@@ -226,6 +226,7 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
         all: vec![proxy.process.pid()],
     };
 
+    let turn_seconds = setting.slice_seconds / 2.0;
     let mut direct = Series::new("Proxy alone, 1 client");
     let mut through = Series::new("Encrypt through the store, 1 client");
     let mut beside_none = Series::new("Encrypt with a standard key, 8 clients");
@@ -242,7 +243,7 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
         let mut warm = [Series::new(""), Series::new("")];
         let ([direct, through], seconds) = match turn {
             0 => (warm.each_mut(), 0.5),
-            _ => ([&mut direct, &mut through], setting.slice_seconds),
+            _ => ([&mut direct, &mut through], turn_seconds),
         };
         direct
             .turn(vec![proxy.caller().await?], &theirs, seconds)
@@ -252,7 +253,7 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
     }
     for _ in 0..TURNS {
         beside_none
-            .turn(others().await?, &ours, setting.slice_seconds)
+            .turn(others().await?, &ours, turn_seconds)
             .await?;
         proxy.delay(setting, "1h").await?;
         let mut waiting = JoinSet::new();
@@ -263,9 +264,7 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
                 while connection.exchange(&request).await.is_ok() {}
             });
         }
-        beside
-            .turn(others().await?, &ours, setting.slice_seconds)
-            .await?;
+        beside.turn(others().await?, &ours, turn_seconds).await?;
         drop(waiting);
         proxy.delay(setting, "0s").await?;
     }

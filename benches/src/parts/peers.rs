@@ -106,7 +106,7 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
     }
     for turn in 0..TURNS as u64 {
         for peer in &mut peers {
-            peer.turn(turn, setting.slice_seconds).await?;
+            peer.turn(turn, setting.slice_seconds / 2.0).await?;
         }
     }
     let (ours, others) = peers.split_first().ok_or("nobody takes part")?;

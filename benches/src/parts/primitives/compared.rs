@@ -21,7 +21,7 @@ use crate::{Failure, Setting};
 pub(super) const MESSAGE: &[u8] = &[7; 1024];
 
 /// The part of a slice that each contestant has in each turn: there are many.
-const PART_OF_SLICE: f64 = 0.05;
+const PART_OF_SLICE: f64 = 0.025;
 
 /// Which share of the bare call's rate is asked for.
 const SHARE: f64 = 0.9;

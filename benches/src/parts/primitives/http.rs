@@ -20,7 +20,7 @@ use crate::cluster::Cluster;
 use crate::load::{self, Caller, Latency};
 use crate::parts::encrypt::remove;
 use crate::report::{Report, Row, Verdict};
-use crate::turns::{Series, TURNS, Watched, median, quantile_ms};
+use crate::turns::{Series, TURNS, WARM_UP_SECONDS, Watched, median, quantile_ms};
 use crate::{Failure, Setting};
 
 const GROUP: &str = "1 node, lease reads";
@@ -120,34 +120,28 @@ pub(super) async fn calls(setting: &Setting, report: &mut Report) -> Result<(), 
         ),
     ]) {
         let request = request(operation, &body);
-        let mut warm = Series::new("");
-        let mut series = Series::new(what);
-        let mut dozing = Series::new(what);
-        let mut bare = Vec::new();
-        for turn_no in 0..=TURNS {
-            for is_awake in [true, false] {
-                let mut callers = Vec::new();
-                for _ in 0..CALLERS {
-                    callers.push(Caller::http(&node.api, request.clone()).await?);
-                }
-                let (series, seconds) = match (turn_no, is_awake) {
-                    (0, _) => (&mut warm, 0.25),
-                    (_, true) => (&mut series, setting.slice_seconds),
-                    (_, false) => (&mut dozing, setting.slice_seconds),
-                };
-                let turn = series.turn(callers, &watched, seconds);
-                match is_awake {
-                    true => load::awake(turn).await?,
-                    false => turn.await?,
-                }
-                if turn_no > 0 && is_awake {
-                    bare.push(compared::busy_us(seconds / 2.0, work));
-                }
+        let clients = async || -> Result<Vec<Caller>, Failure> {
+            let mut callers = Vec::new();
+            for _ in 0..CALLERS {
+                callers.push(Caller::http(&node.api, request.clone()).await?);
             }
+            Ok(callers)
+        };
+        Series::new("")
+            .turn(clients().await?, &watched, WARM_UP_SECONDS)
+            .await?;
+        let seconds = setting.slice_seconds / 2.0;
+        let mut series = Series::new(what);
+        let mut bare = Vec::new();
+        for _ in 0..TURNS {
+            load::awake(series.turn(clients().await?, &watched, seconds)).await?;
+            bare.push(compared::busy_us(seconds / 2.0, work));
         }
-        if let Some(failure) = series.failure.as_ref().or(dozing.failure.as_ref()) {
-            return Err(format!("{what}: {failure}").into());
-        }
+        // Only a detail, so one turn is enough.
+        let mut dozing = Series::new(what);
+        dozing.turn(clients().await?, &watched, seconds).await?;
+        series.succeeded()?;
+        dozing.succeeded()?;
         let above = series.cpu_us_above(&bare);
         let bare = median(bare);
         report.row(&Row {
