@@ -33,8 +33,8 @@ const TWO_REGIONS: [&str; 2] = ["us-east-1", "eu-west-1"];
 const ALL_REGIONS: &str = "af-south-1 ap-east-1 ap-east-2 ap-northeast-1 ap-northeast-2 ap-northeast-3 ap-south-1 ap-south-2 \
     ap-southeast-1 ap-southeast-2 ap-southeast-3 ap-southeast-4 ap-southeast-5 ap-southeast-6 ap-southeast-7 \
     ca-central-1 ca-west-1 eu-central-1 eu-central-2 eu-north-1 eu-south-1 eu-south-2 eu-west-1 eu-west-2 \
-    eu-west-3 il-central-1 me-central-1 me-south-1 me-west-1 mx-central-1 sa-east-1 sa-west-1 µs-east-1 µs-east-2 \
-    us-west-1 µs-west-2";
+    eu-west-3 il-central-1 me-central-1 me-south-1 me-west-1 mx-central-1 sa-east-1 sa-west-1 us-east-1 us-east-2 \
+    us-west-1 us-west-2";
 
 const TWO: &str = "2 x 3 nodes in one process, fsynced";
 const ALL: &str = "36 x 1 nodes in one process, fsynced";
