@@ -199,6 +199,20 @@ pub(crate) async fn cpu_during(pid: u32, duration: Duration) -> Result<Duration,
     meter.read()
 }
 
+/// Waits until processes have finished their background work, such as an automatic snapshot after many writes.
+pub(crate) async fn until_idle(pids: &[u32]) -> Result<(), Failure> {
+    const WINDOW: Duration = Duration::from_millis(500);
+    let deadline = Instant::now() + COMMAND_LIMIT;
+    while Instant::now() < deadline {
+        let mut meter = CpuMeter::start(pids)?;
+        sleep(WINDOW).await;
+        if meter.read()? < WINDOW / 10 {
+            return Ok(());
+        }
+    }
+    Err("the nodes stay busy without load".into())
+}
+
 /// Returns the CPU time of each live thread. Source: the kernel's `Documentation/scheduler/sched-stats.rst`.
 fn thread_nanoseconds(pid: u32) -> Result<BTreeMap<OsString, u64>, Failure> {
     let mut found = BTreeMap::new();

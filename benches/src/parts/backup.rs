@@ -3,6 +3,8 @@
 //! **Estimate.** A key is 170 bytes of state. A backup encodes, transfers and encrypts that at 100 MB/s, after 0.2 s for
 //! Argon2, and holds it in memory once. A restore also decodes the state, at 3 us and 0.5 KB for each key.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -11,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::Cluster;
 use crate::parts::encrypt::remove;
 use crate::parts::keys::create;
+use crate::process::until_idle;
 use crate::report::{Report, Row, Verdict};
 use crate::{Failure, Setting};
 
@@ -31,12 +34,14 @@ async fn back_up(setting: &Setting, report: &mut Report, count: usize) -> Result
     );
     let cluster = Cluster::up_alone(setting, &folder).await?;
     create(&cluster, count).await?;
+    until_idle(&cluster.pids()).await?;
     let began = Instant::now();
     cluster.leader().await?.snapshot().await?;
     let baseline = began.elapsed().as_secs_f64();
 
     let (file, passphrase) = (folder.join("file"), folder.join("passphrase"));
     std::fs::write(&passphrase, "the passphrase of a benchmark")?;
+    std::fs::set_permissions(&passphrase, Permissions::from_mode(0o600))?;
     let keyrum = |verb: &str| {
         let mut command = Command::new(&setting.keyrum);
         command

@@ -22,7 +22,7 @@ use crate::client::{self, Call, Connection};
 use crate::cluster::{Cluster, Node, THREE_NODES, first_success};
 use crate::load::{self, Latency};
 use crate::parts::encrypt::remove;
-use crate::process::resident_bytes;
+use crate::process::{resident_bytes, until_idle};
 use crate::report::{Report, Row, Verdict};
 use crate::turns::quantile_ms;
 use crate::{Failure, Setting};
@@ -52,6 +52,7 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
         keys.len(),
         start.elapsed().as_secs_f64()
     ));
+    until_idle(&cluster.pids()).await?;
     sleep(SETTLE).await;
     let filled = memory(&cluster)?;
     let nodes = cluster.nodes().iter();
