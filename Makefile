@@ -10,8 +10,8 @@ BUILT = KEYRUM_BIN=$(TARGET)/debug/keyrum \
   KEYRUM_POWERLOSS_LIBRARY=$(TARGET)/debug/libkeyrum_powerloss.so
 # Installs Python packages into a directory below the target directory.
 PIP = python3 -m pip install --quiet --disable-pip-version-check --upgrade --target $(TARGET)/$(1)
-# Flags for `make bench`, such as BENCH_ARGS=--write.
-BENCH_ARGS ?=
+# Parts and flags for `make bench`. BENCH_ARGS=encrypt runs one part, and only prints its results.
+BENCH_ARGS ?= --write
 # A command that succeeds if a browser that the tests support is installed.
 HAS_BROWSER = command -v chromium || command -v chromium-browser || command -v google-chrome
 # The simulator's first seed, the number of seeds, and the number of Regions in each run.
@@ -75,9 +75,9 @@ fix: tools
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
 
-# Runs the benchmarks and prints the results. See benches/README.md.
+# Runs the benchmarks, and regenerates benches/RESULTS.md and the figures in README.md. See benches/README.md.
 bench: tools
-	$(CARGO) run --profile dist --package keyrum-benches -- all $(BENCH_ARGS)
+	$(CARGO) run --profile dist --package keyrum-benches -- $(BENCH_ARGS)
 
 # Runs SEEDS simulations, starting at seed SEED, and writes an HTML report of the first one. The default of 200 seeds
 # takes about five minutes on 2 cores. A given seed always produces the same trace.

@@ -5,45 +5,47 @@ use std::path::PathBuf;
 
 /// What `--help` says.
 pub(crate) const HELP: &str = "\
-Measures Keyrum as ratios in one run on this machine and prints a table.
+Measures Keyrum against baselines on this machine, and prints the results.
 
   keyrum-benches [PART]... [OPTION]...
 
-Parts, all of them unless some are named:
+Parts (all of them, unless some are named):
 
-  encrypt   Encrypt 1 KiB on a leader against a bare HTTP server
-  create    CreateKey on three nodes against puts of a three-member etcd
-  failover  how long writes stall when a leader is killed
-  handover  how long writes stall when a leader is stopped gracefully
-  keys      many keys: memory, disk, restart, reads beside a snapshot
-  primitives each algorithm beside its library and openssl, and through the API
-  changes   how soon a family's change is everywhere in three Regions
-  rotations 10,000 families rotated at once, and Encrypt beside it
-  missed    a Region back after 100,000 missed messages
-  dev       `keyrum dev` with 2 and 36 Regions: start, restart, idle cost
-  fixture   a test cluster: reset, restore, and the overhead of `lab explore`
-  backup    online backup and restore of many keys: time and peak memory
-  history   queries of the event history, and what its index costs
-  peers     `keyrum dev` beside moto's server and MiniStack
-  apply     how fast the state machine applies commands
-  authorize what it costs to decide whether a caller may
-  store     how fast a node's store makes rows durable
-  sigv4     what checking a signature costs
-  guarded   Encrypt with signature, policy, grant and audit record beside one without
-  spans     what traces cost while nobody collects them
-  outside   Encrypt through a custom key store beside its proxy alone
-  hsm       Encrypt with a key in a PKCS#11 token of 500 keys against a token of one
+  create      CreateKey on three nodes, against puts to three etcd members
+  encrypt     Encrypt on a leader and through the endpoint, against a bare HTTP server
+  failover    how long writes stall when a leader is killed
+  handover    how long writes stall when a leader is stopped gracefully
+  dev         `keyrum dev` with 2 and 36 Regions: start, restart and idle cost
+  guarded     what a signature, a policy, a grant and an audit record add to Encrypt
+  fixture     reset and restore of a test cluster, and the overhead of `lab explore`
+  peers       `keyrum dev` against moto's server and MiniStack
+  keys        many keys: memory, disk, restart, and reads during a snapshot
+  backup      online backup and restore of many keys: time and peak memory
+  history     queries of the event history, and the cost of its index
+  changes     how fast a change of a multi-Region key reaches three Regions
+  rotations   rotation of 10,000 multi-Region keys, and its effect on Encrypt
+  missed      catch-up of a Region after 100,000 missed messages
+  outside     Encrypt through an external key store, against its proxy alone
+  hsm         Encrypt in a PKCS#11 token with 500 keys, against a token with one
+  apply       throughput of the state machine
+  store       throughput of synced appends to a node's store
+  authorize   CPU time of authorization
+  sigv4       CPU time of signature verification
+  spans       CPU time of disabled tracing
+  primitives  each algorithm against its library and openssl, and through the API
 
 Options:
 
-  --write         keep the table in benches/RESULTS.md
-  --seconds S     length of a slice; 2 unless given
-  --keys N        how many keys `keys` and `backup` create; 1000000 unless given
-  --data DIR      where the clusters' disks are; the folder for temporary files unless given
-  --keyrum FILE   the program to measure; built first unless given
+  --write         update benches/RESULTS.md, its data and plot, and the figures in README.md;
+                  with only some parts, the existing results must be of the same build
+  --seconds S     length of a time slice [default: 1.5]
+  --keys N        number of keys for `keys` and `backup` [default: 1000000]
+  --data DIR      directory for the clusters' data [default: the temporary directory]
+  --keyrum FILE   the binary to measure [default: build it from the working tree]
+  --commit REV    the commit that the binary in --keyrum was built from [default: unknown]
   --etcd FILE     another etcd to compare with, besides the one on PATH; may be repeated
 
-etcd comes from Debian: apt-get install etcd-server. Without it, what needs it is skipped.
+Comparisons with a baseline that is not installed are skipped. See benches/README.md.
 ";
 
 /// A part of the run.
@@ -74,29 +76,30 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    const ALL: [Self; 22] = [
-        Self::Encrypt,
+    /// In the order of a full run, which is also that of the headline rows.
+    pub(crate) const ALL: [Self; 22] = [
         Self::Create,
+        Self::Encrypt,
         Self::Failover,
         Self::Handover,
+        Self::Dev,
+        Self::Guarded,
+        Self::Fixture,
+        Self::Peers,
         Self::Keys,
-        Self::Primitives,
+        Self::Backup,
+        Self::History,
         Self::Changes,
         Self::Rotations,
         Self::Missed,
-        Self::Dev,
-        Self::Fixture,
-        Self::Backup,
-        Self::History,
-        Self::Peers,
-        Self::Apply,
-        Self::Authorize,
-        Self::Store,
-        Self::Sigv4,
-        Self::Guarded,
         Self::Outside,
         Self::Hsm,
+        Self::Apply,
+        Self::Store,
+        Self::Authorize,
+        Self::Sigv4,
         Self::Spans,
+        Self::Primitives,
     ];
 }
 
@@ -138,6 +141,7 @@ pub(crate) struct Arguments {
     pub(crate) keys: usize,
     pub(crate) data: PathBuf,
     pub(crate) keyrum: Option<PathBuf>,
+    pub(crate) commit: Option<String>,
     pub(crate) etcds: Vec<PathBuf>,
 }
 
@@ -147,10 +151,11 @@ impl Arguments {
         let mut arguments = Self {
             parts: Vec::new(),
             write: false,
-            slice_seconds: 2.0,
+            slice_seconds: 1.5,
             keys: 1_000_000,
             data: std::env::temp_dir(),
             keyrum: None,
+            commit: None,
             etcds: Vec::new(),
         };
         let mut rest = given.iter();
@@ -161,6 +166,7 @@ impl Arguments {
                 "--write" => arguments.write = true,
                 "--data" => arguments.data = value()?.into(),
                 "--keyrum" => arguments.keyrum = Some(value()?.into()),
+                "--commit" => arguments.commit = Some(value()?.clone()),
                 "--etcd" => arguments.etcds.push(value()?.into()),
                 "--seconds" => {
                     let seconds = value()?.parse().ok().filter(|s| (0.1..=600.0).contains(s));
@@ -177,6 +183,11 @@ impl Arguments {
                     None => return Err(format!("there is no part {name:?}; see --help")),
                 },
             }
+        }
+        if arguments.commit.is_some() && arguments.keyrum.is_none() {
+            return Err(
+                "--commit describes the binary in --keyrum; give both or neither".to_owned(),
+            );
         }
         if arguments.parts.is_empty() {
             arguments.parts.extend(Part::ALL);
@@ -212,6 +223,7 @@ mod tests {
         assert!(parse("failure").is_err() && parse("--seconds").is_err());
         assert!(parse("--seconds -1").is_err() && parse("--keys 0").is_err());
         assert_eq!(parse("--keys 5000").unwrap().unwrap().keys, 5_000);
+        assert!(parse("--commit HEAD").is_err() && parse("--keyrum k --commit HEAD").is_ok());
         assert_eq!(parse("--help").unwrap(), None);
     }
 }

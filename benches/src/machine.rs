@@ -1,6 +1,5 @@
 //! The machine a run is on: a figure without it means nothing.
 
-use std::fmt;
 use std::fs::File;
 use std::io::{Seek, Write};
 use std::path::Path;
@@ -16,7 +15,7 @@ pub(crate) struct Machine {
     cores: usize,
     cpu: String,
     kernel: String,
-    memory_mib: u64,
+    memory_gib: u64,
     filesystem: String,
     /// Of one appended block of 4 KiB and an fdatasync; sorted.
     appended: Vec<Duration>,
@@ -43,7 +42,7 @@ impl Machine {
             cores: std::thread::available_parallelism()?.get(),
             cpu: field(&cpu, "model name").unwrap_or_else(|| "unknown CPU".to_owned()),
             kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),
-            memory_mib: memory_kib >> 10,
+            memory_gib: memory_kib.div_ceil(1 << 20),
             filesystem: filesystem(&read("/proc/mounts"), folder),
             appended,
             overwritten,
@@ -54,28 +53,27 @@ impl Machine {
                 .to_owned(),
         })
     }
-}
 
-impl fmt::Display for Machine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let us = |syncs: &[Duration], percent: usize| {
-            syncs[(syncs.len() - 1) * percent / 100].as_secs_f64() * 1e6
+    /// What stays the same from run to run. Results are merged only if it is equal.
+    pub(crate) fn identity(&self) -> String {
+        format!(
+            "{} cores of {}, {} GiB, Linux {}, {}",
+            self.cores, self.cpu, self.memory_gib, self.kernel, self.filesystem
+        )
+    }
+
+    /// What varies from run to run.
+    pub(crate) fn conditions(&self) -> String {
+        let quantiles = |syncs: &[Duration]| {
+            let [p50, p99] =
+                [50, 99].map(|percent| syncs[(syncs.len() - 1) * percent / 100].as_micros());
+            format!("p50 {p50} µs, p99 {p99} µs")
         };
-        write!(
-            f,
-            "Machine: {} cores of {}, {} MiB, Linux {}, {}; fdatasync of 4 KiB appended p50 {:.0} \
-             us, p99 {:.0} us, of 4 KiB overwritten p50 {:.0} us, p99 {:.0} us; load average before \
-             the run {}. Load and servers share the cores.",
-            self.cores,
-            self.cpu,
-            self.memory_mib,
-            self.kernel,
-            self.filesystem,
-            us(&self.appended, 50),
-            us(&self.appended, 99),
-            us(&self.overwritten, 50),
-            us(&self.overwritten, 99),
+        format!(
+            "load average {} before the run; fdatasync of 4 KiB takes {} when appending, and {} when overwriting",
             self.load_before,
+            quantiles(&self.appended),
+            quantiles(&self.overwritten),
         )
     }
 }

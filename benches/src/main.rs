@@ -13,6 +13,7 @@
 
 mod arguments;
 mod bare;
+mod binary;
 mod client;
 mod cluster;
 mod etcd;
@@ -21,17 +22,22 @@ mod machine;
 mod parts;
 mod process;
 mod report;
+mod results;
 mod signer;
 mod turns;
+mod versions;
 
 use std::io::Write;
 use std::path::PathBuf;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use arguments::{Arguments, Part};
+use binary::Binary;
 use machine::Machine;
 use report::Report;
-use tokio::signal::unix::{SignalKind, signal};
+use results::{Build, Ending, Measured, Results, Run, files, markdown};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The allocator of `keyrum`, so that the bare server and the in-process benchmarks do not pay for a slower one.
 #[global_allocator]
@@ -48,7 +54,7 @@ struct Setting {
     folder: PathBuf,
     /// Length of a slice in seconds.
     slice_seconds: f64,
-    /// How many keys the part `keys` makes.
+    /// How many keys the parts `keys` and `backup` create.
     keys: usize,
     /// The versions of etcd to compare with.
     etcds: Vec<etcd::Program>,
@@ -83,121 +89,172 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let folder = tempfile::Builder::new()
         .prefix("keyrum-benches-")
         .tempdir_in(&arguments.data)?;
+    let etcds = etcd::Program::find(&arguments.etcds)?;
+    let (keyrum, binary) = match &arguments.keyrum {
+        Some(path) => Binary::given(path, arguments.commit.as_deref())?,
+        None => Binary::build()?,
+    };
     let setting = Setting {
-        etcds: etcd::Program::find(&arguments.etcds)?,
-        keyrum: match &arguments.keyrum {
-            Some(program) => program.clone(),
-            None => build()?,
-        },
+        etcds,
+        keyrum,
         folder: folder.path().to_owned(),
         slice_seconds: arguments.slice_seconds,
         keys: arguments.keys,
     };
     let machine = Machine::look(folder.path())?;
-    eprintln!("{machine}\n");
-    let mut report = Report::default();
+    let build = Build {
+        keyrum: binary.clone(),
+        benches_profile: binary::own_profile()?,
+        machine: machine.identity(),
+    };
+    let (root, parts) = (binary::repository(), &arguments.parts);
+    let mut saved = None;
+    if arguments.write {
+        files::check(root)?;
+        saved = Some(Results::resume(files::load(root), build.clone(), parts)?);
+    }
+    if build.benches_profile != "dist" {
+        eprintln!(
+            "keyrum-benches lacks the `dist` profile: the load generator and the baselines are slower"
+        );
+    }
+    let run = Run {
+        started: keyrum_sigv4::date::iso(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs()),
+        conditions: format!(
+            "slices of {} s; {}",
+            setting.slice_seconds,
+            machine.conditions()
+        ),
+    };
+    eprintln!(
+        "Measuring {} on {}; {}\n",
+        binary.origin(),
+        build.machine,
+        run.conditions
+    );
+
+    let mut printed = Results::new(build);
+    let record = |part, measured: Measured| {
+        binary.is_still_at(&setting.keyrum)?;
+        printed.record(part, measured.clone());
+        saved.as_mut().map_or(Ok(()), |saved| {
+            saved.record(part, measured);
+            files::save(root, saved)
+        })
+    };
     // The load shares the machine with what it measures, so it stays on one thread.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    runtime.block_on(async {
-        tokio::select! {
-            () = measure(&arguments.parts, &setting, &mut report) => Ok(()),
-            // What was started is ended by its guards, and the folder removed.
-            failure = interrupted() => Err(failure),
-        }
-    })?;
-    let text = report.markdown(&machine);
+    let outcome = runtime.block_on(measure_all(parts, &setting, &run, record));
     // Whoever reads only the beginning must not keep the folder from being removed.
-    let _ = std::io::stdout().write_all(text.as_bytes());
+    let _ = std::io::stdout().write_all(markdown::printed(&printed, parts).as_bytes());
+    outcome?;
     if arguments.write {
-        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/RESULTS.md");
-        std::fs::write(file, text)?;
-        eprintln!("written to {file}");
+        eprintln!("Wrote {}", files::GENERATED.join(", "));
     }
-    if report.any_failed() {
-        Err("not every part could be measured".into())
-    } else {
-        Ok(())
+    let unfinished: Vec<_> = printed
+        .unfinished(parts)
+        .iter()
+        .map(Part::to_string)
+        .collect();
+    if unfinished.is_empty() {
+        return Ok(());
     }
+    let parts = unfinished.join(" ");
+    Err(format!(
+        "not every part completed; run again with the same options and these parts: {parts}"
+    )
+    .into())
 }
 
-async fn measure(parts: &[Part], setting: &Setting, report: &mut Report) {
-    for part in parts {
+/// Measures the parts until a signal arrives, and passes each to `record` as soon as it has ended.
+async fn measure_all(
+    parts: &[Part],
+    setting: &Setting,
+    run: &Run,
+    mut record: impl FnMut(Part, Measured) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut signals = [
+        signal(SignalKind::interrupt())?,
+        signal(SignalKind::terminate())?,
+    ];
+    let run_began = Instant::now();
+    for &part in parts {
         eprintln!("== {part}");
-        let outcome = match part {
-            Part::Encrypt => parts::encrypt::run(setting, report).await,
-            Part::Create => parts::create::run(setting, report).await,
-            Part::Failover => parts::failover::run(setting, report).await,
-            Part::Handover => parts::handover::run(setting, report).await,
-            Part::Keys => parts::keys::run(setting, report).await,
-            Part::Primitives => parts::primitives::run(setting, report).await,
-            Part::Changes => parts::regions::changes::run(setting, report).await,
-            Part::Rotations => parts::regions::rotations::run(setting, report).await,
-            Part::Missed => parts::regions::missed::run(setting, report).await,
-            Part::Fixture => parts::fixture::run(setting, report).await,
-            Part::Backup => parts::backup::run(setting, report).await,
-            Part::History => parts::history::run(setting, report).await,
-            Part::Dev => parts::dev::run(setting, report).await,
-            Part::Peers => parts::peers::run(setting, report).await,
-            Part::Apply => {
-                parts::apply::run(report).and_then(|()| parts::apply_families::run(report))
-            }
-            Part::Authorize => {
-                parts::authorize::run(report).and_then(|()| parts::granted::run(report))
-            }
-            Part::Store => parts::store::run(setting, report),
-            Part::Sigv4 => parts::sigv4::run(setting, report),
-            Part::Guarded => parts::guarded::run(setting, report).await,
-            Part::Outside => parts::outside::run(setting, report).await,
-            Part::Hsm => parts::hsm::run(setting, report).await,
-            Part::Spans => parts::spans::run(setting, report),
+        let (began, mut report) = (Instant::now(), Report::default());
+        let measuring = async {
+            // Lets the runtime see a signal that arrived during a part that never yields.
+            tokio::time::sleep(process::LOOK_EVERY).await;
+            measure(part, setting, &mut report).await
         };
-        // The other parts still have something to say.
-        if let Err(failure) = outcome {
-            report.failed(&part.to_string(), &failure.to_string());
+        let ending = tokio::select! {
+            biased;
+            // What was started is ended by its guards.
+            () = interrupted(&mut signals) => Ending::Interrupted,
+            outcome = measuring => match outcome {
+                Ok(()) => Ending::Completed,
+                Err(failure) => {
+                    eprintln!("== {part} failed: {failure}");
+                    Ending::Failed(failure.to_string())
+                }
+            },
+        };
+        let (seconds, total) = (began.elapsed().as_secs(), run_began.elapsed().as_secs());
+        eprintln!(
+            "== {part} took {seconds} s; {} min {} s in total\n",
+            total / 60,
+            total % 60
+        );
+        let is_interrupted = ending == Ending::Interrupted;
+        let run = run.clone();
+        record(
+            part,
+            Measured {
+                run,
+                seconds,
+                ending,
+                report,
+            },
+        )?;
+        if is_interrupted {
+            break;
         }
+    }
+    Ok(())
+}
+
+async fn measure(part: Part, setting: &Setting, report: &mut Report) -> Result<(), Failure> {
+    match part {
+        Part::Encrypt => parts::encrypt::run(setting, report).await,
+        Part::Create => parts::create::run(setting, report).await,
+        Part::Failover => parts::failover::run(setting, report).await,
+        Part::Handover => parts::handover::run(setting, report).await,
+        Part::Keys => parts::keys::run(setting, report).await,
+        Part::Primitives => parts::primitives::run(setting, report).await,
+        Part::Changes => parts::regions::changes::run(setting, report).await,
+        Part::Rotations => parts::regions::rotations::run(setting, report).await,
+        Part::Missed => parts::regions::missed::run(setting, report).await,
+        Part::Fixture => parts::fixture::run(setting, report).await,
+        Part::Backup => parts::backup::run(setting, report).await,
+        Part::History => parts::history::run(setting, report).await,
+        Part::Dev => parts::dev::run(setting, report).await,
+        Part::Peers => parts::peers::run(setting, report).await,
+        Part::Apply => parts::apply::run(report).and_then(|()| parts::apply_families::run(report)),
+        Part::Authorize => parts::authorize::run(report).and_then(|()| parts::granted::run(report)),
+        Part::Store => parts::store::run(setting, report),
+        Part::Sigv4 => parts::sigv4::run(setting, report),
+        Part::Guarded => parts::guarded::run(setting, report).await,
+        Part::Outside => parts::outside::run(setting, report).await,
+        Part::Hsm => parts::hsm::run(setting, report).await,
+        Part::Spans => parts::spans::run(setting, report),
     }
 }
 
 /// Comes back when the run is to end early.
-async fn interrupted() -> Failure {
-    let signals = [SignalKind::interrupt(), SignalKind::terminate()].map(signal);
-    let [Ok(mut interrupt), Ok(mut terminate)] = signals else {
-        return "signals cannot be caught".into();
-    };
+async fn interrupted([interrupt, terminate]: &mut [Signal; 2]) {
     tokio::select! {
         _ = interrupt.recv() => {}
         _ = terminate.recv() => {}
     }
-    "interrupted".into()
-}
-
-/// Builds `keyrum` with the profile of this program, next to it.
-fn build() -> Result<PathBuf, Failure> {
-    let this = std::env::current_exe()?;
-    let folder = this.parent().ok_or("this program is in no folder")?;
-    let profile = match folder.file_name().and_then(|name| name.to_str()) {
-        Some("debug") | None => "dev",
-        Some(profile) => profile,
-    };
-    if profile != "dist" {
-        eprintln!("not built as packages are (--profile dist): the figures mean less");
-    }
-    let target = folder
-        .parent()
-        .ok_or("this program is in no target folder")?;
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let status = Command::new(cargo)
-        .args(["build", "--quiet", "--package", "keyrum"])
-        .args(["--profile", profile])
-        .arg("--target-dir")
-        .arg(target)
-        .current_dir(env!("CARGO_MANIFEST_DIR"))
-        .status()
-        .map_err(|error| format!("cargo cannot be started ({error}); name a program: --keyrum"))?;
-    if !status.success() {
-        return Err("keyrum cannot be built".into());
-    }
-    Ok(folder.join("keyrum"))
 }

@@ -1,14 +1,17 @@
-//! The table at the end of a run.
+//! What one part of a run measured.
 
-use crate::machine::Machine;
+use serde::{Deserialize, Serialize};
 
 /// How a figure compares with its target.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum Verdict {
     Met,
     Missed,
     /// There is no target.
     Reference,
+    /// A baseline is not installed.
+    Skipped,
 }
 
 impl Verdict {
@@ -16,9 +19,19 @@ impl Verdict {
     pub(crate) fn of(met: bool) -> Self {
         if met { Self::Met } else { Self::Missed }
     }
+
+    /// Its text in a table.
+    pub(crate) fn markdown(self) -> &'static str {
+        match self {
+            Self::Met => "met",
+            Self::Missed => "**missed**",
+            Self::Reference => "reference",
+            Self::Skipped => "**skipped**",
+        }
+    }
 }
 
-/// One line of the table.
+/// One line of a table, as a part reports it.
 pub(crate) struct Row<'r> {
     pub(crate) what: &'r str,
     /// Group size and durability.
@@ -31,43 +44,69 @@ pub(crate) struct Row<'r> {
     pub(crate) verdict: Verdict,
 }
 
-/// What a run found.
-#[derive(Default)]
+/// One line of a table, as it is stored.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Line {
+    pub(crate) what: String,
+    pub(crate) group: String,
+    pub(crate) target: String,
+    pub(crate) figure: String,
+    pub(crate) ratio: String,
+    pub(crate) verdict: Verdict,
+    /// Only a headline row has one: how many times better than its target the figure is. Below 1 is a miss.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) score: Option<f64>,
+}
+
+/// What a part found.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Report {
-    rows: Vec<String>,
-    details: Vec<String>,
-    failed: bool,
+    pub(crate) lines: Vec<Line>,
+    pub(crate) details: Vec<String>,
+    /// The name and version of each baseline.
+    pub(crate) baselines: Vec<String>,
 }
 
 impl Report {
-    /// Adds a line to the table.
+    /// Adds a row to the part's section.
     pub(crate) fn row(&mut self, row: &Row<'_>) {
-        let verdict = match row.verdict {
-            Verdict::Met => "met",
-            Verdict::Missed => "**missed**",
-            Verdict::Reference => "reference",
-        };
-        self.line(format!(
-            "| {} | {} | {} | {} | {} | {verdict} |",
-            row.what, row.group, row.target, row.figure, row.ratio
-        ));
+        self.scored(row, None);
     }
 
-    /// Adds a line for what could not be measured.
+    /// Adds a row to the headline table and the plot. See [`Line::score`].
+    pub(crate) fn headline(&mut self, row: &Row<'_>, score: f64) {
+        self.scored(row, Some(score));
+    }
+
+    /// Adds a row that is a headline if it has a score.
+    pub(crate) fn scored(&mut self, row: &Row<'_>, score: Option<f64>) {
+        let verdict = row.verdict.markdown();
+        eprintln!(
+            "| {} | {} | {} | {} | {verdict} |",
+            row.what, row.figure, row.ratio, row.target
+        );
+        self.lines.push(Line {
+            what: row.what.to_owned(),
+            group: row.group.to_owned(),
+            target: row.target.to_owned(),
+            figure: row.figure.clone(),
+            ratio: row.ratio.clone(),
+            verdict: row.verdict,
+            // JSON has no infinity, which is the score of a cost of zero.
+            score: score.map(|score| (score.min(1e6) * 1e3).floor() / 1e3),
+        });
+    }
+
+    /// Adds a row for what could not be measured.
     pub(crate) fn skipped(&mut self, what: &str, why: &str) {
-        self.line(format!("| {what} | | | {why} | | **skipped** |"));
-    }
-
-    /// Adds a line for a part that broke off.
-    pub(crate) fn failed(&mut self, part: &str, why: &str) {
-        self.failed = true;
-        let why = why.replace('\n', " ").replace('|', "/");
-        self.line(format!("| {part} | | | {why} | | **failed** |"));
-    }
-
-    /// Whether a part broke off.
-    pub(crate) fn any_failed(&self) -> bool {
-        self.failed
+        self.row(&Row {
+            what,
+            group: "",
+            target: "",
+            figure: why.to_owned(),
+            ratio: String::new(),
+            verdict: Verdict::Skipped,
+        });
     }
 
     /// Adds a sentence below the table.
@@ -76,28 +115,8 @@ impl Report {
         self.details.push(text);
     }
 
-    fn line(&mut self, line: String) {
-        eprintln!("{line}");
-        self.rows.push(line);
-    }
-
-    /// All of it.
-    pub(crate) fn markdown(&self, machine: &Machine) -> String {
-        let mut text = format!(
-            "# Results\n\n{machine}\n\n[README.md](README.md) says how each row is measured.\n\n\
-             | what | group | target | figure | ratio | verdict |\n\
-             |---|---|---|---|---|---|\n"
-        );
-        for row in &self.rows {
-            text.push_str(row);
-            text.push('\n');
-        }
-        if !self.details.is_empty() {
-            text.push_str("\nDetails:\n\n");
-        }
-        for detail in &self.details {
-            text.push_str(&format!("- {detail}\n"));
-        }
-        text
+    /// Records the name and version of a baseline.
+    pub(crate) fn baseline(&mut self, name_and_version: &str) {
+        self.baselines.push(name_and_version.to_owned());
     }
 }

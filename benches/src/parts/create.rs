@@ -34,7 +34,7 @@ const SPREAD: Workload = Workload {
     label: "64 clients over 3 nodes",
     clients: CALLERS,
     is_spread: true,
-    slices: 1.0,
+    slices: 2.0,
 };
 const ON_LEADER: Workload = Workload {
     label: "64 clients on the leader",
@@ -124,6 +124,7 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
     };
     for (at, program) in setting.etcds.iter().enumerate() {
         let etcd = Etcd::start(program, &folder.join(format!("etcd{at}"))).await?;
+        report.baseline(&program.name);
         all.etcds.push((&program.name, etcd));
     }
     for contestant in 0..=all.etcds.len() {
@@ -149,14 +150,15 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
 
 fn spread(report: &mut Report, what: &str, us: &Series, etcd: &str, them: &Series) {
     let ratio = us.rate_against(them);
-    report.row(&Row {
+    let row = Row {
         what,
         group: THREE_NODES,
         target: &format!(">= {TIMES_ETCD}x etcd's puts"),
         figure: format!("{:.0}/s; {etcd}: {:.0}/s", us.rate(), them.rate()),
         ratio: format!("{ratio:.2}x"),
         verdict: Verdict::of(ratio >= TIMES_ETCD),
-    });
+    };
+    report.headline(&row, ratio / TIMES_ETCD);
     let (ours, theirs) = (us.ms(0.99), them.ms(0.99));
     report.row(&Row {
         what: &format!("{what}: p99"),

@@ -23,7 +23,7 @@ use crate::{Failure, Setting};
 const SETTLE: Duration = Duration::from_secs(5);
 
 /// How long it is watched, in slices: 15 s by default.
-const WATCH_SLICES: f64 = 7.5;
+const WATCH_SLICES: f64 = 10.0;
 
 const RESTARTS: usize = 5;
 
@@ -39,7 +39,7 @@ const ALL_REGIONS: &str = "af-south-1 ap-east-1 ap-east-2 ap-northeast-1 ap-nort
 const TWO: &str = "2 x 3 nodes in one process, fsynced";
 const ALL: &str = "36 x 1 nodes in one process, fsynced";
 
-/// What an idle cluster costs. Memory and threads are read at the end of the watch.
+/// What an idle cluster costs. Memory is read at the end of the watch, and threads also right after the start.
 struct Idle {
     cpu_percent: f64,
     megabytes: f64,
@@ -69,60 +69,29 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
     cluster.stop().await?;
     remove(&folder);
 
-    let (core, restart_ms) = ("% of a core", median(restarts));
-    for (what, group, value, limit, unit, decimals) in [
-        ("2 Regions: idle CPU", TWO, two.cpu_percent, 0.5, core, 2),
-        ("2 Regions: idle memory", TWO, two.megabytes, 50.0, "MB", 1),
-        (
-            "2 Regions: restart to first write",
-            TWO,
-            restart_ms,
-            250.0,
-            "ms",
-            0,
-        ),
-        (
-            "36 one-node Regions: idle CPU",
-            ALL,
-            all.cpu_percent,
-            2.0,
-            core,
-            2,
-        ),
-        (
-            "36 one-node Regions: idle memory",
-            ALL,
-            all.megabytes,
-            150.0,
-            "MB",
-            1,
-        ),
-        (
-            "36 one-node Regions: idle threads",
-            ALL,
-            all.threads,
-            100.0,
-            "threads",
-            0,
-        ),
-        (
-            "2 Regions: first start to first write",
-            TWO,
-            fresh_ms,
-            2000.0,
-            "ms",
-            0,
-        ),
-    ] {
-        report.row(&Row {
-            what: &format!("`keyrum dev`, {what}"),
-            group,
-            target: &format!("<= {limit} {unit}"),
-            figure: format!("{value:.decimals$} {unit}"),
-            ratio: format!("{:.2} of the limit", value / limit),
-            verdict: Verdict::of(value <= limit),
-        });
-    }
+    let mut at_most =
+        |what, (regions, group), value: f64, limit, (unit, decimals), is_headline: bool| {
+            let row = Row {
+                what: &format!("`keyrum dev`, {regions}: {what}"),
+                group,
+                target: &format!("<= {limit} {unit}"),
+                figure: format!("{value:.decimals$} {unit}"),
+                ratio: format!("{:.2} of the limit", value / limit),
+                verdict: Verdict::of(value <= limit),
+            };
+            report.scored(&row, is_headline.then_some(limit / value));
+        };
+    let (small, large) = (("2 Regions", TWO), ("36 one-node Regions", ALL));
+    // Each unit with its number of decimals.
+    let (core, mb, ms) = (("% of a core", 2), ("MB", 1), ("ms", 0));
+    let restart_ms = median(restarts);
+    at_most("idle CPU", small, two.cpu_percent, 0.5, core, true);
+    at_most("idle memory", small, two.megabytes, 50.0, mb, true);
+    at_most("restart to first write", small, restart_ms, 250.0, ms, true);
+    at_most("idle CPU", large, all.cpu_percent, 2.0, core, true);
+    at_most("idle memory", large, all.megabytes, 150.0, mb, true);
+    at_most("threads", large, all.threads, 100.0, ("threads", 0), true);
+    at_most("start to first write", small, fresh_ms, 2e3, ms, false);
     report.row(&Row {
         what: "`keyrum dev`, 2 Regions: idle disk writes",
         group: TWO,
@@ -171,18 +140,18 @@ async fn idle(setting: &Setting, cluster: &Cluster, report: &mut Report) -> Resu
     let written_before = written_bytes(pid)?;
     let seconds = WATCH_SLICES * setting.slice_seconds;
     let used = cpu_during(pid, Duration::from_secs_f64(seconds)).await?;
+    let last_threads = threads(pid)?;
     let idle = Idle {
         cpu_percent: used.as_secs_f64() / seconds * 100.0,
         megabytes: megabytes()?,
-        threads: threads(pid)?.into(),
+        threads: last_threads.max(first_threads).into(),
         written_bytes: written_bytes(pid)? - written_before,
     };
     let wake_ms = write_everywhere(cluster, Instant::now()).await?;
     report.detail(format!(
-        "{} Regions: {first_threads} threads and {first_megabytes:.1} MB right after the start; {} threads after \
-         {seconds:.0} s of watching; one write to each Region then took {wake_ms:.1} ms in total",
+        "{} Regions: {first_threads} threads and {first_megabytes:.1} MB right after the start; {last_threads} \
+         threads after {seconds:.0} s of watching; one write to each Region then took {wake_ms:.1} ms in total",
         cluster.ready().regions.len(),
-        idle.threads,
     ));
     Ok(idle)
 }

@@ -23,7 +23,7 @@ use crate::cluster::{Cluster, THREE_NODES};
 use crate::load::{CALLERS, Caller};
 use crate::report::{Report, Row, Verdict};
 use crate::turns::{Series, TURNS, WARM_UP_SECONDS, Watched, order};
-use crate::{Failure, Setting};
+use crate::{Failure, Setting, versions};
 
 /// Length of the plaintext.
 const PLAINTEXT_BYTES: usize = 1024;
@@ -31,6 +31,7 @@ const PLAINTEXT_BYTES: usize = 1024;
 pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Failure> {
     let cluster = Cluster::up(setting, &setting.folder.join("encrypt")).await?;
     let bare = Bare::start(&setting.folder.join("bare.log")).await?;
+    report.baseline(&versions::of_library("hyper"));
     let leader = cluster.leader().await?.clone();
     let key = client::create_key(&leader.api).await?;
     let body = serde_json::json!({
@@ -95,42 +96,28 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
 
     let [floor, lease, linearizable, forwarded_lease, forwarded] = &all;
     let (bare, port) = ("bare server", "leader's port");
-    for (what, series, (name, baseline), least) in [
-        (
-            "Encrypt 1 KiB, 64 clients, lease reads",
-            lease,
-            (bare, floor),
-            85.0,
-        ),
-        (
-            "Encrypt 1 KiB, 64 clients, linearizable reads",
-            linearizable,
-            (bare, floor),
-            75.0,
-        ),
-        (
-            "Encrypt through the endpoint, linearizable reads",
-            forwarded,
-            (port, linearizable),
-            70.0,
-        ),
-        (
-            "Encrypt through the endpoint, lease reads",
-            forwarded_lease,
-            (port, lease),
-            70.0,
-        ),
-    ] {
-        let percent = 100.0 * series.rate_against(baseline);
-        report.row(&Row {
-            what,
-            group: THREE_NODES,
-            target: &format!(">= {least} % of the {name}"),
-            figure: format!("{:.0}/s; {name}: {:.0}/s", series.rate(), baseline.rate()),
-            ratio: format!("{percent:.1} %"),
-            verdict: Verdict::of(percent >= least),
-        });
-    }
+    let mut report_share =
+        |what, series: &Series, name, baseline: &Series, least, is_headline: bool| {
+            let percent = 100.0 * series.rate_against(baseline);
+            let row = Row {
+                what,
+                group: THREE_NODES,
+                target: &format!(">= {least} % of the {name}"),
+                figure: format!("{:.0}/s; {name}: {:.0}/s", series.rate(), baseline.rate()),
+                ratio: format!("{percent:.1} %"),
+                verdict: Verdict::of(percent >= least),
+            };
+            report.scored(&row, is_headline.then_some(percent / least));
+        };
+    let what = "Encrypt 1 KiB, 64 clients, lease reads";
+    report_share(what, lease, bare, floor, 85.0, true);
+    let what = "Encrypt 1 KiB, 64 clients, linearizable reads";
+    report_share(what, linearizable, bare, floor, 75.0, true);
+    // Linearizable reads are the default, so they are the endpoint's headline.
+    let what = "Encrypt through the endpoint, linearizable reads";
+    report_share(what, forwarded, port, linearizable, 70.0, true);
+    let what = "Encrypt through the endpoint, lease reads";
+    report_share(what, forwarded_lease, port, lease, 70.0, false);
     cluster.stop().await?;
     remove(&setting.folder.join("encrypt"));
     Ok(())

@@ -24,6 +24,9 @@ use crate::{Failure, Setting};
 /// How many leaders are killed, each in a cluster of its own.
 const ROUNDS: usize = 7;
 
+/// Fewer for etcd, which is only a reference and takes longer to start.
+const ETCD_ROUNDS: usize = 5;
+
 /// The default vote lease. Source: `VOTE_HOLD_MAX` in `keyrum-consensus`.
 const VOTE_LEASE_MS: f64 = 700.0;
 
@@ -40,9 +43,12 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
     let folder = setting.folder.join("failover");
     let mut ours = Vec::new();
     let mut theirs = vec![Vec::new(); setting.etcds.len()];
-    for _ in 0..ROUNDS {
+    for round in 0..ROUNDS {
         ours.push(kill_keyrum(setting, &folder).await?);
         remove(&folder);
+        if round >= ETCD_ROUNDS {
+            continue;
+        }
         for (program, times) in setting.etcds.iter().zip(&mut theirs) {
             times.push(kill_etcd(program, &folder).await?);
             remove(&folder);
@@ -56,6 +62,7 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
             program.name,
             listed(&times)
         ));
+        report.baseline(&program.name);
         medians.push((&program.name, median(times)));
     }
     let (longest, ms) = (maximum(&ours), median(ours));
@@ -64,14 +71,15 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
         figure.push_str(&format!("; {etcd}: median {ms:.0} ms"));
     }
     let limit = VOTE_LEASE_MS + MARGIN_MS;
-    report.row(&Row {
+    let row = Row {
         what: "Leader killed: time to the next write",
         group: THREE_NODES,
         target: &format!("<= {limit} ms (vote lease + {MARGIN_MS} ms)"),
         figure,
         ratio: format!("{:.2} of the limit", ms / limit),
         verdict: Verdict::of(ms <= limit),
-    });
+    };
+    report.headline(&row, limit / ms);
     Ok(())
 }
 

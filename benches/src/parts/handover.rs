@@ -73,7 +73,7 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
         report.detail(format!("First failed request: {failure}"));
     }
     let longest = maximum(&stalls);
-    report.row(&Row {
+    let row = Row {
         what: "Leader stopped gracefully: longest write stall",
         group: THREE_NODES,
         target: &format!("<= {STALL_MS} ms, no failed request"),
@@ -84,7 +84,8 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
         ),
         ratio: format!("{:.2} of the limit", longest / STALL_MS),
         verdict: Verdict::of(longest <= STALL_MS && failures.is_empty()),
-    });
+    };
+    report.headline(&row, STALL_MS / longest);
     Ok(())
 }
 

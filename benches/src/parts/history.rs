@@ -177,7 +177,7 @@ async fn writes(setting: &Setting, report: &mut Report) -> Result<(), Failure> {
                 all: cluster.pids(),
             };
             tokio::select! {
-                done = series.turn(callers, &watched, setting.slice_seconds / 2.0) => done?,
+                done = series.turn(callers, &watched, setting.slice_seconds / 1.5) => done?,
                 failed = query_forever(cluster, key), if number == 2 => return Err(failed),
             }
         }

@@ -14,7 +14,7 @@ use crate::parts::outside::{encrypt, fill_store};
 use crate::process::Guarded;
 use crate::report::{Report, Row, Verdict};
 use crate::turns::{Series, TURNS, Watched};
-use crate::{Failure, Setting, client};
+use crate::{Failure, Setting, client, versions};
 
 const WHAT: &str = "Encrypt 1 KiB with one of 500 keys in SoftHSM, 1 client";
 const LIBRARY: &str = "/usr/lib/softhsm/libsofthsm2.so";
@@ -62,6 +62,10 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
         report.skipped(WHAT, "SoftHSM is missing: apt-get install softhsm2");
         return Ok(());
     }
+    report.baseline(&versions::of_program(
+        "SoftHSM",
+        Command::new("softhsm2-util").arg("--version"),
+    ));
     let directory = setting.folder.join("hsm");
     let nodes = [
         start(setting, &directory.join("one"), 1).await?,

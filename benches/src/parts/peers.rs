@@ -21,7 +21,7 @@ use crate::parts::encrypt::remove;
 use crate::process::{Guarded, LOOK_EVERY};
 use crate::report::{Report, Row, Verdict};
 use crate::turns::{Series, TURNS, Watched};
-use crate::{Failure, Setting};
+use crate::{Failure, Setting, versions};
 
 /// As many as a test suite that runs in parallel may have.
 const CONNECTIONS: u64 = 16;
@@ -100,7 +100,10 @@ pub(crate) async fn run(setting: &Setting, report: &mut Report) -> Result<(), Fa
     let mut peers = vec![Peer::new("keyrum dev", endpoint, cluster.pid(), None)];
     for (name, program) in [("moto", "moto_server"), ("MiniStack", "ministack")] {
         match start(name, program, &folder).await {
-            Ok(peer) => peers.push(peer),
+            Ok(peer) => {
+                report.baseline(&versions::of_python_package(name, peer.pid));
+                peers.push(peer);
+            }
             Err(why) => report.skipped(name, &format!("{why}; install it with: {INSTALL}")),
         }
     }

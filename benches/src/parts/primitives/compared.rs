@@ -15,7 +15,7 @@ use super::library::{self, Bare};
 use super::openssl;
 use crate::report::{Report, Row, Verdict};
 use crate::turns::{TURNS, median};
-use crate::{Failure, Setting};
+use crate::{Failure, Setting, versions};
 
 /// What is signed, authenticated and encrypted.
 pub(super) const MESSAGE: &[u8] = &[7; 1024];
@@ -139,10 +139,14 @@ pub(super) fn key(spec: KeySpec) -> Result<UsableKey, Failure> {
 }
 
 pub(super) fn run(setting: &Setting, report: &mut Report) -> Result<(), Failure> {
-    let version = openssl::version().unwrap_or_else(|| "no openssl".to_owned());
+    let libraries =
+        ["aws-lc-rs", "ring", "aes-gcm", "k256", "sm2", "sm4"].map(versions::of_library);
+    for baseline in libraries.into_iter().chain(openssl::version()) {
+        report.baseline(&baseline);
+    }
     report.detail(format!(
         "Messages have 1 KiB, keys are already parsed, and rates are per second of CPU time: the median of {TURNS} \
-         turns, or one run of 1 s for {version}"
+         turns, or one run of 1 s for `openssl speed`"
     ));
     let mut contest = Contest {
         report,

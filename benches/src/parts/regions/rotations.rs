@@ -38,7 +38,7 @@ const CALLERS: usize = 8;
 const EVERY: Duration = Duration::from_millis(20);
 
 /// How long Encrypt is called before anything is due.
-const CALM: Duration = Duration::from_secs(10);
+const CALM: Duration = Duration::from_secs(5);
 
 const PERIOD_DAYS: u64 = 90;
 

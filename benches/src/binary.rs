@@ -1,0 +1,227 @@
+//! The `keyrum` binary that a run measures, and where it comes from.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+
+use crate::Failure;
+use crate::results::files::GENERATED;
+use crate::versions::output;
+
+/// The root of the repository that this program was built from.
+pub(crate) fn repository() -> &'static Path {
+    let benches = Path::new(env!("CARGO_MANIFEST_DIR"));
+    benches.parent().unwrap_or(benches)
+}
+
+/// What is known about the source of a binary. The binary itself does not record it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Source {
+    /// The run built it from this commit.
+    Built { commit: String, is_modified: bool },
+    /// It was given with `--keyrum`, and its commit with `--commit`.
+    Stated { commit: String },
+    /// It was given without a commit, or built outside a git repository.
+    Unknown,
+}
+
+/// Identifies a binary.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Binary {
+    pub(crate) sha256: String,
+    pub(crate) profile: String,
+    pub(crate) source: Source,
+}
+
+impl Binary {
+    /// Builds `keyrum` next to this program, with the same profile.
+    pub(crate) fn build() -> Result<(PathBuf, Self), Failure> {
+        let this = std::env::current_exe()?;
+        let (Some(profile), Some(target)) = (profile_of(&this), this.ancestors().nth(2)) else {
+            return Err(
+                "this program is not in a cargo target directory; name a binary with --keyrum"
+                    .into(),
+            );
+        };
+        let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+        cargo.args(["build", "--package", "keyrum", "--profile", &profile]);
+        cargo
+            .arg("--target-dir")
+            .arg(target)
+            .current_dir(repository());
+        // `cargo run` sets these. Build scripts watch them, so cargo would rebuild most dependencies.
+        for (name, _) in std::env::vars_os() {
+            let text = name.to_string_lossy();
+            if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+                cargo.env_remove(&name);
+            }
+        }
+        let source = working_tree(repository());
+        let status = cargo.status().map_err(|error| {
+            format!("cannot start cargo ({error}); name a binary with --keyrum")
+        })?;
+        if !status.success() {
+            return Err("cannot build keyrum".into());
+        }
+        if working_tree(repository()) != source {
+            return Err(
+                "the working tree changed during the build, so the commit is unknown; run again"
+                    .into(),
+            );
+        }
+        let path = this.with_file_name("keyrum");
+        Ok((path.clone(), Self::at(&path, source)?))
+    }
+
+    /// Identifies a binary that was built elsewhere. The working tree says nothing about its commit.
+    pub(crate) fn given(path: &Path, commit: Option<&str>) -> Result<(PathBuf, Self), Failure> {
+        let source = match commit {
+            None => Source::Unknown,
+            Some(revision) => Source::Stated {
+                commit: resolve(repository(), revision).ok_or_else(|| {
+                    format!(
+                        "this repository has no commit {revision:?}; fetch it, or correct --commit"
+                    )
+                })?,
+            },
+        };
+        let path = locate(path);
+        Ok((path.clone(), Self::at(&path, source)?))
+    }
+
+    fn at(path: &Path, source: Source) -> Result<Self, Failure> {
+        Ok(Self {
+            sha256: sha256(path)?,
+            profile: profile_of(path).unwrap_or_else(|| UNKNOWN.to_owned()),
+            source,
+        })
+    }
+
+    /// Fails if another build has replaced the file.
+    pub(crate) fn is_still_at(&self, path: &Path) -> Result<(), Failure> {
+        if sha256(path)? == self.sha256 {
+            return Ok(());
+        }
+        let path = path.display();
+        Err(
+            format!("{path} changed during the run, so the last part is discarded; run again")
+                .into(),
+        )
+    }
+
+    /// Enough of the hash to tell binaries apart.
+    pub(crate) fn short_hash(&self) -> &str {
+        self.sha256.get(..16).unwrap_or(&self.sha256)
+    }
+
+    /// Describes the source, such as ``commit `c80188c3` ``.
+    pub(crate) fn origin(&self) -> String {
+        match &self.source {
+            Source::Built {
+                commit,
+                is_modified: false,
+            } => format!("commit `{commit}` (unmodified)"),
+            Source::Built { commit, .. } => format!("commit `{commit}` with uncommitted changes"),
+            Source::Stated { commit } => format!("commit `{commit}` (as stated with `--commit`)"),
+            Source::Unknown => "an unknown commit".to_owned(),
+        }
+    }
+}
+
+const UNKNOWN: &str = "unknown";
+
+/// Returns the profile of this program, which is also the load generator and the bare server.
+pub(crate) fn own_profile() -> Result<String, Failure> {
+    Ok(profile_of(&std::env::current_exe()?).unwrap_or_else(|| UNKNOWN.to_owned()))
+}
+
+/// Returns the cargo profile of a binary that is still in its target directory.
+fn profile_of(binary: &Path) -> Option<String> {
+    let directory = binary
+        .parent()
+        .filter(|directory| directory.join("deps").is_dir())?;
+    match directory.canonicalize().ok()?.file_name()?.to_str()? {
+        "debug" => Some("dev".to_owned()),
+        profile => Some(profile.to_owned()),
+    }
+}
+
+/// Looks a bare name up on `PATH`, as starting it would.
+fn locate(program: &Path) -> PathBuf {
+    let directories = std::env::var_os("PATH").unwrap_or_default();
+    let mut candidates =
+        std::env::split_paths(&directories).map(|directory| directory.join(program));
+    let found = candidates.find(|path| program.components().count() == 1 && path.is_file());
+    found.unwrap_or_else(|| Path::new(".").join(program))
+}
+
+fn sha256(path: &Path) -> Result<String, Failure> {
+    let bytes =
+        std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    let hash = digest(&SHA256, &bytes);
+    Ok(hash
+        .as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect())
+}
+
+fn git(root: &Path) -> Command {
+    let mut git = Command::new("git");
+    git.current_dir(root);
+    git
+}
+
+fn resolve(root: &Path, revision: &str) -> Option<String> {
+    let revision = format!("{revision}^{{commit}}");
+    output(git(root).args([
+        "rev-parse",
+        "--short=8",
+        "--verify",
+        "--end-of-options",
+        &revision,
+    ]))
+}
+
+/// Returns the state of the working tree. The files that a run writes do not count as modifications.
+fn working_tree(root: &Path) -> Source {
+    let excluded = GENERATED.map(|file| format!(":(exclude){file}"));
+    let changes = output(
+        git(root)
+            .args(["status", "--porcelain", "--", "."])
+            .args(excluded),
+    );
+    match (resolve(root, "HEAD"), changes) {
+        (Some(commit), Some(changes)) => Source::Built {
+            commit,
+            is_modified: !changes.is_empty(),
+        },
+        _ => Source::Unknown,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a given binary that is credited to the working tree's commit, and a replaced one that goes unnoticed.
+    #[test]
+    fn a_given_binary_is_known_only_by_its_hash() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("keyrum");
+        std::fs::write(&path, "abc").unwrap();
+        let (path, binary) = Binary::given(&path, None).unwrap();
+        assert_eq!(binary.source, Source::Unknown);
+        assert_eq!(
+            (binary.short_hash(), &*binary.profile),
+            ("ba7816bf8f01cfea", UNKNOWN)
+        );
+        assert!(Binary::given(&path, Some("no-such-revision")).is_err());
+        binary.is_still_at(&path).unwrap();
+        std::fs::write(&path, "abd").unwrap();
+        assert!(binary.is_still_at(&path).is_err());
+    }
+}

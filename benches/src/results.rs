@@ -1,0 +1,171 @@
+//! The results of one build on one machine, and the rule for adding to them.
+//!
+//! Invariant: every row in a [`Results`] was measured with the same `keyrum` binary, the same profile of this program
+//! and the same machine.
+
+pub(crate) mod files;
+pub(crate) mod markdown;
+mod plot;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::arguments::Part;
+use crate::binary::{Binary, Source};
+use crate::report::{Line, Report};
+
+/// What all rows have in common.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Build {
+    pub(crate) keyrum: Binary,
+    /// The profile of this program, which decides the speed of the load generator and the bare server.
+    pub(crate) benches_profile: String,
+    pub(crate) machine: String,
+}
+
+impl Build {
+    /// Says how stored results differ from this build, if they do.
+    fn difference(&self, stored: &Self) -> Option<String> {
+        let (ours, theirs) = (&self.keyrum, &stored.keyrum);
+        if ours.sha256 != theirs.sha256 {
+            let [now, then] = [ours, theirs]
+                .map(|binary| format!("SHA-256 {}, from {}", binary.short_hash(), binary.origin()));
+            return Some(format!(
+                "another keyrum binary ({then}; this one has {now})"
+            ));
+        }
+        let differs = |what: &str, now: &str, then: &str| {
+            (now != then).then(|| format!("another {what} ({then}; this one is {now})"))
+        };
+        differs(
+            "profile of keyrum-benches",
+            &self.benches_profile,
+            &stored.benches_profile,
+        )
+        .or_else(|| differs("machine", &self.machine, &stored.machine))
+    }
+}
+
+/// One invocation of this program.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Run {
+    /// In the extended format of ISO 8601.
+    pub(crate) started: String,
+    /// The slice length, the disk's speed and the load before the run.
+    pub(crate) conditions: String,
+}
+
+/// How a part ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Ending {
+    Completed,
+    Interrupted,
+    Failed(String),
+}
+
+/// One part's rows.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Measured {
+    pub(crate) run: Run,
+    pub(crate) seconds: u64,
+    pub(crate) ending: Ending,
+    pub(crate) report: Report,
+}
+
+/// Everything that was measured with one build.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Results {
+    build: Build,
+    /// By the part's name.
+    parts: BTreeMap<String, Measured>,
+}
+
+impl Results {
+    /// Nothing measured yet.
+    pub(crate) fn new(build: Build) -> Self {
+        Self {
+            build,
+            parts: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the results that a run of `parts` adds to. `stored` is the existing results, or why there are none.
+    ///
+    /// A full run replaces the results of another build. A partial run is refused, because it would mix two builds.
+    pub(crate) fn resume(
+        stored: Result<Self, String>,
+        build: Build,
+        parts: &[Part],
+    ) -> Result<Self, String> {
+        let is_full = Part::ALL.iter().all(|part| parts.contains(part));
+        let stored = stored.and_then(|stored| match build.difference(&stored.build) {
+            None => Ok(stored),
+            Some(other) => Err(format!("the existing results come from {other}")),
+        });
+        match stored {
+            Ok(mut stored) => {
+                // The same binary can come from several commits. The first to be recorded stays until a full run.
+                let was_unknown = stored.build.keyrum.source == Source::Unknown;
+                if build.keyrum.source != Source::Unknown && (is_full || was_unknown) {
+                    stored.build = build;
+                }
+                Ok(stored)
+            }
+            Err(_) if is_full => Ok(Self::new(build)),
+            Err(cause) => Err(format!(
+                "cannot write only some parts: {cause}. Run `make bench` to measure every part, or omit --write to \
+                 only print these"
+            )),
+        }
+    }
+
+    /// Stores a part. An attempt that broke off does not replace rows that it did not reach, but a failure is shown.
+    pub(crate) fn record(&mut self, part: Part, new: Measured) {
+        match self.parts.get_mut(&part.to_string()) {
+            Some(old)
+                if new.ending != Ending::Completed
+                    && old.report.lines.len() >= new.report.lines.len() =>
+            {
+                if let Ending::Failed(why) = new.ending {
+                    old.ending =
+                        Ending::Failed(format!("{why} (in the run of {})", new.run.started));
+                }
+            }
+            _ => drop(self.parts.insert(part.to_string(), new)),
+        }
+    }
+
+    /// The parts that did not complete, out of `wanted`.
+    pub(crate) fn unfinished(&self, wanted: &[Part]) -> Vec<Part> {
+        let is_done = |part: &Part| {
+            self.part(*part)
+                .is_some_and(|part| part.ending == Ending::Completed)
+        };
+        wanted
+            .iter()
+            .copied()
+            .filter(|part| !is_done(part))
+            .collect()
+    }
+
+    fn part(&self, part: Part) -> Option<&Measured> {
+        self.parts.get(&part.to_string())
+    }
+
+    /// The stored parts, in the order of a full run.
+    fn in_order(&self) -> impl Iterator<Item = (Part, &Measured)> {
+        Part::ALL
+            .into_iter()
+            .filter_map(|part| Some((part, self.part(part)?)))
+    }
+
+    /// The headline rows, with their scores.
+    fn headlines(&self) -> Vec<(&Line, f64)> {
+        let lines = self.in_order().flat_map(|(_, part)| &part.report.lines);
+        lines.filter_map(|line| Some((line, line.score?))).collect()
+    }
+}

@@ -1,0 +1,67 @@
+//! The files that `--write` maintains. `results.json` holds the results, and the others are generated from it.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::Path;
+
+use super::markdown::{self, BEGIN, END};
+use super::{Results, plot};
+use crate::Failure;
+
+const DATA: &str = "benches/results.json";
+const PAGE: &str = "benches/RESULTS.md";
+const PLOT: &str = "benches/results.svg";
+const README: &str = "README.md";
+
+/// Every file that a run writes, relative to the repository's root.
+pub(crate) const GENERATED: [&str; 4] = [DATA, PAGE, PLOT, README];
+
+/// Reads the stored results, or says why there are none.
+pub(crate) fn load(root: &Path) -> Result<Results, String> {
+    let text = std::fs::read(root.join(DATA))
+        .map_err(|error| format!("{DATA} cannot be read ({error})"))?;
+    serde_json::from_slice(&text).map_err(|error| format!("{DATA} is invalid ({error})"))
+}
+
+/// Fails if the README has no place for the figures. Call it before measuring.
+pub(crate) fn check(root: &Path) -> Result<(), Failure> {
+    readme_with(root, "").map(drop)
+}
+
+/// Writes all files. Each is replaced atomically, and the data goes first, so that no row is lost.
+pub(crate) fn save(root: &Path, results: &Results) -> Result<(), Failure> {
+    let write = |name: &str, text: String| {
+        replace(&root.join(name), &text).map_err(|error| format!("cannot write {name}: {error}"))
+    };
+    write(DATA, serde_json::to_string_pretty(results)? + "\n")?;
+    write(PLOT, plot::svg(&results.headlines()))?;
+    write(PAGE, markdown::page(results))?;
+    write(README, readme_with(root, &markdown::headline(results))?)?;
+    Ok(())
+}
+
+/// Returns the README with `block` in the place of its markers and what is between them.
+fn readme_with(root: &Path, block: &str) -> Result<String, Failure> {
+    let text = std::fs::read_to_string(root.join(README))
+        .map_err(|error| format!("cannot read {README}: {error}"))?;
+    let around = text
+        .split_once(BEGIN)
+        .and_then(|(before, rest)| Some((before, rest.split_once(END)?.1)));
+    let (before, after) = around.ok_or_else(|| {
+        format!("{README} has no place for the figures; add the lines `{BEGIN}` and `{END}` to it")
+    })?;
+    Ok(format!("{before}{block}{after}"))
+}
+
+fn replace(path: &Path, text: &str) -> io::Result<()> {
+    let temporary = path.with_extension("partial");
+    let written = File::create(&temporary).and_then(|mut file| {
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        std::fs::rename(&temporary, path)
+    });
+    if written.is_err() {
+        let _ = std::fs::remove_file(&temporary);
+    }
+    written
+}

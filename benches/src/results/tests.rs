@@ -1,0 +1,203 @@
+//! Merging, rendering and storing results.
+
+use super::markdown::{BEGIN, END, SECTIONS};
+use super::*;
+use crate::report::{Row, Verdict};
+
+fn build() -> Build {
+    Build {
+        keyrum: Binary {
+            sha256: "aa".repeat(32),
+            profile: "dist".to_owned(),
+            source: Source::Built {
+                commit: "c0ffee00".to_owned(),
+                is_modified: false,
+            },
+        },
+        benches_profile: "dist".to_owned(),
+        machine: "2 cores".to_owned(),
+    }
+}
+
+/// A part with these rows. Those with a score are headlines.
+fn measured(ending: Ending, rows: &[(&str, Option<f64>)]) -> Measured {
+    let mut report = Report::default();
+    report.baseline("etcd 3.4.23");
+    for &(what, score) in rows {
+        let row = Row {
+            what,
+            group: "3 nodes",
+            target: "<= 1 s",
+            figure: "1 s".to_owned(),
+            ratio: String::new(),
+            verdict: Verdict::of(score >= Some(1.0)),
+        };
+        report.scored(&row, score);
+    }
+    let run = Run {
+        started: "2026-01-02T03:04:05Z".to_owned(),
+        conditions: "idle".to_owned(),
+    };
+    Measured {
+        run,
+        seconds: 1,
+        ending,
+        report,
+    }
+}
+
+fn stored() -> Results {
+    let mut results = Results::new(build());
+    results.record(
+        Part::Primitives,
+        measured(Ending::Completed, &[("HMAC", None)]),
+    );
+    let rows = [("Latency", None), ("Throughput", Some(0.5))];
+    results.record(Part::Create, measured(Ending::Completed, &rows));
+    results
+}
+
+fn labels(results: &Results, part: Part) -> Vec<&str> {
+    let lines = &results.part(part).unwrap().report.lines;
+    lines.iter().map(|line| line.what.as_str()).collect()
+}
+
+/// Catches rows of different builds in one file, and a refusal without its cause and the next step.
+#[test]
+fn only_a_full_run_replaces_another_build() {
+    let mut others = [build(), build(), build()];
+    others[0].keyrum.sha256 = "bb".repeat(32);
+    others[1].benches_profile = "release".to_owned();
+    others[2].machine = "4 cores".to_owned();
+    for (other, cause) in others
+        .into_iter()
+        .zip(["keyrum binary", "profile", "machine"])
+    {
+        let refusal = Results::resume(Ok(stored()), other.clone(), &Part::ALL[1..]).unwrap_err();
+        assert!(refusal.contains(&format!("another {cause}")), "{refusal}");
+        assert!(refusal.contains("Run `make bench`"), "{refusal}");
+        let replaced = Results::resume(Ok(stored()), other.clone(), &Part::ALL);
+        assert_eq!(replaced, Ok(Results::new(other)));
+    }
+    let none = || Err("no file".to_owned());
+    assert!(Results::resume(none(), build(), &[Part::Dev]).is_err());
+    assert!(Results::resume(none(), build(), &Part::ALL).is_ok());
+}
+
+/// Catches a repeated part that drops other parts, keeps its own old rows, or loses the binary's commit.
+#[test]
+fn a_part_of_the_same_binary_is_merged() {
+    let mut given = build();
+    given.keyrum.source = Source::Unknown;
+    let mut results = Results::resume(Ok(stored()), given, &[Part::Create]).unwrap();
+    assert_eq!(results, stored());
+    results.record(Part::Create, measured(Ending::Completed, &[("New", None)]));
+    assert_eq!(labels(&results, Part::Create), ["New"]);
+    assert_eq!(labels(&results, Part::Primitives), ["HMAC"]);
+}
+
+/// Catches a failure or an interruption that loses rows, and a failure that the page hides.
+#[test]
+fn a_part_that_breaks_off_loses_no_rows() {
+    let mut results = stored();
+    results.record(
+        Part::Create,
+        measured(Ending::Interrupted, &[("New", None)]),
+    );
+    assert_eq!(results, stored());
+    let failed = || Ending::Failed("disk\nfull".to_owned());
+    results.record(Part::Create, measured(failed(), &[]));
+    results.record(Part::Dev, measured(failed(), &[("Idle", None)]));
+    assert_eq!(labels(&results, Part::Create), ["Latency", "Throughput"]);
+    assert_eq!(labels(&results, Part::Dev), ["Idle"]);
+    let page = markdown::page(&results);
+    for note in [
+        "`create` failed: disk full",
+        "`dev` failed",
+        "`keys` was not measured",
+    ] {
+        assert!(page.contains(note), "{note}");
+    }
+    results.record(Part::Dev, measured(Ending::Completed, &[("Idle", None)]));
+    assert_eq!(
+        results.unfinished(&[Part::Create, Part::Dev]),
+        [Part::Create]
+    );
+}
+
+/// Catches a part whose rows no section shows, or that two sections show.
+#[test]
+fn every_part_has_one_section() {
+    for part in Part::ALL {
+        let sections = SECTIONS.iter().filter(|(_, parts)| parts.contains(&part));
+        assert_eq!(sections.count(), 1, "{part}");
+    }
+}
+
+/// Catches a page without its provenance, with rows out of order, or with a headline row twice.
+#[test]
+fn the_page_starts_with_provenance_and_headlines() {
+    let page = markdown::page(&stored());
+    let expected = [
+        "`c0ffee00` (unmodified)",
+        "`dist`",
+        "2 cores",
+        "etcd 3.4.23",
+        "2026-01-02",
+        "results.svg",
+        "| Throughput |",
+        "| Latency |",
+        "| HMAC |",
+    ];
+    assert!(
+        expected
+            .map(|text| page.find(text).expect(text))
+            .is_sorted()
+    );
+    assert_eq!(page.matches("Throughput").count(), 1);
+}
+
+/// Catches a bar on the wrong side of the target or outside the plot, and a label that breaks the XML.
+#[test]
+fn bars_start_at_the_target() {
+    let rows = [
+        ("a < `b`", Some(0.5)),
+        ("free", Some(f64::INFINITY)),
+        ("close", Some(0.9999)),
+    ];
+    let mut results = Results::new(build());
+    results.record(Part::Dev, measured(Ending::Completed, &rows));
+    let svg = plot::svg(&results.headlines());
+    for text in [
+        r#"class="missed" x="530.0" y="63" width="60.0""#,
+        r#"class="met" x="590.0" y="89" width="180.0""#,
+        ">a &lt; b<",
+        ">0.99x, missed<",
+    ] {
+        assert!(svg.contains(text), "{text}\n{svg}");
+    }
+}
+
+/// Catches results that change when they are read back, a damaged README, and temporary files that stay behind.
+#[test]
+fn saved_results_are_read_back() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    std::fs::create_dir(root.join("benches")).unwrap();
+    std::fs::write(root.join("README.md"), format!("before\n{BEGIN}\n")).unwrap();
+    assert!(files::check(root).is_err() && files::load(root).is_err());
+    std::fs::write(
+        root.join("README.md"),
+        format!("before\n{BEGIN}\nold\n{END}\nafter\n"),
+    )
+    .unwrap();
+    for _ in 0..2 {
+        files::save(root, &stored()).unwrap();
+    }
+    assert_eq!(files::load(root), Ok(stored()));
+    let read = |name| std::fs::read_to_string(root.join(name)).unwrap();
+    let block = markdown::headline(&stored());
+    assert_eq!(read("README.md"), format!("before\n{block}\nafter\n"));
+    assert!(read("benches/RESULTS.md").contains(&block));
+    assert_eq!(std::fs::read_dir(root.join("benches")).unwrap().count(), 3);
+}
