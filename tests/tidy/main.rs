@@ -4,6 +4,7 @@
 mod arrows;
 mod cycles;
 mod experiments;
+mod figures;
 mod licences;
 mod links;
 mod planted;

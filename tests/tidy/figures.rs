@@ -1,0 +1,30 @@
+//! The README quotes the benchmark results.
+
+use crate::tree;
+
+/// Returns the lines between the markers that `make bench` writes.
+fn headline(page: &str) -> Vec<String> {
+    let text = std::fs::read_to_string(tree::root().join(page)).unwrap();
+    let block = text
+        .split_once("<!-- begin: headline figures")
+        .and_then(|(_, rest)| rest.split_once("<!-- end: headline figures"));
+    let (block, _) =
+        block.unwrap_or_else(|| panic!("{page} has no headline figures; run `make bench`"));
+    block.lines().map(str::to_owned).collect()
+}
+
+/// Catches figures in the README that were edited by hand, or that come from another run than the results.
+#[test]
+fn the_readme_has_the_figures_of_the_results() {
+    let readme = headline("README.md");
+    let rows = readme.iter().filter(|line| line.starts_with("| "));
+    assert!(
+        rows.count() > 1,
+        "README.md has no figures; run `make bench`"
+    );
+    assert_eq!(
+        readme,
+        headline("benches/RESULTS.md"),
+        "README.md and benches/RESULTS.md disagree; run `make bench` and commit both"
+    );
+}
