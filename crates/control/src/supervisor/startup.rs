@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream};
 use keyrum_consensus::readiness::Cause;
 use keyrum_node::data::DataSnapshot;
 use keyrum_node::key_stores::StandIns;
@@ -24,6 +25,9 @@ use crate::run_file::{Addresses, remove_ready_file};
 
 /// How long a Region may have no leader at the start before that is reported.
 const LEADER_WAIT: Duration = Duration::from_secs(10);
+
+/// How many nodes start at once. Each of them occupies threads while it waits for the disk.
+const STARTS_AT_ONCE: usize = 12;
 
 /// What happens to the data while all nodes are stopped.
 #[derive(Clone, Copy)]
@@ -176,10 +180,9 @@ impl Supervisor {
                 async move { slot.lock().await.restart().await }
             });
             let starts: Vec<_> = starts.collect();
-            join_all(starts)
-                .await
-                .into_iter()
-                .collect::<Result<(), _>>()?;
+            let started = stream::iter(starts).buffer_unordered(STARTS_AT_ONCE);
+            let started: Vec<_> = started.collect().await;
+            started.into_iter().collect::<Result<(), _>>()?;
         }
         self.write_run_file()?;
         Ok(())
