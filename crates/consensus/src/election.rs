@@ -6,12 +6,10 @@
 //! Only liveness depends on this module. Every election begins with a pre-vote, and both openraft and `vote_hold`
 //! reject it while a leader may hold a lease.
 
-use std::collections::BTreeMap;
 use std::future::pending;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_runtime::lock;
 use keyrum_types::NodeId;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -19,40 +17,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::group::Inner;
+use crate::leader_contact::Contact;
 
 /// After a leader's connection has closed, its followers take turns to start a pre-vote, so that they rarely compete.
 /// A turn fails if the follower's log is behind, or if another follower heard from the leader later.
 const TURNS: u32 = 10;
 const TURNS_PER_TIMEOUT: u32 = 50;
-
-/// When this node last accepted a message from each leader, and when it last lost a connection from it.
-#[derive(Default)]
-pub(crate) struct LeaderContact(Mutex<BTreeMap<NodeId, Contact>>);
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Contact {
-    accepted: Option<Instant>,
-    closed: Option<Instant>,
-}
-
-impl LeaderContact {
-    /// Records that openraft accepted a message that arrived at the given time.
-    pub(crate) fn accepted(&self, leader: NodeId, arrived: Instant) {
-        let mut contacts = lock(&self.0);
-        let accepted = &mut contacts.entry(leader).or_default().accepted;
-        // Log entries are accepted only once they are on disk, so a later heartbeat can overtake them.
-        *accepted = (*accepted).max(Some(arrived));
-    }
-
-    /// Records that a connection on which a node sent heartbeats or log entries has closed.
-    pub(crate) fn closed(&self, leader: NodeId) {
-        lock(&self.0).entry(leader).or_default().closed = Some(Instant::now());
-    }
-
-    fn with(&self, leader: NodeId) -> Contact {
-        lock(&self.0).get(&leader).copied().unwrap_or_default()
-    }
-}
 
 /// Runs until the node closes or openraft stops.
 pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {

@@ -24,6 +24,7 @@ mod handler;
 mod history;
 mod identity;
 mod image;
+mod leader_contact;
 mod log_storage;
 mod lost;
 mod machine;
