@@ -36,7 +36,7 @@ const FOUND: [(&str, u64, &str); 28] = [
     ("leader-restored", 1, "session-order"),
     ("requests-forgotten", 2, "replicas-agree"),
     ("authorize-before-decide", 1, "authorization"),
-    ("digest-skipped", 3, "replicas-agree"),
+    ("digest-skipped", 15, "replicas-agree"),
     ("lying-disks", 1, "run"),
     ("forgetful-node", 1, "ballots"),
     ("hash-map-in-state", 1, "replicas-agree"),
@@ -56,7 +56,7 @@ const FOUND: [(&str, u64, &str); 28] = [
     ("folder-shared", 1, "run"),
     ("old-messages-dropped", 2, "channels"),
     ("renewal-unseen", 1, "healed"),
-    ("terms-compared", 1, "no-self-stop"),
+    ("terms-compared", 7, "no-self-stop"),
     ("reunion-only-resends", 1, "families"),
 ];
 
