@@ -483,7 +483,8 @@ async fn half_answers_are_no_answers() {
     );
 }
 
-/// Catches a write that fails, or runs twice, because it crosses the graceful stop of a node.
+/// Catches a write that fails, or runs twice, if its node stops at any step of it. In memory, a write cannot cross the
+/// close of a connection, so the next test covers that case.
 #[tokio::test(start_paused = true)]
 async fn a_stopping_node_fails_no_write() {
     for steps in 0..20 {
