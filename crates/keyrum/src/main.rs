@@ -11,6 +11,7 @@ mod cli;
 mod clock;
 mod cluster;
 mod console;
+mod destructive;
 mod dev;
 mod endpoint;
 mod fault;
@@ -131,7 +132,7 @@ fn start(verb: Verb) -> Result<ExitCode, Failure> {
         keyrum_control::signals::outlive_large_files();
     }
     let background = match &verb {
-        Verb::Dev(_) | Verb::Node(_) => Some(background_threads()?),
+        Verb::Dev(_) | Verb::Node(_) => Some(background_threads(&runtime)?),
         _ => None,
     };
     let tasks = background
@@ -155,6 +156,7 @@ fn start(verb: Verb) -> Result<ExitCode, Failure> {
         _ => None,
     };
     let code = runtime.block_on(async {
+        destructive::name_target(&verb).await;
         match verb {
             Verb::Dev(args) => dev::run(*args, tasks).await,
             Verb::Node(args) => node::run(args, tasks).await,

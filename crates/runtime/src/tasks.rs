@@ -8,7 +8,6 @@
 
 use std::future::Future;
 use std::io;
-use std::num::NonZero;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -185,7 +184,7 @@ async fn on<T: Send + 'static>(
 /// How long an idle thread for blocking work is kept. A start needs many such threads, and a running node few.
 const BLOCKING_KEEP_ALIVE: Duration = Duration::from_secs(2);
 
-/// Creates the threads that serve requests, one for each core.
+/// Creates the threads that serve requests: one for each core, or as many as `TOKIO_WORKER_THREADS` says.
 pub fn serving_threads() -> io::Result<Runtime> {
     Builder::new_multi_thread()
         .enable_all()
@@ -193,12 +192,11 @@ pub fn serving_threads() -> io::Result<Runtime> {
         .build()
 }
 
-/// Threads for background tasks: half as many as the machine has cores. One that finds nothing to do is
+/// Threads for background tasks: half as many as serve requests. One that finds nothing to do is
 /// woken for the next thing that may be: on two cores, a node's work on two threads takes longer than on one.
-pub fn background_threads() -> io::Result<Runtime> {
-    let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+pub fn background_threads(serving: &Runtime) -> io::Result<Runtime> {
     Builder::new_multi_thread()
-        .worker_threads(cores.div_ceil(2))
+        .worker_threads(serving.metrics().num_workers().div_ceil(2))
         .enable_all()
         .thread_keep_alive(BLOCKING_KEEP_ALIVE)
         .thread_name("keyrum-back")
@@ -229,7 +227,7 @@ mod tests {
     #[test]
     fn each_kind_has_its_threads() {
         let serving = serving_threads();
-        let background = background_threads().unwrap();
+        let background = background_threads(&serving).unwrap();
         let ended = serving.block_on(async {
             let tasks = Tasks::apart(&serving, &background);
             assert_eq!(tasks.in_background(async { here() }).await, "keyrum-back");
@@ -262,7 +260,7 @@ mod tests {
     #[test]
     fn what_is_begun_here_goes_on_elsewhere() {
         let serving = serving_threads();
-        let background = background_threads().unwrap();
+        let background = background_threads(&serving).unwrap();
         let tasks = Tasks::apart(&serving, &background);
         let again = tasks.clone();
         background
@@ -301,7 +299,7 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn background_threads_step_back() {
-        let background = background_threads().unwrap();
+        let background = background_threads(&serving_threads()).unwrap();
         let nice = || rustix::process::getpriority_process(None).unwrap();
         let before = nice();
         let there = background.block_on(spawn_on(Some(background.handle()), async move { nice() }));
