@@ -8,6 +8,9 @@ use tokio::process::Command;
 /// The variable that holds the data directory, so that `keyrum` commands find the cluster of their parent process.
 pub const DATA_VARIABLE: &str = "KEYRUM_DATA";
 
+/// The variable that holds the URL of the endpoint. `keyrum` commands use it unless they are given a data directory.
+pub const ENDPOINT_VARIABLE: &str = "KEYRUM_ENDPOINT";
+
 /// The variable that `keyrum lab explore` sets to a ready file of its cluster. Test packages and `keyrum` commands then
 /// use the explorer's endpoint.
 pub const EXPLORE_VARIABLE: &str = "KEYRUM_EXPLORE_READY_FILE";
@@ -28,7 +31,7 @@ impl ClientEnvironment {
         for name in [
             "AWS_ENDPOINT_URL_KMS",
             "AWS_ENDPOINT_URL_STS",
-            "KEYRUM_ENDPOINT",
+            ENDPOINT_VARIABLE,
         ] {
             command.env(name, &self.endpoint);
         }

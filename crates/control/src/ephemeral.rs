@@ -33,15 +33,24 @@ pub fn find(default_port: u16) -> Result<Option<PathBuf>, Ambiguous> {
     find_in(&std::env::temp_dir(), &here, default_port)
 }
 
-fn find_in(parent: &Path, here: &Path, port: u16) -> Result<Option<PathBuf>, Ambiguous> {
+/// Returns the data directory and the run file of each discoverable ephemeral cluster of this user.
+pub fn running() -> Vec<(PathBuf, RunFile)> {
+    running_in(&std::env::temp_dir())
+}
+
+fn running_in(parent: &Path) -> Vec<(PathBuf, RunFile)> {
     let user = rustix::process::geteuid().as_raw();
     let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
-    let running: Vec<(PathBuf, RunFile)> = entries
+    entries
         .filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX))
         // Any user can create a directory or a link with such a name.
         .filter(|entry| entry.metadata().is_ok_and(|meta| meta.uid() == user))
         .filter_map(|entry| Some((entry.path(), RunFile::find(&entry.path()).ok()?)))
-        .collect();
+        .collect()
+}
+
+fn find_in(parent: &Path, here: &Path, port: u16) -> Result<Option<PathBuf>, Ambiguous> {
+    let running = running_in(parent);
     let started_here = |run: &RunFile| run.started_in.as_deref() == Some(&*here.to_string_lossy());
     let local: Vec<_> = running
         .iter()

@@ -58,7 +58,8 @@ impl DevHooks {
         {
             wait_for(upstream).await;
         }
-        self.scripts.run(endpoint, region).await;
+        let data = self.supervisor.folder().root().to_owned();
+        self.scripts.run(endpoint, region, &data).await;
     }
 
     fn readiness(&self) -> (u16, Value) {

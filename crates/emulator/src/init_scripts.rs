@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Mutex;
 
+use keyrum_control::client_environment::{DATA_VARIABLE, ENDPOINT_VARIABLE};
 use keyrum_node::output;
 use keyrum_runtime::lock;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -64,13 +65,13 @@ impl InitScripts {
         })
     }
 
-    /// Runs them, with what AWS clients need to find this endpoint.
-    pub async fn run(&self, endpoint: &str, region: &str) {
+    /// Runs them, with the variables that lead AWS clients and `keyrum` commands to this cluster.
+    pub async fn run(&self, endpoint: &str, region: &str, data: &Path) {
         let scripts: Vec<_> = self.look(|scripts| scripts.iter().map(|s| s.0.clone()).collect());
         let mut failures = Vec::new();
         for (at, script) in scripts.iter().enumerate() {
             self.look(|scripts| scripts[at].1 = Fate::Running);
-            let trouble = match run(script, endpoint, region).await {
+            let trouble = match run(script, endpoint, region, data).await {
                 Ok(status) if status.success() => None,
                 Ok(status) if status.code() == Some(COMMAND_NOT_FOUND) => Some(format!(
                     "{status}, which means that a command was not found (the slim image has no aws, awslocal, curl, \
@@ -164,14 +165,16 @@ fn find(folder: &Path, depth: usize, found: &mut Vec<PathBuf>) -> io::Result<()>
     Ok(())
 }
 
-async fn run(script: &Path, endpoint: &str, region: &str) -> io::Result<ExitStatus> {
+async fn run(script: &Path, endpoint: &str, region: &str, data: &Path) -> io::Result<ExitStatus> {
     let command = |program: &Path, script: Option<&Path>| {
         let mut command = Command::new(program);
         command.args(script).stdin(Stdio::null()).process_group(0);
         for name in ["", "_KMS", "_STS"] {
             command.env(format!("AWS_ENDPOINT_URL{name}"), endpoint);
         }
-        command.env("KEYRUM_ENDPOINT", endpoint);
+        command.env(ENDPOINT_VARIABLE, endpoint);
+        // An inherited value could name another cluster, and would take precedence.
+        command.env(DATA_VARIABLE, data);
         for (name, value) in [
             ("AWS_ACCESS_KEY_ID", "test"),
             ("AWS_SECRET_ACCESS_KEY", "test"),
@@ -249,7 +252,9 @@ mod tests {
         }
         let scripts = InitScripts::find(&[folder.path().to_owned()]).unwrap();
         assert!(!scripts.told().0);
-        scripts.run("http://127.0.0.1:1", "us-east-1").await;
+        scripts
+            .run("http://127.0.0.1:1", "us-east-1", folder.path())
+            .await;
         let out = fs::read_to_string(at("out")).unwrap();
         let lines =
             ["one", "two", "three", "last"].map(|line| format!("{line} http://127.0.0.1:1\n"));

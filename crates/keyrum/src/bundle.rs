@@ -25,18 +25,15 @@ pub(crate) fn make(args: &MakeBundle) -> Result<(), Failure> {
         )
         .into());
     }
+    let data = place::directory(&cli::Place {
+        config: args.config.clone(),
+        data: args.data.clone(),
+    })?;
     let config = match &args.config {
         Some(config) => config.clone(),
-        None => {
-            let data = args.data.clone().unwrap_or_else(cli::running_data);
-            DataFolder::look(&data)?.root().join(TOPOLOGY)
-        }
+        None => DataFolder::look(&data)?.root().join(TOPOLOGY),
     };
     let (topology, text) = Topology::load_with_text(&config)?;
-    let data = match (&args.data, &args.config) {
-        (None, None) => cli::running_data(),
-        (data, _) => place::to_start(data.as_deref(), &topology),
-    };
     let folder = DataFolder::of_several(&data, &topology, &text, &*world.entropy)?;
     let before = args.nodes.iter().filter(|node| !folder.is_own(node));
     let before: Vec<_> = before.cloned().collect();
@@ -75,7 +72,10 @@ pub(crate) fn make(args: &MakeBundle) -> Result<(), Failure> {
 pub(crate) async fn unpack(args: &UnpackBundle) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
     let world = World::real();
-    let data = args.data.clone().unwrap_or_else(cli::running_data);
+    let data = place::to_create(&cli::Place {
+        config: None,
+        data: args.data.clone(),
+    })?;
     let bundle = Bundle::read(&args.file, &data, &*world.clock)?;
     let nodes = bundle.about().nodes.join(" and ");
     let question =

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use keyrum_control::client_environment::DATA_VARIABLE;
 use keyrum_types::{AccountId, NodeId, Region};
 
 mod answer;
@@ -34,7 +33,7 @@ pub(crate) use cluster::{
 pub(crate) use console::Console;
 pub(crate) use dev::Dev;
 pub(crate) use explore::LabExplore;
-pub(crate) use fault::Fault;
+pub(crate) use fault::{Fault, Inject};
 pub(crate) use key_files::{KeyFiles, Opener};
 pub(crate) use lab::{Lab, LabOutputs, LabReport, LabSim, LabSweep};
 pub(crate) use log::{Log, LogShow, LogVerify};
@@ -47,17 +46,6 @@ pub(crate) const DEFAULT_DATA: &str = ".keyrum";
 
 /// The endpoint's port unless one is named.
 pub(crate) const DEFAULT_PORT: u16 = 4599;
-
-/// Returns the data directory that the environment names.
-pub(crate) fn data_variable() -> Option<PathBuf> {
-    let named = std::env::var_os(DATA_VARIABLE).filter(|folder| !folder.is_empty());
-    named.map(PathBuf::from)
-}
-
-/// The data folder of the cluster that a command is about, unless one is named.
-pub(crate) fn running_data() -> PathBuf {
-    data_variable().unwrap_or_else(|| PathBuf::from(DEFAULT_DATA))
-}
 
 /// A KMS emulator with the AWS KMS API, replicated with Raft
 #[derive(Debug, Parser)]
@@ -257,9 +245,12 @@ pub(crate) struct Health {
     /// Also fail until the init scripts of `keyrum dev` have finished, and if one of them failed on a new cluster
     #[arg(long, conflicts_with = "live")]
     pub(crate) init_scripts: bool,
-    /// URL of the endpoint or node, such as http://127.0.0.1:4599 [default: $KEYRUM_ENDPOINT, or the address that
-    /// `keyrum dev` would listen on in this environment]
+    /// URL of the endpoint or node, such as http://127.0.0.1:4599 [default: the endpoint of the cluster that other
+    /// commands would use, or else the address that `keyrum dev` would listen on in this environment]
+    #[arg(conflicts_with_all = ["config", "data", "endpoint"])]
     pub(crate) url: Option<String>,
+    #[command(flatten)]
+    pub(crate) target: Target,
 }
 
 #[derive(Debug, Args)]

@@ -152,14 +152,14 @@ async fn restore(args: cli::RestoreCluster) -> Result<(), Failure> {
         .as_deref()
         .map(Topology::load_with_text)
         .transpose()?;
-    let directory = place::directory(&cli::Place {
+    let place = cli::Place {
         config: args.config,
         data: args.data,
-    })?;
+    };
     let action = match (args.check, args.authority_only) {
         (true, _) => Restore::Check,
-        (_, true) => Restore::Authority(directory),
-        _ => Restore::Cluster(directory, topology.map(Box::new)),
+        (_, true) => Restore::Authority(place::directory(&place)?),
+        _ => Restore::Cluster(place::to_create(&place)?, topology.map(Box::new)),
     };
     backup::restore(&args.backup, args.passphrase_file.as_deref(), action).await
 }

@@ -1,12 +1,16 @@
 //! `keyrum health`: whether an endpoint can be called, told by the way the command ends; for checks of containers.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use hyper::body::Bytes;
 use hyper::{Method, StatusCode};
 use keyrum_control::remote::EndpointUrl;
+use keyrum_control::run_file::RunFile;
+use keyrum_control::running::RunningCluster;
+use keyrum_node::data::DataFolder;
 use keyrum_node::output;
 use keyrum_server::paths::{LIVENESS_PATH, READINESS_PATH};
 use serde_json::Value;
@@ -15,15 +19,20 @@ use crate::Failure;
 use crate::cli;
 use crate::cli::environment;
 use crate::listen::callable;
+use crate::place::{self, Selection};
 
 /// How long the answer may take.
 const LIMIT: Duration = Duration::from_secs(5);
 
 /// Asks, and says what came of it.
 pub(crate) async fn run(args: cli::Health) -> Result<ExitCode, Failure> {
-    let url = match args.url {
-        Some(url) => url,
-        None => own_url()?,
+    let url = match (args.url, args.target.endpoint) {
+        (Some(url), _) => url,
+        (None, Some(url)) => url.to_string(),
+        // The health endpoints accept plain HTTP from their own machine.
+        (None, None) => selected_url(&args.target.place)
+            .await?
+            .replacen("https://", "http://", 1),
     };
     let endpoint: EndpointUrl = url.parse().map_err(|_| {
         format!("{url:?} is not a valid URL for a health check; use http://HOST:PORT. On the endpoint's own \
@@ -76,16 +85,43 @@ fn check_scripts(scripts: &Value) -> Result<(), String> {
     }
 }
 
-/// The cluster beside which this is run (`keyrum dev -- COMMAND`); else where `keyrum dev` listens that runs in the
-/// same environment.
-fn own_url() -> Result<String, Failure> {
-    if let Some(url) = std::env::var("KEYRUM_ENDPOINT")
-        .ok()
-        .filter(|url| !url.is_empty())
-    {
-        // This machine is told without TLS, too.
-        return Ok(url.replacen("https://", "http://", 1));
+/// Returns the URL of the selected cluster's endpoint.
+async fn selected_url(place: &cli::Place) -> Result<String, Failure> {
+    let selection = match place::select(place)? {
+        Selection::DataVariable(directory) => match RunFile::find(&directory) {
+            Ok(run) => return Ok(run.endpoint),
+            Err(stopped) if is_stopped(&directory).await => return Err(stopped.into()),
+            Err(_) => place::select_without_directory(),
+        },
+        other => other,
+    };
+    match selection {
+        Selection::EndpointVariable(url) => Ok(url),
+        Selection::Flag(directory) => {
+            RunningCluster::find(&directory).await?;
+            let run = RunFile::find(&directory).map_err(|_| {
+                "this cluster consists of standalone nodes, so its data directory names no endpoint; pass the URL of \
+                 a node or of `keyrum endpoint`"
+            })?;
+            Ok(run.endpoint)
+        }
+        Selection::DataVariable(_) | Selection::Default => {
+            let run = RunFile::find(&place::running_directory(place).await?);
+            run.map_or_else(|_| dev_url(), |run| Ok(run.endpoint))
+        }
     }
+}
+
+/// Returns whether `KEYRUM_DATA` names a cluster that is down. The container image always sets this variable and
+/// `KEYRUM_PORT`, but may keep its data elsewhere, so the port decides there.
+async fn is_stopped(directory: &Path) -> bool {
+    place::variable("KEYRUM_PORT").is_none()
+        && DataFolder::look(directory).is_ok()
+        && RunningCluster::find(directory).await.is_err()
+}
+
+/// Returns the URL at which `keyrum dev` would listen in this environment.
+fn dev_url() -> Result<String, Failure> {
     let dev = environment::dev().map_err(|error| error.to_string())?;
     let port = dev.ports()[0];
     let addr = callable(SocketAddr::new(dev.bind, port));

@@ -1,15 +1,54 @@
-//! Which cluster a command is about.
+//! Selects the cluster that a command applies to.
+//!
+//! Every command uses one order: its flags, `KEYRUM_DATA`, `KEYRUM_ENDPOINT`, and finally the default directory.
 
 use std::path::{Path, PathBuf};
 
-use keyrum_control::client_environment::EXPLORE_VARIABLE;
+use keyrum_control::client_environment::{DATA_VARIABLE, ENDPOINT_VARIABLE, EXPLORE_VARIABLE};
 use keyrum_control::controller::{Controller, LocalCluster};
 use keyrum_control::ephemeral;
 use keyrum_control::remote::EndpointUrl;
+use keyrum_control::run_file::RunFile;
 use keyrum_control::running::RunningCluster;
 use keyrum_node::topology::Topology;
 
 use crate::{Failure, cli};
+
+/// The first setting that names a cluster.
+pub(crate) enum Selection {
+    /// The data directory from `--data` or `--config`.
+    Flag(PathBuf),
+    /// The value of `KEYRUM_DATA`.
+    DataVariable(PathBuf),
+    /// The value of `KEYRUM_ENDPOINT`.
+    EndpointVariable(String),
+    /// No setting names a cluster.
+    Default,
+}
+
+/// Returns the first setting that names a cluster.
+pub(crate) fn select(place: &cli::Place) -> Result<Selection, Failure> {
+    Ok(match (&place.data, &place.config) {
+        (Some(data), _) => Selection::Flag(data.clone()),
+        (None, Some(config)) => Selection::Flag(to_start(None, &Topology::load(config)?)),
+        (None, None) => match variable(DATA_VARIABLE) {
+            Some(data) => Selection::DataVariable(data.into()),
+            None => select_without_directory(),
+        },
+    })
+}
+
+/// Returns the selection that applies if no setting names a data directory.
+pub(crate) fn select_without_directory() -> Selection {
+    variable(ENDPOINT_VARIABLE).map_or(Selection::Default, |url| {
+        Selection::EndpointVariable(url.to_string_lossy().into_owned())
+    })
+}
+
+/// Returns the value of an environment variable, unless it is empty.
+pub(crate) fn variable(name: &str) -> Option<std::ffi::OsString> {
+    std::env::var_os(name).filter(|value| !value.is_empty())
+}
 
 /// Returns the data directory of a cluster that is being started: the flag's, else the file's, else the default.
 pub(crate) fn to_start(flag: Option<&Path>, topology: &Topology) -> PathBuf {
@@ -17,12 +56,27 @@ pub(crate) fn to_start(flag: Option<&Path>, topology: &Topology) -> PathBuf {
     named.map_or_else(|| PathBuf::from(cli::DEFAULT_DATA), Path::to_owned)
 }
 
-/// Returns the data directory that the flags name, whether or not a cluster runs on it.
+/// Returns the data directory that a command creates. An endpoint cannot name a directory that does not exist yet.
+pub(crate) fn to_create(place: &cli::Place) -> Result<PathBuf, Failure> {
+    Ok(match select(place)? {
+        Selection::Flag(directory) | Selection::DataVariable(directory) => directory,
+        Selection::EndpointVariable(_) | Selection::Default => cli::DEFAULT_DATA.into(),
+    })
+}
+
+/// Returns the data directory of the selected cluster, whether or not it runs.
 pub(crate) fn directory(place: &cli::Place) -> Result<PathBuf, Failure> {
-    Ok(match (&place.data, &place.config) {
-        (Some(data), _) => data.clone(),
-        (None, Some(config)) => to_start(None, &Topology::load(config)?),
-        (None, None) => cli::running_data(),
+    let Selection::EndpointVariable(url) = select(place)? else {
+        return to_create(place);
+    };
+    directory_behind(&url).ok_or_else(|| {
+        format!(
+            "nothing was changed: this command needs the cluster's data directory, but {ENDPOINT_VARIABLE} selects the \
+             cluster at {url}, whose data directory is unknown. Pass that directory with --data or set \
+             {DATA_VARIABLE}; to use {}, unset {ENDPOINT_VARIABLE}",
+            cli::DEFAULT_DATA
+        )
+        .into()
     })
 }
 
@@ -30,31 +84,63 @@ pub(crate) fn directory(place: &cli::Place) -> Result<PathBuf, Failure> {
 /// the directory of `keyrum dev --ephemeral`.
 pub(crate) async fn running_directory(place: &cli::Place) -> Result<PathBuf, Failure> {
     let directory = directory(place)?;
-    let is_named = place.data.is_some() || place.config.is_some() || cli::data_variable().is_some();
+    let is_named = !matches!(select(place)?, Selection::Default);
     if is_named || RunningCluster::find(&directory).await.is_ok() {
         return Ok(directory);
     }
     Ok(ephemeral::find(cli::DEFAULT_PORT)?.unwrap_or(directory))
 }
 
-/// Finds the running cluster that the flags name.
+/// Finds the selected cluster, which must be running.
 pub(crate) async fn running(place: &cli::Place) -> Result<RunningCluster, Failure> {
     RunningCluster::find(&running_directory(place).await?).await
 }
 
-/// Returns the controller of the cluster that the flags name.
+/// Returns the controller of the selected cluster.
 pub(crate) async fn controller(target: &cli::Target) -> Result<Controller, Failure> {
-    let is_named = target.place.data.is_some() || target.place.config.is_some();
-    Ok(
-        match target
-            .endpoint
-            .clone()
-            .or_else(|| explorer().filter(|_| !is_named))
-        {
-            Some(url) => Controller::Remote(url),
-            None => Controller::Local(LocalCluster::at(running_directory(&target.place).await?)),
+    if let Some(url) = &target.endpoint {
+        return Ok(Controller::Remote(url.clone()));
+    }
+    let directory = match select(&target.place)? {
+        Selection::Flag(directory) => directory,
+        _ if let Some(url) = explorer() => return Ok(Controller::Remote(url)),
+        // The data directory also works for a cluster that requires TLS or has no control API.
+        Selection::EndpointVariable(url) => match directory_behind(&url) {
+            Some(directory) => directory,
+            None => return Ok(Controller::Remote(parse_endpoint_variable(&url)?)),
         },
-    )
+        _ => running_directory(&target.place).await?,
+    };
+    Ok(Controller::Local(LocalCluster::at(directory)))
+}
+
+fn parse_endpoint_variable(url: &str) -> Result<EndpointUrl, String> {
+    url.parse().map_err(|cause| {
+        format!("nothing was changed: {ENDPOINT_VARIABLE} cannot be used: {cause}")
+    })
+}
+
+/// Returns the default directory or an ephemeral one, if the cluster that runs on it listens at `url`.
+fn directory_behind(url: &str) -> Option<PathBuf> {
+    let default = PathBuf::from(cli::DEFAULT_DATA);
+    let default = RunFile::find(&default).ok().map(|run| (default, run));
+    let mut clusters = default.into_iter().chain(ephemeral::running());
+    let found = clusters.find(|(_, run)| {
+        let nodes = run.regions.iter().flat_map(|(_, region)| &region.nodes);
+        let mut urls = nodes.map(|node| &node.api).chain([&run.endpoint]);
+        urls.any(|own| address(own) == address(url))
+    });
+    found.map(|(directory, _)| directory)
+}
+
+/// Returns the `HOST:PORT` of a URL, with one spelling for the IPv4 loopback address.
+fn address(url: &str) -> String {
+    let address = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let address = address.trim_end_matches('/');
+    match address.split_once(':') {
+        Some(("localhost" | "0.0.0.0", port)) => format!("127.0.0.1:{port}"),
+        _ => address.to_owned(),
+    }
 }
 
 /// Returns the endpoint of `keyrum lab explore`, if that runs this process. It must see control requests to keep its own

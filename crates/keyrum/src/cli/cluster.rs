@@ -135,10 +135,10 @@ pub(crate) struct RotateCerts {
 /// Which cluster.
 #[derive(Debug, Args)]
 pub(crate) struct Place {
-    /// Topology file; used only to find the cluster's data directory
+    /// Topology file; selects the data directory in its `data` setting, or else .keyrum
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Data directory of the cluster [default: the topology file's `data`, or $KEYRUM_DATA, or .keyrum]
+    /// Data directory of the cluster [default: $KEYRUM_DATA, or the cluster at $KEYRUM_ENDPOINT, or .keyrum]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
 }

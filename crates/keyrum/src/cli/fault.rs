@@ -269,7 +269,7 @@ pub(crate) struct CorruptFile {
     #[arg(value_name = "FILE", default_value = "journal")]
     file: String,
     #[command(flatten)]
-    target: Target,
+    pub(crate) target: Target,
 }
 
 /// Which connections.
