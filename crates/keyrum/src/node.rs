@@ -70,6 +70,7 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
         output::remark(&format!("keyrum: {warning}"));
     }
     if !args.supervised {
+        keyrum_node::data::hide_from_git(folder.root());
         exposed::name_all(&folder, &topology);
     }
     let unlock = match handed_over {

@@ -1,6 +1,7 @@
 //! The data folder: which cluster lives in it, and what each node needs to find there.
 //!
 //! ```text
+//! DIR/.gitignore                keeps the private keys out of Git
 //! DIR/lock                      held by the `dev` or `cluster up` that uses the folder
 //! DIR/cluster.json              the cluster's id, its Regions, nodes and chosen ports
 //! DIR/cluster.spare.json        the same, for when that is lost
@@ -45,6 +46,7 @@ mod error;
 mod exchange;
 mod file_list;
 mod founding;
+mod gitignore;
 mod image;
 mod joining;
 mod look;
@@ -63,6 +65,7 @@ pub use copying::{Copying, Stop};
 pub use error::DataError;
 pub use exchange::{MembershipGossip, NodePlace};
 pub use file_list::FileList;
+pub use gitignore::{hide_from_git, is_empty_directory};
 pub(crate) use image::read_restored_state;
 pub use image::{BackupFile, ClusterImage};
 pub use record::{NodeRecord, Record, RegionRecord, Unnamed};
@@ -109,6 +112,7 @@ impl DataFolder {
         let before = Before::of(&root);
         files::private_folder(&root).map_err(io_at(&root))?;
         let lock = lock(&root)?;
+        hide_from_git(&root);
         let mut joining = Vec::new();
         let mut found = read_record(&root)?;
         if let Some(record) = &mut found {
@@ -182,6 +186,7 @@ impl DataFolder {
         for name in names.chain(regions).chain(["lock"]) {
             let _ = files::remove_all(&self.root.join(name));
         }
+        gitignore::remove_if_alone(&self.root);
         if self.before == Before::NoFolder {
             let _ = std::fs::remove_dir(&self.root);
         }
@@ -482,10 +487,10 @@ enum Before {
 
 impl Before {
     fn of(root: &Path) -> Self {
-        match std::fs::read_dir(root).map(|mut entries| entries.next().is_none()) {
-            Ok(true) => Self::EmptyFolder,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Self::NoFolder,
-            Ok(false) | Err(_) => Self::Something,
+        match root.try_exists() {
+            Ok(false) => Self::NoFolder,
+            _ if is_empty_directory(root) => Self::EmptyFolder,
+            _ => Self::Something,
         }
     }
 }

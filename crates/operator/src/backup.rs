@@ -223,7 +223,7 @@ pub async fn restore(
     let (world, mut signals) = (World::real(), Signals::catch()?);
     if let Restore::Cluster(to, _) = &action
         && to.symlink_metadata().is_ok()
-        && !std::fs::read_dir(to).is_ok_and(|mut entries| entries.next().is_none())
+        && !keyrum_node::data::is_empty_directory(to)
     {
         let to = to.display();
         return Err(format!("nothing was changed: {to} exists and is not empty; move it away, or pass a new directory with --data").into());

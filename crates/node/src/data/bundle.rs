@@ -275,6 +275,7 @@ impl Bundle {
         };
         files::private_folder(&self.root).map_err(io_at(&self.root))?;
         let _lock = lock(&self.root)?;
+        super::hide_from_git(&self.root);
         let there = read_record(&self.root)?;
         let files = FileList::decode(&content).ok_or_else(damaged)?;
         let told = files

@@ -116,6 +116,7 @@ impl DataFolder {
         }
         let part = staging_path(&to)?;
         files::private_folder(&part).map_err(not_copied(&part))?;
+        super::hide_from_git(&part);
         let mut copy = self.again(&part);
         let mut random = [0; 16];
         entropy.fill(&mut random);

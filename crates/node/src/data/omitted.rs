@@ -18,6 +18,9 @@ const DISPOSABLE: &[&str] = &[
     // A copy is another cluster, and generates its own credentials.
     "certs",
     "*/*/admin.token",
+    // A copy gets its own.
+    ".gitignore",
+    "*/.gitignore",
     // Derived from the history.
     "*/*/store/index",
     // Injected faults.

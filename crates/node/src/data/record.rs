@@ -333,6 +333,8 @@ pub(super) const SPARE: &str = "cluster.spare.json";
 
 /// Writes the record, durably.
 pub(super) fn write_record(root: &Path, record: &Record) -> Result<(), DataError> {
+    // The record changes whenever a directory with keys is added.
+    super::hide_from_git(root);
     let text = record.render();
     let write = |file| files::replace(&root.join(file), &text).map_err(io_at(&root.join(file)));
     write(FILE)?;

@@ -47,6 +47,7 @@ impl ClusterImage {
         let staging = staging_path(&to)?;
         let mut folder = DataFolder::in_memory(staging.clone(), record);
         let written = self.fill(&mut folder, layout, entropy, stop);
+        super::gitignore::remove_if_alone(&to);
         let written = written.and_then(|()| fs::rename(&staging, &to).map_err(not_copied(&to)));
         written.inspect_err(|_| drop(files::remove_all(&staging)))?;
         let parent = to.parent().unwrap_or(Path::new("/"));
@@ -109,6 +110,7 @@ impl ClusterImage {
     ) -> Result<(), DataError> {
         let root = folder.root.clone();
         files::private_folder(&root).map_err(not_copied(&root))?;
+        super::hide_from_git(&root);
         self.files.write(&root, |path| {
             matches!(layout, Layout::Copy) || !path.starts_with(ORIGINAL_AUTHORITY)
         })?;

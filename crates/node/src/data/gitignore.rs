@@ -1,0 +1,128 @@
+//! Keeps the private keys in a data directory out of Git.
+//!
+//! A directory of Keyrum's own gets a `.gitignore` that hides all of it. In a directory that Keyrum shares with a
+//! user's files, each of Keyrum's subdirectories gets one instead. An existing `.gitignore` is never changed.
+
+use std::fs::{self, OpenOptions};
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use keyrum_types::Region;
+
+use super::copying::ORIGINAL;
+use super::record::{FILE, SPARE};
+use super::secret_files::ORIGINAL_AUTHORITY;
+use super::{TOPOLOGY, below, omitted};
+
+const NAME: &str = ".gitignore";
+const CONTENT: &str = "*\n";
+
+/// Hides a data directory's contents from Git. It never fails, because the cluster works without the file.
+pub fn hide_from_git(root: &Path) {
+    let entries = below(root);
+    let was_shared = is_hidden(&root.join("certs"));
+    if !was_shared && !may_be_project(root) && entries.iter().all(|entry| is_own(root, entry)) {
+        create(root);
+    }
+    if !is_hidden(root) {
+        let directories = entries.iter().filter(|entry| is_own_directory(entry));
+        directories.for_each(|directory| create(directory));
+    }
+}
+
+/// Returns whether a directory exists and is empty, except for Keyrum's `.gitignore`, which `rm DIR/*` leaves behind.
+pub fn is_empty_directory(root: &Path) -> bool {
+    let is_ours = |entry: fs::DirEntry| entry.file_name() == NAME && is_hidden(root);
+    fs::read_dir(root).is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_ours)))
+}
+
+/// Removes Keyrum's `.gitignore` from a directory that contains nothing else.
+pub(super) fn remove_if_alone(root: &Path) {
+    if is_empty_directory(root) {
+        // The caller's next step reports a directory that cannot be changed.
+        let _ = fs::remove_file(root.join(NAME));
+    }
+}
+
+fn is_hidden(directory: &Path) -> bool {
+    fs::read(directory.join(NAME)).is_ok_and(|content| content == CONTENT.as_bytes())
+}
+
+/// Returns whether the user works in this directory, and so may add files to it later.
+fn may_be_project(root: &Path) -> bool {
+    let (here, root) = (std::env::current_dir(), root.canonicalize());
+    matches!((here, root), (Ok(here), Ok(root)) if here.starts_with(&root))
+}
+
+fn is_own(root: &Path, entry: &Path) -> bool {
+    let files = [FILE, SPARE, ORIGINAL, "domain-key.rotating"];
+    files.iter().any(|name| entry.ends_with(name))
+        // A topology file that was there before the cluster is the user's.
+        || entry.ends_with(TOPOLOGY) && root.join(FILE).exists()
+        || is_own_directory(entry)
+        || omitted::is_disposable(root, entry)
+}
+
+fn is_own_directory(entry: &Path) -> bool {
+    let name = entry.file_name().unwrap_or_default().to_string_lossy();
+    let has_keys = || {
+        ["domain.key", super::REGION_KEY]
+            .iter()
+            .any(|key| entry.join(key).exists())
+    };
+    entry.is_dir()
+        && (["certs", ORIGINAL_AUTHORITY, "key-stores"].contains(&&*name)
+            || name.parse::<Region>().is_ok() && has_keys())
+}
+
+fn create(directory: &Path) {
+    let path = directory.join(NAME);
+    let mut options = OpenOptions::new();
+    // It fails if the file exists.
+    let Ok(mut file) = options.write(true).create_new(true).mode(0o600).open(&path) else {
+        return;
+    };
+    let written = file.write_all(CONTENT.as_bytes());
+    if let Err(error) = written.and_then(|()| keyrum_types::durability::sync(|| file.sync_all())) {
+        tracing::warn!(%error, path = %path.display(), "cannot hide the data directory from Git");
+        // An empty file would be taken for the user's own.
+        let _ = fs::remove_file(&path);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches keys that stay visible to Git, a user's files that become hidden, and a replaced `.gitignore`.
+    #[test]
+    fn only_keyrums_files_are_hidden() {
+        for users_file in [None, Some("main.py"), Some(".git"), Some(NAME)] {
+            let root = tempfile::tempdir().unwrap();
+            let root = root.path();
+            for directory in ["certs", "us-east-1"] {
+                fs::create_dir(root.join(directory)).unwrap();
+            }
+            for file in ["lock", FILE, "us-east-1/domain.key"]
+                .into_iter()
+                .chain(users_file)
+            {
+                fs::write(root.join(file), "text").unwrap();
+            }
+            if users_file.is_some() {
+                // A project's directory for its own Region.
+                fs::create_dir(root.join("eu-west-1")).unwrap();
+            }
+            hide_from_git(root);
+            let hidden =
+                ["", "certs", "us-east-1", "eu-west-1"].map(|name| is_hidden(&root.join(name)));
+            let is_shared = users_file.is_some();
+            assert_eq!(
+                hidden,
+                [!is_shared, is_shared, is_shared, false],
+                "{users_file:?}"
+            );
+        }
+    }
+}
