@@ -52,6 +52,25 @@ pub(crate) fn list(folder: &dyn Folder) -> io::Result<Vec<LogIndex>> {
     Ok(all)
 }
 
+/// Opens the last snapshot that `list` returns. Another thread may replace that snapshot before it is opened.
+pub(crate) fn open_latest(
+    folder: &dyn Folder,
+    mut list: impl FnMut() -> Result<Vec<LogIndex>, StoreError>,
+) -> Result<Option<SnapshotReader>, StoreError> {
+    let mut latest = list()?.pop();
+    while let Some(index) = latest {
+        let error = match SnapshotReader::open(folder, index) {
+            Ok(reader) => return Ok(Some(reader)),
+            Err(error) => error,
+        };
+        latest = list()?.pop();
+        if latest <= Some(index) {
+            return Err(error);
+        }
+    }
+    Ok(None)
+}
+
 /// Returns the size of a snapshot's file, if it exists.
 pub(crate) fn bytes(folder: &dyn Folder, index: LogIndex) -> Option<u64> {
     folder.file(&path(index), false).ok()?.len().ok()
@@ -249,5 +268,26 @@ impl SnapshotReader {
         }
         self.offset += count;
         Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::{SimDisk, Store, StoreConfig};
+
+    /// Catches a read that fails, and stops the node, because a newer snapshot has just replaced the listed one.
+    #[test]
+    fn a_replaced_snapshot_is_skipped() {
+        let disk = SimDisk::new().shared();
+        let store = Store::open(disk, Path::new("node"), StoreConfig::default()).unwrap();
+        store.write_snapshot(9, &[], &mut [].into_iter()).unwrap();
+        let folder = store.inner.shared.folder().unwrap();
+        let mut listings = [vec![5], vec![9]].into_iter();
+        let latest = open_latest(&*folder, || Ok(listings.next().unwrap()));
+        assert_eq!(latest.unwrap().unwrap().index(), 9);
+        assert!(open_latest(&*folder, || Ok(vec![5])).is_err());
     }
 }

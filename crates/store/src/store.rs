@@ -447,10 +447,8 @@ impl Store {
         let shared = &self.inner.shared;
         shared.check()?;
         let folder = shared.folder()?;
-        let all = snapshot::list(&*folder).of(&shared.name, "listing snapshots")?;
-        all.last()
-            .map(|index| SnapshotReader::open(&*folder, *index))
-            .transpose()
+        let list = || snapshot::list(&*folder).of(&shared.name, "listing snapshots");
+        snapshot::open_latest(&*folder, list)
     }
 
     /// Removes the snapshots older than `keep`, but never the newest. Blocks.
