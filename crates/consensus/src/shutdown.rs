@@ -6,19 +6,25 @@ use std::time::Duration;
 
 use keyrum_types::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::type_config::TypeConfigExt;
+use tokio::time::timeout;
 
 use crate::config::StopReason;
-use crate::group::Group;
+use crate::group::{Group, Inner};
+use crate::types::TypeConfig;
 
 /// How long a leader that stops waits for another to take over.
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// How long a follower may take to start its election before the next one is asked. It may be shutting down too.
+const CANDIDACY_TIMEOUT: Duration = Duration::from_millis(300);
 
 impl Group {
     /// Stops the node: hands leadership over if it leads, then ends its tasks and closes its
     /// store. Requests under way get their answers as far as they can.
     pub async fn shutdown(&self) {
         if self.inner.stop_reason().is_none() {
-            self.hand_over().await;
+            let _ = timeout(HANDOVER_TIMEOUT, self.inner.hand_over()).await;
         }
         self.shutdown_with_all().await;
     }
@@ -42,33 +48,51 @@ impl Group {
         self.inner.stop.send_replace(Some(reason));
         self.shutdown_with_all().await;
     }
+}
 
-    /// Asks the follower with the longest log to lead, and waits a moment until it does.
-    async fn hand_over(&self) {
-        let me = self.inner.config.node;
-        let metrics = self.inner.raft.metrics().borrow_watched().clone();
-        let voters: BTreeSet<NodeId> = metrics.membership_config.membership().voter_ids().collect();
-        let Some(replication) = metrics.replication.filter(|_| self.is_leader()) else {
-            return;
-        };
-        let best = replication
-            .iter()
-            .filter(|(node, _)| **node != me && voters.contains(node))
-            .max_by_key(|(_, matched)| (**matched).map(|id| id.index))
-            .map(|(node, _)| *node);
-        let Some(best) = best else { return };
-        self.inner.handing_over.store(true, Ordering::Release);
-        if self
-            .inner
-            .raft
-            .trigger()
-            .transfer_leader(best)
-            .await
-            .is_ok()
-        {
-            let mut leader = self.inner.leader.subscribe();
-            let other = leader.wait_for(|leader| leader.is_some_and(|leader| leader != me));
-            let _ = tokio::time::timeout(HANDOVER_TIMEOUT, other).await;
+impl Inner {
+    /// Transfers leadership, if this node has it, and waits until another node leads.
+    ///
+    /// A follower that is down can have the longest log, so only those that acknowledge a new heartbeat are asked.
+    async fn hand_over(&self) -> Option<()> {
+        let me = self.config.node;
+        let mut metrics = self.raft.metrics();
+        let mut leaders = self.leader.subscribe();
+        let mut candidates: BTreeSet<NodeId> = self.voters();
+        candidates.remove(&me);
+        if *leaders.borrow() != Some(me) || candidates.is_empty() {
+            return None;
         }
+        let (begun, last_log) = (TypeConfig::now(), metrics.borrow_watched().last_log_index);
+        self.raft.trigger().heartbeat().await.ok()?;
+        let find_successor = async {
+            loop {
+                let successor = {
+                    let metrics = metrics.borrow_and_update();
+                    let acknowledged = metrics.heartbeat.as_ref()?;
+                    let responds = |node| acknowledged.get(node)?.filter(|sent| **sent >= begun);
+                    let logs = metrics.replication.iter().flatten();
+                    logs.filter(|(node, _)| candidates.contains(node) && responds(node).is_some())
+                        .map(|(node, matched)| (matched.map(|id| id.index), *node))
+                        .filter(|(matched, _)| *matched >= last_log)
+                        .max()
+                };
+                let Some((_, successor)) = successor else {
+                    metrics.changed().await.ok()?;
+                    continue;
+                };
+                candidates.remove(&successor);
+                self.handing_over.store(true, Ordering::Release);
+                self.raft.trigger().transfer_leader(successor).await.ok()?;
+                tokio::time::sleep(CANDIDACY_TIMEOUT).await;
+            }
+        };
+        let deposed = leaders.wait_for(|leader| *leader != Some(me));
+        tokio::select! {
+            biased;
+            () = async { drop(deposed.await) } => {}
+            None::<()> = find_successor => {}
+        }
+        leaders.wait_for(Option::is_some).await.ok().map(drop)
     }
 }
