@@ -1,40 +1,103 @@
-//! Snapshots on demand, and the log behind them.
+//! Decides when a node takes a snapshot, and purges the log behind it.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use keyrum_store::LogPressure;
+use keyrum_types::LogIndex;
 use tokio::time::Instant;
 
 use crate::config::StopReason;
-use crate::group::Group;
+use crate::group::{Group, Inner};
+
+/// For how many log entries a snapshot is postponed while a follower receives the previous one.
+const POSTPONED_ENTRIES_MAX: u64 = 1_000_000;
+
+/// Entries kept behind a snapshot, so that a node that lags a little needs no snapshot.
+const LOG_KEPT_BEHIND_SNAPSHOT: u64 = 1000;
+
+/// openraft silently ignores a trigger until it has processed the end of the previous build, so the trigger is repeated
+/// at this interval for as long as a snapshot is due.
+const TRIGGER_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How long a requested snapshot may take.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long the log behind a snapshot may take to go, and how long to wait before it is asked again.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(30);
 const PURGE_PAUSE: Duration = Duration::from_millis(50);
 
-impl Group {
-    /// Takes a snapshot now and drops the log behind it.
-    pub async fn snapshot(&self) -> Result<(), StopReason> {
-        let target = self.inner.shared.live().index();
-        let trigger = async || {
-            let asked = self.inner.raft.trigger().snapshot().await;
-            asked.map_err(|error| StopReason(error.to_string()))
-        };
-        trigger().await?;
-        let mut applied = self.inner.shared.applied.subscribe();
-        let deadline = Instant::now() + Duration::from_secs(60);
-        loop {
-            let latest = self.inner.shared.snapshot_index.load(Ordering::Acquire);
-            if latest >= target {
-                return Ok(());
-            }
-            if Instant::now() > deadline || self.inner.stop_reason().is_some() {
-                return Err(StopReason("the snapshot was not created".to_owned()));
-            }
-            // openraft ignores a trigger while it builds a snapshot, which may be of an earlier state.
-            trigger().await?;
-            let _ = tokio::time::timeout(Duration::from_millis(20), applied.changed()).await;
+/// What the `monitor` task has asked openraft to do.
+#[derive(Default)]
+pub(crate) struct Compaction {
+    next_trigger: Option<Instant>,
+    purged_behind: Option<LogIndex>,
+}
+
+impl Compaction {
+    /// Triggers a snapshot if one is due, and purges the log behind `latest`, the snapshot that openraft knows. Returns
+    /// when to call this again even if nothing changes.
+    pub(crate) async fn step(
+        &mut self,
+        inner: &Inner,
+        latest: Option<LogIndex>,
+    ) -> Option<Instant> {
+        let is_due = inner.is_snapshot_due();
+        if is_due && self.next_trigger <= Some(Instant::now()) {
+            self.next_trigger = Some(Instant::now() + TRIGGER_INTERVAL);
+            let _ = inner.raft.trigger().snapshot().await;
         }
+        if let Some(snapshot) = latest.filter(|_| latest != self.purged_behind) {
+            self.purged_behind = latest;
+            let by_count = (snapshot + 1)
+                .saturating_sub(LOG_KEPT_BEHIND_SNAPSHOT.min(inner.config.snapshot_every));
+            let first_kept = by_count.max(inner.store.log_affordable_from(snapshot));
+            if let Some(through) = first_kept.checked_sub(1) {
+                // A leader postpones this while it sends those entries to a follower.
+                let _ = inner.raft.trigger().purge_log(through).await;
+            }
+        }
+        self.next_trigger.filter(|_| is_due)
+    }
+}
+
+impl Inner {
+    fn is_snapshot_due(&self) -> bool {
+        let snapshot = *self.shared.snapshot_index.borrow();
+        if *self.snapshot_requested.borrow() > snapshot {
+            return true;
+        }
+        // A restart has to apply these entries again.
+        let behind = self.shared.applied.borrow().saturating_sub(snapshot);
+        let keys = self.shared.keys.load(Ordering::Relaxed);
+        let every = self.config.snapshot_every.max(keys / 4);
+        let pressure = self.store.log_pressure(snapshot);
+        let is_urgent = behind.saturating_sub(every) >= POSTPONED_ENTRIES_MAX
+            || pressure == LogPressure::Critical;
+        (behind >= every || behind > 0 && pressure >= LogPressure::High)
+            && (is_urgent || !self.directory.catch_up.needs_log())
+    }
+}
+
+impl Group {
+    /// Waits until this node has a snapshot of all entries that it has applied so far, and takes one if necessary.
+    pub async fn snapshot(&self) -> Result<(), StopReason> {
+        let inner = &self.inner;
+        let target = inner.shared.live().index();
+        let requested = &inner.snapshot_requested;
+        requested.send_modify(|requested| *requested = target.max(*requested));
+        let mut latest = inner.shared.snapshot_index.subscribe();
+        let mut closing = inner.closing.subscribe();
+        let reason = tokio::select! {
+            biased;
+            _ = latest.wait_for(|latest| *latest >= target) => return Ok(()),
+            reason = self.stopped() => reason.0,
+            _ = closing.wait_for(|closing| *closing) => "the node is shutting down".to_owned(),
+            () = tokio::time::sleep(SNAPSHOT_TIMEOUT) => "it timed out; check the node's disk".to_owned(),
+        };
+        Err(StopReason(format!(
+            "the snapshot was not created: {reason}"
+        )))
     }
 
     /// Forgets the log and every snapshot of before now: what this node would read again when it
@@ -68,3 +131,7 @@ impl Group {
         Ok(())
     }
 }
+
+#[cfg(test)]
+#[path = "compaction_tests.rs"]
+mod tests;

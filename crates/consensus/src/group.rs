@@ -21,8 +21,8 @@ use crate::directory::Directory;
 use crate::history::HistoryEntry;
 use crate::identity::Requests;
 use crate::leader_contact::LeaderContact;
-use crate::log_storage::Promise;
 use crate::machine::Machine;
+use crate::promise::Promise;
 use crate::rounds::Rounds;
 use crate::shared::Shared;
 use crate::timing::VOTE_HOLD_MAX;
@@ -84,6 +84,8 @@ pub(crate) struct Inner {
     pub(crate) proposing: AtomicU64,
     /// How often another leader has become known here.
     pub(crate) leader_changes: AtomicU64,
+    /// The highest log index for which a caller has requested a snapshot.
+    pub(crate) snapshot_requested: watch::Sender<LogIndex>,
     /// How many snapshot transfers this node has begun to receive.
     pub(crate) snapshots_begun: AtomicU64,
     pub(crate) readiness: crate::readiness::Monitor,

@@ -128,7 +128,11 @@ async fn carry_out(
         Kind::PreVote => {
             inner.check_newcomer()?;
             inner.check_lease_forgotten()?;
-            answer(raft.pre_vote(raft_request(body)?).await)
+            inner.promise.check_no_election()?;
+            let response = raft.pre_vote(raft_request(body)?).await;
+            // This request may have waited behind a vote.
+            inner.promise.check_no_election()?;
+            answer(response)
         }
         Kind::TransferLeader => answer(raft.handle_transfer_leader(raft_request(body)?).await),
         Kind::SnapshotBegin => {

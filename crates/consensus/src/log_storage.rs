@@ -3,12 +3,10 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use keyrum_runtime::{Blocking, lock, spawn};
+use keyrum_runtime::{Blocking, spawn};
 use keyrum_store::{LogRow, Store, StoreError};
-use keyrum_types::NodeId;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
@@ -16,23 +14,8 @@ use tokio::time::Instant;
 
 use crate::format;
 use crate::pacer::BATCH_BYTES_MAX;
+use crate::promise::Promise;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
-
-/// Whom a node votes for, or follows, in which term: what it is about to keep, so that whoever asks hears of
-/// it before any other node does.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Promise(Arc<Mutex<Option<(u64, NodeId)>>>);
-
-impl Promise {
-    pub(crate) fn get(&self) -> Option<(u64, NodeId)> {
-        *lock(&self.0)
-    }
-
-    fn set(&self, vote: &Vote) {
-        let leader = &vote.leader_id;
-        *lock(&self.0) = Some((leader.term, leader.node_id));
-    }
-}
 
 /// The log and vote of one node. Cheap to clone.
 #[derive(Clone)]
@@ -117,11 +100,8 @@ impl RaftLogReader<TypeConfig> for LogStorage {
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         let bytes = self.store.vote().map_err(io::Error::other)?;
         let vote = bytes.map(|bytes| format::decode(&bytes)).transpose()?;
-        // Never back to what is kept, should one be under way.
-        if let Some(vote) = &vote
-            && self.promise.get().is_none()
-        {
-            self.promise.set(vote);
+        if let Some(vote) = &vote {
+            self.promise.restore(vote);
         }
         Ok(vote)
     }
@@ -158,10 +138,9 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        // Before it is kept, and so before anybody is told.
-        self.promise.set(vote);
         let bytes = format::encode(vote);
-        self.blocking(move |store| store.save_vote(bytes)).await
+        let save = self.blocking(move |store| store.save_vote(bytes));
+        self.promise.make(vote, save).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {

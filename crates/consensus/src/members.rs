@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::group::{Group, Inner};
+use crate::leader_change::until_new_leader;
 use crate::types::{Peer, TypeConfig};
 
 /// How long a change may take: a new node has to catch up first.
@@ -70,23 +71,20 @@ impl Group {
         let mut leaders = self.inner.leader.subscribe();
         while Instant::now() < deadline {
             let leader = *leaders.borrow_and_update();
-            let answer: MemberAnswer = match leader {
-                None => None,
-                Some(leader) if leader == self.inner.config.node => {
+            let attempt = async {
+                let leader = leader?;
+                if leader == self.inner.config.node {
                     let here = self.change_here(change.clone());
-                    let answer = tokio::time::timeout_at(deadline, here).await;
-                    answer.ok().flatten()
+                    return tokio::time::timeout_at(deadline, here).await.ok()?;
                 }
-                Some(leader) => {
-                    let peer = self.inner.directory.requests(leader);
-                    peer.call(Kind::Member, &change, deadline - Instant::now())
-                        .await
-                        .ok()
-                        .flatten()
-                }
+                let peer = self.inner.directory.requests(leader);
+                let call = peer.call(Kind::Member, &change, deadline - Instant::now());
+                call.await.ok()?
             };
-            if let Some(result) = answer {
-                return result;
+            match until_new_leader::<MemberAnswer>(&mut leaders, attempt).await {
+                Some(Some(result)) => return result,
+                Some(None) => {}
+                None => continue,
             }
             let _ = tokio::time::timeout(RETRY_PAUSE, leaders.changed()).await;
         }

@@ -3,26 +3,19 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use keyrum_store::LogPressure;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 
+use crate::compaction::Compaction;
 use crate::group::Inner;
 
-/// For how many log entries a snapshot is postponed while a follower receives the previous one.
-const POSTPONED_ENTRIES_MAX: u64 = 1_000_000;
-
-/// Entries kept behind a snapshot, so that a node that lags a little needs no snapshot.
-const LOG_KEPT_BEHIND_SNAPSHOT: u64 = 1000;
-
-/// Follows openraft: the leader, the members' addresses, a fatal error, when a snapshot is
-/// worth it, and how much of the log that makes obsolete.
+/// Follows openraft's leader, membership and fatal errors, and drives compaction.
 pub(crate) async fn monitor(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {
     let mut metrics = inner.raft.metrics();
     let mut stop = inner.stop.subscribe();
     let mut known_membership = None;
-    let mut asked_beyond = None;
-    let mut purged_behind = None;
+    let mut requested = inner.snapshot_requested.subscribe();
+    let mut compaction = Compaction::default();
     loop {
         let (leader, fatal, latest_snapshot) = {
             let metrics = metrics.borrow_watched();
@@ -60,34 +53,13 @@ pub(crate) async fn monitor(inner: Arc<Inner>, mut closing: watch::Receiver<bool
             }
             return;
         }
-        let index = *inner.shared.applied.borrow();
-        let keys = inner.shared.keys.load(Ordering::Relaxed);
-        let snapshot = inner.shared.snapshot_index.load(Ordering::Acquire);
-        // A restart carries out again what came since then.
-        let (behind, every) = (
-            index.saturating_sub(snapshot),
-            inner.config.snapshot_every.max(keys / 4),
-        );
-        let pressure = inner.store.log_pressure(snapshot);
-        let is_urgent = behind.saturating_sub(every) >= POSTPONED_ENTRIES_MAX
-            || pressure == LogPressure::Critical;
-        let due = (behind >= every || behind > 0 && pressure >= LogPressure::High)
-            && (is_urgent || !inner.directory.catch_up.needs_log());
-        // Once for each snapshot there is: one that is being built shows when it is done.
-        if due && asked_beyond != Some(snapshot) {
-            asked_beyond = Some(snapshot);
-            let _ = inner.raft.trigger().snapshot().await;
-        }
-        if let Some(snapshot) = latest_snapshot.filter(|_| latest_snapshot != purged_behind) {
-            purged_behind = latest_snapshot;
-            let by_count = (snapshot + 1)
-                .saturating_sub(LOG_KEPT_BEHIND_SNAPSHOT.min(inner.config.snapshot_every));
-            let first_kept = by_count.max(inner.store.log_affordable_from(snapshot));
-            if let Some(through) = first_kept.checked_sub(1) {
-                // A leader postpones this while it sends those entries to a follower.
-                let _ = inner.raft.trigger().purge_log(through).await;
+        let retry_at = compaction.step(&inner, latest_snapshot).await;
+        let retry = async {
+            match retry_at {
+                Some(at) => tokio::time::sleep_until(at).await,
+                None => std::future::pending().await,
             }
-        }
+        };
         let stopped = async { stop.wait_for(Option::is_some).await.is_ok() };
         let closed = async { closing.wait_for(|closing| *closing).await.is_ok() };
         tokio::select! {
@@ -98,6 +70,8 @@ pub(crate) async fn monitor(inner: Arc<Inner>, mut closing: watch::Receiver<bool
                 return;
             }
             changed = metrics.changed() => if changed.is_err() { return },
+            _ = requested.changed() => {}
+            () = retry => {}
         }
     }
 }

@@ -19,12 +19,17 @@ use openraft::{EntryPayload, LogIdOptionExt, OptionalSend};
 use crate::directory::Directory;
 use crate::format::Format;
 use crate::pacer::Pacer;
+use crate::promise::Promise;
 use crate::snapshot::{Snapshot, SnapshotSource};
-use crate::snapshot_transfer;
+use crate::timing::Timing;
 use crate::types::{Entry, LogId, Peer, TypeConfig, Vote};
+use crate::{rpc_timeout, snapshot_transfer};
 
 /// Entries may wait for a slow disk at the other end longer than a heartbeat may.
 const APPEND_TIMEOUT_MIN: Duration = Duration::from_millis(1500);
+
+/// A voter responds only after several syncs, and its vote counts for as long as the election lasts.
+const VOTE_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 
 /// The approximate encoded size of an entry without its proposal.
 const ENTRY_OVERHEAD_BYTES: usize = 16;
@@ -32,6 +37,8 @@ const ENTRY_OVERHEAD_BYTES: usize = 16;
 /// Makes openraft's clients.
 pub(crate) struct Factory {
     pub(crate) directory: Arc<Directory>,
+    pub(crate) promise: Promise,
+    pub(crate) timing: Timing,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Factory {
@@ -55,7 +62,10 @@ impl Factory {
         self.directory.learn(target, &node.addr);
         Client {
             target,
+            purpose,
             directory: self.directory.clone(),
+            promise: self.promise.clone(),
+            timing: self.timing,
             calls: match purpose {
                 // Closing its connection frees a partly received snapshot.
                 Purpose::Snapshot => self.directory.client(target, purpose),
@@ -69,7 +79,10 @@ impl Factory {
 /// Calls one node on openraft's behalf.
 pub(crate) struct Client {
     target: NodeId,
+    purpose: Purpose,
     directory: Arc<Directory>,
+    promise: Promise,
+    timing: Timing,
     calls: PeerClient,
     pacer: Pacer,
 }
@@ -116,20 +129,18 @@ impl Client {
         &self,
         kind: Kind,
         request: Q,
-        option: RPCOption,
+        timeout: Duration,
     ) -> Result<A, RPCError<TypeConfig>> {
+        rpc_timeout::extend(timeout);
         let peer = self.directory.requests(self.target);
-        decode(
-            peer.call(kind, &request.to_layout(), option.hard_ttl())
-                .await,
-        )
+        decode(peer.call(kind, &request.to_layout(), timeout).await)
     }
 
     async fn request_vote(
         &self,
         kind: Kind,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        timeout: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         if !request.leadership_transfer {
             self.directory.vote_hold.check().map_err(unreachable)?;
@@ -138,7 +149,7 @@ impl Client {
         self.directory
             .shared(self.target, Purpose::Heartbeat)
             .connect_in_background();
-        self.election_call(kind, request, option).await
+        self.election_call(kind, request, timeout).await
     }
 
     /// Tells a node that it does not have an entry any more that it had said to have. openraft takes such a node
@@ -182,8 +193,11 @@ impl RaftNetworkV2<TypeConfig> for Client {
         }
         let offered = rpc.entries.len();
         let bytes = truncate(&mut rpc.entries, self.pacer.batch_bytes());
-        // openraft itself cancels a heartbeat earlier.
-        let timeout = option.hard_ttl().max(APPEND_TIMEOUT_MIN);
+        let mut timeout = option.hard_ttl().max(APPEND_TIMEOUT_MIN);
+        if self.purpose == Purpose::Heartbeat {
+            timeout = timeout.max(self.timing.response_timeout());
+            rpc_timeout::extend(self.timing.response_timeout());
+        }
         let (node, term, prev) = (self.target, rpc.vote.leader_id.term, rpc.prev_log_id);
         let acknowledged = &self.directory.acknowledged;
         // Looked at before it is asked: what it says later may be known before this answer.
@@ -217,15 +231,18 @@ impl RaftNetworkV2<TypeConfig> for Client {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.request_vote(Kind::Vote, rpc, option).await
+        let timeout = option.hard_ttl().max(VOTE_TIMEOUT_MIN);
+        self.request_vote(Kind::Vote, rpc, timeout).await
     }
 
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.request_vote(Kind::PreVote, rpc, option).await
+        self.promise.check_no_election().map_err(unreachable)?;
+        let timeout = self.timing.response_timeout();
+        self.request_vote(Kind::PreVote, rpc, timeout).await
     }
 
     async fn transfer_leader(
@@ -233,7 +250,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.election_call(Kind::TransferLeader, request, option)
+        self.election_call(Kind::TransferLeader, request, option.hard_ttl())
             .await
     }
 

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::digests::DigestAnswer;
 use crate::group::{Group, Inner};
+use crate::leader_change::until_new_leader;
 use crate::types::{ApplyResult, EncodedProposal};
 
 /// How long a caller waits for its command; together with the way there and back an answer
@@ -106,7 +107,8 @@ impl Group {
                 Err(Refusal::ClockUnconfirmed { .. }) => {
                     // Decided, and nothing happened. An earlier attempt whose fate is unknown
                     // stays unknown.
-                    proposal.now = self.confirm_clock(proposal.now, deadline, false).await?;
+                    let confirmed = self.confirm_clock(proposal.now, deadline, false).await;
+                    proposal.now = confirmed.map_err(|error| gave_up(sent, error))?;
                 }
                 Err(Refusal::OutcomeUnknown) => return Err(ProposeError::OutcomeUnknown),
                 outcome => return Ok(Done { index, outcome }),
@@ -270,51 +272,25 @@ impl Group {
         sent: &mut bool,
         span: &Span,
     ) -> Result<(LogIndex, Applied), ProposeError> {
-        let mut place = span.traceparent();
+        let mut traceparent = span.traceparent();
         let mut leaders = self.inner.leader.subscribe();
         let mut pause = FIRST_RETRY_PAUSE;
         loop {
             if let Some(reason) = self.inner.stop_reason() {
                 return Err(gave_up(*sent, ProposeError::Stopped { reason }));
             }
-            let now = Instant::now();
-            if now >= deadline {
+            if Instant::now() >= deadline {
                 return Err(gave_up(*sent, ProposeError::NoQuorum));
             }
-            let leader = *leaders.borrow_and_update();
-            let answer = match leader {
-                None => {
-                    let _ = tokio::time::timeout_at(deadline, leaders.changed()).await;
-                    pause = FIRST_RETRY_PAUSE;
-                    continue;
-                }
-                Some(leader) if leader == self.inner.config.node => {
-                    let here = self.inner.propose_here(proposal.clone(), span);
-                    match tokio::time::timeout_at(deadline, here).await {
-                        Ok(answer) => answer,
-                        Err(_) => ProposeAnswer::Unknown,
-                    }
-                }
-                Some(leader) => {
-                    let peer = self.inner.directory.requests(leader);
-                    let limit = deadline - now;
-                    let asked = match &place {
-                        None => peer.call(Kind::Propose, &proposal, limit).await,
-                        Some(place) => {
-                            let traced = (&proposal, place);
-                            peer.call(Kind::Propose, &traced, limit).await
-                        }
-                    };
-                    match asked {
-                        Ok(answer) => answer,
-                        // An older program reads no such question, and did nothing.
-                        Err(CallError::Failed { .. }) if place.take().is_some() => continue,
-                        Err(CallError::NoAnswer { .. }) => ProposeAnswer::Unknown,
-                        Err(CallError::Unreachable { .. } | CallError::Failed { .. }) => {
-                            ProposeAnswer::NotLeader
-                        }
-                    }
-                }
+            let Some(leader) = *leaders.borrow_and_update() else {
+                let _ = tokio::time::timeout_at(deadline, leaders.changed()).await;
+                pause = FIRST_RETRY_PAUSE;
+                continue;
+            };
+            let attempt = self.submit_to(leader, &proposal, deadline, span, &mut traceparent);
+            let Some(answer) = until_new_leader(&mut leaders, attempt).await else {
+                (*sent, pause) = (true, FIRST_RETRY_PAUSE);
+                continue;
             };
             match answer {
                 ProposeAnswer::Applied { index, applied } => return Ok((index, applied)),
@@ -329,6 +305,37 @@ impl Group {
                 Ok(_) => FIRST_RETRY_PAUSE,
                 Err(_) => RETRY_PAUSE.min(pause * 2),
             };
+        }
+    }
+
+    /// Submits a proposal to one leader. Clears `traceparent` if that leader is too old to accept it.
+    async fn submit_to(
+        &self,
+        leader: NodeId,
+        proposal: &EncodedProposal,
+        deadline: Instant,
+        span: &Span,
+        traceparent: &mut Option<String>,
+    ) -> ProposeAnswer {
+        if leader == self.inner.config.node {
+            let here = self.inner.propose_here(proposal.clone(), span);
+            let answer = tokio::time::timeout_at(deadline, here).await;
+            return answer.unwrap_or(ProposeAnswer::Unknown);
+        }
+        let peer = self.inner.directory.requests(leader);
+        let limit = deadline - Instant::now();
+        let response = match &*traceparent {
+            None => peer.call(Kind::Propose, proposal, limit).await,
+            Some(parent) => peer.call(Kind::Propose, &(proposal, parent), limit).await,
+        };
+        match response {
+            Ok(answer) => answer,
+            Err(CallError::NoAnswer { .. }) => ProposeAnswer::Unknown,
+            Err(CallError::Unreachable { .. }) => ProposeAnswer::NotLeader,
+            Err(CallError::Failed { .. }) => {
+                *traceparent = None;
+                ProposeAnswer::NotLeader
+            }
         }
     }
 }

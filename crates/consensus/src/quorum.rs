@@ -69,7 +69,7 @@ impl Inner {
         }
     }
 
-    /// Returns how often a leader checks its quorum, and how long followers may take to respond.
+    /// Returns how often a leader checks its quorum.
     fn quorum_check_interval(&self) -> Duration {
         self.config.timing.election_timeout() * 5 / 7
     }
@@ -81,15 +81,15 @@ impl Inner {
     /// Whether this node leads and no majority says that it follows. Heartbeats are answered only after what
     /// was appended before them is on the follower's disk, so where they are late, the followers are asked.
     async fn is_leader_alone(&self) -> bool {
-        let is_recent = {
-            let acked = self.metrics.borrow_watched().last_quorum_acked;
-            acked.is_some_and(|acked| acked.elapsed() < self.config.timing.election_timeout())
+        let timing = self.config.timing;
+        let (term, acked) = {
+            let metrics = self.metrics.borrow_watched();
+            (metrics.current_term, metrics.last_quorum_acked)
         };
+        let is_recent = acked.is_some_and(|acked| acked.elapsed() < timing.election_timeout());
         let is_followed = async {
-            matches!(
-                timeout(self.quorum_check_interval(), self.ask_followers()).await,
-                Ok(Some(_))
-            )
+            let confirmed = timeout(timing.response_timeout(), self.is_followed_in(term));
+            confirmed.await == Ok(true)
         };
         self.leads() && !is_recent && self.voters().len() > 1 && !is_followed.await && self.leads()
     }
@@ -129,7 +129,7 @@ impl Inner {
                 self.directory.requests(node),
                 ReadQuestion::Follows(term, me),
             );
-            let limit = self.quorum_check_interval();
+            let limit = self.config.timing.response_timeout();
             match peer
                 .call::<_, ReadAnswer>(Kind::ReadIndex, &question, limit)
                 .await

@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use crate::config::StopReason;
 use crate::group::{Group, Inner};
+use crate::leader_change::until_new_leader;
 use crate::rounds::Rounds;
 
 /// How long a reader waits; together with the way there and back an answer comes within 5 s.
@@ -133,22 +134,23 @@ impl Group {
             ReadMode::Lease => true,
         };
         let deadline = give_up_at(READ_LIMIT);
-        let by_lease = lease.then(|| inner.index_by_lease()).flatten();
-        let index = match by_lease {
-            Some(index) => Some(index),
-            None => inner.index_by_round(lease, deadline).await,
-        };
-        let state = match index {
-            Some(index) => inner.state_at(index, deadline).await,
-            None => None,
-        };
-        state.ok_or_else(|| inner.stop_reason().map_or(ReadError::NoQuorum, stopped))
+        while let Some(index) = inner.read_index(lease, deadline).await {
+            // The index of a leader that is replaced before it commits its first entry may never be reached.
+            let mut leaders = inner.leader.subscribe();
+            match until_new_leader(&mut leaders, inner.state_at(index, deadline)).await {
+                Some(Some(state)) => return Ok(state),
+                Some(None) => break,
+                None => {}
+            }
+        }
+        Err(inner.stop_reason().map_or(ReadError::NoQuorum, stopped))
     }
 }
 
 /// Runs rounds until nobody waits.
 async fn run_rounds(inner: Arc<Inner>, rounds: Arc<Rounds>, lease: bool) {
     let mut readers = Vec::new();
+    let mut leaders = inner.leader.subscribe();
     loop {
         {
             let mut waiting = lock(&rounds.0);
@@ -160,21 +162,26 @@ async fn run_rounds(inner: Arc<Inner>, rounds: Arc<Rounds>, lease: bool) {
                 return;
             }
         }
-        let round = tokio::time::timeout(ROUND_TIMEOUT, one_round(&inner, lease)).await;
-        match round {
-            Ok(Some(index)) => {
-                for reader in readers.drain(..) {
-                    let _ = reader.send(index);
-                }
+        let leader = *leaders.borrow_and_update();
+        let round = async {
+            let round = tokio::time::timeout(ROUND_TIMEOUT, one_round(&inner, leader, lease));
+            let index = round.await.ok().flatten();
+            if index.is_none() {
+                tokio::time::sleep(RETRY_PAUSE).await;
             }
-            Ok(None) | Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+            index
+        };
+        if let Some(Some(index)) = until_new_leader(&mut leaders, round).await {
+            for reader in readers.drain(..) {
+                let _ = reader.send(index);
+            }
         }
     }
 }
 
 /// One round, here or at the leader.
-async fn one_round(inner: &Arc<Inner>, lease: bool) -> Option<LogIndex> {
-    let leader = (*inner.leader.borrow())?;
+async fn one_round(inner: &Arc<Inner>, leader: Option<NodeId>, lease: bool) -> Option<LogIndex> {
+    let leader = leader?;
     if leader == inner.config.node {
         return inner.ask_raft().await;
     }
@@ -194,8 +201,12 @@ async fn one_round(inner: &Arc<Inner>, lease: bool) -> Option<LogIndex> {
 }
 
 impl Inner {
-    /// A read index by a round, shared with others who read; `None` if there is none in time.
-    async fn index_by_round(self: &Arc<Self>, lease: bool, deadline: Instant) -> Option<LogIndex> {
+    /// Returns a read index from this node's lease, or else from a round that concurrent reads share. Returns `None`
+    /// if there is none in time.
+    async fn read_index(self: &Arc<Self>, lease: bool, deadline: Instant) -> Option<LogIndex> {
+        if lease && let Some(index) = self.index_by_lease() {
+            return Some(index);
+        }
         let rounds = match lease {
             true => &self.lease,
             false => &self.read_index,
@@ -291,27 +302,31 @@ impl Inner {
     /// A read index by a round of this node's own, to which followers answer at once: openraft's is a
     /// heartbeat, and that is answered only when all appended before it is on the follower's disk. `None`
     /// if no quorum says that it follows, or if this node has yet to learn that it leads.
+    pub(crate) async fn ask_followers(&self) -> Option<LogIndex> {
+        // Of an earlier term's entries this node knows all once it has applied its own first one.
+        let term = self.lease_term.load(Ordering::Acquire);
+        let index = self.acknowledged();
+        self.is_followed_in(term).await.then_some(index)
+    }
+
+    /// Returns whether this node leads in `term`, and a quorum confirms that it follows this node.
     ///
     /// Another leader that was elected before this began has the votes of a majority, and one of those
     /// nodes is asked here: a node says whom it follows as soon as it begins to keep its vote, so before
     /// anybody counts it.
-    pub(crate) async fn ask_followers(&self) -> Option<LogIndex> {
+    pub(crate) async fn is_followed_in(&self, term: u64) -> bool {
         let me = self.config.node;
-        let (term, quorums) = {
+        let quorums = {
             let metrics = self.metrics.borrow_watched();
-            // Of an earlier term's entries this node knows all once it has applied its own first one.
-            if metrics.state != ServerState::Leader
-                || metrics.current_term != self.lease_term.load(Ordering::Acquire)
-            {
-                return None;
+            if metrics.state != ServerState::Leader || metrics.current_term != term {
+                return false;
             }
             let membership = metrics.membership_config.membership();
-            (metrics.current_term, membership.get_joint_config().clone())
+            membership.get_joint_config().clone()
         };
         if self.promise.get() != Some((term, me)) {
-            return None;
+            return false;
         }
-        let index = self.acknowledged();
         let voters: BTreeSet<NodeId> = quorums.iter().flatten().copied().collect();
         let (say, mut said) = mpsc::channel(voters.len().max(1));
         let mut calls = Vec::new();
@@ -363,13 +378,13 @@ impl Inner {
                 }
                 answer = said.recv() => answer,
             };
-            match answer? {
-                (node, true) => following.insert(node),
+            match answer {
+                Some((node, true)) => following.insert(node),
                 // Others may never answer.
-                (_, false) => return None,
+                Some((_, false)) | None => return false,
             };
         }
-        Some(index)
+        true
     }
 
     async fn ask_raft(&self) -> Option<LogIndex> {

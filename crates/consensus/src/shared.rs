@@ -52,7 +52,9 @@ pub(crate) struct Shared {
     pub(crate) clock_offset_ms: AtomicU64,
     digests: Mutex<VecDeque<(LogIndex, Digest)>>,
     /// Log index of the latest snapshot, 0 for none.
-    pub(crate) snapshot_index: AtomicU64,
+    pub(crate) snapshot_index: watch::Sender<LogIndex>,
+    /// Held while a snapshot file is written. openraft may install a snapshot while it builds one.
+    pub(crate) snapshot_writer: tokio::sync::Mutex<()>,
 }
 
 /// The state machine's own state.
@@ -120,7 +122,8 @@ impl Shared {
             own_boot: AtomicU64::new(0),
             clock_offset_ms: AtomicU64::new(0),
             digests: Mutex::new(VecDeque::new()),
-            snapshot_index: AtomicU64::new(index),
+            snapshot_index: watch::Sender::new(index),
+            snapshot_writer: tokio::sync::Mutex::default(),
         });
         shared.note_figures(&shared.live());
         shared.note_digest(index, digest);

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use keyrum_peers::codec;
 use keyrum_runtime::Blocking;
@@ -74,6 +73,11 @@ impl Builder {
         let (state, store) = (self.state.clone(), self.store.clone());
         let meta = self.meta.clone();
         let index = meta.last_log_id.map_or(0, |id| id.index);
+        let _writer = self.shared.snapshot_writer.lock().await;
+        if !received && index < *self.shared.snapshot_index.borrow() {
+            // A later snapshot was installed meanwhile, and openraft ignores this one.
+            return Ok(());
+        }
         let write = move || -> Result<(), io::Error> {
             let digest = state.recompute_digest();
             if digest != state.digest() {
@@ -99,7 +103,7 @@ impl Builder {
             Ok(())
         };
         self.blocking.run(write).await?;
-        self.shared.snapshot_index.store(index, Ordering::Release);
+        self.shared.snapshot_index.send_replace(index);
         Ok(())
     }
 }

@@ -119,6 +119,8 @@ impl Group {
         world.entropy.fill(&mut seed);
         let factory = Factory {
             directory: directory.clone(),
+            promise: promise.clone(),
+            timing: config.timing,
         };
         let starting = Raft::new(config.node, Arc::new(raft_config), factory, log, machine);
         let starting = Runtime::scope(u64::from_le_bytes(seed), starting);
@@ -161,6 +163,7 @@ impl Group {
             silent: AtomicBool::new(false),
             proposing: AtomicU64::new(0),
             leader_changes: AtomicU64::new(0),
+            snapshot_requested: watch::Sender::new(0),
             snapshots_begun: AtomicU64::new(0),
             readiness: readiness::Monitor::default(),
             neighbours: Mutex::default(),
@@ -313,8 +316,8 @@ fn raft_config(config: &GroupConfig, may_stand: bool) -> Result<openraft::Config
     let timeout_ms = config.timing.election_timeout().as_millis() as u64;
     openraft::Config {
         cluster_name: config.region.to_string(),
-        // openraft discards a heartbeat response that takes longer than this, and rejects writes without them. So
-        // this is as long as openraft allows, and `quorum` sends the heartbeats.
+        // This only sets how often openraft checks its timers, because `quorum` sends the heartbeats and `network`
+        // sets their timeout.
         heartbeat_interval: timeout_ms / 2 - 1,
         enable_heartbeat: false,
         election_timeout_min: timeout_ms / 2,

@@ -74,9 +74,15 @@ impl Timing {
     }
 
     /// Returns how long after its leader's last message a node grants no vote. It starts an election itself after
-    /// 1 to 2 times as long (see the `election` module). Votes and heartbeats must complete in half of this time.
+    /// 1 to 2 times as long (see the `election` module).
     pub fn election_timeout(self) -> Duration {
         self.election_timeout
+    }
+
+    /// Returns how long a heartbeat, a pre-vote or a quorum check may take. It is a little below the election timeout,
+    /// because a follower gets its next heartbeat only after the previous one has ended.
+    pub(crate) fn response_timeout(self) -> Duration {
+        self.election_timeout * 19 / 20
     }
 
     /// Returns how long this node, as leader, relies on its followers not voting.

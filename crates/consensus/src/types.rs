@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use keyrum_state::Applied;
 use keyrum_types::{NodeId, byte_string};
-use openraft::impls::TokioRuntime;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::rpc_timeout::ExtensibleTimeouts;
+
 /// The runtime under openraft: tokio, with randomness from a seed in the task. Production draws
 /// the seed from its entropy, the simulation fixes it; the code is the same.
-pub(crate) type Runtime = openraft_rt::deterministic_rng::DeterministicRng<TokioRuntime>;
+pub(crate) type Runtime = openraft_rt::deterministic_rng::DeterministicRng<ExtensibleTimeouts>;
 
 openraft::declare_raft_types!(
     /// Keyrum's types for openraft.

@@ -6,13 +6,17 @@
 )]
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_consensus::{Group, GroupConfig, ProposeError, ReadError, ReadMode, Role, StartError};
+use keyrum_consensus::{
+    Group, GroupConfig, ProposeError, ReadError, ReadMode, Role, StartError, Timing,
+};
+use keyrum_peers::faults::{Direction, Fault, Faults, Order, With};
 use keyrum_peers::{DomainKeyName, Links, certs};
 use keyrum_runtime::{World, answer_by};
 use keyrum_state::{Caller, Command, Event, FEATURE_LEVEL_SUPPORTED, KeyRef, NewMaterial};
-use keyrum_store::{RealDisk, Store, StoreConfig};
+use keyrum_store::{FailingDisk, RealDisk, Store, StoreConfig};
 use keyrum_types::{
     AccountId, KeyId, KeySpec, KeyUsage, MaterialId, NodeId, Origin, Region, SealedMaterial,
 };
@@ -20,6 +24,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 #[path = "group/apart.rs"]
 mod apart;
+#[path = "group/failover.rs"]
+mod failover;
 #[path = "group/lost.rs"]
 mod lost;
 #[path = "group/readiness.rs"]
@@ -83,6 +89,8 @@ struct Cluster {
     snapshot_every: u64,
     /// Whether its nodes are started as if each had a machine of its own.
     apart: bool,
+    timing: Timing,
+    faults: BTreeMap<NodeId, Arc<Faults>>,
 }
 
 impl Cluster {
@@ -94,6 +102,10 @@ impl Cluster {
             peers,
             snapshot_every,
             apart: false,
+            timing: Timing::default(),
+            faults: (1..=nodes + 2)
+                .map(|node| (node, Faults::new(&region(), World::real().entropy)))
+                .collect(),
         };
         let names: Vec<_> = (1..=nodes + 2).map(|node| (region(), node)).collect();
         certs::ensure(&cluster.certs(), CLUSTER, &names).unwrap();
@@ -119,7 +131,7 @@ impl Cluster {
             neighbours: BTreeMap::new(),
             bootstrap: self.peers.contains_key(&node),
             snapshot_every: self.snapshot_every,
-            timing: Default::default(),
+            timing: self.timing,
         }
     }
 
@@ -136,18 +148,30 @@ impl Cluster {
     ) -> Result<Group, StartError> {
         let node = config.node;
         let folder = self.folder.path().join(format!("node-{node}"));
-        let store = Store::open(RealDisk::shared(), &folder, StoreConfig::default()).unwrap();
+        let faults = self.faults[&node].clone();
+        let disk = FailingDisk::around(RealDisk::shared(), faults.disk().clone());
+        let store = Store::open(disk, &folder, StoreConfig::default()).unwrap();
         let name = DomainKeyName {
             fingerprint: keyrum_types::Fingerprint(fingerprint),
             file: format!("key-of-{node}").into(),
         };
         let links = Links::mutual_tls(&self.certs(), CLUSTER, &region(), node, World::real().clock)
             .unwrap();
-        let links = links.for_domain_key(name);
+        let links = links.for_domain_key(name).with_faults(faults);
         match self.apart {
             true => Group::start_apart(config, World::real(), store, links).await,
             false => Group::start(config, World::real(), store, links).await,
         }
+    }
+
+    /// Injects a fault on a node, and returns the fault's number.
+    fn inject(&self, node: NodeId, fault: Fault) -> u64 {
+        let order = Order {
+            number: None,
+            fault,
+            for_ms: None,
+        };
+        self.faults[&node].put(order).unwrap()
     }
 
     async fn start_all(&self) -> Vec<Group> {

@@ -1,6 +1,5 @@
 //! Readiness of a node whose clock is wrong or whose peer port is unreachable.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use keyrum_consensus::readiness::Cause;

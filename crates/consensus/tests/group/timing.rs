@@ -1,29 +1,16 @@
 //! Nodes that disagree about the election timeout.
 
-use keyrum_consensus::Timing;
-use keyrum_peers::faults::{Direction, Fault, Faults, Order, With};
-
 use super::*;
 
 /// Catches a leader without a quorum whose pauses are too short for its last follower to vote for another node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quorum_of_slower_nodes_replaces_a_cut_off_leader() {
     let cluster = Cluster::new(5, 1000);
-    let world = World::real();
-    let faults = Faults::new(&region(), world.entropy.clone());
-    let links = Links::mutual_tls(&cluster.certs(), CLUSTER, &region(), 5, world.clock.clone());
-    let links = links.unwrap().for_domain_key(DomainKeyName {
-        fingerprint: keyrum_types::Fingerprint(DOMAIN_KEY),
-        file: "key".into(),
-    });
     let config = GroupConfig {
         timing: Timing::new(None, Some(Duration::from_millis(200))).unwrap(),
         ..cluster.config(5)
     };
-    let directory = cluster.folder.path().join("node-5");
-    let store = Store::open(RealDisk::shared(), &directory, StoreConfig::default()).unwrap();
-    let fast = Group::start(config, world, store, links.with_faults(faults.clone()));
-    let fast = fast.await.unwrap();
+    let fast = cluster.start_holding(config, DOMAIN_KEY).await.unwrap();
     // Node 4 never starts, so the quorum without node 5 needs all of these.
     let mut slow = Vec::new();
     for node in 1..=3 {
@@ -49,12 +36,7 @@ async fn a_quorum_of_slower_nodes_replaces_a_cut_off_leader() {
         ),
         direction: Direction::Both,
     };
-    let order = Order {
-        number: None,
-        fault: cut,
-        for_ms: None,
-    };
-    faults.put(order).unwrap();
+    cluster.inject(5, cut);
     eventually("another node leads", async || {
         slow.iter().any(Group::is_leader)
     })

@@ -1,0 +1,70 @@
+//! The vote that a node has saved or is saving, and the pause in elections that a slow save calls for.
+//!
+//! An election saves a vote on the candidate, then on its voters, then on the winner again. With slow disks, election
+//! timers expire meanwhile, and each new election would cancel the previous one. A node therefore neither requests nor
+//! grants pre-votes while it saves a vote, and for a while afterwards. Only liveness depends on this pause.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use keyrum_runtime::lock;
+use keyrum_types::NodeId;
+use tokio::time::Instant;
+
+use crate::types::Vote;
+
+/// Limits the pause after a disk that hung has recovered.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// Cheap to clone; all clones share their state.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Promise(Arc<Mutex<Progress>>);
+
+#[derive(Debug, Default)]
+struct Progress {
+    leader: Option<(u64, NodeId)>,
+    is_saving: bool,
+    paused_until: Option<Instant>,
+}
+
+impl Promise {
+    /// Returns the term and the node that this node votes for or follows. It changes before the vote is saved, and
+    /// therefore before any other node can count that vote.
+    pub(crate) fn get(&self) -> Option<(u64, NodeId)> {
+        lock(&self.0).leader
+    }
+
+    /// Records the vote that was read from the disk, unless a later one is known.
+    pub(crate) fn restore(&self, vote: &Vote) {
+        let leader = (vote.leader_id.term, vote.leader_id.node_id);
+        lock(&self.0).leader.get_or_insert(leader);
+    }
+
+    /// Records a new vote, and then runs `save`, which writes it to the disk.
+    pub(crate) async fn make<T>(&self, vote: &Vote, save: impl Future<Output = T>) -> T {
+        *lock(&self.0) = Progress {
+            leader: Some((vote.leader_id.term, vote.leader_id.node_id)),
+            is_saving: true,
+            paused_until: None,
+        };
+        let begun = Instant::now();
+        let saved = save.await;
+        let mut progress = lock(&self.0);
+        progress.is_saving = false;
+        if !vote.committed {
+            // Nodes with a similar disk finish the election in this time. If a quorum has faster disks, it does not
+            // need this node for another one.
+            progress.paused_until = Some(Instant::now() + PAUSE_MAX.min(2 * begun.elapsed()));
+        }
+        saved
+    }
+
+    /// Fails while a new election would interrupt one that is waiting for disks.
+    pub(crate) fn check_no_election(&self) -> Result<(), String> {
+        let progress = lock(&self.0);
+        match progress.is_saving || progress.paused_until > Some(Instant::now()) {
+            true => Err("an election is in progress".to_owned()),
+            false => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Leader changes while a node is slow, down or isolated.
+
+use super::*;
+
+const ISOLATE: Fault = Fault::Cut {
+    with: With::Nodes,
+    direction: Direction::Both,
+};
+
+/// Saving a vote on this disk takes longer than the election timeout.
+const SLOW_DISK: Fault = Fault::SlowDisk { by_ms: 500 };
+
+/// Starts all nodes, and returns the leader and its followers once all have the same log.
+async fn start(cluster: &Cluster) -> (Group, Vec<Group>) {
+    let mut groups = Vec::new();
+    // Node 1 starts last, so that its first election succeeds.
+    for node in cluster.peers.keys().rev() {
+        groups.insert(0, cluster.start(*node).await);
+    }
+    groups[0].ready().await.unwrap();
+    create_key(&groups[0], 1).await.unwrap();
+    for group in &groups {
+        group.ready().await.unwrap();
+    }
+    (groups.remove(leader(&groups)), groups)
+}
+
+/// Waits until the nodes have elected one of them, and it has committed a write.
+async fn wait_for_successor(groups: &[Group]) {
+    let mut number = 100;
+    eventually("a new leader commits a write", async || {
+        number += 1;
+        match groups.iter().find(|group| group.is_leader()) {
+            Some(leading) => create_key(leading, number).await.is_ok(),
+            None => false,
+        }
+    })
+    .await;
+}
+
+/// Crashes the leader of three nodes while only one follower can win, after injecting the faults on that candidate and
+/// on its voter.
+async fn fail_over(on_candidate: Option<Fault>, on_voter: Option<Fault>) {
+    let cluster = Cluster::new(3, 1000);
+    let (old, mut followers) = start(&cluster).await;
+    let voter = followers.pop().unwrap();
+    let node = voter.node();
+    voter.shutdown().await;
+    drop(voter);
+    create_key(&old, 2).await.unwrap();
+    old.crash().await;
+    followers.push(cluster.start(node).await);
+    for (group, fault) in followers.iter().zip([on_candidate, on_voter]) {
+        if let Some(fault) = fault {
+            cluster.inject(group.node(), fault);
+        }
+    }
+    wait_for_successor(&followers).await;
+}
+
+/// Catches a candidate that drops a late vote, or starts another election while its voter is saving the vote.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_with_a_slow_disk_elects_a_leader() {
+    fail_over(None, Some(SLOW_DISK)).await;
+}
+
+/// Catches nodes that start another election while the winner of the last one is saving its vote.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_candidate_and_a_voter_with_slow_disks_elect_a_leader() {
+    fail_over(Some(SLOW_DISK), Some(SLOW_DISK)).await;
+}
+
+/// Catches votes and heartbeats that are dropped because their round trip exceeds half the election timeout.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_behind_a_slow_link_elects_a_leader() {
+    let delay = Fault::Delay {
+        with: With::Nodes,
+        direction: Direction::Both,
+        by_ms: 190,
+        jitter_ms: 0,
+    };
+    fail_over(None, Some(delay)).await;
+}
+
+/// Catches slow voters that form a quorum without their candidate, and depose each winner before its first heartbeat.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn four_nodes_with_slow_disks_elect_a_leader() {
+    let cluster = Cluster::new(5, 1000);
+    let (old, followers) = start(&cluster).await;
+    for group in &followers {
+        cluster.inject(group.node(), SLOW_DISK);
+    }
+    old.crash().await;
+    wait_for_successor(&followers).await;
+}
+
+/// Catches a forwarded write or membership change that keeps waiting for a deposed leader, and a resubmitted write
+/// that is applied twice.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_move_to_the_new_leader() {
+    let cluster = Cluster::new(3, 1000);
+    let (old, followers) = start(&cluster).await;
+    // The old leader receives the requests, and delivers the same entries once the partition ends.
+    let mute = Fault::Cut {
+        with: With::Nodes,
+        direction: Direction::Out,
+    };
+    cluster.inject(old.node(), mute);
+    let asked = &followers[0];
+    let add = asked.add_learner(4, free_addrs(1).remove(0));
+    let (created, read, added) = tokio::join!(
+        create_key(asked, 2),
+        asked.read(ReadMode::Linearizable),
+        timeout(Duration::from_secs(20), add),
+    );
+    created.unwrap();
+    assert!(has_key(&read.unwrap(), 1));
+    added.expect("it waits for the old leader").unwrap();
+
+    cluster.faults[&old.node()].lift(None);
+    eventually("the old leader has caught up", async || {
+        has_key(&old.state(), 2)
+    })
+    .await;
+    assert_eq!(old.state().total_keys(), 2);
+}
+
+/// Catches a leader that hands over to a follower that is down or isolated, when it shuts down or is removed. Without a
+/// handover, the election timeout outlasts the test.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leadership_is_handed_to_a_follower_that_responds() {
+    for (is_isolated, is_removed) in [(false, false), (true, false), (false, true)] {
+        let mut cluster = Cluster::new(5, 1000);
+        cluster.timing = Timing::new(None, Some(Duration::from_secs(30))).unwrap();
+        let (old, mut followers) = start(&cluster).await;
+        // Of the followers with the longest log, this one has the highest ID.
+        let absent = followers.pop().unwrap();
+        eventually("the log is replicated", async || {
+            absent.status().last_log == old.status().last_log
+        })
+        .await;
+        match is_isolated {
+            true => drop(cluster.inject(absent.node(), ISOLATE)),
+            false => absent.crash().await,
+        }
+        match is_removed {
+            true => old.remove(old.node()).await.unwrap(),
+            false => old.shutdown().await,
+        }
+        wait_for_successor(&followers).await;
+    }
+}
