@@ -30,6 +30,7 @@ mod reset;
 #[cfg(target_os = "linux")]
 mod small_volume;
 mod snapshots;
+mod soak;
 mod stop;
 mod tags;
 mod terminal;

@@ -1,0 +1,210 @@
+//! A long run with several Raft threads per node, which reaches races that the simulator's single thread cannot.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use aws_sdk_kms::Client;
+use keyrum_tests::sdk::{self, Failed, HERE, failed};
+use keyrum_tests::{Cluster, NodeLine, Shape, wait};
+use tokio::task::JoinSet;
+
+const ROUNDS: u64 = 12;
+
+/// Each writer has one key. A node stretches its snapshot interval to a quarter of the number of keys.
+const WRITERS: u64 = 8;
+const SNAPSHOT_ENTRIES: u64 = WRITERS / 4;
+
+/// How many writes are acknowledged after each step.
+const WRITES_PER_STEP: u64 = 300;
+
+/// How many aliases a writer keeps before it deletes the oldest.
+const ALIASES_KEPT: usize = 8;
+
+/// Creates aliases and deletes them again. The state stays small, so snapshots stay frequent, and yet no write hides an
+/// earlier one: a lost creation makes its deletion fail, and a lost deletion leaves an alias behind.
+#[derive(Default)]
+struct Writer {
+    key: String,
+    present: VecDeque<String>,
+    /// The aliases whose last write has an unknown outcome.
+    unknown: BTreeSet<String>,
+}
+
+impl Writer {
+    async fn run(mut self, kms: Client, load: Arc<Load>) -> Self {
+        let mut number = 0;
+        while !load.stop.load(Ordering::Relaxed) {
+            number += 1;
+            let (name, result) = if self.present.len() < ALIASES_KEPT {
+                let name = format!("alias/{}/{number}", self.key);
+                let call = kms.create_alias().alias_name(&name);
+                let result = call.target_key_id(&self.key).send().await;
+                self.present.extend(result.is_ok().then(|| name.clone()));
+                (name, result.map(drop).map_err(failed))
+            } else {
+                let name = self.present.pop_front().unwrap();
+                let result = kms.delete_alias().alias_name(&name).send().await;
+                (name, result.map(drop).map_err(failed))
+            };
+            match result {
+                Ok(()) => drop(load.acknowledged.fetch_add(1, Ordering::Relaxed)),
+                Err(Failed::Answer(code, message))
+                    if code != "KMSInternalException" && code != "DependencyTimeoutException" =>
+                {
+                    panic!("a write to {name} was lost or applied twice: {code} {message:?}")
+                }
+                Err(_) => drop(self.unknown.insert(name)),
+            }
+        }
+        self
+    }
+
+    async fn check(&self, kms: &Client) {
+        let listed = kms.list_aliases().key_id(&self.key).limit(100).send().await;
+        let listed = listed.unwrap();
+        let names = listed.aliases().iter().filter_map(|a| a.alias_name());
+        let certain = names.filter(|name| !self.unknown.contains(*name));
+        let expected: BTreeSet<_> = self.present.iter().map(String::as_str).collect();
+        assert_eq!(certain.collect::<BTreeSet<_>>(), expected);
+    }
+}
+
+#[derive(Default)]
+struct Load {
+    stop: AtomicBool,
+    acknowledged: AtomicU64,
+}
+
+struct Soak {
+    cluster: Cluster,
+    load: Arc<Load>,
+    writers: JoinSet<Writer>,
+}
+
+impl Soak {
+    /// Returns every node's status, after checking that no node and no writer has stopped.
+    async fn nodes(&mut self) -> Vec<NodeLine> {
+        if let Some(ended) = self.writers.try_join_next() {
+            panic!("a writer failed: {:?}", ended.err());
+        }
+        let lines = self.cluster.status().await;
+        for line in &lines {
+            let stopped = line.process.starts_with("ended") || !line.say("stopped").is_null();
+            assert!(!stopped, "a node stopped: {line:?}");
+        }
+        lines
+    }
+
+    /// Waits for more acknowledged writes.
+    async fn write(&mut self) {
+        let goal = self.load.acknowledged.load(Ordering::Relaxed) + WRITES_PER_STEP;
+        wait::until_true("progress", wait::LONG, async || {
+            self.nodes().await;
+            self.load.acknowledged.load(Ordering::Relaxed) >= goal
+        })
+        .await;
+    }
+
+    /// Waits for more writes, and then until every node that is not `down` has purged all of them from its log.
+    async fn write_and_compact(&mut self, step: &str, down: Option<&str>) {
+        self.write().await;
+        let lines = self.nodes().await;
+        let applied = lines.iter().map(|line| line.number("applied")).max();
+        let mut purged = BTreeMap::new();
+        let deadline = tokio::time::Instant::now() + wait::LONG;
+        while purged.is_empty() || purged.values().any(|(_, index)| Some(*index) < applied) {
+            assert!(
+                tokio::time::Instant::now() < deadline,
+                "after {step}, a log is not purged through {applied:?}; snapshot and purged indexes: {purged:?}"
+            );
+            let lines = self.nodes().await.into_iter();
+            purged = lines
+                .filter(|line| Some(&*line.node) != down)
+                .map(|line| {
+                    let indexes = (line.number("snapshot"), line.number("purged"));
+                    (line.node, indexes)
+                })
+                .collect();
+        }
+    }
+
+    async fn follower(&mut self) -> String {
+        let leader = self.cluster.leader().await;
+        let mut nodes = self.nodes().await.into_iter().map(|line| line.node);
+        nodes.find(|node| *node != leader).unwrap()
+    }
+
+    async fn fault(&self, args: &[&str]) {
+        let output = self.cluster.ask("fault", args).await;
+        assert!(output.status.success(), "fault {args:?}: {output:?}");
+    }
+
+    /// Replaces one node, and makes followers install snapshots while they build their own.
+    async fn round(&mut self, round: u64) {
+        let new = format!("{HERE}/{}", 4 + round);
+        self.cluster.command(&["add", &new]).await;
+        self.write_and_compact("adding a node", None).await;
+
+        let old = match round % 2 {
+            0 => self.cluster.leader().await,
+            _ => self.follower().await,
+        };
+        self.cluster.command(&["remove", &old]).await;
+        self.write_and_compact("removing a node", None).await;
+
+        let slow = self.follower().await;
+        self.fault(&["slow-disk", "30ms", &slow]).await;
+        self.write().await;
+        self.fault(&["heal"]).await;
+        self.write_and_compact("a slow disk", None).await;
+
+        let down = self.follower().await;
+        self.cluster.command(&["kill", &down]).await;
+        self.write_and_compact("a crash", Some(&down)).await;
+        self.cluster.command(&["restart", &down]).await;
+        self.write_and_compact("a restart", None).await;
+    }
+}
+
+/// Catches races between snapshots, log purges and membership changes that stop a node, lose an acknowledged write, or
+/// leave a node without further snapshots so that its log grows without bound.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "minutes: part of make test-long"]
+async fn snapshots_and_membership_changes_on_several_raft_threads() {
+    let mut shape = Shape::one_region(3);
+    shape.snapshot_entries = SNAPSHOT_ENTRIES;
+    // Raft runs on half as many threads, however few cores the machine has.
+    shape.envs = vec![("TOKIO_WORKER_THREADS".to_owned(), "8".to_owned())];
+    let cluster = Cluster::up(&shape).await;
+    let kms = sdk::client(cluster.endpoint(), HERE, "test");
+    let (load, mut writers) = (Arc::new(Load::default()), JoinSet::new());
+    for _ in 0..WRITERS {
+        let writer = Writer {
+            key: sdk::churn(&kms, 0).await,
+            ..Writer::default()
+        };
+        writers.spawn(writer.run(kms.clone(), load.clone()));
+    }
+    let mut soak = Soak {
+        cluster,
+        load,
+        writers,
+    };
+    for round in 0..ROUNDS {
+        soak.round(round).await;
+        let acknowledged = soak.load.acknowledged.load(Ordering::Relaxed);
+        eprintln!("round {round}: {acknowledged} writes acknowledged");
+    }
+    soak.load.stop.store(true, Ordering::Relaxed);
+    let writers = soak.writers.join_all().await;
+    // After a restart, the state comes from the snapshots and logs on disk.
+    soak.cluster.agree().await;
+    soak.cluster.stop().await;
+    soak.cluster.start().await;
+    soak.cluster.agree().await;
+    let kms = sdk::client(soak.cluster.endpoint(), HERE, "test");
+    for writer in &writers {
+        writer.check(&kms).await;
+    }
+}
