@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use keyrum_store::LogPressure;
 use keyrum_types::LogIndex;
+use keyrum_types::planted::{self, Bug};
 use tokio::time::Instant;
 
 use crate::config::StopReason;
@@ -64,6 +65,9 @@ impl Compaction {
 impl Inner {
     fn is_snapshot_due(&self) -> bool {
         let snapshot = *self.shared.snapshot_index.borrow();
+        if snapshot > 0 && planted::is(Bug::SnapshotsStop) {
+            return false;
+        }
         if *self.snapshot_requested.borrow() > snapshot {
             return true;
         }

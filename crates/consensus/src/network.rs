@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use keyrum_peers::{CallError, Kind, PeerClient, Purpose};
 use keyrum_types::NodeId;
+use keyrum_types::planted::{self, Bug};
 use openraft::entry::RaftEntry;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2};
@@ -131,7 +132,9 @@ impl Client {
         request: Q,
         timeout: Duration,
     ) -> Result<A, RPCError<TypeConfig>> {
-        rpc_timeout::extend(timeout);
+        if !planted::is(Bug::LateVotesDropped) {
+            rpc_timeout::extend(timeout);
+        }
         let peer = self.directory.requests(self.target);
         decode(peer.call(kind, &request.to_layout(), timeout).await)
     }

@@ -4,6 +4,7 @@ mod describe;
 
 use std::fmt;
 
+use keyrum_lab::checks::served;
 use keyrum_lab::dice::Dice;
 use keyrum_lab::scenario::{Direction, Event, FaultKind, NodeChoice, Rate, StoreFault};
 use keyrum_types::NodeId;
@@ -330,6 +331,44 @@ pub(crate) fn plan(
     }
     plan.sort_by_key(|planned| planned.at_ms);
     plan
+}
+
+/// Returns the faults that every fourth seed adds after all others: the first Region's leader crashes while a follower
+/// is slow, and stays down for longer than the `served` check allows for a failover. The other faults are too short and
+/// too frequent to leave one quorum connected for that long.
+pub(crate) fn slow_failover(seed: u64, nodes: NodeId, from_ms: u64) -> Vec<Planned> {
+    if seed % 4 != 3 || nodes < 3 {
+        return Vec::new();
+    }
+    let mut dice = Dice::new(seed, "slow failover");
+    let (node, delay_ms) = (NodeChoice::Follower, dice.pick(&[200, 400, 600]));
+    let slow = match dice.percent(70) {
+        true => Fault::SlowDisk { node, ms: delay_ms },
+        false => Fault::Slow {
+            node,
+            latency_ms: delay_ms / 2,
+        },
+    };
+    let crash = Fault::Crash {
+        node: NodeChoice::Leader,
+        loss: Loss::Some,
+        quietly: dice.percent(50),
+    };
+    // The Region first recovers from the earlier faults, and then the slow follower falls behind.
+    let slow_at_ms = from_ms + 2_000;
+    let crash_at_ms = slow_at_ms + dice.between(500, 1_500);
+    let until_ms = crash_at_ms + served::limit_ms(delay_ms) + 500;
+    let planned = |(at_ms, fault)| Planned {
+        at_ms,
+        trigger: None,
+        lasts_ms: until_ms - at_ms,
+        region: 0,
+        fault,
+        certain: false,
+    };
+    [(slow_at_ms, slow), (crash_at_ms, crash)]
+        .map(planned)
+        .to_vec()
 }
 
 /// The faults of one Region.

@@ -17,7 +17,7 @@ pub enum Plant {
 }
 
 /// Every bug that can be planted, by its name.
-const NAMES: [(&str, Plant); 29] = [
+const NAMES: [(&str, Plant); 31] = [
     (
         "acknowledge-before-sync",
         inside(Bug::AcknowledgeBeforeSync),
@@ -55,6 +55,8 @@ const NAMES: [(&str, Plant); 29] = [
     ("renewal-unseen", inside(Bug::RenewalUnseen)),
     ("terms-compared", inside(Bug::TermsCompared)),
     ("reunion-only-resends", inside(Bug::ReunionOnlyResends)),
+    ("late-votes-dropped", inside(Bug::LateVotesDropped)),
+    ("snapshots-stop", inside(Bug::SnapshotsStop)),
     ("damaged-snapshots", inside(Bug::DamagedSnapshots)),
 ];
 

@@ -29,7 +29,7 @@ const HISTORY: &str = "KEYRUM_LAB_HISTORY";
 const SEEDS_MAX: u64 = 200;
 
 /// A seed that finds each bug, and what says so. As in `docs/development/planted-bugs.md`, which `sweep` prints.
-const FOUND: [(&str, u64, &str); 28] = [
+const FOUND: [(&str, u64, &str); 30] = [
     ("acknowledge-before-sync", 2, "run"),
     ("vote-not-synced", 1, "ballots"),
     ("read-without-read-index", 5, "session-order"),
@@ -58,6 +58,8 @@ const FOUND: [(&str, u64, &str); 28] = [
     ("renewal-unseen", 1, "healed"),
     ("terms-compared", 7, "no-self-stop"),
     ("reunion-only-resends", 1, "families"),
+    ("late-votes-dropped", 1, "served"),
+    ("snapshots-stop", 1, "log-size"),
 ];
 
 /// Bugs that clients meet, and not only those who look at the nodes' states.
@@ -86,6 +88,7 @@ fn scenario(plant: Plant) -> Option<(String, Scenario)> {
         Plant::Inside(Bug::EpochIgnored) => "late-records.toml",
         Plant::Inside(Bug::CandidateAtOnce) => "restarted-voter.toml",
         Plant::Inside(Bug::LeaderStays) => "connected-majority.toml",
+        Plant::Inside(Bug::LateVotesDropped) => "slow-voter.toml",
         Plant::Inside(Bug::ClockGoesBack) => "clocks-apart.toml",
         Plant::Inside(Bug::LossIgnored) => "old-backup.toml",
         Plant::Inside(Bug::SilenceTrusted) => "half-open.toml",

@@ -67,6 +67,10 @@ pub enum Bug {
     TermsCompared,
     /// After a log loss, the other Regions only resend their records, and nothing merges key material.
     ReunionOnlyResends,
+    /// A candidate ignores a vote that arrives after half the election timeout.
+    LateVotesDropped,
+    /// A node requests no further snapshot once it has one.
+    SnapshotsStop,
 }
 
 impl Bug {

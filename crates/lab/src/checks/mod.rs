@@ -8,6 +8,7 @@ pub mod exercised;
 pub mod families;
 pub mod healed;
 pub mod history;
+pub mod log_size;
 pub mod member;
 pub mod never_twice;
 pub mod no_self_stop;

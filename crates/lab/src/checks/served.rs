@@ -1,45 +1,79 @@
-//! Service: where a majority of a Region's nodes reach each other, one that a majority reaches leads.
+//! Recovery time: while a quorum of a Region's nodes is connected, the Region gets a leader that commits entries within
+//! a bounded time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyrum_types::NodeId;
+use keyrum_types::{LogIndex, NodeId};
 
 use super::Finding;
 use crate::wording::list;
 
-/// How long a Region may be without such a leader: the former one notices that nobody follows it, its last
-/// follower forgets it, and two nodes that stand for election at once do so again.
+/// How long a Region may be without such a leader: the old leader notices that it has no quorum, its last follower
+/// forgets it, and two nodes that start an election at once start another.
 const WITHOUT_MS_MAX: u64 = 8_000;
+
+/// How many RPCs and disk syncs in sequence an election and its first commit may take, with one retry.
+const SEQUENTIAL_WAITS: u64 = 12;
+
+/// Returns the time limit for the default election timeout, if faults delay each RPC by up to `delay_ms`.
+pub const fn limit_ms(delay_ms: u64) -> u64 {
+    WITHOUT_MS_MAX + SEQUENTIAL_WAITS * delay_ms
+}
 
 /// One of a Region's nodes, as the run sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Standing {
-    /// The nodes that it certainly reaches, itself included if it is sound: nothing is wrong with them, or with
-    /// the links between.
+    /// The nodes that it reaches reliably and within an election timeout, including itself if its disk allows that.
     pub reaches: BTreeSet<NodeId>,
-    /// Those that it may reach, though slowly or not each time.
+    /// The longest delay that slow disks and links add to an RPC to one of those nodes, in milliseconds.
+    pub delay_ms: u64,
+    /// The nodes that it may reach, though very slowly or not each time.
     pub may_reach: BTreeSet<NodeId>,
-    /// Whether it takes itself for the leader.
+    /// Whether it considers itself the leader.
     pub leads: bool,
+    /// The last entry in its log.
+    pub last_log: Option<LogIndex>,
+    /// The last entry that it knows to be committed.
+    pub committed: Option<LogIndex>,
 }
 
-/// Since when each connected majority of a Region has been without a leader.
+/// Tracks how long each connected quorum of a Region has been without a leader that commits entries.
 #[derive(Debug, Default)]
 pub struct Served {
     since: BTreeMap<BTreeSet<NodeId>, u64>,
+    /// The longest delay of an RPC since the Region was last served.
+    delay_ms: u64,
+    /// The highest commit index that any node has reported.
+    committed: Option<LogIndex>,
     /// Extra time for nodes with a long election timeout, in milliseconds.
-    pub allowance_ms: u64,
+    allowance_ms: u64,
 }
 
 impl Served {
-    /// Takes how a Region's nodes stand at a time.
+    /// Creates the check, with extra time for a long election timeout.
+    pub fn new(allowance_ms: u64) -> Self {
+        Self {
+            allowance_ms,
+            ..Self::default()
+        }
+    }
+
+    /// Checks the state of a Region's nodes at a time.
     pub fn note(&mut self, now_ms: u64, nodes: &BTreeMap<NodeId, Standing>) -> Result<(), Finding> {
         let is_majority = |some: &BTreeSet<NodeId>| some.len() > nodes.len() / 2;
-        let is_led = nodes
-            .values()
-            .any(|node| node.leads && is_majority(&node.may_reach));
-        if is_led {
+        let serves = |node: &Standing| {
+            let commits = node.committed > self.committed || node.committed == node.last_log;
+            // Nothing bounds the progress of a leader that has only unreliable links to its quorum.
+            node.leads && is_majority(&node.may_reach) && (commits || !is_majority(&node.reaches))
+        };
+        let is_served = nodes.values().any(serves);
+        for node in nodes.values() {
+            self.committed = self.committed.max(node.committed);
+            self.delay_ms = self.delay_ms.max(node.delay_ms);
+        }
+        if is_served {
             self.since.clear();
+            self.delay_ms = 0;
             return Ok(());
         }
         let connected = connected_majorities(nodes);
@@ -47,14 +81,15 @@ impl Served {
         for group in connected {
             self.since.entry(group).or_insert(now_ms);
         }
-        let waits = |since: &u64| now_ms - since > WITHOUT_MS_MAX + self.allowance_ms;
-        match self.since.iter().find(|(_, since)| waits(since)) {
+        let limit_ms = limit_ms(self.delay_ms) + self.allowance_ms;
+        let mut waiting = self.since.iter();
+        match waiting.find(|(_, since)| now_ms - **since > limit_ms) {
             None => Ok(()),
             Some((group, since)) => Err(Finding::new(
                 "served",
                 format_args!(
-                    "nodes {} form a quorum and have been connected for {} ms, but there is no \
-                     leader that a quorum can reach",
+                    "nodes {} form a quorum and have been connected for {} ms, but no leader has committed an \
+                     entry in that time; the limit is {limit_ms} ms",
                     list(group),
                     now_ms - since
                 ),
@@ -105,6 +140,7 @@ mod tests {
                 may_reach: reaches.clone(),
                 reaches,
                 leads: node == leader,
+                ..Standing::default()
             };
             (node, standing)
         };
@@ -136,5 +172,35 @@ mod tests {
         let mut served = Served::default();
         assert_eq!(served.note(0, &nobody), Ok(()));
         assert_eq!(served.note(10 * WITHOUT_MS_MAX, &nobody), Ok(()));
+    }
+
+    /// Catches a check that accepts a leader which commits nothing, or that rejects a busy leader whose log is always
+    /// ahead of its commit index.
+    #[test]
+    fn a_leader_must_commit() {
+        let state = |committed, last_log| {
+            let mut nodes = cut(3);
+            let leader = nodes.get_mut(&3).unwrap();
+            (leader.committed, leader.last_log) = (Some(committed), Some(last_log));
+            nodes
+        };
+        let mut served = Served::default();
+        for step in 0..4 {
+            let busy = state(step, step + 1);
+            assert_eq!(served.note(step * WITHOUT_MS_MAX, &busy), Ok(()));
+        }
+        assert_eq!(served.note(4 * WITHOUT_MS_MAX, &state(3, 4)), Ok(()));
+        assert!(served.note(5 * WITHOUT_MS_MAX + 1, &state(3, 9)).is_err());
+    }
+
+    /// Catches a slow node that suspends the check, and a limit that shrinks when the node recovers during an election.
+    #[test]
+    fn a_slow_node_extends_the_limit() {
+        let mut slow = cut(1);
+        slow.get_mut(&2).unwrap().delay_ms = 400;
+        let mut served = Served::default();
+        assert_eq!(served.note(0, &slow), Ok(()));
+        assert_eq!(served.note(limit_ms(400), &cut(1)), Ok(()));
+        assert!(served.note(limit_ms(400) + 1, &slow).is_err());
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use keyrum_lab::checks::ballots::Ballots;
 use keyrum_lab::checks::families::Members;
+use keyrum_lab::checks::log_size::LogSize;
 use keyrum_lab::checks::replicas::Replicas;
 use keyrum_lab::checks::served::Served;
 use keyrum_lab::checks::{Finding, channels, families};
@@ -23,11 +24,11 @@ use crate::plant::Plant;
 const PLANT_EVERY_MS: u64 = 200;
 
 /// What the run has seen of one Region.
-#[derive(Default)]
 pub(crate) struct Watched {
     pub(crate) replicas: Replicas,
     pub(crate) ballots: Ballots,
     pub(crate) served: Served,
+    pub(crate) log_size: LogSize,
     pub(crate) leader: Option<NodeId>,
     /// The furthest state that any node showed; it is applied, so it is committed, whatever
     /// becomes of that node.
@@ -37,10 +38,16 @@ pub(crate) struct Watched {
 }
 
 impl Watched {
-    pub(crate) fn new(election_allowance_ms: u64) -> Self {
-        let mut watched = Self::default();
-        watched.served.allowance_ms = election_allowance_ms;
-        watched
+    pub(crate) fn new(election_allowance_ms: u64, snapshot_every: u64) -> Self {
+        Self {
+            replicas: Replicas::default(),
+            ballots: Ballots::default(),
+            served: Served::new(election_allowance_ms),
+            log_size: LogSize::new(snapshot_every),
+            leader: None,
+            front: None,
+            clock_back: None,
+        }
     }
 
     /// Takes what a node shows. Gives whether it is further than all before.

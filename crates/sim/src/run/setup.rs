@@ -87,7 +87,7 @@ impl Run {
             .unwrap_or(u64::MAX)
             .min(1 << 35);
         // A scenario's times count from the start of the clients.
-        let faults_until_ms = lasts_ms + scenario.map_or(FAULTS_FROM_MS, |_| 0);
+        let mut faults_until_ms = lasts_ms + scenario.map_or(FAULTS_FROM_MS, |_| 0);
         let mut builder = turmoil::Builder::new();
         builder
             .rng_seed(dice.number())
@@ -117,6 +117,14 @@ impl Run {
             plan.sort_by_key(|planned| planned.at_ms);
         }
         let comes = |number: &usize| faults_that_come.is_none_or(|come| come.contains(number));
+        if scenario.is_none() {
+            for planned in faults::slow_failover(seed, nodes, span.1) {
+                if comes(&plan.len()) {
+                    faults_until_ms = faults_until_ms.max(planned.at_ms + planned.lasts_ms);
+                }
+                plan.push(planned);
+            }
+        }
         let coming = plan.iter().enumerate();
         let coming = coming.filter(|(number, _)| comes(number));
         let certificates = Certificates::of(coming.map(|(_, planned)| planned), &roster);
@@ -311,7 +319,7 @@ impl Run {
             down: BTreeMap::new(),
             failing: BTreeMap::new(),
             watched: (0..regions)
-                .map(|_| Watched::new(election_allowance_ms))
+                .map(|_| Watched::new(election_allowance_ms, shape.snapshot_every))
                 .collect(),
             held: Vec::new(),
             figures: Figures::default(),

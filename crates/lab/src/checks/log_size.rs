@@ -1,0 +1,169 @@
+//! Bounded logs: every running node keeps taking snapshots and purging the log entries that they cover.
+
+use std::collections::BTreeMap;
+
+use keyrum_types::{LogIndex, NodeId};
+
+use super::Finding;
+
+const CHECK: &str = "log-size";
+
+/// The most entries that a node keeps behind its snapshot.
+const KEPT_ENTRIES_MAX: u64 = 1_000;
+
+/// How long a node may take to purge excess entries. It includes the 3 s for which a leader postpones its next snapshot
+/// after a transfer.
+const PURGE_MS_MAX: u64 = 8_000;
+
+/// How many waits for a slow disk are added to that time.
+const DISK_WAITS: u64 = 10;
+
+/// How long an RPC to an unreachable follower can keep a leader from compacting its log: the longest RPC timeout.
+const RPC_MS_MAX: u64 = 25_000;
+
+/// The reason why a node may compact its log late. Only a leader has one. The variants are ordered by the delay.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Followers {
+    /// No follower needs old entries.
+    #[default]
+    CaughtUp,
+    /// A follower is down or partitioned, which the leader notices when an RPC times out.
+    Unreachable,
+    /// A follower is catching up, and the leader keeps the entries that it needs.
+    CatchingUp,
+}
+
+/// The log of a running node with a working disk.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Log {
+    /// The last applied entry.
+    pub applied: LogIndex,
+    /// The last purged entry.
+    pub purged: LogIndex,
+    /// The number of keys in the node's state.
+    pub keys: u64,
+    /// The latency of the node's disk, in milliseconds.
+    pub disk_ms: u64,
+    /// The state of the node's slowest follower.
+    pub followers: Followers,
+}
+
+/// A log that had too many entries when it ended at `applied`.
+#[derive(Debug)]
+struct Excess {
+    applied: LogIndex,
+    since_ms: u64,
+    deadline_ms: u64,
+}
+
+/// Checks the logs of one Region.
+#[derive(Debug)]
+pub struct LogSize {
+    snapshot_every: u64,
+    excess: BTreeMap<NodeId, Excess>,
+}
+
+impl LogSize {
+    /// Creates the check for nodes that take a snapshot after `snapshot_every` entries.
+    pub fn new(snapshot_every: u64) -> Self {
+        Self {
+            snapshot_every,
+            excess: BTreeMap::new(),
+        }
+    }
+
+    /// Returns how many entries a node keeps behind its snapshot, for followers that lag.
+    pub fn kept_entries(&self) -> u64 {
+        self.snapshot_every.min(KEPT_ENTRIES_MAX)
+    }
+
+    /// Checks the logs at a time. A node that is missing from `logs` starts over when it returns.
+    pub fn note(&mut self, now_ms: u64, logs: &BTreeMap<NodeId, Log>) -> Result<(), Finding> {
+        let mut before = std::mem::take(&mut self.excess);
+        for (&node, log) in logs {
+            let interval = self.snapshot_every.max(log.keys / 4);
+            let bound = interval.saturating_add(self.kept_entries());
+            let exceeds = |applied: LogIndex| applied.saturating_sub(log.purged) > bound;
+            if !exceeds(log.applied) || log.followers == Followers::CatchingUp {
+                continue;
+            }
+            // Under load a log may always be too long, so only the entries that were in excess earlier must be gone.
+            let earlier = before.remove(&node);
+            let earlier = earlier.filter(|excess| exceeds(excess.applied));
+            let mut excess = earlier.unwrap_or(Excess {
+                applied: log.applied,
+                since_ms: now_ms,
+                deadline_ms: 0,
+            });
+            let possible_from_ms = match log.followers {
+                Followers::Unreachable => now_ms.min(excess.since_ms + RPC_MS_MAX),
+                _ => excess.since_ms,
+            };
+            let deadline_ms = possible_from_ms + PURGE_MS_MAX + DISK_WAITS * log.disk_ms;
+            excess.deadline_ms = excess.deadline_ms.max(deadline_ms);
+            if now_ms > excess.deadline_ms {
+                let what = format!(
+                    "node {node} has {} applied entries in its Raft log, and has exceeded the limit of {bound} for \
+                     {} ms: it has purged the log only through index {}",
+                    log.applied - log.purged,
+                    now_ms - excess.since_ms,
+                    log.purged
+                );
+                return Err(Finding::new(CHECK, what));
+            }
+            self.excess.insert(node, excess);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the second at which the check first fails, for a node that takes a snapshot every 50 entries.
+    fn fails_at(log_at: impl Fn(u64) -> Log) -> Option<u64> {
+        let mut check = LogSize::new(50);
+        (0..100).find(|second| {
+            let logs = BTreeMap::from([(1, log_at(*second))]);
+            check.note(second * 1_000, &logs).is_err()
+        })
+    }
+
+    fn log(applied: LogIndex, purged: LogIndex) -> Log {
+        Log {
+            applied,
+            purged,
+            ..Log::default()
+        }
+    }
+
+    /// Catches a check that overlooks a log that is not purged or purged ever later, and one that rejects a busy node
+    /// or the longer snapshot interval of a large state.
+    #[test]
+    fn excess_entries_must_be_purged_in_time() {
+        assert_eq!(fails_at(|_| log(100, 0)), None);
+        assert_eq!(fails_at(|_| log(101, 0)), Some(9));
+        assert_eq!(fails_at(|s| log(s * 500 + 500, s * 500)), None);
+        assert!(fails_at(|s| log(s * 500, s * 250)).is_some());
+        let large = |applied| Log {
+            keys: 4_000,
+            ..log(applied, 0)
+        };
+        assert_eq!(fails_at(|_| large(1_050)), None);
+        assert_eq!(fails_at(|_| large(1_051)), Some(9));
+    }
+
+    /// Catches a limit that ignores active faults, and a dead follower that excuses its leader forever.
+    #[test]
+    fn faults_extend_the_limit() {
+        let with = |disk_ms, followers| Log {
+            disk_ms,
+            followers,
+            ..log(101, 0)
+        };
+        assert_eq!(fails_at(|_| with(400, Followers::CaughtUp)), Some(13));
+        assert_eq!(fails_at(|_| with(0, Followers::Unreachable)), Some(34));
+        assert_eq!(fails_at(|_| with(0, Followers::CatchingUp)), None);
+    }
+}
