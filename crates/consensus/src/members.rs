@@ -180,3 +180,7 @@ impl Inner {
         }
     }
 }
+
+#[cfg(test)]
+#[path = "members_tests.rs"]
+mod tests;

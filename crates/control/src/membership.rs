@@ -6,6 +6,8 @@
 pub mod gossip;
 pub mod multi_host;
 pub mod multi_host_regions;
+#[cfg(test)]
+mod removal_tests;
 
 use std::time::Duration;
 
@@ -271,7 +273,7 @@ mod tests {
 
     use super::*;
 
-    fn status(node: NodeId, role: &str, voters: &[NodeId]) -> NodeStatus {
+    pub(super) fn status(node: NodeId, role: &str, voters: &[NodeId]) -> NodeStatus {
         let status = json!({
             "region": "us-east-1", "node": node, "role": role, "term": 1, "leader": null,
             "last_log": null, "committed": null, "applied": null, "digest": "", "digest_index": 0,

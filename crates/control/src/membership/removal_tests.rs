@@ -1,0 +1,75 @@
+//! The removal of a leader, against mock admin listeners.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+
+use http_body_util::{BodyExt, Full};
+use hyper::body::{Bytes, Incoming};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use keyrum_runtime::{lock, spawn};
+use serde_json::{Value, json};
+
+use super::tests::status;
+use super::*;
+
+/// The removal requests so far: the node that received each one, and its body.
+type Removals = Arc<Mutex<Vec<(NodeId, Value)>>>;
+
+/// Responds as a node of a Region whose leader, node 1, is replaced by node 3 as soon as it receives a removal. Node 1
+/// never learns of that, so it still claims to lead and never responds to the removal.
+async fn respond(node: NodeId, removals: Removals, request: Request<Incoming>) -> Value {
+    if request.uri().path() == "/members/remove" {
+        let body = request.into_body().collect().await.unwrap().to_bytes();
+        lock(&removals).push((node, serde_json::from_slice(&body).unwrap()));
+        if node == 1 {
+            std::future::pending::<()>().await;
+        }
+        return json!({});
+    }
+    let (leader, term) = match node == 1 || lock(&removals).is_empty() {
+        true => (1, 1),
+        false => (3, 2),
+    };
+    let role = if node == leader { "leader" } else { "follower" };
+    json!(NodeStatus {
+        term,
+        leader: Some(leader),
+        ..status(node, role, &[1, 2, 3])
+    })
+}
+
+async fn mock_node(node: NodeId, removals: Removals) -> Admin {
+    let world = World::real();
+    let mut listener = world.network.listen("127.0.0.1:0").await.unwrap();
+    let addr = listener.local_addr().unwrap().to_string();
+    let service = service_fn(move |request| {
+        let body = respond(node, removals.clone(), request);
+        async move {
+            let body = Bytes::from(body.await.to_string());
+            Ok::<_, Infallible>(Response::new(Full::new(body)))
+        }
+    });
+    spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service.clone()));
+        }
+    });
+    Admin::with_token(&world, addr, "token".to_owned())
+}
+
+/// Catches a removal that times out because the leader that removes itself is deposed before it learns the outcome, and
+/// a removal that is repeated on a node other than the new leader.
+#[tokio::test]
+async fn the_removal_of_a_deposed_leader_is_repeated_on_its_successor() {
+    let (region, removals): (Region, Removals) = ("us-east-1".parse().unwrap(), Arc::default());
+    let admins = join_all([1, 2, 3].map(|node| mock_node(node, removals.clone()))).await;
+    let group = GroupStatus::query(&region, admins).await;
+    let leader = NodeName { region, id: 1 };
+    let removed = tokio::time::timeout(Duration::from_secs(20), group.remove(&leader)).await;
+    removed.expect("it waits for the deposed leader").unwrap();
+    let body = json!({ "id": 1 });
+    assert_eq!(*lock(&removals), [(1, body.clone()), (3, body)]);
+}
