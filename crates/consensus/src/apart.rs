@@ -4,6 +4,7 @@
 //!   without data takes part in nothing until every other founder has answered, and none knows of a group; then it
 //!   notes that it has begun. The first founds the group once all have begun. So a node that is empty and has not begun
 //!   while there is a group has lost its data, whoever of the others happens to be away.
+//!   A restored group follows the same rule: its nodes hold no election until all have begun.
 //! - **Whether another machine runs the same node.** Each start of a node has a greater number than those before on the
 //!   same data. A node that hears of a greater one than its own stops.
 //! - **Whether the machines' clocks agree.**
@@ -71,9 +72,17 @@ impl Inner {
         Seen {
             start: newest,
             has_begun: !self.newcomer.load(Ordering::Acquire),
-            voters: self.voters(),
+            voters: if self.is_unused_restore() {
+                BTreeSet::new()
+            } else {
+                self.voters()
+            },
             now: self.world.clock.now(),
         }
+    }
+
+    fn is_unused_restore(&self) -> bool {
+        lost::is_unused_restore(&self.store).unwrap_or(false)
     }
 
     /// Asks the other nodes for as long as this one runs; `founds` says that it is one of those that found the group.
@@ -85,7 +94,7 @@ impl Inner {
     ) {
         let stay = async {
             let mut remarks = Remarks::new();
-            let mut founds = founds;
+            let (mut founds, is_restored) = (founds, self.is_unused_restore());
             loop {
                 let answers = self.ask_all(start).await;
                 if self.is_superseded(start, &answers) {
@@ -93,7 +102,10 @@ impl Inner {
                 }
                 remarks.clocks(self.world.clock.now(), &answers);
                 if founds {
-                    founds = !self.found_with(&answers).await;
+                    founds = match is_restored {
+                        true => !self.resume_restored(&answers).await,
+                        false => !self.found_with(&answers).await,
+                    };
                     remarks.missing(founds, &answers);
                 }
                 sleep(if founds { FOUNDING_PAUSE } else { PAUSE }).await;
@@ -144,6 +156,42 @@ impl Inner {
         superseded
     }
 
+    /// Records that this node has seen every other initial member, and that none of them was part of a running group.
+    async fn begin_bootstrap(&self) {
+        let store = self.store.clone();
+        match self.world.blocking.run(move || lost::begin(&store)).await {
+            Ok(()) => self.newcomer.store(false, Ordering::Release),
+            Err(error) => {
+                tracing::warn!(%error, "cannot record that this node has taken part in bootstrapping its Region's Raft group")
+            }
+        }
+    }
+
+    /// Advances the bootstrap of a group that was restored from a backup. Returns whether nothing is left to do.
+    async fn resume_restored(self: &Arc<Self>, answers: &Answers) -> bool {
+        let responses: Vec<_> = answers.values().flatten().collect();
+        let has_run = responses.iter().any(|seen| !seen.voters.is_empty());
+        let is_complete = responses.len() == answers.len();
+        if self.newcomer.load(Ordering::Acquire) {
+            if has_run {
+                let me = self.config.node;
+                self.stop(format!(
+                    "node {me} has only the state from a backup, but its Region has run since the restore: the node's \
+                     data is lost or is on another host. The node may have voted, so it must not rejoin with an older \
+                     log. Remove node {me} from its Region and add a node with another id"
+                ));
+            } else if is_complete {
+                self.begin_bootstrap().await;
+            }
+            return has_run;
+        }
+        let may_elect = has_run || is_complete && responses.iter().all(|seen| seen.has_begun);
+        if may_elect {
+            self.allow_elections_later();
+        }
+        may_elect
+    }
+
     /// Goes on with founding the group as far as the answers allow. Gives whether there is nothing left to do.
     async fn found_with(&self, answers: &Answers) -> bool {
         let me = self.config.node;
@@ -160,14 +208,7 @@ impl Inner {
             return false;
         }
         if is_new {
-            let store = self.store.clone();
-            match self.world.blocking.run(move || lost::begin(&store)).await {
-                Ok(()) => self.newcomer.store(false, Ordering::Release),
-                Err(error) => {
-                    tracing::warn!(%error, "cannot record that this node has taken part in bootstrapping its \
-                        Region's Raft group")
-                }
-            }
+            self.begin_bootstrap().await;
             return false;
         }
         let is_first = self.config.peers.keys().next() == Some(&me);

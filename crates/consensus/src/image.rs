@@ -106,7 +106,10 @@ impl StateImage {
         if store.vote()?.is_some() {
             return Ok(());
         }
-        let vote = Vote::new(1, voters.keys().next().copied().unwrap_or_default());
+        let vote = Vote::new(
+            lost::RESTORED_TERM,
+            voters.keys().next().copied().unwrap_or_default(),
+        );
         let id = LogId::new(vote.leader_id.to_committed(), self.summary.index.max(1));
         let members: BTreeMap<_, _> = voters
             .into_iter()
@@ -130,7 +133,7 @@ impl StateImage {
         store.reset_log_to_snapshot(id.index, format::encode(&id))?;
         // No node has the history before a restore.
         store.cut_history_before(id.index + 1)?;
-        lost::begin(store)?;
+        lost::mark_restored(store)?;
         Ok(store.save_vote(format::encode(&vote))?)
     }
 }

@@ -10,6 +10,7 @@
 //!   have forgotten something, and it may be the only one that has it.
 //! - A node without any data asks the others whether it has a vote before it takes part in anything. Not one
 //!   that founded its group, or has asked before: such a node may be started again before it hears anything.
+//! - A node that has only the state from a backup counts as a node without data.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -22,7 +23,9 @@ use keyrum_types::{LogIndex, NodeId};
 use tokio::sync::watch;
 
 use crate::config::StartError;
+use crate::format;
 use crate::group::Inner;
+use crate::rescue::unreadable;
 use crate::types::{LogId, Vote};
 
 /// The store's record of why a node must not start on it.
@@ -30,6 +33,10 @@ const LOST: &str = "lost";
 
 /// The store's record of a node that is no newcomer, though it may have no log yet.
 const BEGAN: &str = "began";
+
+/// The store's record of a node whose first state came from a backup, and the term of that state.
+const RESTORED: &str = "restored";
+pub(crate) const RESTORED_TERM: u64 = 1;
 
 /// How long another member may take to tell who has a vote, and how long to wait before the next question.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -81,6 +88,22 @@ pub(crate) fn has_begun(store: &Store) -> Result<bool, StartError> {
 /// Notes that.
 pub(crate) fn begin(store: &Store) -> Result<(), StartError> {
     Ok(store.put_meta(BEGAN, &[])?)
+}
+
+/// Records that the store's first state comes from a backup.
+pub(crate) fn mark_restored(store: &Store) -> Result<(), StartError> {
+    Ok(store.put_meta(RESTORED, &[])?)
+}
+
+/// Returns whether the store has a state from a backup and has never seen an election. Every host that unpacks the
+/// node's bundle gets such a store, so it proves no more than an empty one.
+pub(crate) fn is_unused_restore(store: &Store) -> Result<bool, StartError> {
+    let vote = store
+        .vote()?
+        .map(|bytes| format::decode::<Vote>(&bytes))
+        .transpose();
+    let term = vote.map_err(unreadable)?.map(|vote| vote.leader_id.term);
+    Ok(term == Some(RESTORED_TERM) && store.meta(RESTORED)?.is_some())
 }
 
 /// Whether two logs cannot both be right, of which one has `carried_out`, and the other `id`: along a log the

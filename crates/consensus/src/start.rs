@@ -69,7 +69,9 @@ impl Group {
     ) -> Result<Self, StartError> {
         // One that knows nobody has nobody to ask.
         let knows_others = config.peers.keys().any(|peer| *peer != config.node);
-        let founds_apart = machines == Machines::Several && config.bootstrap && knows_others;
+        let is_apart = machines == Machines::Several && knows_others;
+        let restores_apart = is_apart && lost::is_unused_restore(&store)?;
+        let founds_apart = is_apart && config.bootstrap || restores_apart;
         let founds_alone = config.bootstrap && !founds_apart;
         let has_voted = store.vote()?.is_some();
         let (boot, has_begun) = {
@@ -132,7 +134,7 @@ impl Group {
 
         let metrics = raft.metrics();
         let requests = Requests::new(config.node, boot);
-        let newcomer = is_new && !has_begun && knows_others;
+        let newcomer = (is_new || restores_apart) && !has_begun && knows_others;
         let inner = Arc::new(Inner {
             config,
             world,
@@ -201,14 +203,13 @@ impl Group {
         tasks.spawn_background(quorum::watch(inner.clone(), inner.closing.subscribe()));
         tasks.spawn_background(election::watch(inner.clone(), inner.closing.subscribe()));
         tasks.spawn_background(readiness::watch(inner.clone(), inner.closing.subscribe()));
-        if has_voted {
-            let (inner, closing) = (inner.clone(), inner.closing.subscribe());
-            tasks.spawn_background(async move { inner.stand_later(closing).await });
+        if has_voted && !restores_apart {
+            inner.allow_elections_later();
         }
 
         let group = Self { inner };
         group.set_neighbours(&group.inner.config.neighbours);
-        if machines == Machines::Several && knows_others {
+        if is_apart {
             let (inner, closing) = (group.inner.clone(), group.inner.closing.subscribe());
             group
                 .inner
@@ -293,6 +294,14 @@ impl Group {
 }
 
 impl Inner {
+    /// Starts the task that lets a node with an earlier vote stand for election.
+    pub(crate) fn allow_elections_later(self: &Arc<Self>) {
+        let (inner, closing) = (self.clone(), self.closing.subscribe());
+        self.world
+            .tasks
+            .spawn_background(async move { inner.stand_later(closing).await });
+    }
+
     /// Lets this node stand for election once it may vote: at a moment of its own, since all nodes of a
     /// Region may have been restarted together, and of two that stand at once neither may win.
     async fn stand_later(&self, mut closing: watch::Receiver<bool>) {
