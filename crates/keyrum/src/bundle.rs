@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use keyrum_control::membership::gossip;
 use keyrum_control::signals::Signals;
 use keyrum_node::data::{Bundle, DataFolder, TOPOLOGY, io_at};
 use keyrum_node::topology::Topology;
@@ -16,7 +17,7 @@ use crate::cli::{MakeBundle, UnpackBundle};
 use crate::{Failure, cli, place};
 
 /// Writes a bundle, and prints its code and nothing else on standard output.
-pub(crate) fn make(args: &MakeBundle) -> Result<(), Failure> {
+pub(crate) async fn make(args: &MakeBundle) -> Result<(), Failure> {
     let world = World::real();
     if args.to.exists() {
         let to = args.to.display();
@@ -25,10 +26,11 @@ pub(crate) fn make(args: &MakeBundle) -> Result<(), Failure> {
         )
         .into());
     }
-    let data = place::directory(&cli::Place {
+    let target = cli::Place {
         config: args.config.clone(),
         data: args.data.clone(),
-    })?;
+    };
+    let data = place::current_directory(&target).await?;
     let config = match &args.config {
         Some(config) => config.clone(),
         None => DataFolder::look(&data)?.root().join(TOPOLOGY),
@@ -82,6 +84,8 @@ pub(crate) async fn unpack(args: &UnpackBundle) -> Result<(), Failure> {
         format!("Enter the code that was printed with the bundle for {nodes} (input is hidden):");
     let code = unlock::code(&world, &question, &mut signals).await?;
     let folder = bundle.unpack(&code, &*world.entropy)?;
+    // The bundle may be older than the cluster's last membership change.
+    gossip::refresh(folder.root()).await?;
     let (root, mut text) = (folder.root(), String::new());
     let topology = Topology::load(&root.join(TOPOLOGY))?;
     exposed::name_all(&folder, &topology);

@@ -56,7 +56,12 @@ pub(crate) async fn run(verb: Cluster) -> Result<ExitCode, Failure> {
         Cluster::Remove(args) => remove(&args).await?,
         Cluster::Recover(place) => recover::run(&place::directory(&place)?)?,
         Cluster::Rescue(args) => {
-            rescue::run(place::directory(&args.place)?, &args.node, &args.lost).await?
+            rescue::run(
+                place::current_directory(&args.place).await?,
+                &args.node,
+                &args.lost,
+            )
+            .await?
         }
         Cluster::Reunite(args) => {
             reunion::run(place::running(&args.place).await?, &args.region).await?
@@ -66,7 +71,7 @@ pub(crate) async fn run(verb: Cluster) -> Result<ExitCode, Failure> {
         Cluster::Copy(args) => copy(args).await?,
         Cluster::Restore(args) => restore(args).await?,
         Cluster::Certs(verb) => return maintenance::certs(verb).await,
-        Cluster::Bundle(args) => bundle::make(&args)?,
+        Cluster::Bundle(args) => bundle::make(&args).await?,
         Cluster::Unpack(args) => bundle::unpack(&args).await?,
     }
     Ok(ExitCode::SUCCESS)

@@ -16,14 +16,14 @@ use crate::{Failure, place, watch};
 pub(crate) async fn certs(verb: Certs) -> Result<ExitCode, Failure> {
     match verb {
         Certs::Status(args) => {
-            let directory = place::directory(&args.place)?;
+            let directory = place::current_directory(&args.place).await?;
             let render = async || certs::status(&directory, args.show.json).await;
             watch::show(args.show.watch, render).await?;
             Ok(ExitCode::SUCCESS)
         }
         Certs::Rotate(args) => {
             let rotation = Rotation {
-                directory: place::directory(&args.place)?,
+                directory: place::current_directory(&args.place).await?,
                 nodes: args.nodes,
                 authority: args.authority,
                 days: args.days,
@@ -71,6 +71,7 @@ pub(crate) async fn key_files(verb: KeyFiles) -> Result<ExitCode, Failure> {
             key_files::unlock(files(&args.place, args.region, args.opener)?).await?
         }
         KeyFiles::Backup(args) => {
+            place::current_directory(&args.place).await?;
             let files = files(&args.place, args.region, args.opener)?;
             let source = match args.running {
                 true => BackupSource::RunningNode,

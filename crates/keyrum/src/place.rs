@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use keyrum_control::client_environment::{DATA_VARIABLE, ENDPOINT_VARIABLE, EXPLORE_VARIABLE};
 use keyrum_control::controller::{Controller, LocalCluster};
 use keyrum_control::ephemeral;
+use keyrum_control::membership::gossip;
 use keyrum_control::remote::EndpointUrl;
 use keyrum_control::run_file::RunFile;
 use keyrum_control::running::RunningCluster;
@@ -80,10 +81,17 @@ pub(crate) fn directory(place: &cli::Place) -> Result<PathBuf, Failure> {
     })
 }
 
+/// Returns the data directory of the selected cluster, after updating its list of nodes from the cluster's other hosts.
+pub(crate) async fn current_directory(place: &cli::Place) -> Result<PathBuf, Failure> {
+    let directory = directory(place)?;
+    gossip::refresh(&directory).await?;
+    Ok(directory)
+}
+
 /// Returns the data directory of a running cluster. If none is named and none runs on the default directory, that is
 /// the directory of `keyrum dev --ephemeral`.
 pub(crate) async fn running_directory(place: &cli::Place) -> Result<PathBuf, Failure> {
-    let directory = directory(place)?;
+    let directory = current_directory(place).await?;
     let is_named = !matches!(select(place)?, Selection::Default);
     if is_named || RunningCluster::find(&directory).await.is_ok() {
         return Ok(directory);

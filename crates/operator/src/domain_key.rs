@@ -1,9 +1,11 @@
 //! `keyrum domain-key status|rotate|abandon|destroy`: the versions of a running Region's domain key.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use keyrum_control::admin::Admin;
+use keyrum_control::leader::leader;
 use keyrum_control::run_file::{Node, Nodes};
 use keyrum_control::running::RunningCluster;
 use keyrum_node::output;
@@ -245,6 +247,18 @@ impl RegionClient<'_> {
             sleep(LOOK).await;
         }
     }
+}
+
+/// Returns the active version of a Region's domain key, or `None` if the Region has no leader that responds.
+pub(crate) async fn active_version(directory: &Path, region: &Region) -> Option<u32> {
+    let cluster = RunningCluster::find(directory).await.ok()?;
+    let leader = leader(&cluster, region).await.ok()?;
+    let status = cluster
+        .admin(&World::real(), &leader)?
+        .domain_key(None)
+        .await
+        .ok()?;
+    Some(serde_json::from_value::<Status>(status).ok()?.seals)
 }
 
 /// What is to happen next to a version.

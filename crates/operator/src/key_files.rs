@@ -347,7 +347,11 @@ pub async fn back_up(
                 .into(),
                 Err(_) => error,
             })?;
-            if let Some(version) = keyrum_crypto::missing_version(file.path())? {
+            // This host's files do not show a rotation that happened while its nodes were down.
+            let active = crate::domain_key::active_version(folder.root(), region).await;
+            let versions = file.versions()?;
+            let missed = active.filter(|active| !versions.contains_key(active));
+            if let Some(version) = missed.or(keyrum_crypto::missing_version(file.path())?) {
                 let (region, file) = (region.clone(), file.path().to_owned());
                 return Err(KeyFilesError::Lacks {
                     region,

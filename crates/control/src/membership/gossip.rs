@@ -1,8 +1,10 @@
 //! Keeps a machine's `cluster.json` as the other machines have it: nodes come and go while one is away.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use keyrum_consensus::NodeStatus;
 use keyrum_node::data::{DataError, DataFolder};
 use keyrum_node::output;
@@ -30,6 +32,30 @@ pub async fn keep_up(world: World, root: PathBuf) {
         }
         tokio::time::sleep(ASK_EVERY).await;
     }
+}
+
+/// Updates this host's `cluster.json` from every node that responds, before a command relies on it. The file is out of
+/// date if nodes or Regions were added or removed while this host's own nodes were down.
+pub async fn refresh(root: &Path) -> Result<(), DataError> {
+    let (world, mut asked) = (World::real(), BTreeSet::new());
+    // A response may name further nodes. The command itself reports a directory that it cannot use.
+    while let Ok(folder) = DataFolder::look(root)
+        && folder.record().is_spread()
+        && RunningCluster::supervised(root).is_err()
+        && let Ok(cluster) = RunningCluster::standalone(&folder)
+    {
+        let mut admins = cluster.admins(&world);
+        admins.retain(|node, _| asked.insert(node.clone()));
+        if admins.is_empty() {
+            break;
+        }
+        let own = folder.tell();
+        let responses = join_all(admins.values().map(|admin| admin.compare_nodes(&own))).await;
+        for told in responses.iter().flatten() {
+            DataFolder::hear(root, told)?;
+        }
+    }
+    Ok(())
 }
 
 /// The nodes of other machines.
@@ -120,10 +146,14 @@ pub async fn follow(world: &World, root: &Path, node: &NodeName) {
             continue;
         };
         if is_joining && own.status().await.as_ref().is_ok_and(has_begun) {
-            let (root, region) = (root.to_owned(), node.region.clone());
-            let note = move || DataFolder::note_region_founded(&root, &region);
-            if let Err(error) = world.blocking.run(note).await {
-                tracing::warn!(%error, "cannot record that this Region has bootstrapped; the node will retry");
+            let (directory, region) = (root.to_owned(), node.region.clone());
+            let note = move || DataFolder::note_region_founded(&directory, &region);
+            match world.blocking.run(note).await {
+                // The Region serves only once another one knows it. After a failure, `keep_up` announces it.
+                Ok(_) => drop(refresh(root).await),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot record that this Region has bootstrapped; the node will retry")
+                }
             }
         }
         if own.look_for_regions().await.is_ok() {
