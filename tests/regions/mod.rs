@@ -18,6 +18,7 @@ mod older;
 mod provider;
 mod relatives;
 mod removal;
+mod revocations;
 mod rotation;
 mod storm;
 mod walk;

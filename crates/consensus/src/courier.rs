@@ -9,9 +9,11 @@ use std::time::Duration;
 use keyrum_peers::{Kind, NodeName, codec};
 use keyrum_runtime::lock;
 use keyrum_types::{NodeId, Region};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
-use crate::delivery::{Delivery, Receipt, Receiver, Undelivered};
+use crate::delivery::{Delivery, IdentityProgress, Receipt, Receiver, Undelivered};
 use crate::group::{Group, Inner};
 use crate::pacer::transmit_allowance;
 
@@ -79,6 +81,30 @@ impl Group {
         delivery: &Delivery,
         timeout: Duration,
     ) -> Result<Receipt, Undelivered> {
+        let timeout = timeout + transmit_allowance(codec::encode(delivery).len());
+        self.call_region(region, node, Kind::Deliver, delivery, timeout)
+            .await
+    }
+
+    /// Asks one node of another Region how far the identities have been sent to this Region.
+    pub async fn identity_progress(
+        &self,
+        region: &Region,
+        node: NodeId,
+        timeout: Duration,
+    ) -> Result<IdentityProgress, Undelivered> {
+        self.call_region(region, node, Kind::Identities, &(), timeout)
+            .await
+    }
+
+    async fn call_region<Q: Serialize + Sync, A: DeserializeOwned>(
+        &self,
+        region: &Region,
+        node: NodeId,
+        kind: Kind,
+        request: &Q,
+        timeout: Duration,
+    ) -> Result<A, Undelivered> {
         let undelivered = |reason| Undelivered {
             region: region.clone(),
             reason,
@@ -89,9 +115,8 @@ impl Group {
             nodes.and_then(|nodes| Some(nodes.get(&node)?.1.clone()))
         };
         let peer = peer.ok_or_else(|| undelivered(format!("the Region has no node {node}")))?;
-        let timeout = timeout + transmit_allowance(codec::encode(delivery).len());
-        let receipt = peer.call(Kind::Deliver, delivery, timeout).await;
-        receipt.map_err(|error| undelivered(error.to_string()))
+        let response = peer.call(kind, request, timeout).await;
+        response.map_err(|error| undelivered(error.to_string()))
     }
 
     /// Changes whenever a message for another Region may have come to wait in the applied state.
@@ -107,15 +132,18 @@ pub(crate) async fn carry_out(
     kind: Kind,
     body: &[u8],
 ) -> Result<Vec<u8>, String> {
-    if kind != Kind::Deliver {
+    if !matches!(kind, Kind::Deliver | Kind::Identities) {
         tracing::warn!(%from, "rejected a request from a node of another Region, which may only deliver replication \
             messages");
         return Err("a node of another Region may only deliver replication messages, and may not send other \
             requests".to_owned());
     }
-    let delivery: Delivery = codec::decode(body).map_err(|error| error.to_string())?;
     let receiver = lock(&inner.receiver).clone();
     let receiver = receiver.ok_or("the node is still starting")?;
+    if kind == Kind::Identities {
+        return Ok(codec::encode(&receiver.identity_progress(from).await?));
+    }
+    let delivery: Delivery = codec::decode(body).map_err(|error| error.to_string())?;
     let receipt = receiver.receive(from, delivery).await?;
     Ok(codec::encode(&receipt))
 }
@@ -148,6 +176,13 @@ mod tests {
         ) -> BoxFuture<'static, Result<Receipt, String>> {
             self.0.lock().unwrap().push((from, delivery));
             Box::pin(async { Ok(Receipt::Taken(7)) })
+        }
+
+        fn identity_progress(
+            self: Arc<Self>,
+            _: Region,
+        ) -> BoxFuture<'static, Result<IdentityProgress, String>> {
+            Box::pin(async { Ok(IdentityProgress::NotSent) })
         }
 
         fn domain_key(&self, version: u32) -> Option<SealedMaterial> {
@@ -225,8 +260,11 @@ mod tests {
         };
         let foreign = client(THERE, Purpose::Courier);
         let kinds: Vec<_> = (1..=u8::MAX).filter_map(Kind::from_byte).collect();
-        assert_eq!(kinds.len(), 19, "all kinds of call");
-        for kind in kinds.into_iter().filter(|kind| *kind != Kind::Deliver) {
+        assert_eq!(kinds.len(), 20, "all kinds of call");
+        for kind in kinds
+            .into_iter()
+            .filter(|kind| !matches!(kind, Kind::Deliver | Kind::Identities))
+        {
             let answer: Result<(), _> = foreign.call(kind, &(), LIMIT).await;
             let Err(CallError::Failed { reason, .. }) = answer else {
                 panic!("{kind:?} was answered with {answer:?}");

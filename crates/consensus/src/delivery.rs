@@ -27,6 +27,17 @@ pub enum Receipt {
     Missing(u64),
 }
 
+/// A Region's response to a new Region that waits for the identities.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum IdentityProgress {
+    /// The responding Region has no identities.
+    NoneDeclared,
+    /// There are identities, and the responding Region has not queued them for the new Region.
+    NotSent,
+    /// The new Region has all identities once it has applied the responding Region's messages up to this number.
+    SentThrough(u64),
+}
+
 /// Takes what couriers of other Regions bring, and gives what only the service has.
 pub trait Receiver: Send + Sync + 'static {
     /// Takes a delivery of the Region `from`, as its node's certificate names it. An error says
@@ -36,6 +47,12 @@ pub trait Receiver: Send + Sync + 'static {
         from: Region,
         delivery: Delivery,
     ) -> BoxFuture<'static, Result<Receipt, String>>;
+
+    /// Returns how far the identities have been sent to the new Region `to`.
+    fn identity_progress(
+        self: Arc<Self>,
+        to: Region,
+    ) -> BoxFuture<'static, Result<IdentityProgress, String>>;
 
     /// A version of the domain key for another node of this Region, wrapped for the Region; `None` if
     /// it is not here. It never enters the log, so this is how a node without the file gets it.

@@ -206,7 +206,7 @@ async fn carry_out(
         }
         Kind::Voters => Ok(codec::encode(&inner.voters())),
         Kind::Presence => Ok(codec::encode(&inner.hear_of_presence(question(body)?))),
-        Kind::Deliver => {
+        Kind::Deliver | Kind::Identities => {
             Err("only a node of another Region may deliver replication messages".to_owned())
         }
     }

@@ -13,6 +13,7 @@ use openraft::vote::RaftLeaderId as _;
 use serde::{Deserialize, Serialize};
 
 use crate::config::StartError;
+use crate::group::Group;
 use crate::machine::apply_proposal;
 use crate::rescue::unreadable;
 use crate::snapshot::{StoredMeta, read_state};
@@ -52,36 +53,57 @@ pub struct StateImage {
     pub chunks: Vec<Vec<u8>>,
 }
 
+/// Replays a node's whole log. In the most recent log of a majority, every entry would be committed.
+fn replay(store: &Store, region: &Region) -> Result<(State, LogIndex), StartError> {
+    let (mut state, mut next) = (State::new(region.clone()), 0);
+    if let Some(mut reader) = store.latest_snapshot()? {
+        next = reader.index() + 1;
+        state = read_state(&mut reader).map_err(unreadable)?;
+    }
+    loop {
+        let rows = store.read_log(next, u64::MAX, REPLAY_BYTES)?;
+        if rows.is_empty() {
+            return Ok((state, next.saturating_sub(1)));
+        }
+        for row in rows {
+            if row.index != next {
+                return Err(unreadable(format_args!("the log lacks entry {next}")));
+            }
+            let entry: Entry = format::decode(&row.bytes).map_err(unreadable)?;
+            if let EntryPayload::Normal(proposal) = entry.payload {
+                let proposal = decode_proposal(&proposal.0).map_err(unreadable)?;
+                apply_proposal(&mut state, &proposal).map_err(unreadable)?;
+            }
+            next = row.index + 1;
+        }
+    }
+}
+
+impl Group {
+    /// Returns the state and index that this node's whole log leads to, including entries that it does not know to be
+    /// committed. Needs no quorum.
+    pub async fn replay_log(&self) -> Result<(State, LogIndex), StartError> {
+        let (store, region) = (self.inner.store.clone(), self.region().clone());
+        self.inner
+            .world
+            .blocking
+            .run(move || replay(&store, &region))
+            .await
+    }
+}
+
 impl StateImage {
-    /// Replays a stopped node's whole log. In the most recent log of a majority, every entry would be committed.
+    /// Returns the state that a stopped node's whole log leads to.
     pub fn of_store(store: &Store, region: &Region) -> Result<Self, StartError> {
-        let (mut state, mut next) = (State::new(region.clone()), 0);
-        if let Some(mut reader) = store.latest_snapshot()? {
-            next = reader.index() + 1;
-            state = read_state(&mut reader).map_err(unreadable)?;
-        }
-        loop {
-            let rows = store.read_log(next, u64::MAX, REPLAY_BYTES)?;
-            if rows.is_empty() {
-                let summary = StateSummary::of(&state, next.saturating_sub(1));
-                return Ok(Self {
-                    summary,
-                    chunks: encode_state(&state).collect(),
-                });
-            }
-            for row in rows {
-                let entry: Entry = format::decode(&row.bytes).map_err(unreadable)?;
-                if let EntryPayload::Normal(proposal) = entry.payload {
-                    let proposal = decode_proposal(&proposal.0).map_err(unreadable)?;
-                    apply_proposal(&mut state, &proposal).map_err(unreadable)?;
-                }
-                next = row.index + 1;
-            }
-        }
+        let (state, index) = replay(store, region)?;
+        Ok(Self {
+            summary: StateSummary::of(&state, index),
+            chunks: encode_state(&state).collect(),
+        })
     }
 
     /// Decodes every row, and fails unless the result is this Region's state with the recorded digest.
-    pub fn verify(&self, region: &Region) -> Result<(), String> {
+    pub fn decode(&self, region: &Region) -> Result<State, String> {
         let mut decoder = StateDecoder::new();
         let decoded = self.chunks.iter().try_for_each(|chunk| decoder.push(chunk));
         let state = decoded
@@ -91,7 +113,7 @@ impl StateImage {
             return Err("a newer version of Keyrum wrote it".to_owned());
         }
         match state.region() == region && state.digest() == self.summary.digest {
-            true => Ok(()),
+            true => Ok(state),
             false => Err("it is not the state that was saved".to_owned()),
         }
     }

@@ -59,7 +59,7 @@ mod view;
 mod vote_hold;
 
 pub use config::{GroupConfig, StartError, StopReason};
-pub use delivery::{Delivery, Receipt, Receiver, Undelivered};
+pub use delivery::{Delivery, IdentityProgress, Receipt, Receiver, Undelivered};
 pub use domain::is_new;
 pub use group::Group;
 pub use history::rows::{Checkpoint, HistoryPart, PartRow};

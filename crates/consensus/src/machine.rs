@@ -139,6 +139,7 @@ fn sends(event: &Event) -> bool {
             | Event::IdentitiesShared { .. }
             | Event::RegionsReunited { .. }
             | Event::IdentitiesMoved { .. }
+            | Event::IdentityMerged { .. }
     )
 }
 

@@ -10,6 +10,7 @@ mod skew;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use arc_swap::ArcSwap;
 use keyrum_runtime::lock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -42,6 +43,11 @@ pub enum Cause {
     Diverged,
     /// It cannot write audit records.
     Audit,
+    /// It lacks a domain key version that seals secrets of its Region.
+    #[serde(rename = "domain-key")]
+    DomainKey,
+    /// Its Region is new, and cannot authorize requests yet.
+    Joining,
     /// A cause that only a newer version knows.
     #[serde(other)]
     Other,
@@ -49,7 +55,7 @@ pub enum Cause {
 
 impl Cause {
     /// Every cause that this version reports.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 9] = [
         Self::Stopped,
         Self::Quorum,
         Self::Disk,
@@ -57,6 +63,8 @@ impl Cause {
         Self::Clock,
         Self::Diverged,
         Self::Audit,
+        Self::DomainKey,
+        Self::Joining,
     ];
 
     /// Returns the name used in JSON, metric labels and tables.
@@ -69,6 +77,8 @@ impl Cause {
             Self::Clock => "clock",
             Self::Diverged => "diverged",
             Self::Audit => "audit",
+            Self::DomainKey => "domain-key",
+            Self::Joining => "joining",
             Self::Other => "other",
         }
     }
@@ -110,6 +120,8 @@ pub(crate) struct Monitor {
     leader_heard_at: Mutex<Option<Instant>>,
     clock_skew_ms: AtomicI64,
     disk_full: AtomicBool,
+    /// The causes that the service has reported.
+    reported: ArcSwap<Vec<NotReady>>,
 }
 
 impl Default for Monitor {
@@ -119,6 +131,7 @@ impl Default for Monitor {
             leader_heard_at: Mutex::default(),
             clock_skew_ms: AtomicI64::new(0),
             disk_full: AtomicBool::new(false),
+            reported: ArcSwap::default(),
         }
     }
 }
@@ -158,6 +171,17 @@ impl Group {
         contact
             .or_else(|| skew::check(monitor.clock_skew_ms()))
             .or_else(diverged)
+            .or_else(|| monitor.reported.load().first().cloned())
+    }
+
+    /// Records a reason that only the service can detect, or clears it with `None`.
+    pub fn report_not_ready(&self, cause: Cause, reason: Option<String>) {
+        self.inner.readiness.reported.rcu(|reported| {
+            let others = reported.iter().filter(|why| why.cause != cause).cloned();
+            others
+                .chain(reason.as_ref().map(|reason| cause.because(reason)))
+                .collect::<Vec<_>>()
+        });
     }
 
     /// Waits until the readiness probe has confirmed quorum contact, or this node has stopped.

@@ -7,15 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc;
 
 use keyrum_peers::codec;
+use keyrum_state::codec::encode_proposal;
+use keyrum_state::recovery::RecoveryStep;
+use keyrum_state::{Command, Proposal, REVOCATION_LEVEL, RequestId};
 use keyrum_store::{LogRow, Store};
-use keyrum_types::{LogIndex, NodeId};
+use keyrum_types::{LogIndex, NodeId, Region, UnixMillis};
 use openraft::entry::RaftEntry as _;
 use openraft::vote::RaftLeaderId as _;
 use openraft::{EntryPayload, Membership};
 
 use crate::config::StartError;
 use crate::snapshot::StoredMeta;
-use crate::types::{Entry, LogId, Peer, Vote};
+use crate::types::{EncodedProposal, Entry, LogId, Peer, Vote};
 use crate::{format, lost};
 
 /// What a node that does not run knows of its group.
@@ -66,8 +69,14 @@ pub(crate) fn last(store: &Store) -> Result<Option<LogId>, StartError> {
     Ok(ids.collect::<Result<Vec<_>, _>>()?.into_iter().max())
 }
 
-/// Makes a node the only member of its group; `addr` is where its peers will reach it.
-pub fn begin_alone(store: &Store, node: NodeId, addr: &str) -> Result<(), StartError> {
+/// Makes a node the only member of its group. `addr` is where its peers will reach it, and `other_regions` may have
+/// received messages that the node lacks.
+pub fn begin_alone(
+    store: &Store,
+    node: NodeId,
+    addr: &str,
+    other_regions: BTreeSet<Region>,
+) -> Result<(), StartError> {
     let nothing =
         || StartError::Storage("the node has no data to recover the Region from".to_owned());
     let last = last(store)?.ok_or_else(nothing)?;
@@ -79,17 +88,46 @@ pub fn begin_alone(store: &Store, node: NodeId, addr: &str) -> Result<(), StartE
     let vote = Vote::new(last.leader_id.term.max(voted) + 1, node);
     // First: no entry may be of a later term than the node knows.
     store.save_vote(format::encode(&vote))?;
-    let id = LogId::new(vote.leader_id.to_committed(), last.index + 1);
+    let id = |index: LogIndex| LogId::new(vote.leader_id.to_committed(), index);
+    // In the log, so that the loss is on record before the node accepts another write.
+    let commands = [
+        Command::Recover {
+            step: RecoveryStep::RecordLogLoss(other_regions),
+        },
+        Command::RaiseFeatureLevel {
+            level: REVOCATION_LEVEL,
+        },
+    ];
+    let mut entries = Vec::new();
+    for (index, command) in (last.index + 1..).zip(commands) {
+        let proposal = Proposal {
+            // No node has ID 0.
+            request: RequestId {
+                node: 0,
+                boot: index,
+                sequence: 1,
+            },
+            caller: None,
+            now: UnixMillis(0),
+            command,
+        };
+        entries.push(Entry::new_normal(
+            id(index),
+            EncodedProposal(encode_proposal(&proposal).into()),
+        ));
+    }
+    let id = id(last.index + entries.len() as u64 + 1);
     let addr = addr.to_owned();
     let members = BTreeMap::from([(node, Peer { addr })]);
     let membership = Membership::new(vec![BTreeSet::from([node])], members).map_err(unreadable)?;
-    let row = LogRow {
-        index: id.index,
-        bytes: format::encode(&Entry::new_membership(id, membership)).into(),
-    };
+    entries.push(Entry::new_membership(id, membership));
+    let rows = entries.iter().map(|entry| LogRow {
+        index: entry.log_id.index,
+        bytes: format::encode(entry).into(),
+    });
     let (done, written) = mpsc::channel();
     let done = Box::new(move |result| drop(done.send(result)));
-    store.append(vec![row], format::encode(&id), done);
+    store.append(rows.collect(), format::encode(&id), done);
     let written = written.recv();
     Ok(written.map_err(unreadable)??)
 }

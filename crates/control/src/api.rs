@@ -25,9 +25,10 @@ use crate::running::NoSuchTarget;
 const OPENAPI: &str = include_str!("../openapi.json");
 
 /// The operations, for the response to an unknown one.
-const PATHS: &str = "GET health, GET live, GET openapi.json, GET and POST nodes, GET, POST and DELETE faults, DELETE \
-                     faults/NUMBER, POST clock/advance, POST clock/level, POST settle, POST step, GET calls, GET log, \
-                     POST snapshots, POST snapshots/HANDLE/restore, DELETE snapshots/HANDLE and POST reset";
+const PATHS: &str = "GET health, GET live, GET openapi.json, GET and POST nodes, GET consistency, GET, POST and \
+                     DELETE faults, DELETE faults/NUMBER, POST clock/advance, POST clock/level, POST settle, POST step, \
+                     GET calls, GET log, POST snapshots, \
+                     POST snapshots/HANDLE/restore, DELETE snapshots/HANDLE and POST reset";
 
 /// Serves the control API of one cluster.
 pub struct ControlServer {
@@ -121,6 +122,12 @@ impl ControlServer {
                 json: OPENAPI.to_owned(),
             },
             ("GET", "nodes") => report(&controller.status().await?, None),
+            ("GET", "consistency") => report(
+                &controller
+                    .consistency(&controller.status().await?.nodes)
+                    .await?,
+                None,
+            ),
             ("POST", "nodes") => report(&controller.act(parse_body(body)?).await?, None),
             ("GET", "faults") => report(&controller.faults().await?, None),
             ("POST", "faults") => {

@@ -13,6 +13,7 @@ use serde_json::json;
 
 use crate::Failure;
 use crate::clock::{self, ClockReport};
+use crate::consistency::{self, ConsistencyReport};
 use crate::faults::{self, FaultInjector, FaultReport, FaultRequest, Injected};
 use crate::history::{self, HistoryPage, HistoryQuery, IndexProgress};
 use crate::leader::OrLeader;
@@ -169,6 +170,24 @@ impl Controller {
                 nodes: status::report(&local.find().await?).await?,
             }),
             Self::Remote(url) => url.call(Method::GET, "nodes", None).await,
+        }
+    }
+
+    /// Compares the Regions with each other. `nodes` is a recent status.
+    pub async fn consistency(&self, nodes: &[NodeReport]) -> Result<ConsistencyReport, Failure> {
+        let has_route = |node: &NodeReport| {
+            node.status.as_ref().is_some_and(|status| {
+                status.supported_feature_level >= Some(keyrum_state::REVOCATION_LEVEL)
+            })
+        };
+        match self {
+            Self::Local(local) => consistency::compare(&local.find().await?, nodes).await,
+            Self::Remote(url) if nodes.iter().any(has_route) => {
+                url.call(Method::GET, "consistency", None).await
+            }
+            Self::Remote(_) => Ok(ConsistencyReport {
+                problems: Vec::new(),
+            }),
         }
     }
 

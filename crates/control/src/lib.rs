@@ -10,6 +10,7 @@ pub mod api;
 pub mod backup;
 pub mod client_environment;
 pub mod clock;
+pub mod consistency;
 pub mod controller;
 pub mod ephemeral;
 pub mod faults;

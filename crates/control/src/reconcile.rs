@@ -1,5 +1,6 @@
 //! Finds the multi-Region keys whose members disagree, and repairs them with the steps that the state machine's planner
 //! chooses. `cluster status`, `cluster reunite` and `cluster remove-region` all use it.
+//! The `identities` module does the same for identities.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,6 +19,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::Failure;
 use crate::admin::{Admin, AdminError};
+
+mod identities;
 
 /// How long to wait while no message arrives and no key makes progress.
 const STALL_LIMIT: Duration = Duration::from_secs(60);
@@ -57,12 +60,8 @@ impl Reconciler {
         &self,
         request: &RecoveryRequest,
     ) -> Result<Vec<(Region, T)>, Failure> {
-        let responses = self.regions.iter().map(|(region, admin)| async move {
-            let response = admin.recovery(request).await;
-            Ok::<_, Failure>((
-                region.clone(),
-                response.map_err(|error| format!("{region}: {error}"))?,
-            ))
+        let responses = self.regions.keys().map(|region| async move {
+            Ok::<_, Failure>((region.clone(), self.request(region, request).await?))
         });
         try_join_all(responses).await
     }
@@ -76,14 +75,22 @@ impl Reconciler {
             .collect())
     }
 
-    /// Commits a step in one Region.
-    pub async fn step(&self, region: &Region, step: RecoveryStep) -> Result<(), Failure> {
+    async fn request<T: DeserializeOwned>(
+        &self,
+        region: &Region,
+        request: &RecoveryRequest,
+    ) -> Result<T, Failure> {
         let admin = self
             .regions
             .get(region)
             .ok_or_else(|| format!("{region} is unreachable"))?;
-        let committed = admin.recovery(&RecoveryRequest::Step(step)).await;
-        Ok(committed.map_err(|error| format!("{region}: {error}"))?)
+        let response = admin.recovery(request).await;
+        Ok(response.map_err(|error| format!("{region}: {error}"))?)
+    }
+
+    /// Commits a step in one Region.
+    pub async fn step(&self, region: &Region, step: RecoveryStep) -> Result<(), Failure> {
+        self.request(region, &RecoveryRequest::Step(step)).await
     }
 
     /// Commits the fence against every removed Region in every other Region. `first` is the cluster's first Region.
@@ -322,12 +329,11 @@ impl Reconciler {
 
 /// Returns the ids of the first few keys, and how many more there are.
 pub fn list_keys(keys: &BTreeSet<KeyRef>) -> String {
+    abridge(keys.iter().map(|key| key.id.to_string()))
+}
+
+fn abridge(items: impl ExactSizeIterator<Item = String>) -> String {
     const SHOWN: usize = 10;
-    let mut ids: Vec<String> = keys
-        .iter()
-        .take(SHOWN)
-        .map(|key| key.id.to_string())
-        .collect();
-    ids.extend((keys.len() > SHOWN).then(|| format!("and {} more", keys.len() - SHOWN)));
-    ids.join(", ")
+    let more = (items.len() > SHOWN).then(|| format!("and {} more", items.len() - SHOWN));
+    items.take(SHOWN).chain(more).collect::<Vec<_>>().join(", ")
 }

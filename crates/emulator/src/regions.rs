@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use keyrum_control::host::in_process::InProcessHost;
 use keyrum_control::protocol::{Request, RequestHandler as _};
 use keyrum_control::supervisor::Supervisor;
@@ -16,19 +15,12 @@ use keyrum_node::data::Stop;
 use keyrum_node::output;
 use keyrum_runtime::{BoxFuture, lock, spawn};
 use keyrum_server::{RegionGate, Regions};
-use keyrum_service::Service;
 use keyrum_types::{Region, visible};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 /// How long a request waits for the cluster's first start. Programs that wait only for the port send theirs at once.
 const START_WAIT: Duration = Duration::from_secs(10);
-
-/// How long a new Region waits for the declared identities.
-const IDENTITIES_WAIT: Duration = Duration::from_secs(3);
-
-/// How often a new Region looks for a leader of the Region that has the identities.
-const LEADER_POLL: Duration = Duration::from_millis(50);
 
 /// How many rejected Region names are logged. Clients choose them, so there may be any number.
 const REPORTS_MAX: usize = 64;
@@ -87,11 +79,8 @@ impl Policy {
 /// The gate of the endpoint of `keyrum dev`.
 pub struct FirstUse {
     supervisor: Arc<Supervisor>,
-    host: Arc<InProcessHost>,
     routes: Regions,
     policy: Policy,
-    /// Whether the cluster was started with an identity file.
-    declares_identities: bool,
     has_started: watch::Sender<bool>,
     /// The number of starts in progress, including the cluster's own. While it is 0, no request takes a lock.
     pending: AtomicUsize,
@@ -104,18 +93,11 @@ pub struct FirstUse {
 
 impl FirstUse {
     /// Creates the gate. It holds all requests until [`open`](Self::open).
-    pub fn new(
-        supervisor: Arc<Supervisor>,
-        host: Arc<InProcessHost>,
-        policy: Policy,
-        declares_identities: bool,
-    ) -> Arc<Self> {
+    pub fn new(supervisor: Arc<Supervisor>, host: &InProcessHost, policy: Policy) -> Arc<Self> {
         Arc::new(Self {
             supervisor,
             routes: host.routes(),
-            host,
             policy,
-            declares_identities,
             has_started: watch::Sender::new(false),
             pending: AtomicUsize::new(1),
             starting: Mutex::default(),
@@ -178,15 +160,9 @@ impl FirstUse {
             false => self.add(&region).await,
         };
         // A concurrent `cluster add-region` may have added it.
-        let outcome = match exists() {
-            true => self.await_identities(&region).await,
-            false => added,
-        };
-        // A Region without its identities stays gated, and the next request waits for them again.
-        if outcome.is_ok() || !exists() {
-            lock(&self.starting).remove(&region);
-            self.pending.fetch_sub(1, Ordering::SeqCst);
-        }
+        let outcome = if exists() { Ok(()) } else { added };
+        lock(&self.starting).remove(&region);
+        self.pending.fetch_sub(1, Ordering::SeqCst);
         let outcome = outcome.map_err(|cause| format!("cannot start the Region {region}: {cause}"));
         output::remark(&match &outcome {
             Ok(()) => format!(
@@ -210,46 +186,6 @@ impl FirstUse {
             .await;
         reply.into_message()?;
         Ok(())
-    }
-
-    /// Until a Region has the identities, it would take a declared user for an account's root user.
-    async fn await_identities(&self, region: &Region) -> Result<(), String> {
-        let nodes = self.nodes_of(region);
-        join_all(nodes.iter().map(Service::rules_are_new)).await;
-        let mut all = self.host.services().into_iter();
-        let is_needed = self.declares_identities || all.any(|(_, node)| node.has_identities());
-        let Some(home) = nodes
-            .first()
-            .map(Service::identity_home)
-            .filter(|_| is_needed)
-        else {
-            return Ok(());
-        };
-        let arrived = async {
-            loop {
-                let homes = self.nodes_of(&home);
-                if let Some(leader) = homes.iter().find(|node| node.group().is_leader()) {
-                    leader.identities_reached(region).await;
-                    break join_all(nodes.iter().map(Service::identities)).await;
-                }
-                sleep(LEADER_POLL).await;
-            }
-        };
-        let late = |_| {
-            format!(
-                "the declared identities have not arrived from {home}; try again when that Region is reachable"
-            )
-        };
-        timeout(IDENTITIES_WAIT, arrived)
-            .await
-            .map(drop)
-            .map_err(late)
-    }
-
-    fn nodes_of(&self, region: &Region) -> Vec<Service> {
-        let all = self.host.services().into_iter();
-        all.filter_map(|(own, node)| (own == *region).then_some(node))
-            .collect()
     }
 }
 

@@ -1,7 +1,6 @@
 //! `keyrum cluster status|stop|kill|restart|pause|resume|add|remove|add-region` and the other commands that
 //! operate on a cluster from another terminal.
 
-mod families;
 mod findings;
 mod live_status;
 mod readiness;

@@ -165,12 +165,7 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
         runs_command,
         started: Instant::now(),
     });
-    let gate = FirstUse::new(
-        supervisor.clone(),
-        host.clone(),
-        layout.policy,
-        args.identities.is_some(),
-    );
+    let gate = FirstUse::new(supervisor.clone(), &host, layout.policy);
     let console = (!args.console.no_console).then(|| {
         let access = Access {
             shared: args.console.share_console,

@@ -184,6 +184,7 @@ impl Running {
             world.clone(),
             node.service,
         );
+        let admission = service.start_admission();
         let audit = match node.audit {
             None => None,
             Some(target) => {
@@ -224,6 +225,7 @@ impl Running {
         let admin = listen(&world, &name, admin_address, admin, admin_options).await;
         let admin = or_shut_down(&group, admin).await?;
         let tasks = &world.tasks;
+        let admission = tasks.spawn_background(admission);
         let ticking = service.clone();
         let clock = tasks.spawn_background(async move { ticking.run_clock().await });
         let keeping = service.clone();
@@ -241,7 +243,7 @@ impl Running {
             tls,
             api,
             admin,
-            tasks: vec![clock, courier, domain_key, key_stores, space],
+            tasks: vec![admission, clock, courier, domain_key, key_stores, space],
         })
     }
 

@@ -144,9 +144,21 @@ impl IdentitiesFile {
     pub async fn declare(&self, home: &[Admin]) -> Result<String, IdentitiesError> {
         let mut failure = "no node responds".to_owned();
         for node in home {
-            if let Err(error) = node.status().await {
-                failure = error.to_string();
-                continue;
+            let region = match node.status().await {
+                Ok(status) => status.region,
+                Err(error) => {
+                    failure = error.to_string();
+                    continue;
+                }
+            };
+            if let Ok(all) = node.identities().await
+                && let Some(home) = all["home"].as_str().filter(|home| *home != region)
+            {
+                return Ok(format!(
+                    "keyrum: the identities file {} was not applied, because {region} does not manage the identities \
+                     yet. If {home} was removed, finish that with `keyrum cluster remove-region {home} --lost`\n",
+                    self.file.display()
+                ));
             }
             let applied = self.apply(node, false).await;
             let applied = applied.map_err(|error| IdentitiesError::NotDeclared {

@@ -4,7 +4,6 @@
 //! families are reconciled, and the identities get a new home. The Region leaves `cluster.json` last, and every step
 //! can be repeated, so an interrupted removal is finished by running the command again.
 
-mod identities;
 mod preview;
 
 use std::collections::BTreeSet;
@@ -20,7 +19,7 @@ use keyrum_control::running::RunningCluster;
 use keyrum_node::data::{DataFolder, is_held};
 use keyrum_node::output;
 use keyrum_runtime::World;
-use keyrum_state::RECOVERY_LEVEL;
+use keyrum_state::REVOCATION_LEVEL;
 use keyrum_state::recovery::RecoveryStep;
 use keyrum_types::Region;
 
@@ -78,7 +77,14 @@ pub async fn run(removal: &Removal) -> Result<(), Failure> {
             outcome.repaired.len()
         ))?;
         check_finished(&outcome)?;
-        identities::move_home(&reconciler, &first).await?;
+        if let Some(home) = reconciler.identity_home(&first).await? {
+            // The remaining Regions may have received different changes from a lost home.
+            for line in reconciler.merge_identities(&home).await? {
+                output::print(&format!("{line}\n"))?;
+            }
+            reconciler.resend_identities(&home).await?;
+            output::print(&format!("{home} manages the identities\n"))?;
+        }
         removal.forget(&cluster).await
     };
     let removed: Result<(), Failure> = removed.await;
@@ -176,14 +182,36 @@ impl Removal {
             let advice =
                 "If that Region is permanently lost, stop its nodes, and remove it with --lost";
             let leader = leader.map_err(|cause| unchanged(format_args!("{cause}. {advice}")))?;
-            if leader.status().await?.feature_level < Some(RECOVERY_LEVEL) {
+            if leader.status().await?.feature_level < Some(REVOCATION_LEVEL) {
                 return Err(unchanged(format_args!(
-                    "{region} is below feature level {RECOVERY_LEVEL}; upgrade its nodes, and remove those that are lost"
+                    "{region} is below feature level {REVOCATION_LEVEL}; upgrade its nodes, and remove those that are lost"
                 )));
             }
             reconciler.regions.insert(region, leader);
         }
+        // A Region to be removed may hold the only copy of the lost key material and revocations.
+        if let Some(region) = reconciler.unreunited().await?.first() {
+            return Err(unchanged(format_args!(
+                "{region} has lost writes that another Region has seen; run `keyrum cluster reunite {region}` first"
+            )));
+        }
         let (views, mut draining) = (reconciler.views().await?, Vec::new());
+        let recorded = DataFolder::look(cluster.directory())?
+            .record()
+            .removed_regions
+            .clone();
+        for view in views.values() {
+            let is_known = |peer: &&Region| {
+                cluster.regions.contains_key(peer)
+                    || recorded.contains(peer)
+                    || view.removed.contains(peer)
+            };
+            if let Some(peer) = view.channels.keys().find(|peer| !is_known(peer)) {
+                return Err(unchanged(format_args!(
+                    "the cluster also has the Region {peer}, but no node that responds knows its addresses; start its nodes"
+                )));
+            }
+        }
         for removed in views.values().flat_map(|view| &view.removed) {
             let is_fenced = views
                 .iter()

@@ -147,8 +147,36 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
             Some(_) => {}
         }
     }
+    // This node may not know of voters that were added while it was down.
+    let mut later = folder.nodes();
+    later.retain(|other| other.region == node.region && !own.voters.contains(&other.id));
+    let cluster = RunningCluster::standalone(&folder)?;
+    for (other, end) in self::ends(&world, &folder, &later).await? {
+        let voters = match cluster
+            .admin(&world, &other)
+            .expect("it is recorded")
+            .status()
+            .await
+        {
+            Ok(status) => status.voters.into_iter().collect(),
+            Err(_) => remains(&open(&folder, &other)?)?.voters,
+        };
+        if voters.contains(&other.id) && end.is_newer_than(&LogEnd::from(&own)) {
+            let last = end.index.unwrap_or(0);
+            return Err(RescueError::Newer { node: other, last }.into());
+        }
+    }
     let record = folder.node(node).expect("it has data here");
-    begin_alone(&store, node.id, &record.peer_at())?;
+    let other_regions: BTreeSet<_> = folder.neighbours(&node.region).into_keys().collect();
+    let reunite = match other_regions.is_empty() {
+        true => String::new(),
+        false => format!(
+            "Once the node runs, run `keyrum cluster reunite {}`. Until then, the Region may lack key material and accept \
+             revoked credentials.\n",
+            node.region
+        ),
+    };
+    begin_alone(&store, node.id, &record.peer_at(), other_regions)?;
     drop(store);
     for other in &others {
         DataFolder::note_removed(&root, other)?;
@@ -158,7 +186,7 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
         "{node} is now the only node of its Region, with its log through entry {last}. Acknowledged writes that \
          were not replicated to it are lost.\n\
          Start the node, then add nodes with new IDs using `keyrum cluster add`. Delete any remaining data of the \
-         other nodes, which must never start again.\n"
+         other nodes, which must never start again.\n{reunite}"
     ))?;
     Ok(())
 }

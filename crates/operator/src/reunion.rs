@@ -1,10 +1,12 @@
-//! `keyrum cluster reunite`: reconnects a Region that has lost a part of its log, and reconciles its multi-Region keys.
+//! `keyrum cluster reunite`: reconnects a Region that has lost a part of its log, and reconciles the identities and
+//! multi-Region keys.
 
 use keyrum_control::membership::leaders;
 use keyrum_control::reconcile::{Reconciler, list_keys};
 use keyrum_control::running::RunningCluster;
+use keyrum_node::data::DataFolder;
 use keyrum_node::output;
-use keyrum_state::RECOVERY_LEVEL;
+use keyrum_state::{RECOVERY_LEVEL, REVOCATION_LEVEL};
 use keyrum_types::Region;
 
 use crate::{Failure, region_removal};
@@ -28,10 +30,41 @@ pub async fn run(cluster: RunningCluster, region: &Region) -> Result<(), Failure
             Err(cause) => failed.push(not_resumed(&other, &cause)),
         }
     }
-    let mut can_reconcile = true;
+    let mut level = u32::MAX;
     for admin in reconciler.regions.values() {
-        can_reconcile &= admin.status().await?.feature_level >= Some(RECOVERY_LEVEL);
+        level = level.min(admin.status().await?.feature_level.unwrap_or(0));
     }
+    let can_reconcile = level >= RECOVERY_LEVEL;
+    if can_reconcile {
+        // The Region may have lost its fence against a Region that was removed.
+        let removed = reconciler
+            .views()
+            .await?
+            .into_values()
+            .flat_map(|view| view.removed);
+        reconciler.removed = removed
+            .filter(|removed| !cluster.order.contains(removed))
+            .collect();
+        reconciler.removed.extend(
+            DataFolder::look(cluster.directory())?
+                .record()
+                .removed_regions
+                .clone(),
+        );
+    }
+    // Before messages flow again, because the home's would overwrite the revocations that it has lost.
+    let home = match level >= REVOCATION_LEVEL {
+        true => merge_identities(&reconciler, &cluster.order[0])
+            .await
+            .map_err(|cause| format!("{cause}. {RERUN}"))?,
+        false => {
+            output::remark(&format!(
+                "keyrum: a Region is below feature level {REVOCATION_LEVEL}, so identities are not merged, and revoked access \
+                 may work again; upgrade or remove its older nodes, run this command again, and review `keyrum identity list`"
+            ));
+            None
+        }
+    };
     let others: Vec<Region> = reconciler
         .regions
         .keys()
@@ -51,7 +84,7 @@ pub async fn run(cluster: RunningCluster, region: &Region) -> Result<(), Failure
     }
     match can_reconcile {
         true => failed.extend(
-            reconcile(reconciler, &cluster.order)
+            reconcile(reconciler, &cluster.order[0], home)
                 .await
                 .err()
                 .map(|cause| format!("{cause}. {RERUN}").into()),
@@ -68,15 +101,30 @@ pub async fn run(cluster: RunningCluster, region: &Region) -> Result<(), Failure
     crate::conclude(failed)
 }
 
-async fn reconcile(mut reconciler: Reconciler, order: &[Region]) -> Result<(), Failure> {
-    // The Region may have lost its fence against a Region that was removed.
-    let removed = reconciler
-        .views()
-        .await?
-        .into_values()
-        .flat_map(|view| view.removed);
-    reconciler.removed = removed.filter(|removed| !order.contains(removed)).collect();
-    reconciler.fence(&order[0]).await?;
+/// Merges the identities into their home Region, and returns that Region, unless there is none or it is unreachable.
+async fn merge_identities(
+    reconciler: &Reconciler,
+    first: &Region,
+) -> Result<Option<Region>, Failure> {
+    let home = reconciler.identity_home(first).await?;
+    let home = home.filter(|home| reconciler.regions.contains_key(home));
+    if let Some(home) = &home {
+        for line in reconciler.merge_identities(home).await? {
+            output::print(&format!("{line}\n"))?;
+        }
+    }
+    Ok(home)
+}
+
+async fn reconcile(
+    reconciler: Reconciler,
+    first: &Region,
+    home: Option<Region>,
+) -> Result<(), Failure> {
+    reconciler.fence(first).await?;
+    if let Some(home) = home.filter(|home| reconciler.regions.contains_key(home)) {
+        reconciler.resend_identities(&home).await?;
+    }
     reconciler.drain(|_| true).await?;
     let outcome = reconciler.reconcile().await?;
     match outcome.repaired.is_empty() {

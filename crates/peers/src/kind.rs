@@ -28,7 +28,7 @@ pub enum Kind {
     Digest = 11,
     /// The leader: to change who belongs to the group.
     Member = 12,
-    /// The only one that a node of another Region may ask.
+    /// From another Region: its messages.
     Deliver = 13,
     /// The newest rules that the node's program knows.
     Supports = 14,
@@ -42,6 +42,8 @@ pub enum Kind {
     Voters = 18,
     /// That the node is there, on a machine of its own.
     Presence = 19,
+    /// From a new Region: whether it has received the identities.
+    Identities = 20,
 }
 
 impl Kind {
@@ -67,6 +69,7 @@ impl Kind {
             17 => Self::Forgot,
             18 => Self::Voters,
             19 => Self::Presence,
+            20 => Self::Identities,
             _ => return None,
         })
     }

@@ -351,6 +351,9 @@ impl Endpoint {
         mode: ReadMode,
     ) -> Result<RequestContext, ApiError> {
         let headers = &request.parts.headers;
+        if let Some(admission) = chosen.node.admission() {
+            admission.await?;
+        }
         let accepted = self.settings.credentials;
         let signer = self
             .signatures

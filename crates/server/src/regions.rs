@@ -51,6 +51,11 @@ pub(crate) trait Backend: Send + Sync + 'static {
         self.runs()
     }
 
+    /// Returns the wait until a new Region can authorize requests, or `None` if it already can.
+    fn admission(&self) -> Option<BoxFuture<'_, Result<(), ApiError>>> {
+        None
+    }
+
     /// Does one operation; the answer's body on success.
     fn call<'a>(
         &'a self,

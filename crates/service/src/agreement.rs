@@ -9,8 +9,9 @@
 use std::time::Duration;
 
 use futures_util::future::select_ok;
-use keyrum_consensus::{Delivery, Receipt};
-use keyrum_state::Channel;
+use keyrum_consensus::{Delivery, ReadMode, Receipt};
+use keyrum_state::recovery::RecoveryStep;
+use keyrum_state::{Channel, Command, REVOCATION_LEVEL, State};
 use keyrum_types::Region;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -41,8 +42,8 @@ impl From<String> for DeliveryError {
 /// One of two Regions does not know what the other one heard from it, or told it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the Regions have diverged: the data of {older} is older than {newer} expects, for example because all nodes of \
-     {older} were restored from a backup. Each Region stays available, but replica keys, identities and other updates \
+    "the Regions have diverged: the data of {older} is older than {newer} expects, for example because {older} was \
+     rescued or restored from a backup. Each Region stays available, but replica keys, identities and other updates \
      no longer pass between them, and requests to replicate keys between them fail. To fix this, stop the cluster and \
      either restore the newest data of {older} or start all Regions from the same copy (`keyrum cluster copy`). If \
      that data is permanently lost, run `keyrum cluster reunite {older}` to continue with the remaining data"
@@ -91,12 +92,41 @@ impl Service {
         self.compare(region, channel, receipt).await.ok()
     }
 
-    /// Asks another Region whether it agrees with this one.
+    /// Asks another Region whether it agrees with this one, and commits what that reveals about a log loss.
     pub(crate) async fn agree(&self, route: &mut Route) -> Result<(), DeliveryError> {
         let region = route.to.clone();
         let (channel, question) = self.question(&region);
         let receipt = self.bring(route, &question).await?;
-        Ok(self.compare(&region, channel, receipt).await??)
+        // A new leader may not have applied the record of a loss yet.
+        let state = self.inner.group.read(ReadMode::Linearizable).await;
+        let state = state.map_err(|error| error.to_string())?;
+        let (is_recorded, level) = (
+            state.sent_before_loss(&region).is_some(),
+            state.feature_level(),
+        );
+        drop(state);
+        let compared = self.compare(&region, channel, receipt).await?;
+        let command = match &compared {
+            // The other Region has received nothing that this one lost.
+            Ok(()) if is_recorded => Some(Command::ReuniteRegions {
+                with: region,
+                heard: 0,
+                told: 0,
+            }),
+            // New messages would soon reach the other Region's count, and hide the loss.
+            Err(broken) if broken.newer == region && !is_recorded && level >= REVOCATION_LEVEL => {
+                Some(Command::Recover {
+                    step: RecoveryStep::RecordLogLoss([region].into()),
+                })
+            }
+            Ok(()) | Err(_) => None,
+        };
+        if let Some(command) = command {
+            self.propose_as_region(command)
+                .await
+                .map_err(|error| error.to_string())?;
+        }
+        Ok(compared?)
     }
 
     /// How far this Region has come with another one, and the question that says so.
@@ -124,16 +154,24 @@ impl Service {
         if behind(asked, &answer) {
             return Ok(broken(region, own));
         }
-        if !ahead(self.inner.group.state().channel(region), &answer) {
+        if !ahead(surviving(&self.inner.group.state(), region), &answer) {
             return Ok(Ok(()));
         }
         // This node may only lag behind its own Region.
-        let newest = self.newest_channel(region).await?;
-        Ok(match ahead(newest, &answer) {
+        let newest = self.inner.group.read(ReadMode::Linearizable).await;
+        let newest = newest.map_err(|error| error.to_string())?;
+        Ok(match ahead(surviving(&newest, region), &answer) {
             true => broken(own, region),
             false => Ok(()),
         })
     }
+}
+
+/// Returns a channel without the messages that were queued after a log loss, none of which has been delivered.
+fn surviving(state: &State, region: &Region) -> Channel {
+    let channel = state.channel(region);
+    let sent = state.sent_before_loss(region).unwrap_or(channel.sent);
+    Channel { sent, ..channel }
 }
 
 /// Whether the other Region lacks what it had taken before it was asked.

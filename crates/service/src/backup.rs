@@ -10,7 +10,7 @@ use keyrum_consensus::{ReadMode, StateSummary};
 use keyrum_runtime::lock;
 use keyrum_state::codec::encode_state;
 use keyrum_state::{Channel, State};
-use keyrum_types::Region;
+use keyrum_types::{LogIndex, Region};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
@@ -58,13 +58,25 @@ impl Service {
 
     /// Pins a state that has every write acknowledged so far.
     pub async fn pin_state(&self) -> Result<PinnedState, ServiceError> {
-        let (group, world) = (&self.inner.group, &self.inner.world);
+        let group = &self.inner.group;
         let state = group.read(ReadMode::Linearizable).await?;
+        Ok(self.pin(state, *group.applied().borrow()))
+    }
+
+    /// Pins the state that this node's whole log leads to, which needs no quorum and may lack acknowledged writes.
+    pub async fn pin_log(&self) -> Result<PinnedState, String> {
+        let replayed = self.inner.group.replay_log().await;
+        let (state, index) = replayed.map_err(|error| error.to_string())?;
+        Ok(self.pin(Arc::new(state), index))
+    }
+
+    fn pin(&self, state: Arc<State>, index: LogIndex) -> PinnedState {
+        let world = &self.inner.world;
         let mut random = [0; 8];
         world.entropy.fill(&mut random);
         let pinned = PinnedState {
             handle: u64::from_le_bytes(random),
-            summary: StateSummary::of(&state, *group.applied().borrow()),
+            summary: StateSummary::of(&state, index),
             channels: state.channels(),
         };
         let (sender, receiver) = mpsc::channel(1);
@@ -76,7 +88,7 @@ impl Service {
                 lock(&service.backups.pinned).remove(&handle);
             }
         });
-        Ok(pinned)
+        pinned
     }
 
     /// Returns the next chunk of a pinned state, or `None` after the last.

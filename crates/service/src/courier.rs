@@ -259,6 +259,9 @@ impl Service {
                         self.inner.couriers.sight(&to, oldest, channel);
                         return Err(error);
                     }
+                    None if self.inner.group.state().sent_before_loss(&to).is_some() => {
+                        return Err(error);
+                    }
                     None => return Ok(false),
                 },
             }

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use keyrum_consensus::readiness::Cause;
 use keyrum_consensus::{KeysTrouble, ReadMode, StopReason};
 use keyrum_crypto::{Crossing, DomainKeyring, DomainKeysError, DomainSecret};
 use keyrum_state::{
@@ -194,6 +195,7 @@ impl Service {
             applied.borrow_and_update();
             leader.borrow_and_update();
             let looked = self.look_at_domain_key().await;
+            group.report_not_ready(Cause::DomainKey, self.missing_version());
             let settled = looked.as_ref().is_ok_and(|settled| *settled);
             let reason = looked.err().unwrap_or_default();
             // Once, however long it lasts.
@@ -286,6 +288,24 @@ impl Service {
             // Whoever leads has a look when it does.
             false => Ok(true),
         }
+    }
+
+    /// Returns why this node cannot unseal its Region's secrets, if it lacks a version that seals any.
+    fn missing_version(&self) -> Option<String> {
+        let state = self.inner.group.state();
+        let (version, _) = state.domain_key_versions().find(|(version, known)| {
+            let held = self.inner.keyring.version(*version);
+            held.is_none_or(|held| held.fingerprint() != known.fingerprint)
+                && match known.stage {
+                    DomainKeyStage::Active => true,
+                    DomainKeyStage::Retired { .. } => state.sealings_under(*version) > 0,
+                    _ => false,
+                }
+        })?;
+        Some(format!(
+            "it lacks version {version} of the domain key, which encrypts the Region's secrets; start a node that has \
+             this version, or run `keyrum domain-key restore` with a backup of it"
+        ))
     }
 
     /// Has a version here, durably, as the log names it.

@@ -6,6 +6,7 @@
 //! but what it keeps in memory: unsealed material and secrets of identities, key pairs that came too
 //! late for their caller, and the uses of keys that are not committed yet.
 
+mod admission;
 mod agreement;
 mod algorithm;
 mod alias;
@@ -51,7 +52,7 @@ mod tag;
 mod testing;
 mod trace;
 
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -150,6 +151,10 @@ pub struct Settings {
     /// The Region whose log changes identities, unless it is known already; this node's own if
     /// absent.
     pub identity_home: Option<Region>,
+    /// Whether the Region was added to an existing cluster, so that it must wait for that cluster's identities.
+    pub is_added_region: bool,
+    /// Whether the topology names an identity file, so that a new Region must wait for its identities.
+    pub has_identity_file: bool,
     /// How many calls in a second an account may make; any number if `None`.
     pub request_quotas: Option<Arc<RequestQuotas>>,
     /// Where versions of the domain key are kept; in memory if `None`.
@@ -193,6 +198,8 @@ struct Inner {
     settings: Settings,
     materials: Materials,
     couriers: Couriers,
+    /// Whether the Region can authorize requests; see `admission`.
+    is_admitted: AtomicBool,
     backups: backup::Backups,
     uses: Uses,
     hold: Hold,
@@ -246,6 +253,7 @@ impl Service {
             settings,
             materials: Materials::new(MATERIALS_MAX, MATERIALS_BYTES_MAX),
             couriers: Couriers::new(neighbourhood),
+            is_admitted: AtomicBool::new(true),
             backups: backup::Backups::default(),
             uses: Uses::default(),
             carrying_out: tokio::sync::Mutex::default(),

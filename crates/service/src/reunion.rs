@@ -3,9 +3,13 @@
 //! First both agree on message numbers that neither has used. Then recovery steps reconcile their families. Below
 //! feature level 10, the Region that knows more only resends its records.
 
+use std::sync::Arc;
+
 use keyrum_consensus::{Delivery, ReadMode, Receipt};
 use keyrum_state::recovery::RecoveryStep;
-use keyrum_state::{Command, KeyRef, RECOVERY_LEVEL, REUNION_LEVEL, Refusal, TOLD_AGAIN_MAX};
+use keyrum_state::{
+    Command, Event, IdentityName, KeyRef, Message, REUNION_LEVEL, Refusal, TOLD_AGAIN_MAX,
+};
 use keyrum_types::Region;
 
 use crate::courier::Route;
@@ -33,18 +37,65 @@ impl Service {
         self.propose_as_region(reunite).await.map(drop)
     }
 
-    /// Commits one step of an operator's recovery procedure.
-    pub async fn recover(&self, step: RecoveryStep) -> Result<(), ServiceError> {
+    /// Commits one step of a recovery procedure, and returns its events.
+    pub async fn recover(&self, step: RecoveryStep) -> Result<Vec<Event>, ServiceError> {
         // A member with an older binary could not decode the command.
-        if self.inner.group.state().feature_level() < RECOVERY_LEVEL {
-            return Err(Refusal::FeatureLevelTooLow {
-                needed: RECOVERY_LEVEL,
-            }
-            .into());
+        let needed = step.level();
+        if self.inner.group.state().feature_level() < needed {
+            return Err(Refusal::FeatureLevelTooLow { needed }.into());
         }
-        self.propose_as_region(Command::Recover { step })
+        self.propose_as_region(Command::Recover { step }).await
+    }
+
+    /// Returns this Region's versions of some identities, with their secrets wrapped for the Region `to`.
+    pub async fn export_identities(
+        &self,
+        to: &Region,
+        names: &[IdentityName],
+    ) -> Result<Vec<(u64, Message)>, String> {
+        self.knows(to).await;
+        let state = self.identities().await.map_err(|error| error.to_string())?;
+        let versions = names.iter().filter_map(|name| state.identity_news(name));
+        let messages: Vec<_> = versions
+            .map(|news| (0, Arc::new(Message::Identity(news.into()))))
+            .collect();
+        let (inner, to) = (self.inner.clone(), to.clone());
+        self.inner
+            .world
+            .blocking
+            .run(move || inner.wrap(&to, &messages))
             .await
-            .map(drop)
+    }
+
+    /// Merges the identities that the Region `from` has exported, and returns the names of those that were stored.
+    pub async fn merge_identities(
+        &self,
+        from: Region,
+        exported: Vec<(u64, Message)>,
+    ) -> Result<Vec<IdentityName>, String> {
+        let (inner, sender) = (self.inner.clone(), from.clone());
+        let messages = self
+            .inner
+            .world
+            .blocking
+            .run(move || inner.unwrap(&sender, &exported))
+            .await?;
+        let versions = messages
+            .into_iter()
+            .filter_map(|(_, message)| match message {
+                Message::Identity(news) => Some(Arc::unwrap_or_clone(news)),
+                _ => None,
+            });
+        let versions = versions.collect();
+        let events = self
+            .recover(RecoveryStep::MergeIdentities { from, versions })
+            .await;
+        let events = events.map_err(|error| error.to_string())?;
+        let names = events.into_iter().filter_map(|event| match event {
+            Event::IdentityMerged { news, .. } => Some(news.name.clone()),
+            _ => None,
+        });
+        Ok(names.collect())
     }
 
     async fn ask_how_far(&self, region: &Region, after: u64) -> Result<Receipt, ServiceError> {

@@ -14,7 +14,9 @@ use keyrum_types::planted::{self, Bug};
 use crate::outbox::put;
 use crate::records::family::Message;
 use crate::records::row::{Row, RowName};
-use crate::{Event, Outcome, REUNION_LEVEL, Refusal, State, conversation, evolve, identity};
+use crate::{
+    Event, Outcome, REUNION_LEVEL, Refusal, State, conversation, evolve, identity, log_loss,
+};
 
 /// Takes what is new of a delivery, in order: each message is judged on what the one before it left,
 /// and its events are done at once. Refused, it changes nothing.
@@ -120,7 +122,8 @@ fn reunited(state: &mut State, with: &Region, heard: u64, told: u64) {
         }
     }
     put(state, with, channel);
-    identity::tell_again(state, with);
+    log_loss::resolve(state, with);
+    identity::resend(state, std::slice::from_ref(with));
 }
 
 pub(crate) fn evolve_channel(state: &mut State, event: &Event) {

@@ -26,7 +26,8 @@ use crate::digest::Share;
 use crate::records::channel::Channel;
 use crate::records::domain_key::DomainKeyVersion;
 use crate::records::family::{Awaited, Family, Message, Stamp, Subject};
-use crate::records::feature::RECOVERY_LEVEL;
+use crate::records::feature::REVOCATION_LEVEL;
+use crate::records::recovery::LogLoss;
 use crate::records::rotation::Rotation;
 use crate::records::row::{Registers, Row, RowName, Window};
 use crate::records::{import, rotation};
@@ -34,7 +35,7 @@ use crate::{Alias, Digest, Imports, Key, KeyRef, LastUse};
 
 /// The newest rules this build knows. A group whose feature level is higher must not be applied
 /// by this build: the node stops.
-pub const FEATURE_LEVEL_SUPPORTED: u32 = RECOVERY_LEVEL;
+pub const FEATURE_LEVEL_SUPPORTED: u32 = REVOCATION_LEVEL;
 
 /// The state of one Region: keys, aliases, clock and the memory of recent requests.
 ///
@@ -75,6 +76,8 @@ pub struct State {
     key_stores: KeyStores,
     /// The removed Regions, each with the cluster's first Region after its removal.
     removed_regions: Map<Region, Region>,
+    log_loss: Option<Arc<LogLoss>>,
+    is_new_region: bool,
     digest: Digest,
 }
 
@@ -136,6 +139,8 @@ impl State {
             domain_key: Map::new_sync(),
             key_stores: KeyStores::new(),
             removed_regions: Map::new_sync(),
+            log_loss: None,
+            is_new_region: false,
             digest,
         }
     }
@@ -299,6 +304,13 @@ impl State {
                 let former = self.key_stores.put_key(*key, stored);
                 former.map(|stored| Share::of(&Row::StoredKey { key: *key, stored }))
             }
+            Row::LogLoss(loss) => {
+                let former = self.log_loss.replace(Arc::clone(loss));
+                former.map(|former| Share::of(&Row::LogLoss(former)))
+            }
+            Row::NewRegion => {
+                std::mem::replace(&mut self.is_new_region, true).then(|| Share::of(&Row::NewRegion))
+            }
             Row::RemovedRegion { region, first } => {
                 let former = self.removed_regions.get(region).cloned();
                 self.removed_regions
@@ -338,6 +350,13 @@ impl State {
                 self.removed_regions.remove_mut(region);
                 let region = region.clone();
                 former.map(|first| Share::of(&Row::RemovedRegion { region, first }))
+            }
+            RowName::LogLoss => {
+                let former = self.log_loss.take();
+                former.map(|former| Share::of(&Row::LogLoss(former)))
+            }
+            RowName::NewRegion => {
+                std::mem::take(&mut self.is_new_region).then(|| Share::of(&Row::NewRegion))
             }
             RowName::Window(node) => {
                 let former = self.windows.get(&node).copied();

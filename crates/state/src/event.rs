@@ -437,6 +437,22 @@ pub enum Event {
     },
     /// This Region's removal was canceled before another Region had fenced it.
     DrainCanceled,
+    /// This Region may have lost log entries whose effects other Regions have received.
+    LogLossRecorded {
+        /// Those Regions.
+        others: Vec<Region>,
+    },
+    /// An identity was merged with another Region's version of it.
+    IdentityMerged {
+        /// The other Region.
+        from: Region,
+        /// The result.
+        news: Arc<IdentityNews>,
+        /// The newest revision of the other Region that the result includes.
+        through: u64,
+    },
+    /// This new Region has received the cluster's identities.
+    JoinCompleted,
 }
 
 impl Event {
@@ -498,6 +514,9 @@ impl Event {
             | Self::RegionRemoved { .. }
             | Self::IdentitiesMoved { .. }
             | Self::DrainCanceled
+            | Self::LogLossRecorded { .. }
+            | Self::IdentityMerged { .. }
+            | Self::JoinCompleted
             | Self::MessagesDelivered { .. } => Vec::new(),
             Self::KeyUsesRecorded { uses } => uses.iter().map(|used| used.key).collect(),
         }

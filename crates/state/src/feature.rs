@@ -11,12 +11,17 @@
 //! | 8 | Regions can go on with each other after one has lost a part of its log |
 //! | 9 | the rules that [`ORGANIZATIONS_LEVEL`] lists |
 //! | 10 | the rules that [`RECOVERY_LEVEL`](crate::RECOVERY_LEVEL) lists |
+//! | 11 | the rules that [`REVOCATION_LEVEL`] lists |
 //!
 //! Whether every member supports a level is for the proposer to know. `decide` takes any higher
 //! level, since a build that refused what it does not know would differ from one that does; a
 //! node whose build supports less than the level the state then has must stop.
 
-use crate::{Event, ORGANIZATIONS_LEVEL, Outcome, Refusal, State, partition};
+use crate::records::row::Row;
+use crate::{
+    AUTHORIZATION_LEVEL, Event, ORGANIZATIONS_LEVEL, Outcome, REVOCATION_LEVEL, Refusal, State,
+    identity, partition,
+};
 
 /// How many keys another Region is told of again by one command: each is a record with its material.
 pub const TOLD_AGAIN_MAX: usize = 64;
@@ -26,12 +31,19 @@ pub(crate) fn raise(state: &State, level: u32) -> Outcome {
     if level <= present {
         return Err(Refusal::FeatureLevelNotHigher { level: present });
     }
-    Ok(vec![Event::FeatureLevelRaised { level }])
+    let mut events = vec![Event::FeatureLevelRaised { level }];
+    if present < REVOCATION_LEVEL && level >= REVOCATION_LEVEL {
+        events.extend(identity::share_earlier_deletions(state));
+    }
+    Ok(events)
 }
 
 pub(crate) fn raised(state: &mut State, level: u32) {
     if state.feature_level() < ORGANIZATIONS_LEVEL && level >= ORGANIZATIONS_LEVEL {
         partition::migrate(state);
+    }
+    if state.feature_level() < AUTHORIZATION_LEVEL && level >= REVOCATION_LEVEL {
+        state.put(Row::NewRegion);
     }
     state.edit_registers(|registers| registers.feature_level = level);
 }

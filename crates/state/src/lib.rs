@@ -40,6 +40,7 @@ mod key_state;
 mod key_store;
 mod last_use;
 mod lifecycle;
+mod log_loss;
 mod managed;
 mod metadata;
 mod outbox;
@@ -97,6 +98,7 @@ pub use records::family::{
 };
 pub use records::feature::{
     AUTHORIZATION_LEVEL, ORGANIZATIONS_LEVEL, RECOVERY_LEVEL, REUNION_LEVEL, REVISED_LEVEL,
+    REVOCATION_LEVEL,
 };
 pub use records::grant::{Grant, GrantConstraints, GrantPrincipal, GrantTerms};
 pub use records::identity::{
@@ -526,9 +528,11 @@ fn evolve(state: &mut State, event: &Event) {
         | Event::RegionsReunited { .. } => {
             channel::evolve_channel(state, event);
         }
-        Event::RegionRemoved { .. } | Event::IdentitiesMoved { .. } | Event::DrainCanceled => {
-            recovery::evolve(state, event)
-        }
+        Event::RegionRemoved { .. }
+        | Event::IdentitiesMoved { .. }
+        | Event::DrainCanceled
+        | Event::LogLossRecorded { .. }
+        | Event::JoinCompleted => recovery::evolve(state, event),
         Event::KeyUsesRecorded { uses } => last_use::recorded(state, uses),
         Event::KeyMaterialImported { .. }
         | Event::KeyMaterialDeleted { .. }
@@ -540,7 +544,8 @@ fn evolve(state: &mut State, event: &Event) {
         Event::IdentityPut { .. }
         | Event::IdentityDeleted { .. }
         | Event::IdentitiesShared { .. }
-        | Event::IdentityHeard { .. } => identity::evolve(state, event),
+        | Event::IdentityHeard { .. }
+        | Event::IdentityMerged { .. } => identity::evolve(state, event),
         Event::DomainKeyAnnounced { .. }
         | Event::DomainKeyConfirmed { .. }
         | Event::DomainKeyActivated { .. }

@@ -10,11 +10,14 @@ use keyrum_types::{Region, UnixMillis};
 
 use crate::records::identity::IdentityBook;
 use crate::records::row::{Row, RowName};
-use crate::{Event, Outcome, RECOVERY_LEVEL, Refusal, State, conversation, identity};
+use crate::{Event, Outcome, REVOCATION_LEVEL, Refusal, State, conversation, identity, log_loss};
 
 pub use crate::records::recovery::{FAMILY_STEPS_MAX, FamilyStep, RecoveryStep};
 pub use plan::{Plan, Problem, Situation};
-pub use view::{IdentitiesView, KEY_VIEWS_MAX, KeyQuery, KeyView, Member, RegionView};
+pub use view::{
+    IdentitiesView, IdentityVersion, IdentityVersions, KEY_VIEWS_MAX, KeyQuery, KeyView, Member,
+    RegionView,
+};
 
 /// Rejects what concerns a removed Region.
 pub(crate) fn not_removed(state: &State, region: &Region) -> Result<(), Refusal> {
@@ -27,11 +30,14 @@ pub(crate) fn not_removed(state: &State, region: &Region) -> Result<(), Refusal>
 }
 
 pub(crate) fn decide(state: &State, step: &RecoveryStep, at: UnixMillis) -> Outcome {
-    if state.feature_level() < RECOVERY_LEVEL {
-        return Err(Refusal::FeatureLevelTooLow {
-            needed: RECOVERY_LEVEL,
-        });
+    // A rescue records the loss before it raises the level, because the raise can queue messages.
+    let needed = step.level();
+    if state.feature_level() < needed && !matches!(step, RecoveryStep::RecordLogLoss(_)) {
+        return Err(Refusal::FeatureLevelTooLow { needed });
     }
+    // The home resends on every move, because the other Regions ignored it until they had moved too.
+    let resends =
+        |home: &Region| home == state.region() && state.feature_level() >= REVOCATION_LEVEL;
     Ok(match step {
         RecoveryStep::RemoveRegion { region, .. } if state.is_removed(region) => Vec::new(),
         RecoveryStep::RemoveRegion { region, first } => {
@@ -42,7 +48,9 @@ pub(crate) fn decide(state: &State, step: &RecoveryStep, at: UnixMillis) -> Outc
             }]
         }
         RecoveryStep::MoveIdentities { home, .. }
-            if state.identity_book().is_none_or(|book| book.home == *home) =>
+            if state
+                .identity_book()
+                .is_none_or(|book| book.home == *home && !resends(home)) =>
         {
             Vec::new()
         }
@@ -60,6 +68,17 @@ pub(crate) fn decide(state: &State, step: &RecoveryStep, at: UnixMillis) -> Outc
         }
         RecoveryStep::CancelDrain if state.is_removed(state.region()) => vec![Event::DrainCanceled],
         RecoveryStep::CancelDrain => Vec::new(),
+        RecoveryStep::RecordLogLoss(others) => {
+            let others = others
+                .iter()
+                .filter(|other| *other != state.region() && !state.is_removed(other));
+            let others: Vec<Region> = others.cloned().collect();
+            Vec::from_iter((!others.is_empty()).then_some(Event::LogLossRecorded { others }))
+        }
+        RecoveryStep::MergeIdentities { from, versions } => identity::merge(state, from, versions),
+        RecoveryStep::CompleteJoin => {
+            Vec::from_iter(state.is_new_region().then_some(Event::JoinCompleted))
+        }
         RecoveryStep::Families(steps) => {
             let steps = steps.iter().take(FAMILY_STEPS_MAX);
             steps
@@ -76,6 +95,7 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
                 region: region.clone(),
                 first: first.clone(),
             });
+            log_loss::resolve(state, region);
             let waiting: Vec<u64> = state.outbox(region).map(|(number, _)| number).collect();
             for number in waiting {
                 state.remove(RowName::Sent(region, number));
@@ -104,11 +124,13 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
                 revision,
                 told,
             }));
-            // This tells every Region in the book.
-            if let Some(other) = others.first() {
-                identity::tell_again(state, other);
+            identity::resend(state, others);
+            if home == state.region() {
+                state.remove(RowName::NewRegion);
             }
         }
+        Event::LogLossRecorded { others } => log_loss::record(state, others),
+        Event::JoinCompleted => state.remove(RowName::NewRegion),
         Event::DrainCanceled => {
             let own = state.region().clone();
             state.remove(RowName::RemovedRegion(&own));

@@ -1,10 +1,12 @@
 //! Where sealed secrets are: in commands, in messages, and in the state.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keyrum_types::{AccountId, KeyStoreId, MaterialId, SealedMaterial};
 
 use crate::records::domain_key::Place;
+use crate::records::recovery::RecoveryStep;
 use crate::records::row::Row;
 use crate::{
     Command, Identity, KeyRef, KeyStoreRef, Message, NewMaterial, State, key_store_secret_name,
@@ -44,6 +46,14 @@ impl Command {
                 Box::new(messages.iter().flat_map(|(_, message)| message.sealings()))
             }
             Self::PutIdentity { identity, .. } => Box::new(identity.sealings()),
+            Self::Recover {
+                step: RecoveryStep::MergeIdentities { versions, .. },
+            } => Box::new(
+                versions
+                    .iter()
+                    .flat_map(|news| &news.identity)
+                    .flat_map(Identity::sealings),
+            ),
             Self::CreateCustomKeyStore { backend, .. } => Box::new(backend.secrets().into_iter()),
             Self::UpdateCustomKeyStore { changes, .. } => Box::new(changes.secrets()),
             Self::ConnectCustomKeyStore { next_password, .. } => Box::new(next_password.iter()),
@@ -131,6 +141,13 @@ impl Command {
                 .flat_map(|(_, message)| message.secrets_mut())
                 .collect(),
             Self::PutIdentity { identity, .. } => of_identity(identity),
+            Self::Recover {
+                step: RecoveryStep::MergeIdentities { versions, .. },
+            } => versions
+                .iter_mut()
+                .flat_map(|news| &mut news.identity)
+                .flat_map(of_identity)
+                .collect(),
             Self::CreateCustomKeyStore { store, backend, .. } => {
                 of_store(account, *store, backend.secrets_mut())
             }
@@ -256,6 +273,20 @@ impl State {
             count(secrets.filter(|sealed| under(sealed)).count())
         });
         keys.sum::<u64>() + sent.sum::<u64>() + identities.sum::<u64>() + stores.sum::<u64>()
+    }
+
+    /// Returns one sealed secret for each domain key version that seals any.
+    pub fn sealed_samples(&self) -> BTreeMap<u32, (SealedAs, SealedMaterial)> {
+        let mut samples = BTreeMap::new();
+        // Versions count from 1, so this visits every place.
+        for place in self.places_not_under(0, None) {
+            for (name, sealed) in self.secrets_at(&place) {
+                if let Some(version) = sealed.domain_key_version() {
+                    samples.entry(version).or_insert((name, sealed));
+                }
+            }
+        }
+        samples
     }
 
     /// The places that have a sealing under another version of the domain key than `version`: keys

@@ -266,7 +266,9 @@ impl Supervisor {
                 Ok(None) => return,
                 Ok(Some(why)) => {
                     let by = *ready_by.get_or_insert_with(|| Instant::now() + QUORUM_LIMIT);
-                    if Instant::now() > by || !matches!(why.cause, Cause::Quorum | Cause::Lag) {
+                    if Instant::now() > by
+                        || !matches!(why.cause, Cause::Quorum | Cause::Lag | Cause::Joining)
+                    {
                         let reason = why.reason;
                         return output::remark(&format!(
                             "keyrum: node {node} is not ready: {reason}"

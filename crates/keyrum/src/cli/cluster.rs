@@ -212,7 +212,7 @@ pub(crate) struct Show {
 pub(crate) struct ClusterStatus {
     #[command(flatten)]
     pub(crate) status: Status,
-    /// Exit with status 1 unless every node is ready
+    /// Exit with status 1 unless every node is ready and the Regions agree on identities and multi-Region keys
     #[arg(long, conflicts_with = "watch")]
     pub(crate) check: bool,
 }

@@ -1,5 +1,7 @@
 //! `keyrum cluster status`.
 
+use std::time::Duration;
+
 use keyrum_consensus::NodeStatus;
 use keyrum_control::controller::Controller;
 use keyrum_control::status::NodeReport;
@@ -7,10 +9,14 @@ use keyrum_node::output;
 use keyrum_runtime::World;
 
 use super::findings::findings;
-use super::{families, live_status, readiness};
+use super::{live_status, readiness};
 use crate::{Failure, cli, place};
 
-/// Prints the status. With `check`, fails unless every node is ready.
+/// How long the comparison of the Regions may take, without and with `--check`.
+const COMPARISON_LIMIT: Duration = Duration::from_secs(10);
+const CHECK_LIMIT: Duration = Duration::from_secs(120);
+
+/// Prints the status. With `check`, fails unless every node is ready and the Regions agree.
 pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> {
     let controller = place::controller(&args.target).await?;
     if args.show.watch {
@@ -29,14 +35,37 @@ pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> 
             );
         }
         output::print(&format!("{}{findings}", table(&lines)))?;
-        if let Controller::Local(local) = &controller {
-            output::print(&families::findings(local, &lines).await)?;
-        }
+    }
+    let ready = readiness::check(&lines);
+    let problems = match (check && ready.is_ok(), args.show.json) {
+        (true, _) => compare(&controller, &lines, CHECK_LIMIT).await,
+        (false, false) => compare(&controller, &lines, COMPARISON_LIMIT).await,
+        (false, true) => Vec::new(),
+    };
+    if !args.show.json {
+        problems
+            .iter()
+            .try_for_each(|problem| output::print(&format!("{problem}\n")))?;
     }
     if check {
-        readiness::check(&lines)?;
+        ready?;
+        if let Some(problem) = problems.first() {
+            return Err(format!("every node is ready, but the check failed: {problem}").into());
+        }
     }
     Ok(())
+}
+
+/// Returns the differences between the Regions. A comparison that fails counts as one.
+async fn compare(controller: &Controller, lines: &[NodeReport], limit: Duration) -> Vec<String> {
+    let cause = match tokio::time::timeout(limit, controller.consistency(lines)).await {
+        Ok(Ok(report)) => return report.problems,
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("that takes over {} s", limit.as_secs()),
+    };
+    vec![format!(
+        "the Regions were not compared with each other: {cause}"
+    )]
 }
 
 const HEADINGS: [&str; 13] = [

@@ -73,6 +73,8 @@ pub(super) fn read(
             .regions
             .first()
             .map(|home| home.name.clone()),
+        is_added_region: region.joined,
+        has_identity_file: topology.identities.is_some(),
         request_quotas: topology.request_quotas.then(|| {
             let factor = topology.request_quota_factor;
             Arc::new(RequestQuotas::new(&name.region, factor))

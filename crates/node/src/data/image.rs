@@ -130,7 +130,7 @@ impl ClusterImage {
                     format_args!("it lacks the state or the domain key of {region}"),
                 )
             })?;
-            let verified = state.verify(region);
+            let verified = state.decode(region);
             verified.map_err(|problem| {
                 unusable(
                     path,

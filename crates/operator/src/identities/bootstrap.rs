@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use keyrum_consensus::readiness::Cause;
 use keyrum_control::admin::Admin;
 use keyrum_node::output;
 use tokio::time::{Instant, sleep};
@@ -30,7 +31,9 @@ pub async fn declare_first(node: Admin, file: PathBuf) {
             continue;
         };
         let is_empty = all["accounts"].as_array().is_none_or(Vec::is_empty);
-        if !is_empty && tries == 0 {
+        // An interrupted declaration has left some identities, and a Region that waits for the rest.
+        let why = node.status().await.ok().and_then(|status| status.not_ready);
+        if !is_empty && tries == 0 && why.is_none_or(|why| why.cause != Cause::Joining) {
             return;
         }
         match &read {

@@ -10,7 +10,8 @@ use keyrum_consensus::ReadMode;
 use keyrum_peers::codec;
 use keyrum_service::Service;
 use keyrum_state::recovery::{KeyQuery, RecoveryStep};
-use keyrum_types::byte_string;
+use keyrum_state::{IdentityName, Message};
+use keyrum_types::{Region, byte_string};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -34,6 +35,14 @@ pub enum RecoveryRequest {
     Chunk(u64),
     /// Accepts a jump of the system clock.
     AcceptClock,
+    /// Returns the `IdentityVersions`.
+    IdentityVersions,
+    /// Returns these identities as numbered messages, with their secrets wrapped for another Region.
+    ExportIdentities(Region, Vec<IdentityName>),
+    /// Merges the identities that another Region has exported, and returns the names of those that were stored.
+    MergeIdentities(Region, Vec<(u64, Message)>),
+    /// Returns a `PinnedState` of the node's whole log, without a quorum.
+    PinLog,
 }
 
 /// A part of an encoded state.
@@ -55,7 +64,9 @@ pub(super) async fn respond(service: &Service, body: &Value) -> Result<Value, Re
     let request = recovery_record(body)
         .map_err(|error| Refused(400, format!("invalid request body: {error}")))?;
     let unavailable = |error: &dyn ToString| Refused(503, error.to_string());
-    if let RecoveryRequest::Region | RecoveryRequest::Keys(_) = request {
+    if let RecoveryRequest::Region | RecoveryRequest::Keys(_) | RecoveryRequest::IdentityVersions =
+        request
+    {
         service
             .group()
             .read(ReadMode::Linearizable)
@@ -73,7 +84,26 @@ pub(super) async fn respond(service: &Service, body: &Value) -> Result<Value, Re
                 .look_at_state(move |state| recovery_body(&state.key_views(&query)))
                 .await
         }
-        RecoveryRequest::Step(step) => service.recover(step).await.map(|()| recovery_body(&()))?,
+        RecoveryRequest::Step(step) => service.recover(step).await.map(|_| recovery_body(&()))?,
+        RecoveryRequest::IdentityVersions => {
+            service
+                .look_at_state(|state| recovery_body(&state.identity_versions()))
+                .await
+        }
+        RecoveryRequest::ExportIdentities(to, names) => {
+            let exported = service.export_identities(&to, &names).await;
+            recovery_body(&exported.map_err(|error| unavailable(&error))?)
+        }
+        RecoveryRequest::MergeIdentities(from, exported) => {
+            let merged = service.merge_identities(from, exported).await;
+            recovery_body(&merged.map_err(|error| unavailable(&error))?)
+        }
+        RecoveryRequest::PinLog => recovery_body(
+            &service
+                .pin_log()
+                .await
+                .map_err(|error| unavailable(&error))?,
+        ),
         RecoveryRequest::PauseDeliveries(is_paused) => {
             service.pause_deliveries(is_paused);
             recovery_body(&())

@@ -116,6 +116,16 @@ impl Backend for Service {
         self.group().not_ready().is_none()
     }
 
+    fn admission(&self) -> Option<BoxFuture<'_, Result<(), ApiError>>> {
+        let not_ready = |error| {
+            ApiError::dependency_timeout(format!(
+                "The Region is not ready: {error}. Nothing was changed."
+            ))
+        };
+        let wait = async move { self.admitted().await.map_err(not_ready) };
+        (!self.is_admitted()).then(|| Box::pin(wait) as _)
+    }
+
     fn runs(&self) -> bool {
         self.group().stopped().now_or_never().is_none()
     }

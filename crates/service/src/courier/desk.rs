@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use keyrum_consensus::{Delivery, ReadMode, Receipt, Receiver};
+use keyrum_consensus::{Delivery, IdentityProgress, ReadMode, Receipt, Receiver};
 use keyrum_runtime::BoxFuture;
 use keyrum_state::{Channel, Command, Message, Refusal, decide};
 use keyrum_types::{Region, SealedMaterial};
@@ -24,6 +24,16 @@ impl Receiver for Desk {
             // The answers go there.
             service.knows(&from).await;
             service.take(from, delivery).await
+        })
+    }
+
+    fn identity_progress(
+        self: Arc<Self>,
+        to: Region,
+    ) -> BoxFuture<'static, Result<IdentityProgress, String>> {
+        Box::pin(async move {
+            let inner = self.0.upgrade().ok_or("the node has shut down")?;
+            Service { inner }.identity_progress(&to).await
         })
     }
 

@@ -108,7 +108,7 @@ pub(super) fn resealed(message: &Message, reseal: &mut dyn Reseal) -> Result<Mes
 
 impl Inner {
     /// The batch as it travels to another Region.
-    pub(super) fn wrap(
+    pub(crate) fn wrap(
         &self,
         to: &Region,
         batch: &[(u64, Arc<Message>)],
@@ -136,7 +136,7 @@ impl Inner {
     }
 
     /// A delivery of `from` as it enters this Region's log.
-    pub(super) fn unwrap(
+    pub(crate) fn unwrap(
         &self,
         from: &Region,
         messages: &[(u64, Message)],

@@ -349,20 +349,6 @@ impl Service {
         }
     }
 
-    /// Waits until another Region has all identities of this one.
-    pub async fn identities_reached(&self, region: &Region) {
-        let state = self.inner.group.state();
-        let names: Vec<_> = state
-            .identities()
-            .map(|record| record.identity.name())
-            .collect();
-        drop(state);
-        let mut applied = self.inner.group.applied();
-        let _ = applied
-            .wait_for(|_| self.spread_now(&names).has.contains(region))
-            .await;
-    }
-
     fn spread_now(&self, names: &[IdentityName]) -> Spread {
         let state = self.inner.group.state();
         let told = state.identity_book().map(|book| &book.told);

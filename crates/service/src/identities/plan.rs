@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
+use keyrum_state::recovery::RecoveryStep;
 use keyrum_state::{
     AccessKey, Account, Command, Identity, IdentityName, ORGANIZATIONS_LEVEL, Refusal, Role,
     SESSION_SECONDS_MIN, State, StoredPolicy, User, access_key_secret_name, try_out,
@@ -314,6 +315,9 @@ impl Service {
                         .fetch_add(1, Ordering::Relaxed);
                 }
             }
+        }
+        if self.inner.group.state().is_new_region() {
+            self.recover(RecoveryStep::CompleteJoin).await?;
         }
         Ok(report)
     }

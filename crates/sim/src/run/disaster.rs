@@ -175,7 +175,8 @@ impl Run {
         };
         let store = Store::open(disk, Path::new(&host), StoreConfig::default())
             .map_err(|error| cannot_rescue(&error))?;
-        begin_alone(&store, survivor.node, &place::peer_addr(survivor))
+        let regions = (0..self.roster.regions()).map(place::region).collect();
+        begin_alone(&store, survivor.node, &place::peer_addr(survivor), regions)
             .map_err(|error| cannot_rescue(&error))?;
         drop(store);
         self.trace.line(&host, "is rescued");

@@ -8,7 +8,8 @@ use rpds::RedBlackTreeMapSync as Map;
 use crate::contents::State;
 use crate::records::family::Subject;
 use crate::records::identity::{
-    AccessKey, Account, Identity, IdentityBook, IdentityName, Role, SessionKey, Shared, User,
+    AccessKey, Account, Identity, IdentityBook, IdentityName, IdentityNews, Role, SessionKey,
+    Shared, User,
 };
 
 /// Who has an id, by the id; never nobody. Folded names.
@@ -327,9 +328,31 @@ impl State {
         self.all_identities().book()
     }
 
-    /// When an identity was deleted here, as the number of that change, if no other of its name came
-    /// after it. Only the Region that changes identities knows, and of so many as
-    /// [`crate::DELETED_IDENTITIES_MAX`].
+    /// Returns an identity or its tombstone, in the form in which it is sent to another Region.
+    pub fn identity_news(&self, name: &IdentityName) -> Option<IdentityNews> {
+        let deleted = || {
+            Some(IdentityNews::deletion(
+                name.folded(),
+                self.identity_deleted(name)?,
+            ))
+        };
+        self.identity(name)
+            .map(|record| IdentityNews::of(record))
+            .or_else(deleted)
+    }
+
+    /// Returns every identity, and then every tombstone.
+    pub(crate) fn all_identity_news(&self) -> impl Iterator<Item = IdentityNews> {
+        let deleted = self.all_identities().deleted();
+        let deleted =
+            deleted.map(|(name, revision)| IdentityNews::deletion(name.clone(), revision));
+        self.identities()
+            .map(|record| IdentityNews::of(record))
+            .chain(deleted)
+    }
+
+    /// Returns the revision at which an identity was deleted, unless it has been created again. The state keeps the
+    /// newest [`crate::DELETED_IDENTITIES_MAX`] of these tombstones.
     pub fn identity_deleted(&self, name: &IdentityName) -> Option<u64> {
         self.all_identities().deleted.get(&name.folded()).copied()
     }

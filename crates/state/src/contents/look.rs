@@ -452,6 +452,25 @@ impl State {
             .chain(stores)
             .chain(stored)
             .chain(removed)
+            .chain(self.log_loss.clone().map(Row::LogLoss))
+            .chain(self.is_new_region.then_some(Row::NewRegion))
+    }
+
+    /// Returns the record of a log loss, until every other Region has been compared with this one.
+    pub(crate) fn log_loss(&self) -> Option<&crate::records::recovery::LogLoss> {
+        self.log_loss.as_deref()
+    }
+
+    /// Returns the number of the last message to a Region that survived a log loss, until the two Regions have been
+    /// compared. If that Region has received a higher number, it has messages that this Region lost.
+    pub fn sent_before_loss(&self, to: &Region) -> Option<u64> {
+        self.log_loss()?.sent.get(to).copied()
+    }
+
+    /// Returns whether the Region has never confirmed that it has the cluster's identities. A founding Region of a cluster
+    /// without an identity file never needs to.
+    pub fn is_new_region(&self) -> bool {
+        self.is_new_region
     }
 
     /// The versions of the domain key, oldest first; none before it is first rotated.

@@ -1,18 +1,12 @@
-//! How identities change: PutIdentity, DeleteIdentity and ShareIdentities in the log that leads them,
-//! and what another Region makes of what it is told.
-
-use std::sync::Arc;
+//! Validates PutIdentity, DeleteIdentity and ShareIdentities in the identities' home Region.
 
 use keyrum_types::{Region, UnixMillis};
 
 use super::form;
-use crate::outbox::send;
 use crate::records::identity::{
-    Account, Identity, IdentityBook, IdentityName, IdentityNews, IdentityRecord, Role, SessionKey,
-    User,
+    Account, Identity, IdentityName, IdentityRecord, Role, SessionKey, User,
 };
-use crate::records::row::{Row, RowName};
-use crate::{AUTHORIZATION_LEVEL, Event, Message, Outcome, Refusal, State};
+use crate::{AUTHORIZATION_LEVEL, Event, Outcome, Refusal, State};
 
 /// How many accounts can be declared. Each costs every Region a row and a message.
 pub const ACCOUNTS_MAX: usize = 1_000;
@@ -67,7 +61,7 @@ fn expected_is_there(
     }
 }
 
-fn next_revision(state: &State) -> u64 {
+pub(super) fn next_revision(state: &State) -> u64 {
     state.identity_book().map_or(0, |book| book.revision) + 1
 }
 
@@ -252,141 +246,4 @@ pub(crate) fn share(state: &State, with: &Region) -> Outcome {
     } else {
         vec![Event::IdentitiesShared { with: with.clone() }]
     })
-}
-
-/// What another Region's log says of an identity. Only the one that leads them is heard: the first
-/// that said anything. What says nothing new changes nothing.
-pub(crate) fn hear(state: &State, from: &Region, news: &Arc<IdentityNews>) -> Vec<Event> {
-    let stranger = |book: &IdentityBook| book.home != *from;
-    if state.identity_book().is_some_and(stranger) {
-        return Vec::new();
-    }
-    let present = state.identity(&news.name);
-    let known = match (present, &news.identity) {
-        (Some(present), _) => present.revision >= news.revision,
-        (None, identity) => identity.is_none(),
-    };
-    if known {
-        return Vec::new();
-    }
-    vec![Event::IdentityHeard {
-        from: from.clone(),
-        news: Arc::clone(news),
-    }]
-}
-
-pub(crate) fn evolve(state: &mut State, event: &Event) {
-    match event {
-        Event::IdentityPut { record } => {
-            let name = record.identity.name();
-            state.remove(RowName::DeletedIdentity(&name.folded()));
-            state.put(Row::Identity(Arc::new(record.clone())));
-            turn_page(state, record.revision);
-            tell(
-                state,
-                &IdentityNews {
-                    name,
-                    revision: record.revision,
-                    identity: Some(record.identity.clone()),
-                },
-            );
-        }
-        Event::IdentityDeleted { name, revision } => {
-            state.remove(RowName::Identity(name));
-            if state.all_identities().deleted_count() >= DELETED_IDENTITIES_MAX
-                && let Some(oldest) = state.all_identities().first_deleted().cloned()
-            {
-                state.remove(RowName::DeletedIdentity(&oldest));
-            }
-            state.put(Row::DeletedIdentity {
-                name: name.folded(),
-                revision: *revision,
-            });
-            turn_page(state, *revision);
-            tell(
-                state,
-                &IdentityNews {
-                    name: name.clone(),
-                    revision: *revision,
-                    identity: None,
-                },
-            );
-        }
-        Event::IdentitiesShared { with } => {
-            let mut book = book(state);
-            book.told.insert(with.clone());
-            state.put(Row::IdentityBook(book));
-            let all: Vec<_> = state.identities().cloned().collect();
-            for record in all {
-                let news = IdentityNews {
-                    name: record.identity.name(),
-                    revision: record.revision,
-                    identity: Some(record.identity.clone()),
-                };
-                send(state, with, &Message::Identity(Arc::new(news)));
-            }
-        }
-        Event::IdentityHeard { from, news } => {
-            match &news.identity {
-                Some(identity) => state.put(Row::Identity(Arc::new(IdentityRecord {
-                    revision: news.revision,
-                    identity: identity.clone(),
-                }))),
-                None => state.remove(RowName::Identity(&news.name)),
-            }
-            let heard = state.identity_book().map_or(0, |book| book.revision);
-            state.put(Row::IdentityBook(IdentityBook {
-                home: from.clone(),
-                revision: heard.max(news.revision),
-                told: Default::default(),
-            }));
-        }
-        other => unreachable!("not an event of an identity: {other:?}"),
-    }
-}
-
-/// How many numbers of changes are left out for those that this Region has lost and others have heard of.
-const REVISIONS_LOST_MAX: u64 = 1 << 32;
-
-/// Tells other Regions of all identities again, under numbers that none of them has heard of. Only the Region that
-/// leads identities does.
-pub(crate) fn tell_again(state: &mut State, with: &Region) {
-    let leads = |book: &&IdentityBook| book.home == *state.region();
-    let Some(mut book) = state.identity_book().filter(leads).cloned() else {
-        return;
-    };
-    book.told.insert(with.clone());
-    book.revision += REVISIONS_LOST_MAX;
-    state.put(Row::IdentityBook(book));
-    let all: Vec<_> = state.identities().cloned().collect();
-    for record in all {
-        let record = IdentityRecord {
-            revision: next_revision(state),
-            identity: record.identity.clone(),
-        };
-        evolve(state, &Event::IdentityPut { record });
-    }
-}
-
-/// The book as it is, or a new one of this Region.
-fn book(state: &State) -> IdentityBook {
-    let new = || IdentityBook {
-        home: state.region().clone(),
-        revision: 0,
-        told: Default::default(),
-    };
-    state.identity_book().cloned().unwrap_or_else(new)
-}
-
-fn turn_page(state: &mut State, revision: u64) {
-    let mut book = book(state);
-    book.revision = revision;
-    state.put(Row::IdentityBook(book));
-}
-
-fn tell(state: &mut State, news: &IdentityNews) {
-    let message = Message::Identity(Arc::new(news.clone()));
-    for to in book(state).told {
-        send(state, &to, &message);
-    }
 }

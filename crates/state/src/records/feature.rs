@@ -17,3 +17,7 @@ pub const ORGANIZATIONS_LEVEL: u32 = 9;
 /// The level that adds the recovery steps: families can be reconciled, and Regions can be removed. From this level on,
 /// a member also keeps material that a newer record does not name.
 pub const RECOVERY_LEVEL: u32 = 10;
+
+/// The level at which every Region remembers deleted identities, a Region records that it has lost part of its log, and
+/// identities are merged by revision instead of being overwritten. A new Region also waits for the identities.
+pub const REVOCATION_LEVEL: u32 = 11;

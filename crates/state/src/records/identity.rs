@@ -26,8 +26,8 @@ pub enum IdentityName {
 }
 
 impl IdentityName {
-    /// The name that all spellings share.
-    pub(crate) fn folded(&self) -> Self {
+    /// Returns the lowercase name, which all spellings share.
+    pub fn folded(&self) -> Self {
         match self {
             Self::User(account, name) => Self::User(*account, name.to_ascii_lowercase()),
             Self::Role(account, name) => Self::Role(*account, name.to_ascii_lowercase()),
@@ -350,6 +350,24 @@ pub struct IdentityNews {
     pub revision: u64,
     /// As it is from then on; `None` if it is gone.
     pub identity: Option<Identity>,
+}
+
+impl IdentityNews {
+    pub(crate) fn of(record: &IdentityRecord) -> Self {
+        Self {
+            name: record.identity.name(),
+            revision: record.revision,
+            identity: Some(record.identity.clone()),
+        }
+    }
+
+    pub(crate) const fn deletion(name: IdentityName, revision: u64) -> Self {
+        Self {
+            name,
+            revision,
+            identity: None,
+        }
+    }
 }
 
 /// Where identities are changed, and who is told. There is none before the first identity.

@@ -6,7 +6,8 @@ use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
 
 use crate::records::family::Entry;
-use crate::records::identity::IdentityName;
+use crate::records::feature::{RECOVERY_LEVEL, REVOCATION_LEVEL};
+use crate::records::identity::{IdentityName, IdentityNews};
 use crate::records::key::KeyRef;
 use crate::records::rotation::AutomaticRotation;
 
@@ -30,13 +31,73 @@ pub enum RecoveryStep {
         home: Region,
         /// The other remaining Regions, to which the home sends every identity again.
         others: BTreeSet<Region>,
-        /// The identities that the new home does not have, and that this Region therefore deletes.
+        /// Identities that this Region drops without a tombstone. Only logs below feature level 11 name any.
         forget: Vec<IdentityName>,
     },
     /// Takes one step for each of these keys.
     Families(BTreeMap<KeyRef, FamilyStep>),
     /// Makes a Region that was being drained accept writes again. No other Region may have fenced it.
     CancelDrain,
+    /// Records that this Region may have lost log entries whose effects these Regions have received.
+    RecordLogLoss(BTreeSet<Region>),
+    /// Adopts the changes to identities that another Region has and this one lacks.
+    MergeIdentities {
+        /// The other Region.
+        from: Region,
+        /// Its versions, ordered by name. Their secrets are sealed under this Region's domain key.
+        versions: Vec<IdentityNews>,
+    },
+    /// Records that a new Region has received the cluster's identities, or that there are none.
+    CompleteJoin,
+}
+
+impl RecoveryStep {
+    /// Returns the feature level from which every node of a Region can decode the step.
+    pub fn level(&self) -> u32 {
+        match self {
+            Self::RemoveRegion { .. }
+            | Self::MoveIdentities { .. }
+            | Self::Families(_)
+            | Self::CancelDrain => RECOVERY_LEVEL,
+            Self::RecordLogLoss(_) | Self::MergeIdentities { .. } | Self::CompleteJoin => {
+                REVOCATION_LEVEL
+            }
+        }
+    }
+}
+
+/// Separates what a Region had at the moment of a log loss from what it has done since.
+///
+/// Stored: the order and types of the fields are the format.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LogLoss {
+    /// The number of the last surviving message to each Region that has not been compared with this one yet. Nothing is
+    /// delivered to these Regions, so all that they have from this Region is older than the loss.
+    pub(crate) sent: BTreeMap<Region, u64>,
+    /// The identities that were changed here since the loss, by lowercase name.
+    pub(crate) edits: BTreeMap<IdentityName, IdentityEdits>,
+}
+
+/// The changes to one identity since a log loss.
+///
+/// Stored: the order and types of the fields are the format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct IdentityEdits {
+    /// The newest revision from before the loss that the identity includes, or `u64::MAX` once it has been deleted.
+    pub(crate) base: u64,
+    /// The parts that were added, changed or removed.
+    pub(crate) parts: BTreeSet<IdentityPart>,
+}
+
+/// A part of an identity that an operator can change alone. Stored: variants keep their place.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum IdentityPart {
+    /// An access key, by ID.
+    AccessKey(String),
+    /// A policy, by name.
+    Policy(String),
+    /// Everything else, such as the tags, the permissions boundary and the trust policy.
+    Settings,
 }
 
 /// One step in the reconciliation of a family. All members yield, and only then does one of them lead.

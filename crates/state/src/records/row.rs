@@ -15,6 +15,7 @@ use crate::records::import::Imports;
 use crate::records::key::{Alias, Key, KeyRef};
 use crate::records::key_store::{KeyStore, KeyStoreRef, StoredKey};
 use crate::records::last_use::LastUse;
+use crate::records::recovery::LogLoss;
 use crate::records::rotation::Rotation;
 
 /// One fact. Released variants keep their meaning and their place for good.
@@ -79,7 +80,7 @@ pub(crate) enum Row {
     Identity(Arc<IdentityRecord>),
     /// Absent before the first identity.
     IdentityBook(IdentityBook),
-    /// Only where identities are changed. Of the name in small letters.
+    /// The tombstone of an identity, by its lowercase name. Below feature level 11, only the home Region has these.
     DeletedIdentity {
         name: IdentityName,
         revision: u64,
@@ -100,6 +101,10 @@ pub(crate) enum Row {
         region: Region,
         first: Region,
     },
+    /// Present from a log loss until every other Region has been compared with this one.
+    LogLoss(Arc<LogLoss>),
+    /// Present from a Region's first feature level until it confirms that it has the identities.
+    NewRegion,
 }
 
 impl Row {
@@ -131,6 +136,8 @@ pub(crate) enum RowName<'a> {
     DomainKey(u32),
     KeyStore(KeyStoreRef),
     StoredKey(KeyRef),
+    LogLoss,
+    NewRegion,
 }
 
 /// The facts there is one of.

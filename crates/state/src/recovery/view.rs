@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::rotation_steps::rotation_of;
 use crate::{
-    AutomaticRotation, Channel, Family, IdentityName, KeyRef, Message, Stamp, State, conversation,
+    AutomaticRotation, Channel, Family, IdentityName, IdentityNews, KeyRef, Message, Stamp, State,
+    conversation, identity,
 };
 
 /// The most keys in one response to a [`KeyQuery`].
@@ -39,6 +40,28 @@ pub struct IdentitiesView {
     pub names: BTreeSet<IdentityName>,
     /// Whether a change waits for another Region.
     pub is_sending: bool,
+}
+
+/// What a Region has of every identity, for a comparison with other Regions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdentityVersions {
+    /// The Region that it takes for the identities' home, and the newest revision that it knows.
+    pub home: Option<(Region, u64)>,
+    /// Its identities and tombstones, by lowercase name.
+    pub versions: BTreeMap<IdentityName, IdentityVersion>,
+    /// The Regions for which a change to an identity waits.
+    pub sending_to: BTreeSet<Region>,
+    /// The Regions that have not been compared with this one since it lost part of its log.
+    pub unreconciled: BTreeSet<Region>,
+}
+
+/// One version of an identity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdentityVersion {
+    /// The revision of its last change.
+    pub revision: u64,
+    /// A hash of everything but its secrets, or `None` if it was deleted.
+    pub contents: Option<u64>,
 }
 
 /// Which keys to view.
@@ -113,6 +136,30 @@ impl State {
             removed: self.removed_regions().cloned().collect(),
             channels: self.channels().into_iter().map(with_backlog).collect(),
             identities,
+        }
+    }
+
+    /// Returns the version of every identity and tombstone.
+    pub fn identity_versions(&self) -> IdentityVersions {
+        let version = |news: IdentityNews| {
+            let contents = news.identity.as_ref().map(identity::contents_hash);
+            let revision = news.revision;
+            (news.name.folded(), IdentityVersion { revision, contents })
+        };
+        let sending = self
+            .all_sent()
+            .filter(|(_, _, message)| matches!(***message, Message::Identity(_)));
+        let unreconciled = self
+            .log_loss()
+            .into_iter()
+            .flat_map(|loss| loss.sent.keys());
+        IdentityVersions {
+            home: self
+                .identity_book()
+                .map(|book| (book.home.clone(), book.revision)),
+            versions: self.all_identity_news().map(version).collect(),
+            sending_to: sending.map(|(to, ..)| to.clone()).collect(),
+            unreconciled: unreconciled.cloned().collect(),
         }
     }
 

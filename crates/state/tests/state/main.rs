@@ -5,6 +5,7 @@ mod families;
 mod generate;
 mod golden_log;
 mod identities;
+mod identity_recovery;
 mod key_stores;
 mod level_nine;
 mod limits;

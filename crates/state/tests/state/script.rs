@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use keyrum_state::recovery::RecoveryStep;
 use keyrum_state::{
     Applied, AutomaticRotation, Caller, Command, DueRotation, Event, GrantConstraints,
     GrantPrincipal, GrantTerms, ImportTerms, KeyRef, KeyUse, LastUse, Message, NewMaterial,
@@ -772,16 +773,32 @@ fn command(line: &Line<'_>, state: &State) -> Command {
             told: line.option("told").unwrap().parse().unwrap(),
         },
         "RemoveRegion" => Command::Recover {
-            step: keyrum_state::recovery::RecoveryStep::RemoveRegion {
+            step: RecoveryStep::RemoveRegion {
                 region: line.words[0].parse().unwrap(),
                 first: line.option("first").unwrap().parse().unwrap(),
             },
         },
         "CancelDrain" => Command::Recover {
-            step: keyrum_state::recovery::RecoveryStep::CancelDrain,
+            step: RecoveryStep::CancelDrain,
+        },
+        "CompleteJoin" => Command::Recover {
+            step: RecoveryStep::CompleteJoin,
+        },
+        "RecordLogLoss" => Command::Recover {
+            step: RecoveryStep::RecordLogLoss([line.to()].into()),
+        },
+        "MergeDeletion" => Command::Recover {
+            step: RecoveryStep::MergeIdentities {
+                from: line.option("from").unwrap().parse().unwrap(),
+                versions: vec![keyrum_state::IdentityNews {
+                    name: identities::name(&line.words),
+                    revision: line.option("revision").unwrap().parse().unwrap(),
+                    identity: None,
+                }],
+            },
         },
         "MoveIdentities" => Command::Recover {
-            step: keyrum_state::recovery::RecoveryStep::MoveIdentities {
+            step: RecoveryStep::MoveIdentities {
                 home: line.to(),
                 others: line
                     .words

@@ -1,30 +1,34 @@
 //! Identities on their way: random changes in one Region, random deliveries to two others.
 
 use keyrum_state::codec::{decode_proposal, encode_proposal};
-use keyrum_state::{Command, IdentityRecord, Message, Proposal, RequestId, State, apply};
+use keyrum_state::{
+    Command, IdentityRecord, Message, Proposal, RECOVERY_LEVEL, REVOCATION_LEVEL, RequestId, State,
+    apply,
+};
 use keyrum_types::{Region, UnixMillis};
 use proptest::prelude::*;
 
 use crate::generate::put_or_delete;
 
 /// One Region, and how many commands it was given.
-struct Place {
-    state: State,
+#[derive(Clone)]
+pub(crate) struct Place {
+    pub(crate) state: State,
     sequence: u64,
 }
 
 impl Place {
-    fn new(name: &str) -> Self {
+    pub(crate) fn new(name: &str, level: u32) -> Self {
         let mut place = Self {
             state: State::new(name.parse().unwrap()),
             sequence: 0,
         };
-        assert!(place.apply(Command::RaiseFeatureLevel { level: 2 }));
+        assert!(place.apply(Command::RaiseFeatureLevel { level }));
         place
     }
 
     /// Whether it was done.
-    fn apply(&mut self, command: Command) -> bool {
+    pub(crate) fn apply(&mut self, command: Command) -> bool {
         self.sequence += 1;
         let proposal = Proposal {
             request: RequestId {
@@ -41,7 +45,7 @@ impl Place {
         apply(&mut self.state, &proposal).outcome.is_ok()
     }
 
-    fn records(&self) -> Vec<IdentityRecord> {
+    pub(crate) fn records(&self) -> Vec<IdentityRecord> {
         let records = self.state.identities();
         records
             .map(|record| IdentityRecord::clone(record))
@@ -50,7 +54,7 @@ impl Place {
 }
 
 /// Brings some of what waits, perhaps again, and perhaps without the sender hearing that it arrived.
-fn carry(home: &mut Place, to: &mut Place, batch: usize, forgets: bool) -> bool {
+pub(crate) fn carry(home: &mut Place, to: &mut Place, batch: usize, forgets: bool) -> bool {
     let (from, there): (Region, Region) = (home.state.region().clone(), to.state.region().clone());
     let waiting = home.state.outbox(&there).take(batch);
     let messages: Vec<(u64, Message)> = waiting
@@ -79,9 +83,9 @@ proptest! {
     /// because it arrived twice, or because the Region was told only later; and an index that is not
     /// what the rows say.
     #[test]
-    fn identities_converge(steps in prop::collection::vec((0..12_u8, any::<u8>(), any::<u8>()), 1..150)) {
-        let mut home = Place::new("us-east-1");
-        let mut others = [Place::new("eu-west-1"), Place::new("ap-south-1")];
+    fn identities_converge(level in RECOVERY_LEVEL..=REVOCATION_LEVEL, steps in prop::collection::vec((0..12_u8, any::<u8>(), any::<u8>()), 1..150)) {
+        let mut home = Place::new("us-east-1", level);
+        let mut others = [Place::new("eu-west-1", level), Place::new("ap-south-1", level)];
         for (kind, a, b) in steps {
             let other = &mut others[usize::from(a % 2)];
             match kind {

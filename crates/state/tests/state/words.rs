@@ -329,7 +329,14 @@ pub(crate) fn event_text(event: &Event) -> String {
         Event::MessageTaken { from, number } => format!("{name} {number} of {from}"),
         Event::MessagesDelivered { to, through } => format!("{name} {to} through={through}"),
         Event::RegionRemoved { region, first } => format!("{name} {region} first={first}"),
-        Event::DrainCanceled => format!("{name} here"),
+        Event::DrainCanceled | Event::JoinCompleted => format!("{name} here"),
+        Event::LogLossRecorded { others } => {
+            let others: Vec<_> = others.iter().map(ToString::to_string).collect();
+            format!("{name} {}", others.join(" "))
+        }
+        Event::IdentityMerged { from, news, .. } => {
+            format!("{name} from {from} {}", news_text(news))
+        }
         Event::IdentitiesMoved {
             home, forgotten, ..
         } => format!("{name} {home} forgotten={}", forgotten.len()),
@@ -567,6 +574,9 @@ variant_names!(
         IdentitiesMoved,
         MaterialsMerged,
         DrainCanceled,
+        LogLossRecorded,
+        IdentityMerged,
+        JoinCompleted,
         KeyUsesRecorded,
         KeyMaterialImported,
         KeyMaterialDeleted,

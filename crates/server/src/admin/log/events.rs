@@ -338,6 +338,17 @@ pub(super) fn show_event(event: &Event) -> Value {
             json!({ "event": "RegionRemoved", "region": region.as_str() })
         }
         Event::DrainCanceled => json!({ "event": "DrainCanceled" }),
+        Event::JoinCompleted => json!({ "event": "JoinCompleted" }),
+        Event::LogLossRecorded { others } => {
+            json!({ "event": "LogLossRecorded", "others": others })
+        }
+        Event::IdentityMerged { from, news, .. } => json!({
+            "event": "IdentityMerged",
+            "from": from.as_str(),
+            "identity": news.name.to_string(),
+            "revision": news.revision,
+            "gone": news.identity.is_none(),
+        }),
         Event::IdentitiesMoved {
             home, forgotten, ..
         } => json!({

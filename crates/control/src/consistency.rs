@@ -1,0 +1,103 @@
+//! Compares the Regions with each other, for `keyrum cluster status` and the control API.
+
+use keyrum_node::data::DataFolder;
+use keyrum_runtime::World;
+use keyrum_state::REVOCATION_LEVEL;
+use serde::{Deserialize, Serialize};
+
+use crate::Failure;
+use crate::reconcile::Reconciler;
+use crate::running::RunningCluster;
+use crate::status::NodeReport;
+
+/// How many multi-Region keys are named.
+const KEYS_SHOWN_MAX: usize = 20;
+
+/// The response to `GET /_keyrum/consistency`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ConsistencyReport {
+    /// Each difference between the Regions, with the next step.
+    pub problems: Vec<String>,
+}
+
+/// Compares the Regions that have a leader according to `nodes`: their removals, identities and multi-Region keys.
+pub async fn compare(
+    cluster: &RunningCluster,
+    nodes: &[NodeReport],
+) -> Result<ConsistencyReport, Failure> {
+    let (mut reconciler, mut is_diverged, mut has_identity_versions) =
+        (Reconciler::default(), false, true);
+    for report in nodes {
+        let leader = report
+            .status
+            .as_ref()
+            .filter(|status| status.leads_quorum() && status.version.is_some());
+        let Some(leader) = leader else { continue };
+        let node = report.node.parse()?;
+        reconciler.regions.extend(
+            cluster
+                .admin(&World::real(), &node)
+                .map(|admin| (node.region, admin)),
+        );
+        is_diverged |= leader
+            .channels
+            .iter()
+            .any(|channel| channel.broken.is_some());
+        has_identity_versions &= leader.supported_feature_level >= Some(REVOCATION_LEVEL);
+    }
+    if let Ok(folder) = DataFolder::look(cluster.directory()) {
+        reconciler.removed = folder.record().removed_regions.clone();
+    }
+    let mut problems = Vec::new();
+    if has_identity_versions {
+        problems.extend(reconciler.unreunited().await?.iter().map(|region| {
+            format!("{region} has lost writes that another Region has seen; run `keyrum cluster reunite {region}`")
+        }));
+    }
+    if is_diverged && problems.is_empty() {
+        problems.push("two Regions have diverged; run `keyrum cluster reunite REGION` with the Region that lost data".to_owned());
+    }
+    let is_diverged = !problems.is_empty();
+    if let Some(problem) = unfinished_removal(cluster, &reconciler).await? {
+        problems.push(problem);
+        return Ok(ConsistencyReport { problems });
+    }
+    if has_identity_versions {
+        problems.extend(reconciler.identity_differences().await?);
+    }
+    let keys = reconciler.inspect(is_diverged).await?;
+    problems.extend(keys.iter().take(KEYS_SHOWN_MAX).map(|(key, problem)| {
+        format!(
+            "multi-Region key {} of account {} needs repair: {problem}",
+            key.id, key.account
+        )
+    }));
+    if !keys.is_empty() {
+        problems.push(format!(
+            "Multi-Region keys that need repair: {}. Run `keyrum cluster reunite REGION` with the Region that lost data",
+            keys.len()
+        ));
+    }
+    Ok(ConsistencyReport { problems })
+}
+
+async fn unfinished_removal(
+    cluster: &RunningCluster,
+    reconciler: &Reconciler,
+) -> Result<Option<String>, Failure> {
+    let views = reconciler.views().await?;
+    let mut fenced = views.values().flat_map(|view| &view.removed);
+    let fenced = fenced.find(|region| cluster.regions.contains_key(region));
+    let unfenced = reconciler.removed.iter().find(|region| {
+        views.values().any(|view| {
+            let is_home = view
+                .identities
+                .as_ref()
+                .is_some_and(|identities| identities.home == **region);
+            is_home || !view.removed.contains(region) && view.channels.contains_key(region)
+        })
+    });
+    Ok(fenced.or(unfenced).map(|region| {
+        format!("{region}: its removal is unfinished; run `keyrum cluster remove-region {region}` again, with the same flags")
+    }))
+}

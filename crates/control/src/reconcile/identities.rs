@@ -1,0 +1,203 @@
+//! Compares the Regions' identities, merges the newest versions into their home Region, and resends the result.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use keyrum_server::RecoveryRequest;
+use keyrum_state::recovery::{IdentityVersions, RecoveryStep};
+use keyrum_state::{IdentityName, Message};
+use keyrum_types::Region;
+use tokio::time::{Instant, sleep};
+
+use super::{POLL_INTERVAL, Reconciler};
+use crate::Failure;
+
+/// How many identities one log entry merges. Each can have tens of kilobytes of policies.
+const MERGE_BATCH: usize = 32;
+
+/// How long a difference must last to be reported. A shorter one is a change in flight.
+const GRACE: Duration = Duration::from_secs(3);
+
+type Views = BTreeMap<Region, IdentityVersions>;
+
+/// Returns the remaining Region that the most recent view names as the identities' home.
+fn current_home<'v>(views: &'v Views, removed: &BTreeSet<Region>) -> Option<&'v Region> {
+    let homes = views.values().filter_map(|view| view.home.as_ref());
+    let homes = homes.filter(|(home, _)| !removed.contains(home));
+    homes
+        .max_by_key(|(_, revision)| *revision)
+        .map(|(home, _)| home)
+}
+
+/// Returns the identities that only one of two views has, or that differ between them.
+fn differing(one: &IdentityVersions, other: &IdentityVersions) -> BTreeSet<IdentityName> {
+    let contents = |view: &IdentityVersions, name| {
+        view.versions.get(name).and_then(|version| version.contents)
+    };
+    let names = one.versions.keys().chain(other.versions.keys());
+    names
+        .filter(|name| contents(one, name) != contents(other, name))
+        .cloned()
+        .collect()
+}
+
+impl Reconciler {
+    async fn identity_versions(&self) -> Result<Views, Failure> {
+        let views = self.ask_all(&RecoveryRequest::IdentityVersions).await?;
+        Ok(views.into_iter().collect())
+    }
+
+    /// Returns the findings of `find` that persist for the whole grace period, and the last views.
+    async fn lasting<T: Ord>(
+        &self,
+        find: impl Fn(&Views) -> BTreeSet<T>,
+    ) -> Result<(BTreeSet<T>, Views), Failure> {
+        let (mut views, deadline) = (self.identity_versions().await?, Instant::now() + GRACE);
+        let mut findings = find(&views);
+        while !findings.is_empty() && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+            views = self.identity_versions().await?;
+            let current = find(&views);
+            findings.retain(|finding| current.contains(finding));
+        }
+        Ok((findings, views))
+    }
+
+    /// Returns the Regions that have lost part of their log, and have not been reunited with another of these Regions.
+    pub async fn unreunited(&self) -> Result<BTreeSet<Region>, Failure> {
+        let find = |views: &Views| {
+            let lost = views.iter().filter(|(_, view)| {
+                view.unreconciled
+                    .iter()
+                    .any(|other| views.contains_key(other))
+            });
+            lost.map(|(region, _)| region.clone()).collect()
+        };
+        Ok(self.lasting(find).await?.0)
+    }
+
+    /// Returns a description of each Region whose identities differ from those of their home.
+    pub async fn identity_differences(&self) -> Result<Vec<String>, Failure> {
+        let home = |views: &Views| {
+            current_home(views, &self.removed)
+                .filter(|home| views.contains_key(home))
+                .cloned()
+        };
+        let find = |views: &Views| {
+            let mut found = BTreeSet::new();
+            for (home, (region, view)) in home(views).into_iter().cycle().zip(views) {
+                // `None` stands for a Region that would ignore the home's changes.
+                found.extend(
+                    view.home
+                        .iter()
+                        .filter(|(own, _)| *own != home)
+                        .map(|_| (region.clone(), None)),
+                );
+                // With its revision, an identity that keeps changing is a different finding each time.
+                let revision =
+                    |name: &IdentityName| view.versions.get(name).map(|version| version.revision);
+                let names = differing(&views[&home], view).into_iter();
+                found.extend(names.map(|name| (region.clone(), Some((revision(&name), name)))));
+            }
+            found
+        };
+        let (found, views) = self.lasting(find).await?;
+        let Some(home) = home(&views) else {
+            return Ok(Vec::new());
+        };
+        let mut by_region = BTreeMap::<Region, Vec<String>>::new();
+        for (region, identity) in found {
+            let name = identity.map_or_else(
+                || "their home Region".to_owned(),
+                |(_, name)| name.to_string(),
+            );
+            by_region.entry(region).or_default().push(name);
+        }
+        let describe = |(region, names): (Region, Vec<String>)| {
+            let next = match views[&home].sending_to.contains(&region) {
+                true => format!("Changes from {home} are waiting for delivery"),
+                false => {
+                    "Run `keyrum cluster reunite REGION` with the Region that lost data".to_owned()
+                }
+            };
+            format!(
+                "the identities of {region} differ from those of {home}, so revoked access may still work: {}. {next}",
+                super::abridge(names.into_iter())
+            )
+        };
+        Ok(by_region.into_iter().map(describe).collect())
+    }
+
+    /// Returns the Region that manages the identities, or `first` if that Region was removed. Returns `None` if no Region
+    /// has any identities.
+    pub async fn identity_home(&self, first: &Region) -> Result<Option<Region>, Failure> {
+        let views = self.identity_versions().await?;
+        let home = current_home(&views, &self.removed).unwrap_or(first);
+        Ok(views
+            .values()
+            .any(|view| view.home.is_some())
+            .then(|| home.clone()))
+    }
+
+    /// Merges every other Region's identities into `home`. Returns a line for each identity that this changed there.
+    pub async fn merge_identities(&self, home: &Region) -> Result<Vec<String>, Failure> {
+        let before = self.identity_versions().await?;
+        let own = before
+            .get(home)
+            .ok_or_else(|| format!("{home}, which manages the identities, is unreachable"))?;
+        let mut merged = BTreeSet::new();
+        for (region, view) in &before {
+            let differs = view
+                .versions
+                .iter()
+                .filter(|(name, version)| own.versions.get(name) != Some(version));
+            let names: Vec<IdentityName> = differs.map(|(name, _)| name.clone()).collect();
+            for names in names.chunks(MERGE_BATCH) {
+                let export = RecoveryRequest::ExportIdentities(home.clone(), names.to_vec());
+                let exported: Vec<(u64, Message)> = self.request(region, &export).await?;
+                let merge = RecoveryRequest::MergeIdentities(region.clone(), exported);
+                merged.extend(self.request::<Vec<IdentityName>>(home, &merge).await?);
+            }
+        }
+        let after: IdentityVersions = self
+            .request(home, &RecoveryRequest::IdentityVersions)
+            .await?;
+        let changed = differing(own, &after);
+        let describe = |name: &IdentityName| {
+            let folded = changed.get(&name.folded())?;
+            let is_deleted = after
+                .versions
+                .get(folded)
+                .is_none_or(|version| version.contents.is_none());
+            Some(format!(
+                "{name}: {} in {home}, to match another Region",
+                if is_deleted { "deleted" } else { "updated" }
+            ))
+        };
+        Ok(merged.iter().filter_map(describe).collect())
+    }
+
+    /// Makes `home` the identities' home in every Region, and waits until the others have received its identities.
+    pub async fn resend_identities(&self, home: &Region) -> Result<(), Failure> {
+        let others: BTreeSet<Region> = self
+            .regions
+            .keys()
+            .filter(|region| *region != home)
+            .cloned()
+            .collect();
+        // The home goes last, because the others ignore what it sends until they know it as the home.
+        for region in others.iter().chain([home]) {
+            let (home, others, forget) = (home.clone(), others.clone(), Vec::new());
+            self.step(
+                region,
+                RecoveryStep::MoveIdentities {
+                    home,
+                    others,
+                    forget,
+                },
+            )
+            .await?;
+        }
+        self.drain(|sender| sender == home).await
+    }
+}

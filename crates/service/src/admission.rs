@@ -1,0 +1,188 @@
+//! Keeps a new Region from serving requests that it cannot authorize yet.
+//!
+//! Below [`AUTHORIZATION_LEVEL`], key policies have no effect. Without the cluster's identities, a declared user would
+//! count as an account's root user. Until both have arrived, a node is not ready, and its requests wait and then fail.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::{join_all, select_ok};
+use keyrum_consensus::readiness::Cause;
+use keyrum_consensus::{IdentityProgress, ReadMode};
+use keyrum_state::recovery::RecoveryStep;
+use keyrum_state::{AUTHORIZATION_LEVEL, Message};
+use keyrum_types::Region;
+use tokio::time::{sleep, timeout};
+
+use crate::Service;
+
+/// How long a request waits for its Region.
+const REQUEST_WAIT: Duration = Duration::from_secs(3);
+
+/// How long another Region may take to respond.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The first and the longest pause between two queries.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+
+impl Service {
+    /// Makes this node reject requests, and returns the task that admits them once its Region can authorize them.
+    pub fn start_admission(&self) -> impl Future<Output = ()> + use<> {
+        self.inner.is_admitted.store(false, Ordering::Relaxed);
+        self.update_admission();
+        let service = self.clone();
+        async move {
+            let mut applied = service.inner.group.applied();
+            tokio::select! {
+                biased;
+                _ = applied.wait_for(|_| service.update_admission()) => {}
+                () = service.complete_join() => {}
+            }
+        }
+    }
+
+    /// Returns whether this node accepts requests.
+    pub fn is_admitted(&self) -> bool {
+        self.inner.is_admitted.load(Ordering::Relaxed)
+    }
+
+    /// Waits briefly until this node accepts requests, or returns why it does not.
+    pub async fn admitted(&self) -> Result<(), String> {
+        let group = &self.inner.group;
+        if self.obstacle().is_some() {
+            // This node may only be behind its Region.
+            group
+                .read(ReadMode::Linearizable)
+                .await
+                .map_err(|error| error.to_string())?;
+            let mut applied = group.applied();
+            let _ = timeout(
+                REQUEST_WAIT,
+                applied.wait_for(|_| self.obstacle().is_none()),
+            )
+            .await;
+        }
+        self.obstacle().map_or(Ok(()), Err)
+    }
+
+    /// Updates this node's readiness, and returns whether it accepts requests.
+    fn update_admission(&self) -> bool {
+        let obstacle = self.obstacle();
+        self.inner
+            .is_admitted
+            .store(obstacle.is_none(), Ordering::Relaxed);
+        self.inner.group.report_not_ready(Cause::Joining, obstacle);
+        self.is_admitted()
+    }
+
+    /// Returns why this node cannot authorize requests yet.
+    fn obstacle(&self) -> Option<String> {
+        if self.inner.group.state().feature_level() < AUTHORIZATION_LEVEL {
+            let region = self.region();
+            return Some(format!(
+                "{region} does not enforce key policies yet, which requires that all of its nodes have been online \
+                 together; start the missing nodes"
+            ));
+        }
+        self.is_joining().then(|| self.identities_missing())
+    }
+
+    fn is_joining(&self) -> bool {
+        let settings = &self.inner.settings;
+        (settings.is_added_region || settings.has_identity_file)
+            && self.inner.group.state().is_new_region()
+    }
+
+    fn identities_missing(&self) -> String {
+        match self.identity_home() {
+            home if home == *self.region() => {
+                "the identity file has not been applied yet; if this persists, run `keyrum identity apply FILE`"
+                    .to_owned()
+            }
+            home => format!(
+                "the declared identities have not arrived from {home}; check that Region with `keyrum cluster status`"
+            ),
+        }
+    }
+
+    /// Runs until it is dropped. While this node leads a joining Region, it commits the arrival of the identities.
+    async fn complete_join(&self) {
+        let (mut pause, mut applied) = (PAUSE_MIN, self.inner.group.applied());
+        loop {
+            applied.borrow_and_update();
+            if self.is_joining()
+                && self.inner.group.is_leader()
+                && self.has_received_identities().await
+            {
+                // The next round repeats it after a failure.
+                let _ = self.recover(RecoveryStep::CompleteJoin).await;
+            }
+            tokio::select! {
+                biased;
+                Ok(()) = applied.changed() => pause = PAUSE_MIN,
+                () = sleep(pause) => pause = (pause * 2).min(PAUSE_MAX),
+            }
+        }
+    }
+
+    async fn has_received_identities(&self) -> bool {
+        let (group, home) = (&self.inner.group, self.identity_home());
+        match self.query_progress(&home).await {
+            Some(IdentityProgress::NoneDeclared) => return true,
+            Some(IdentityProgress::NotSent) => return false,
+            Some(IdentityProgress::SentThrough(number)) => {
+                return group.state().channel(&home).cursor >= number;
+            }
+            // The home Region completes its join when it has applied the file.
+            None if self.inner.settings.has_identity_file => return false,
+            None if group.state().identity_book().is_some() => return home == *self.region(),
+            None => {}
+        }
+        // A cluster without identities can grow while its first Region is down.
+        let mut others = group.neighbours();
+        others.retain(|other| *other != home);
+        let responses = join_all(others.iter().map(|other| self.query_progress(other))).await;
+        let mut responses = responses.into_iter().flatten().peekable();
+        (responses.peek().is_some() || home == *self.region())
+            && responses.all(|progress| progress == IdentityProgress::NoneDeclared)
+    }
+
+    /// Returns the first response from a node of another Region.
+    async fn query_progress(&self, region: &Region) -> Option<IdentityProgress> {
+        let group = &self.inner.group;
+        let query = |node| Box::pin(group.identity_progress(region, node, QUERY_TIMEOUT));
+        let queries: Vec<_> = group.nodes_of(region).into_iter().map(query).collect();
+        match queries.is_empty() {
+            true => None,
+            false => select_ok(queries).await.ok().map(|(progress, _)| progress),
+        }
+    }
+
+    /// Responds to the query of the new Region `to`.
+    pub(crate) async fn identity_progress(&self, to: &Region) -> Result<IdentityProgress, String> {
+        let state = self
+            .inner
+            .group
+            .read(ReadMode::Linearizable)
+            .await
+            .map_err(|error| error.to_string())?;
+        if let Some(reason) = self.obstacle() {
+            return Err(reason);
+        }
+        // A Region that nobody knows must not hold keys, because a backup would omit it.
+        if !self.knows(to).await {
+            return Ok(IdentityProgress::NotSent);
+        }
+        Ok(match state.identity_book() {
+            None => IdentityProgress::NoneDeclared,
+            Some(book) if !book.told.contains(to) => IdentityProgress::NotSent,
+            Some(_) => {
+                let queued = state
+                    .outbox(to)
+                    .filter(|(_, message)| matches!(***message, Message::Identity(_)));
+                IdentityProgress::SentThrough(queued.last().map_or(0, |(number, _)| number))
+            }
+        })
+    }
+}

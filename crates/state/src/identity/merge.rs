@@ -1,0 +1,242 @@
+//! Merges another Region's versions of identities into this Region's, after the loss of a log or of the home Region.
+//!
+//! The version with the higher revision wins. If this Region has changed an identity since it lost part of its log, both
+//! sides have changes that the other lacks. The changes made here are then reapplied to the other Region's version, one
+//! access key or policy at a time. Where the two sides conflict, the revocation wins.
+
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use keyrum_types::{Region, SealedMaterial};
+use twox_hash::XxHash3_128;
+
+use super::changes::{ACCESS_KEYS_MAX, next_revision};
+use crate::codec::encoding::encoded;
+use crate::records::identity::{AccessKey, Identity, IdentityName, IdentityNews};
+use crate::records::recovery::{IdentityEdits, IdentityPart};
+use crate::{Event, State, StoredPolicy, log_loss};
+
+/// Returns the events that merge the versions of the Region `from`.
+pub(crate) fn merge(state: &State, from: &Region, versions: &[IdentityNews]) -> Vec<Event> {
+    // Each version is merged into the result of the previous one.
+    let (mut state, mut events) = (state.clone(), Vec::new());
+    let mut commit = |state: &mut State, news: IdentityNews, through: u64| {
+        let (from, news) = (from.clone(), Arc::new(news));
+        let event = Event::IdentityMerged {
+            from,
+            news,
+            through,
+        };
+        super::evolve(state, &event);
+        events.push(event);
+    };
+    for theirs in versions {
+        let Some((merged, through)) = merge_one(&state, from, theirs) else {
+            continue;
+        };
+        if let (IdentityName::Account(account), None) = (&merged.name, &merged.identity) {
+            let names = state.identities().map(|record| record.identity.name());
+            let members =
+                names.filter(|name| name.account() == Some(*account) && *name != merged.name);
+            for name in members.collect::<Vec<_>>() {
+                let revision = next_revision(&state).max(merged.revision + 1);
+                commit(&mut state, IdentityNews::deletion(name, revision), u64::MAX);
+            }
+        }
+        commit(&mut state, merged, through);
+    }
+    events
+}
+
+/// Returns the merged version and the newest revision of `from` that it includes, unless the own version stays.
+fn merge_one(state: &State, from: &Region, theirs: &IdentityNews) -> Option<(IdentityNews, u64)> {
+    let name = theirs.name.folded();
+    let own = state.identity_news(&name);
+    let (own_revision, own) = own.map_or((0, None), |own| (own.revision, own.identity));
+    let loss = state.log_loss().filter(|loss| loss.sent.contains_key(from));
+    let edits = loss.and_then(|loss| loss.edits.get(&name));
+    let base = edits.map_or(own_revision, |edits| edits.base);
+
+    let mut merged = match (theirs.revision.cmp(&base), edits) {
+        (Ordering::Less, _) | (Ordering::Equal, Some(_)) => own.clone(),
+        // Two changes share a revision if a loss went unrecorded, so either side may hold a revocation.
+        (Ordering::Equal, None) => own
+            .clone()
+            .zip(theirs.identity.as_ref())
+            .map(|(own, theirs)| common_keys(own, theirs)),
+        (Ordering::Greater, _) => theirs.identity.clone().map(|theirs| match (&own, loss) {
+            (Some(own), Some(_)) => reapply(own, edits.map(|edits| &edits.parts), theirs),
+            _ => theirs,
+        }),
+    };
+    let account = name.account().map(IdentityName::Account);
+    if account.is_some_and(|account| account != name && state.identity_deleted(&account).is_some())
+    {
+        merged = None;
+    }
+
+    let hash = |identity: &Option<Identity>| identity.as_ref().map(contents_hash);
+    let (is_own, is_theirs) = (
+        hash(&merged) == hash(&own),
+        hash(&merged) == hash(&theirs.identity),
+    );
+    let revision = match theirs.revision.cmp(&own_revision) {
+        Ordering::Less if is_own && theirs.revision <= base => return None,
+        Ordering::Equal if is_own && is_theirs => return None,
+        Ordering::Greater if is_theirs => theirs.revision,
+        _ => next_revision(state).max(theirs.revision + 1),
+    };
+    let news = IdentityNews {
+        name: merged.as_ref().map_or(name, Identity::name),
+        revision,
+        identity: merged,
+    };
+    Some((news, base.max(theirs.revision)))
+}
+
+/// Returns `theirs` with the `edited` parts of `own`. An access key that is inactive in `own` stays inactive, because a
+/// request to disable it again left no edit.
+fn reapply(own: &Identity, edited: Option<&BTreeSet<IdentityPart>>, theirs: Identity) -> Identity {
+    let is_edited = |part: IdentityPart| edited.is_some_and(|edited| edited.contains(&part));
+    let (own, theirs) = (Parts::of(own.clone()), Parts::of(theirs));
+
+    let mut policies = theirs.policies;
+    policies.retain(|name, _| !is_edited(IdentityPart::Policy(name.clone())));
+    let own_policies = own.policies.into_iter();
+    policies.extend(own_policies.filter(|(name, _)| is_edited(IdentityPart::Policy(name.clone()))));
+
+    let is_key_edited = |key: &AccessKey| is_edited(IdentityPart::AccessKey(key.id.clone()));
+    let mut keys: Vec<AccessKey> = own
+        .keys
+        .iter()
+        .filter(|key| is_key_edited(key))
+        .cloned()
+        .collect();
+    for mut key in theirs.keys.into_iter().filter(|key| !is_key_edited(key)) {
+        key.active &= own.keys.iter().all(|own| own.id != key.id || own.active);
+        keys.push(key);
+    }
+    keys.truncate(ACCESS_KEYS_MAX);
+    keys.sort_by_key(|key| key.created);
+
+    let settings = match is_edited(IdentityPart::Settings) {
+        true => own.settings,
+        false => theirs.settings,
+    };
+    Parts {
+        settings,
+        keys,
+        policies,
+    }
+    .join()
+}
+
+/// Returns `own` with only the access keys that both versions have. A key is active if it is active in both.
+fn common_keys(own: Identity, theirs: &Identity) -> Identity {
+    let mut own = Parts::of(own);
+    own.keys.retain_mut(|key| {
+        let other = theirs.access_keys().iter().find(|other| other.id == key.id);
+        key.active &= other.is_some_and(|other| other.active);
+        other.is_some()
+    });
+    own.join()
+}
+
+/// Returns a hash of an identity without its secrets, whose sealed bytes differ between Regions.
+pub(crate) fn contents_hash(identity: &Identity) -> u64 {
+    let mut identity = identity.clone();
+    for (_, secret) in identity.secrets_mut() {
+        *secret = SealedMaterial([].into());
+    }
+    encoded(&identity, XxHash3_128::oneshot) as u64
+}
+
+/// Records which parts of an identity `news` is about to change, while a log loss is tracked.
+pub(super) fn note_edit(state: &mut State, news: &IdentityNews) {
+    if state.log_loss().is_none() {
+        return;
+    }
+    let before = state.identity_news(&news.name);
+    let (base, before) = before.map_or((0, None), |before| (before.revision, before.identity));
+    log_loss::edit(state, |loss| {
+        let parts = BTreeSet::new();
+        let edits = loss
+            .edits
+            .entry(news.name.folded())
+            .or_insert(IdentityEdits { base, parts });
+        match (before, news.identity.clone()) {
+            (_, None) => edits.base = u64::MAX,
+            (Some(before), Some(after)) => edits
+                .parts
+                .extend(Parts::of(before).differences(&Parts::of(after))),
+            // A creation yields to a lost version, because the identity file may have repeated it at startup.
+            (None, Some(_)) => {}
+        }
+    });
+}
+
+/// Records that an identity includes the lost revisions up to `through`, while a log loss is tracked.
+pub(super) fn note_merge(state: &mut State, name: &IdentityName, through: u64) {
+    log_loss::edit(state, |loss| {
+        let (base, parts) = (through, BTreeSet::new());
+        let edits = loss
+            .edits
+            .entry(name.folded())
+            .or_insert(IdentityEdits { base, parts });
+        edits.base = edits.base.max(through);
+    });
+}
+
+/// An identity, split into the parts that are merged separately.
+struct Parts {
+    /// The identity without access keys and policies.
+    settings: Identity,
+    keys: Vec<AccessKey>,
+    policies: BTreeMap<String, StoredPolicy>,
+}
+
+impl Parts {
+    fn of(settings: Identity) -> Self {
+        let mut parts = Self {
+            settings,
+            keys: Vec::new(),
+            policies: BTreeMap::new(),
+        };
+        parts.swap();
+        parts
+    }
+
+    fn join(mut self) -> Identity {
+        self.swap();
+        self.settings
+    }
+
+    fn swap(&mut self) {
+        use std::mem::swap;
+        match &mut self.settings {
+            Identity::Account(account) => swap(&mut account.access_keys, &mut self.keys),
+            Identity::User(user) => {
+                swap(&mut user.access_keys, &mut self.keys);
+                swap(&mut user.policies, &mut self.policies);
+            }
+            Identity::Role(role) => swap(&mut role.policies, &mut self.policies),
+            Identity::SessionKey(_) => {}
+        }
+    }
+
+    fn differences(&self, other: &Self) -> Vec<IdentityPart> {
+        let mut parts =
+            Vec::from_iter((self.settings != other.settings).then_some(IdentityPart::Settings));
+        for (one, other) in [(self, other), (other, self)] {
+            let keys = one.keys.iter().filter(|key| !other.keys.contains(key));
+            parts.extend(keys.map(|key| IdentityPart::AccessKey(key.id.clone())));
+            let policies = one
+                .policies
+                .iter()
+                .filter(|(name, policy)| other.policies.get(*name) != Some(policy));
+            parts.extend(policies.map(|(name, _)| IdentityPart::Policy(name.clone())));
+        }
+        parts
+    }
+}

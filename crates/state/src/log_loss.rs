@@ -1,0 +1,47 @@
+//! Tracks a log loss until this Region has been compared with every other one.
+//!
+//! After a loss, message numbers and identity revisions would repeat ones that other Regions have already seen. New
+//! writes would then hide the loss, and overwrite revocations that only those Regions still have. The record of the
+//! loss keeps the counters from that moment, so the loss stays detectable however much is written afterwards.
+
+use std::sync::Arc;
+
+use keyrum_types::Region;
+
+use crate::State;
+use crate::records::recovery::LogLoss;
+use crate::records::row::{Row, RowName};
+
+/// How many identity revisions are skipped, so that later changes rank above all lost ones.
+const REVISIONS_SKIPPED: u64 = 1 << 40;
+
+/// Starts to track a loss with respect to other Regions. The counters of an earlier loss stay.
+pub(crate) fn record(state: &mut State, others: &[Region]) {
+    let mut loss = state.log_loss().cloned().unwrap_or_default();
+    for other in others {
+        let sent = state.channel(other).sent;
+        loss.sent.entry(other.clone()).or_insert(sent);
+    }
+    state.put(Row::LogLoss(Arc::new(loss)));
+    if let Some(mut book) = state.identity_book().cloned() {
+        book.revision += REVISIONS_SKIPPED;
+        state.put(Row::IdentityBook(book));
+    }
+}
+
+/// Stops tracking with respect to one Region, which was reunited with this one or removed.
+pub(crate) fn resolve(state: &mut State, other: &Region) {
+    edit(state, |loss| _ = loss.sent.remove(other));
+}
+
+/// Changes the record of the loss, if there is one.
+pub(crate) fn edit(state: &mut State, change: impl FnOnce(&mut LogLoss)) {
+    let Some(mut loss) = state.log_loss().cloned() else {
+        return;
+    };
+    change(&mut loss);
+    match loss.sent.is_empty() {
+        true => state.remove(RowName::LogLoss),
+        false => state.put(Row::LogLoss(Arc::new(loss))),
+    }
+}

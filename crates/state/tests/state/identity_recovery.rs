@@ -1,0 +1,331 @@
+//! Identities after the loss of a log or of their home Region: no revocation that a surviving Region has is undone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use keyrum_state::recovery::RecoveryStep;
+use keyrum_state::{Command, Identity, IdentityName, RECOVERY_LEVEL, REVOCATION_LEVEL};
+use keyrum_types::Region;
+use proptest::prelude::*;
+
+use crate::identities::{POLICY, access_keys, identity, name};
+use crate::spreading::{Place, carry};
+
+const USERS: [&str; 3] = ["1:ada", "1:bob", "1:eve"];
+
+/// Unique names of users, active access keys and policies. A revoked one is never granted again.
+type Access = BTreeSet<String>;
+
+fn access_of(identity: &Identity) -> Access {
+    let Identity::User(user) = identity else {
+        return Access::new();
+    };
+    let keys = user.access_keys.iter().filter(|key| key.active);
+    let keys = keys.map(|key| key.id.clone());
+    keys.chain(user.policies.keys().cloned())
+        .chain([user.id.clone()])
+        .collect()
+}
+
+fn region(place: &Place) -> Region {
+    place.state.region().clone()
+}
+
+fn access(place: &Place) -> Access {
+    place
+        .state
+        .identities()
+        .flat_map(|record| access_of(&record.identity))
+        .collect()
+}
+
+fn recover(place: &mut Place, step: RecoveryStep) {
+    assert!(place.apply(Command::Recover { step }));
+}
+
+/// Returns a home Region with one account, and two Regions that have received it.
+fn cluster(level: u32) -> (Place, [Place; 2]) {
+    let mut home = Place::new("us-east-1", level);
+    let identity = identity(&["account", "1"], &|_| None, Vec::new());
+    assert!(home.apply(Command::PutIdentity {
+        identity,
+        expected: None
+    }));
+    let others = ["eu-west-1", "ap-south-1"].map(|name| {
+        let mut other = Place::new(name, level);
+        assert!(home.apply(Command::ShareIdentities {
+            with: region(&other)
+        }));
+        deliver_all(&mut home, &mut other);
+        other
+    });
+    (home, others)
+}
+
+fn deliver_all(from: &mut Place, to: &mut Place) {
+    while carry(from, to, 7, false) {}
+}
+
+/// Merges every version that `from` has into `home`, as `cluster reunite` does.
+fn merge(home: &mut Place, from: &Place) {
+    let names = from.state.identity_versions().versions.into_keys();
+    let versions = names
+        .filter_map(|name| from.state.identity_news(&name))
+        .collect();
+    recover(
+        home,
+        RecoveryStep::MergeIdentities {
+            from: region(from),
+            versions,
+        },
+    );
+}
+
+/// Renumbers the channel from `home` to `other`, and delivers its messages.
+fn reconnect(home: &mut Place, other: &mut Place) {
+    let heard = other.state.channel(&region(home)).cursor;
+    assert!(home.apply(Command::ReuniteRegions {
+        with: region(other),
+        heard,
+        told: 0
+    }));
+    let told = home.state.channel(&region(other)).delivered;
+    assert!(other.apply(Command::ReuniteRegions {
+        with: region(home),
+        heard: 0,
+        told
+    }));
+    deliver_all(home, other);
+}
+
+/// An operator who grants and revokes access.
+#[derive(Default)]
+struct Operator {
+    count: u32,
+    /// Everything that has been revoked, by user.
+    revoked: BTreeMap<IdentityName, Access>,
+    /// What had been revoked from a user as of each of its revisions.
+    revoked_at: BTreeMap<u64, Access>,
+    /// The policies that were added, each with the unique ID of its user.
+    added: Vec<(String, String)>,
+}
+
+impl Operator {
+    fn change(&mut self, home: &mut Place, kind: u8, user: u8) {
+        self.count += 1;
+        let words = ["user", USERS[usize::from(user) % USERS.len()]];
+        let (name, unique) = (name(&words), format!("{:016}", self.count));
+        let before = home
+            .state
+            .identity(&name)
+            .map(|record| record.identity.clone());
+        let after = match before.clone() {
+            None => Some(identity(
+                &words,
+                &|option| (option == "id").then(|| format!("AIDA{unique}")),
+                Vec::new(),
+            )),
+            Some(_) if kind == 0 => None,
+            Some(Identity::User(mut user)) => {
+                match kind {
+                    1 | 2 if user.access_keys.len() < 2 => user
+                        .access_keys
+                        .extend(access_keys(Some(&format!("AKIA{unique}")))),
+                    1 | 3 => _ = user.access_keys.pop(),
+                    2 | 4 => user
+                        .access_keys
+                        .iter_mut()
+                        .take(1)
+                        .for_each(|key| key.active = false),
+                    5 => _ = user.policies.pop_first(),
+                    _ => {
+                        user.policies.insert(unique.clone(), POLICY.into());
+                        self.added.push((unique, user.id.clone()));
+                    }
+                }
+                Some(Identity::User(user))
+            }
+            Some(other) => unreachable!("{other:?} is not a user"),
+        };
+        let [had, has] = [&before, &after]
+            .map(|identity| identity.iter().flat_map(access_of).collect::<Access>());
+        assert!(home.apply(match after {
+            Some(identity) => Command::PutIdentity {
+                identity,
+                expected: None
+            },
+            None => Command::DeleteIdentity {
+                name: name.clone(),
+                expected: None
+            },
+        }));
+        let revision = home.state.identity_news(&name).unwrap().revision;
+        let revoked = self.revoked.entry(name).or_default();
+        revoked.extend(&had - &has);
+        self.revoked_at.insert(revision, revoked.clone());
+    }
+
+    /// Makes random changes, of which the other Regions receive some.
+    fn run(&mut self, home: &mut Place, others: &mut [Place; 2], steps: &[(u8, u8)]) {
+        for &(kind, target) in steps {
+            match kind {
+                ..7 => self.change(home, kind, target),
+                _ => {
+                    _ = carry(
+                        home,
+                        &mut others[usize::from(target % 2)],
+                        usize::from(kind - 6),
+                        false,
+                    )
+                }
+            }
+        }
+    }
+
+    /// Returns the revocations that a Region has received.
+    fn revocations_in(&self, place: &Place) -> Access {
+        let versions = place.state.identity_versions().versions.into_values();
+        versions
+            .filter_map(|version| self.revoked_at.get(&version.revision))
+            .flatten()
+            .cloned()
+            .collect()
+    }
+}
+
+fn steps(most: usize) -> impl Strategy<Value = Vec<(u8, u8)>> {
+    prop::collection::vec((0..11_u8, any::<u8>()), 0..most)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
+
+    /// Catches a rescued home Region that overwrites a revocation which only another Region still has, even for a
+    /// moment, and a merge that drops what the operator did between the rescue and the reunion.
+    #[test]
+    fn a_rescued_home_undoes_no_revocation(
+        before in steps(30), lost in steps(30), after in steps(12), is_reversed: bool, is_one_late: bool,
+    ) {
+        let (mut home, mut others) = cluster(REVOCATION_LEVEL);
+        let mut operator = Operator::default();
+        operator.run(&mut home, &mut others, &before);
+        let survivor = home.clone();
+        operator.run(&mut home, &mut others, &lost);
+        let mut home = survivor;
+        let mut held = others.each_ref().map(|other| operator.revocations_in(other));
+        let mut revoked: Access = held.iter().flatten().cloned().chain(operator.revocations_in(&home)).collect();
+
+        recover(&mut home, RecoveryStep::RecordLogLoss(others.iter().map(region).collect()));
+        let mut operator = Operator { count: operator.count, ..Operator::default() };
+        after.iter().for_each(|&(kind, user)| operator.change(&mut home, kind % 7, user));
+        revoked.extend(operator.revoked.values().flatten().cloned());
+
+        if is_reversed {
+            others.reverse();
+            held.reverse();
+        }
+        // A Region that is unreachable takes part only when the command is run again.
+        for reachable in if is_one_late { 1..=2 } else { 2..=2 } {
+            others[..reachable].iter().for_each(|other| merge(&mut home, other));
+            for (other, held) in others[..reachable].iter_mut().zip(&held) {
+                reconnect(&mut home, other);
+                prop_assert_eq!(&access(other) & held, Access::new());
+            }
+        }
+        let access = access(&home);
+        prop_assert_eq!(&access & &revoked, Access::new());
+        for (policy, user) in &operator.added {
+            prop_assert!(access.contains(policy) || revoked.contains(policy) || !access.contains(user), "{}", policy);
+        }
+        for other in &mut others {
+            deliver_all(&mut home, other);
+            prop_assert_eq!(other.records(), home.records());
+        }
+        prop_assert!(home.state.identity_versions().unreconciled.is_empty());
+        prop_assert_eq!(home.state.digest(), home.state.recompute_digest());
+    }
+
+    /// Catches a rescued Region that keeps an identity whose deletion it lost.
+    #[test]
+    fn a_rescued_region_receives_lost_deletions(before in steps(30), lost in steps(30)) {
+        let (mut home, mut others) = cluster(REVOCATION_LEVEL);
+        let mut operator = Operator::default();
+        operator.run(&mut home, &mut others, &before);
+        let mut survivor = others[0].clone();
+        operator.run(&mut home, &mut others, &lost);
+        deliver_all(&mut home, &mut others[0]);
+        let expected = home.records();
+        merge(&mut home, &survivor);
+        reconnect(&mut home, &mut survivor);
+        prop_assert_eq!(&home.records(), &expected);
+        prop_assert_eq!(&survivor.records(), &expected);
+    }
+
+    /// Catches a new home that lacks a revocation which another remaining Region has received.
+    #[test]
+    fn a_new_home_has_every_surviving_revocation(before in steps(60)) {
+        let (mut home, mut others) = cluster(REVOCATION_LEVEL);
+        let mut operator = Operator::default();
+        operator.run(&mut home, &mut others, &before);
+        let revoked: Access = others.iter().flat_map(|other| operator.revocations_in(other)).collect();
+        let [mut home, mut other] = others;
+        merge(&mut home, &other);
+        let step = RecoveryStep::MoveIdentities { home: region(&home), others: [region(&other)].into(), forget: Vec::new() };
+        recover(&mut other, step.clone());
+        recover(&mut home, step);
+        deliver_all(&mut home, &mut other);
+        prop_assert_eq!(&access(&home) & &revoked, Access::new());
+        prop_assert_eq!(other.state.identity_versions().versions, home.state.identity_versions().versions);
+    }
+}
+
+/// Catches a Region that never gets the tombstones from before an upgrade, whichever Region is upgraded first. As the new
+/// home, it would create those identities from the identity file again.
+#[test]
+fn an_upgrade_replicates_earlier_deletions() {
+    let (mut home, [mut early, mut late]) = cluster(RECOVERY_LEVEL);
+    let mut operator = Operator::default();
+    operator.change(&mut home, 0, 0);
+    operator.change(&mut home, 0, 0);
+    let upgrade = |place: &mut Place| {
+        assert!(place.apply(Command::RaiseFeatureLevel {
+            level: REVOCATION_LEVEL
+        }))
+    };
+    let has_tombstone = |place: &Place| {
+        place
+            .state
+            .identity_deleted(&name(&["user", USERS[0]]))
+            .is_some()
+    };
+    deliver_all(&mut home, &mut early);
+    upgrade(&mut early);
+    deliver_all(&mut early, &mut home);
+    upgrade(&mut home);
+    deliver_all(&mut home, &mut early);
+    deliver_all(&mut home, &mut late);
+    assert!(has_tombstone(&early) && !has_tombstone(&late));
+    upgrade(&mut late);
+    deliver_all(&mut late, &mut home);
+    deliver_all(&mut home, &mut late);
+    assert!(has_tombstone(&late));
+}
+
+/// Catches users that outlive an account whose deletion was lost.
+#[test]
+fn a_merged_account_deletion_removes_its_users() {
+    let (mut home, [mut other, _]) = cluster(REVOCATION_LEVEL);
+    let mut survivor = home.clone();
+    assert!(home.apply(Command::DeleteIdentity {
+        name: name(&["account", "1"]),
+        expected: None
+    }));
+    deliver_all(&mut home, &mut other);
+    recover(
+        &mut survivor,
+        RecoveryStep::RecordLogLoss([region(&other)].into()),
+    );
+    Operator::default().change(&mut survivor, 0, 0);
+    merge(&mut survivor, &other);
+    reconnect(&mut survivor, &mut other);
+    assert_eq!((survivor.records(), other.records()), (vec![], vec![]));
+}

@@ -1,0 +1,218 @@
+//! Revoked access stays revoked through a rescue, the removal of the first Region, and the addition of a Region.
+
+use keyrum_tests::sdk::{self, Failed, HERE, THERE};
+use keyrum_tests::{Cluster, Shape, wait};
+
+const THIRD: &str = "ap-south-1";
+const SECRET: &str = "a/secret+that=nobody.guesses/0001";
+const ADA: &str = "AKIAADA0000000000001";
+const BOB: &str = "AKIABOB0000000000001";
+const UNKNOWN: &str = "UnrecognizedClientException";
+
+/// Starts a cluster whose identity file declares the users ada and bob. Only bob has a permission.
+async fn start(regions: &[(&'static str, u64)], credentials: &'static str) -> Cluster {
+    let mut shape = Shape {
+        regions: regions.to_vec(),
+        credentials,
+        ..Shape::one_region(1)
+    };
+    let mut cluster = Cluster::prepare(&shape);
+    let file = cluster.folder().join("identities.toml");
+    let user = |name, key| {
+        format!(
+            "[[account.user]]\nname = '{name}'\naccess_keys = [{{ id = '{key}', secret = '{SECRET}' }}]\n"
+        )
+    };
+    let policy = r#"policies.all = '{"Statement": {"Effect": "Allow", "Action": "kms:*", "Resource": "*"}}'"#;
+    let text = format!(
+        "[[account]]\nid = '111122223333'\n{}{}{policy}\n",
+        user("ada", ADA),
+        user("bob", BOB)
+    );
+    std::fs::write(&file, text).unwrap();
+    shape.lines = format!("identities = {file:?}");
+    cluster.reshape(&shape);
+    cluster.start().await;
+    cluster
+}
+
+/// Returns the error code of ListKeys with an access key, or "ok".
+async fn list_keys(cluster: &Cluster, region: &str, key: &str) -> String {
+    let kms = sdk::signing_client(cluster.endpoint(), region, (key, SECRET, None));
+    match kms.list_keys().send().await.map_err(sdk::failed) {
+        Ok(_) => "ok".to_owned(),
+        Err(Failed::Answer(code, _)) => code,
+        Err(other) => format!("{other:?}"),
+    }
+}
+
+async fn identity(cluster: &Cluster, arguments: &[&str]) {
+    let output = cluster.ask("identity", arguments).await;
+    assert!(output.status.success(), "{output:?}");
+}
+
+/// Revokes bob's access while node 3 of a Region is down, and then rescues that Region from node 3.
+async fn lose_a_revocation(region: &'static str, revocation: &[&str]) -> Cluster {
+    let nodes = |own| (own, if own == region { 3 } else { 1 });
+    let mut cluster = start(&[nodes(HERE), nodes(THERE)], "declared").await;
+    cluster.settled().await;
+    cluster.agree().await;
+    let survivor = format!("{region}/3");
+    cluster.command(&["kill", &survivor]).await;
+    identity(&cluster, revocation).await;
+    let is_revoked = async || list_keys(&cluster, THERE, BOB).await == UNKNOWN;
+    wait::until_true("the revocation", wait::LONG, is_revoked).await;
+    cluster.settled().await;
+    cluster.stop().await;
+    for node in ["node-1", "node-2"] {
+        std::fs::remove_dir_all(cluster.data().join(region).join(node)).unwrap();
+    }
+    cluster
+        .command(&[
+            "rescue",
+            &survivor,
+            "--lost",
+            &format!("{region}/1,{region}/2"),
+        ])
+        .await;
+    cluster.start().await;
+    assert_eq!(list_keys(&cluster, region, BOB).await, "ok");
+    cluster
+}
+
+/// Checks that the status demands a reunion, and that bob's key is rejected everywhere after it. Returns its output.
+async fn reunite(cluster: &Cluster, region: &str) -> String {
+    let status = cluster.try_command(&["status", "--check"]).await;
+    let text = String::from_utf8_lossy(&status.stdout);
+    assert!(
+        !status.status.success() && text.contains("user bob"),
+        "{status:?}"
+    );
+    assert!(
+        text.contains(&format!("keyrum cluster reunite {region}")),
+        "{text}"
+    );
+    let removal = cluster
+        .try_command(&["remove-region", THERE, "--yes"])
+        .await;
+    assert!(
+        String::from_utf8_lossy(&removal.stderr).contains("nothing was changed"),
+        "{removal:?}"
+    );
+    let output = cluster.command(&["reunite", region]).await;
+    for region in [HERE, THERE] {
+        assert_eq!(list_keys(cluster, region, BOB).await, UNKNOWN, "{region}");
+    }
+    let is_healthy = async || {
+        cluster
+            .try_command(&["status", "--check"])
+            .await
+            .status
+            .success()
+    };
+    wait::until_true("a passing check", wait::LONG, is_healthy).await;
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Catches a deleted user that survives in a rescued Region, and a status that does not show it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rescued_region_forgets_a_deleted_user() {
+    let cluster = lose_a_revocation(THERE, &["delete", "111122223333:user/bob"]).await;
+    reunite(&cluster, THERE).await;
+}
+
+/// Catches a rescued first Region whose later changes hide its loss and revive an access key in another Region, and a
+/// reunion that drops those changes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rescued_first_region_revives_no_access_key() {
+    let cluster = lose_a_revocation(HERE, &["delete-access-key", BOB]).await;
+    let policy = cluster.folder().join("policy.json");
+    std::fs::write(
+        &policy,
+        r#"{"Statement": {"Effect": "Allow", "Action": "kms:ListKeys", "Resource": "*"}}"#,
+    )
+    .unwrap();
+    for user in ["111122223333:user/ada", "111122223333:user/bob"] {
+        identity(
+            &cluster,
+            &["put-policy", user, "list", policy.to_str().unwrap()],
+        )
+        .await;
+    }
+    assert_eq!(list_keys(&cluster, THERE, BOB).await, UNKNOWN);
+    let output = reunite(&cluster, HERE).await;
+    assert!(
+        output.contains("user bob of account 111122223333: updated"),
+        "{output}"
+    );
+    assert_eq!(list_keys(&cluster, THERE, ADA).await, "ok");
+}
+
+/// Catches a cluster with an identity file that cannot start without its first Region, and a new first Region that
+/// creates a deleted user from that file again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_user_stays_deleted_without_the_first_region() {
+    let mut cluster = start(&[(HERE, 1), (THERE, 1)], "declared").await;
+    identity(&cluster, &["delete", "111122223333:user/bob"]).await;
+    cluster.settled().await;
+    cluster.stop().await;
+    std::fs::remove_dir_all(cluster.data().join(HERE)).unwrap();
+    let remove = ["remove-region", HERE, "--lost", "--yes"];
+    cluster.command(&remove).await;
+    cluster.start().await;
+    assert!(
+        !cluster
+            .try_command(&["status", "--check"])
+            .await
+            .status
+            .success()
+    );
+    cluster.command(&remove).await;
+    cluster.stop().await;
+    cluster.start().await;
+    assert_eq!(list_keys(&cluster, THERE, BOB).await, UNKNOWN);
+    cluster.command(&["status", "--check"]).await;
+}
+
+/// Catches a new Region that takes a declared user for the root user until the identities arrive, and one that needs the
+/// first Region again after a restart.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_region_waits_for_the_identities() {
+    let cluster = start(&[(HERE, 1), (THERE, 1)], "any").await;
+    cluster.command(&["kill", "us-east-1/1"]).await;
+    cluster
+        .command(&["add-region", THIRD, "--nodes", "1"])
+        .await;
+    assert_eq!(
+        list_keys(&cluster, THIRD, ADA).await,
+        "DependencyTimeoutException"
+    );
+    let status = String::from_utf8(cluster.command(&["status"]).await.stdout).unwrap();
+    assert!(status.contains("no:joining"), "{status}");
+    let is_denied = async || {
+        let code = list_keys(&cluster, THIRD, ADA).await;
+        assert_ne!(code, "ok");
+        code == "AccessDeniedException"
+    };
+    cluster.command(&["restart", "us-east-1/1"]).await;
+    wait::until_true("the identities", wait::LONG, is_denied).await;
+    cluster.command(&["kill", "us-east-1/1"]).await;
+    cluster.command(&["restart", "ap-south-1/1"]).await;
+    wait::until_true("the restarted Region", wait::LONG, is_denied).await;
+}
+
+/// Catches a new Region that waits for the first Region although the cluster has no identities.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_without_identities_grows_while_its_first_region_is_down() {
+    let shape = Shape {
+        regions: vec![(HERE, 1), (THERE, 1)],
+        ..Shape::one_region(1)
+    };
+    let cluster = Cluster::up(&shape).await;
+    cluster.command(&["kill", "us-east-1/1"]).await;
+    cluster
+        .command(&["add-region", THIRD, "--nodes", "1"])
+        .await;
+    let serves = async || list_keys(&cluster, THIRD, "test").await == "ok";
+    wait::until_true("the new Region", wait::LONG, serves).await;
+}
