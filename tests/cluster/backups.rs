@@ -92,3 +92,127 @@ async fn a_backup_is_verified_and_restored_on_other_nodes() {
         }
     }
 }
+
+/// Catches a Region without a quorum that prevents any backup, a partial backup that passes for a complete one, and one
+/// that cannot be restored.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partial_backup_keeps_what_remains() {
+    const THIRD: &str = "ap-south-1";
+    let regions = vec![(HERE, 1), (THERE, 3), (THIRD, 1)];
+    let original = Cluster::up(&Shape {
+        regions,
+        ..shape(1)
+    })
+    .await;
+    let there = sdk::client(original.endpoint(), THERE, "test");
+    sdk::family(&there, HERE).await;
+    sdk::family(&there, THIRD).await;
+    original.settled().await;
+    original.agree().await;
+    for node in ["eu-west-1/1", "eu-west-1/2", "ap-south-1/1"] {
+        original.command(&["kill", node]).await;
+    }
+    for node in ["eu-west-1/node-1", "eu-west-1/node-2", "ap-south-1/node-1"] {
+        std::fs::remove_dir_all(original.data().join(node)).unwrap();
+    }
+    for (name, format) in [("file", &["--archive"][..]), ("directory", &[])] {
+        let backup = original.folder().join(name);
+        let backup = backup.to_str().unwrap();
+        let copy = [&["copy", "--to", backup], format].concat();
+        fails_with(&original.try_command(&copy).await, "nothing was copied");
+        original
+            .command(&[&copy[..], &["--partial"]].concat())
+            .await;
+        let mut restored = Cluster::prepare(&Shape {
+            regions: vec![(HERE, 1), (THERE, 1)],
+            ..shape(1)
+        });
+        let config = restored.config().to_str().unwrap().to_owned();
+        for flags in [&["--check"][..], &["--config", &config]] {
+            let output = restored
+                .command(&[&["restore", backup], flags].concat())
+                .await;
+            let text = String::from_utf8(output.stdout).unwrap();
+            for part in [
+                "eu-west-1 (2 keys)",
+                "eu-west-1 had no quorum",
+                "ap-south-1 is omitted",
+            ] {
+                assert!(text.contains(part), "{text}");
+            }
+        }
+        restored.start().await;
+        restored
+            .command(&["remove-region", THIRD, "--lost", "--yes"])
+            .await;
+        restored.command(&["status", "--check"]).await;
+    }
+}
+
+/// Catches a backup with an outdated or foreign domain key that is written or accepted, and a node that is ready without
+/// the active version.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_must_unseal_its_keys() {
+    let mut cluster = Cluster::up(&shape(1)).await;
+    for region in [HERE, THERE] {
+        sdk::client(cluster.endpoint(), region, "test")
+            .create_key()
+            .send()
+            .await
+            .unwrap();
+    }
+    let [here, there] = [HERE, THERE].map(|region| cluster.data().join(region).join("domain.key"));
+    let outdated = std::fs::read(&here).unwrap();
+    assert!(
+        cluster
+            .ask("domain-key", &["rotate", "--region", HERE])
+            .await
+            .status
+            .success()
+    );
+    cluster.stop().await;
+    // Without its note of the active version, the file alone does not show that it is outdated.
+    std::fs::remove_file(here.with_file_name(".domain.key.seals")).unwrap();
+    std::fs::write(&here, &outdated).unwrap();
+    let own = std::fs::read(&there).unwrap();
+    std::fs::write(&there, &outdated).unwrap();
+    let _ = std::fs::remove_file(there.with_file_name(".domain.key.seals"));
+
+    let backup = cluster.folder().join("backup");
+    let backup = backup.to_str().unwrap();
+    let problems = ["us-east-1 lacks version 2", "eu-west-1 lacks version 1"];
+    for format in [&["--archive"][..], &[]] {
+        let output = cluster
+            .try_command(&[&["copy", "--to", backup], format].concat())
+            .await;
+        problems
+            .iter()
+            .for_each(|problem| fails_with(&output, problem));
+    }
+    cluster
+        .command(&["copy", "--to", backup, "--archive", "--partial"])
+        .await;
+    let check = cluster.try_command(&["restore", backup, "--check"]).await;
+    problems
+        .iter()
+        .for_each(|problem| fails_with(&check, problem));
+    cluster
+        .command(&["restore", backup, "--check", "--partial"])
+        .await;
+
+    std::fs::write(&there, own).unwrap();
+    cluster.start().await;
+    let is_reported = async || {
+        let status = cluster.try_command(&["status", "--check"]).await;
+        !status.status.success()
+            && String::from_utf8_lossy(&status.stdout).contains("no:domain-key")
+    };
+    wait::until_true("the node that is not ready", wait::LONG, is_reported).await;
+    let online = format!("{backup}.online");
+    fails_with(
+        &cluster
+            .try_command(&["copy", "--to", &online, "--archive"])
+            .await,
+        "version 2",
+    );
+}

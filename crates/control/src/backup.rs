@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use futures_util::future::{join_all, try_join_all};
 use keyrum_consensus::StateImage;
 use keyrum_crypto::RegionKey;
-use keyrum_node::data::{ClusterImage, DataFolder, FileList, SecretFiles, SecretFilesRequest};
+use keyrum_node::data::{
+    ClusterImage, DataFolder, FileList, Requirements, SecretFiles, SecretFilesRequest,
+};
 use keyrum_node::progress::Progress;
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
@@ -33,46 +35,140 @@ pub async fn responding(cluster: &RunningCluster) -> BTreeMap<NodeName, Admin> {
     join_all(responding).await.into_iter().flatten().collect()
 }
 
-/// Reads the cluster of a data directory, whose responding nodes are `nodes`.
+/// Reads the cluster of a data directory, whose responding nodes are `nodes`. If the image `may_be_partial`, a problem
+/// of one Region becomes a gap in the image instead of an error.
 pub async fn read(
     cluster: &RunningCluster,
     folder: &DataFolder,
     nodes: &BTreeMap<NodeName, Admin>,
+    may_be_partial: bool,
 ) -> Result<ClusterImage, Failure> {
+    let mut image = ClusterImage {
+        record: folder.record().clone(),
+        files: folder.shared_files()?,
+        states: BTreeMap::new(),
+    };
+    let accept = |image: &mut ClusterImage, problem: String| match may_be_partial {
+        true => {
+            image.add_gap(&problem);
+            Ok(())
+        }
+        false => Err(format!(
+            "{problem}. To back up what remains, pass --partial"
+        )),
+    };
     let mut sources = BTreeMap::new();
     for (region, leader) in leaders(cluster, |_| true).await {
-        let advice = "A backup needs a quorum in every Region; if one is permanently lost, see docs/guides/recovery.md";
-        sources.insert(
-            region,
-            leader.map_err(|cause| format!("{cause}. {advice}"))?,
-        );
+        match leader {
+            Ok(leader) => drop(sources.insert(region, leader)),
+            Err(_) if may_be_partial => {}
+            Err(cause) => accept(
+                &mut image,
+                format!("{cause}. A complete backup needs a quorum in every Region"),
+            )?,
+        }
     }
     let pinned = pin_consistent_cut(&sources, nodes).await?;
-    // After the cut, so that the files have every domain key version that the states use.
-    let mut files = folder.shared_files()?;
-    for region in sources.keys() {
-        files.extend(key_files(folder, nodes, region).await?);
+    if let Some((from, to)) = inconsistent_channel(&pinned) {
+        let problem = format!(
+            "{from} and {to} disagree on the messages between them; if `keyrum cluster status` reports that they have \
+             diverged, run `keyrum cluster reunite`"
+        );
+        accept(&mut image, problem)?;
     }
-    files.extend(authority(folder, nodes).await?);
     let progress = Progress::new(sources.len(), "Regions read".to_owned());
-    let downloads = pinned.into_iter().map(|(region, pinned)| {
-        let (admin, progress) = (&sources[&region], &progress);
-        async move {
-            let state = download(admin, &pinned, &region, progress).await;
-            Ok::<_, Failure>((
-                region.clone(),
-                state.map_err(|error| format!("{region}: {error}"))?,
-            ))
-        }
+    let downloads = pinned.iter().map(async |(region, pinned)| {
+        let state = download(&sources[region], pinned, region, &progress).await;
+        Ok::<_, Failure>((
+            region.clone(),
+            state.map_err(|error| format!("{region}: {error}"))?,
+        ))
     });
-    let states = progress.during(try_join_all(downloads)).await?;
-    Ok(ClusterImage {
-        record: folder.record().clone(),
-        files,
-        states: states.into_iter().collect(),
-    })
+    let mut states: BTreeMap<_, _> = progress
+        .during(try_join_all(downloads))
+        .await?
+        .into_iter()
+        .collect();
+    for region in folder.record().regions.iter().map(|region| &region.name) {
+        let state = match states.remove(region) {
+            Some(state) => state,
+            None if !may_be_partial => {
+                return Err(format!("{region} is still starting; run the command again").into());
+            }
+            None => match read_without_quorum(folder, nodes, region).await? {
+                Some((node, state)) => {
+                    image.add_minority_gap(&node);
+                    state
+                }
+                None => {
+                    image.omit_region(
+                        region,
+                        "no node of it responds or has usable data on this host",
+                    );
+                    continue;
+                }
+            },
+        };
+        let name = region.clone();
+        let decode = move || Requirements::of(&name, &state).map(|needs| (needs, state));
+        let (needs, state) = World::real().blocking.run(decode).await?;
+        if let Err(problem) = needs.check_regions(folder.record()) {
+            accept(
+                &mut image,
+                format!("{problem}, and no node that responds knows its addresses"),
+            )?;
+        }
+        let (files, problem) = key_files(folder, nodes, region, &needs).await;
+        problem.map_or(Ok(()), |problem| accept(&mut image, problem))?;
+        image.files.extend(files);
+        image.states.insert(region.clone(), state);
+    }
+    image.files.extend(authority(folder, nodes).await?);
+    Ok(image)
 }
 
+/// Returns the most recent log's state among a Region's responding nodes and its stopped nodes on this host.
+async fn read_without_quorum(
+    folder: &DataFolder,
+    nodes: &BTreeMap<NodeName, Admin>,
+    region: &Region,
+) -> Result<Option<(NodeName, StateImage)>, Failure> {
+    let (mut logs, _) = folder.stored_logs(region);
+    for (node, admin) in nodes.iter().filter(|(node, _)| node.region == *region) {
+        // A node that has stopped itself may have a corrupt log.
+        let status = admin
+            .status()
+            .await
+            .ok()
+            .filter(|status| status.stopped.is_none() && status.last_log.is_some());
+        logs.extend(status.map(|status| ((status.last_log_leader, status.last_log), node.clone())));
+    }
+    let Some((_, node)) = logs.into_iter().max() else {
+        return Ok(None);
+    };
+    let state = match nodes.get(&node) {
+        None => folder.stored_state(&node)?,
+        Some(admin) => {
+            let progress = Progress::new(1, "Region without a quorum read".to_owned());
+            let read = async {
+                download(
+                    admin,
+                    &admin.recovery(&RecoveryRequest::PinLog).await?,
+                    region,
+                    &progress,
+                )
+                .await
+            };
+            progress
+                .during(read)
+                .await
+                .map_err(|error| format!("{node}: {error}"))?
+        }
+    };
+    Ok(Some((node, state)))
+}
+
+/// Pins every leader's state, and tries again a few times while the states are not a consistent cut.
 async fn pin_consistent_cut(
     sources: &BTreeMap<Region, Admin>,
     nodes: &BTreeMap<NodeName, Admin>,
@@ -81,7 +177,7 @@ async fn pin_consistent_cut(
         let request = RecoveryRequest::PauseDeliveries(is_paused);
         join_all(nodes.values().map(|admin| admin.recovery::<()>(&request))).await
     };
-    let mut mismatch = String::new();
+    let mut pinned = BTreeMap::new();
     for _ in 0..ATTEMPTS {
         pause(true).await;
         let pins = sources.iter().map(|(region, admin)| async move {
@@ -91,15 +187,14 @@ async fn pin_consistent_cut(
                 pinned.map_err(|error| format!("{region}: {error}"))?,
             ))
         });
-        let pinned = try_join_all(pins).await;
+        let pins = try_join_all(pins).await;
         pause(false).await;
-        let pinned = pinned?.into_iter().collect();
-        match inconsistent_channel(&pinned) {
-            None => return Ok(pinned),
-            Some((from, to)) => mismatch = format!("{from} and {to}"),
+        pinned = pins?.into_iter().collect();
+        if inconsistent_channel(&pinned).is_none() {
+            break;
         }
     }
-    Err(format!("{mismatch} disagree on the messages between them; if `keyrum cluster status` reports that they have diverged, run `keyrum cluster reunite` first").into())
+    Ok(pinned)
 }
 
 fn inconsistent_channel(pinned: &BTreeMap<Region, PinnedState>) -> Option<(&Region, &Region)> {
@@ -136,32 +231,49 @@ async fn download(
     })
 }
 
-/// Returns a Region's key files, from the first of its nodes that has them complete.
+/// Returns a Region's key files from the first host whose files unseal its state. If no host has such files, returns the
+/// first ones that could be read, and their problem.
 async fn key_files(
     folder: &DataFolder,
     nodes: &BTreeMap<NodeName, Admin>,
     region: &Region,
-) -> Result<FileList, Failure> {
-    let mut last = Err(format!("no node of {region} responds").into());
+    needs: &Requirements,
+) -> (FileList, Option<String>) {
     // Files are locked host by host, and the operator expects those of this one.
     let mut sources: Vec<_> = nodes
         .iter()
         .filter(|(node, _)| node.region == *region)
         .collect();
     sources.sort_by_key(|(node, _)| !folder.started_file(node).exists());
-    for (node, admin) in sources {
+    let (mut fallback, mut first_problem) = (FileList::default(), None);
+    // `None` is this host's directory, in case none of its nodes of the Region responds.
+    for source in sources.into_iter().map(Some).chain([None]) {
+        let mut node_problem = None;
         // The node rewrites files that are missing or out of date.
-        last = match admin.keep_keys().await {
-            Err(error) => Err(format!("{node}: {error}").into()),
-            Ok(Some(trouble)) => Err(format!("{node}: {}", trouble.reason).into()),
-            Ok(None) if folder.record().is_spread() => fetch(node, admin, SecretFiles::Keys).await,
-            Ok(None) => folder.key_files(region).map_err(Failure::from),
-        };
-        if last.is_ok() {
-            break;
+        if let Some((node, admin)) = source
+            && let Ok(Some(trouble)) = admin.keep_keys().await
+        {
+            node_problem = Some(format!("{node}: {}", trouble.reason));
         }
+        let files = match source {
+            Some((node, admin)) if folder.record().is_spread() => {
+                fetch(node, admin, SecretFiles::Keys).await
+            }
+            _ => folder.key_files(region).map_err(Failure::from),
+        };
+        let problem = match files.map(|files| (needs.check_keys(folder.record(), &files), files)) {
+            Ok((Ok(_), files)) => return (files, None),
+            Ok((Err(problem), files)) => {
+                if fallback.is_empty() {
+                    fallback = files;
+                }
+                problem
+            }
+            Err(error) => error.to_string(),
+        };
+        first_problem.get_or_insert(node_problem.unwrap_or(problem));
     }
-    last
+    (fallback, first_problem)
 }
 
 /// Returns the CA's files, or an empty list if the cluster has one host or the CA's host does not respond.

@@ -24,12 +24,12 @@ mod unlock;
 
 pub use archive::{Archive, ArchiveKey};
 pub use backup::{Backup, Restored, unwrap_from_node, wrap_for_operator};
-pub use domain::{DomainKeyFile, OpenedBy, create};
+pub use domain::{DomainKeyContents, DomainKeyFile, OpenedBy, create};
 pub use error::{KeyFileError, SecretKind};
 pub use kept::{NotKept, domain_key_name, missing_version};
 pub use keys::{DomainKeys, DomainKeysError, MemoryDomainKeys};
 pub use lock::{FileLock, InvalidLock, PASSPHRASE_CHARS_MIN};
 pub use parcel::{Parcel, ParcelCode};
-pub use region::{create_region_key, load_region_key, region_key_name};
+pub use region::{create_region_key, load_region_key, region_key_in, region_key_name};
 pub use share::{InvalidShare, Share};
 pub use unlock::{InvalidUnlock, StaysLocked, Unlock};

@@ -37,11 +37,11 @@ pub use ciphertext::{
 };
 pub use import_token::ImportKeyPair;
 pub use key_file::{
-    Archive, ArchiveKey, Backup, DomainKeyFile, DomainKeys, DomainKeysError, FileLock, InvalidLock,
-    InvalidShare, InvalidUnlock, KeyFileError, MemoryDomainKeys, NotKept, OpenedBy,
-    PASSPHRASE_CHARS_MIN, Parcel, ParcelCode, Restored, SecretKind, Share, StaysLocked, Unlock,
-    create, create_region_key, domain_key_name, load_region_key, missing_version, region_key_name,
-    unwrap_from_node, wrap_for_operator,
+    Archive, ArchiveKey, Backup, DomainKeyContents, DomainKeyFile, DomainKeys, DomainKeysError,
+    FileLock, InvalidLock, InvalidShare, InvalidUnlock, KeyFileError, MemoryDomainKeys, NotKept,
+    OpenedBy, PASSPHRASE_CHARS_MIN, Parcel, ParcelCode, Restored, SecretKind, Share, StaysLocked,
+    Unlock, create, create_region_key, domain_key_name, load_region_key, missing_version,
+    region_key_in, region_key_name, unwrap_from_node, wrap_for_operator,
 };
 pub use keyring::{
     DomainKeyring, DomainSecret, FIRST_DOMAIN_KEY_VERSION, Fingerprint, InvalidFingerprint,

@@ -147,7 +147,13 @@ async fn copy(args: cli::CopyCluster) -> Result<(), Failure> {
         None if !args.encrypt => Form::Directory,
         file => Form::Encrypted(file),
     };
-    backup::copy(&place::directory(&args.place)?, &args.to, form).await
+    backup::copy(
+        &place::current_directory(&args.place).await?,
+        &args.to,
+        form,
+        args.partial,
+    )
+    .await
 }
 
 async fn restore(args: cli::RestoreCluster) -> Result<(), Failure> {
@@ -165,7 +171,13 @@ async fn restore(args: cli::RestoreCluster) -> Result<(), Failure> {
         (_, true) => Restore::Authority(place::directory(&place)?),
         _ => Restore::Cluster(place::to_create(&place)?, topology.map(Box::new)),
     };
-    backup::restore(&args.backup, args.passphrase_file.as_deref(), action).await
+    backup::restore(
+        &args.backup,
+        args.passphrase_file.as_deref(),
+        action,
+        args.partial,
+    )
+    .await
 }
 
 fn say(message: &str) -> Result<(), Failure> {

@@ -59,6 +59,7 @@ mod settling;
 mod snapshot;
 mod spread;
 mod unknown;
+mod verification;
 
 pub use bundle::{Bundle, BundleError, TOPOLOGY};
 pub use copying::{Copying, Stop};
@@ -67,11 +68,12 @@ pub use exchange::{MembershipGossip, NodePlace};
 pub use file_list::FileList;
 pub use gitignore::{hide_from_git, is_empty_directory};
 pub(crate) use image::read_restored_state;
-pub use image::{BackupFile, ClusterImage};
+pub use image::{BackupFile, ClusterImage, LogEnd};
 pub use record::{NodeRecord, Record, RegionRecord, Unnamed};
 pub use restoring::Layout;
 pub use secret_files::{SecretFiles, SecretFilesRequest, WrappedFiles};
 pub use snapshot::DataSnapshot;
+pub use verification::{KeyProof, Requirements, Verification};
 
 use record::{SPARE, mend_record, new_record, newcomers, read_record, write_record};
 

@@ -20,6 +20,7 @@ use keyrum_node::data::{BackupFile, ClusterImage, DataError, DataFolder, Layout,
 use keyrum_node::output;
 use keyrum_node::topology::Topology;
 use keyrum_runtime::World;
+use keyrum_types::visible;
 
 use crate::{Failure, unlock};
 
@@ -71,13 +72,19 @@ fn say(message: &str) -> Result<(), Failure> {
     Ok(output::print(&format!("{message}\n"))?)
 }
 
-/// Copies a cluster, whether or not it runs.
-pub async fn copy(directory: &Path, to: &Path, form: Form) -> Result<(), Failure> {
+/// Copies a cluster, whether or not it runs. A copy that `may_be_partial` lists what it lacks instead of failing.
+pub async fn copy(
+    directory: &Path,
+    to: &Path,
+    form: Form,
+    may_be_partial: bool,
+) -> Result<(), Failure> {
     let (world, mut signals) = (World::real(), Signals::catch()?);
     let to = std::path::absolute(to)?;
     let is_directory = matches!(form, Form::Directory);
+    let copies_files = is_directory && !may_be_partial;
     let socket = match RunFile::find(directory) {
-        Ok(run) if is_directory && !run.is_one_process() => run.control,
+        Ok(run) if copies_files && !run.is_one_process() => run.control,
         Err(error @ NotRunning::Unreadable { .. }) => return Err(error.into()),
         Ok(_) | Err(_) => None,
     };
@@ -99,22 +106,30 @@ pub async fn copy(directory: &Path, to: &Path, form: Form) -> Result<(), Failure
         }
     };
     let image = tokio::select! {
-        image = read_running(&folder) => image.map_err(|cause| format!("nothing was copied: {cause}"))?,
+        image = read_running(&folder, may_be_partial) => image.map_err(|cause| format!("nothing was copied: {cause}"))?,
         () = signals.next() => return Err(DataError::CopyStopped.into()),
     };
     let image = match image {
         Some(image) => image,
-        None if is_directory && !folder.record().is_spread() => {
+        None if copies_files && !folder.record().is_spread() => {
             return copy_stopped(directory, &to, &mut signals).await;
         }
-        None => read_directory(directory, &mut signals).await?,
+        None => read_stopped(directory, may_be_partial, &mut signals).await?,
     };
-    let mut text = format!(
-        "{} contains a consistent copy of {}, including the domain keys and every write that was acknowledged before this \
-         command started, but no history.",
-        to.display(),
-        image.describe()
-    );
+    if image.states.is_empty() {
+        return Err(
+            "nothing was copied: no node responds, and this data directory has no usable data"
+                .into(),
+        );
+    }
+    let (path, contents, gaps) = (to.display(), image.describe(), image.gaps());
+    let mut text = match gaps.is_empty() {
+        true => format!(
+            "{path} contains a consistent copy of {contents}, including the domain keys and every write that was acknowledged \
+             before this command started, but no history."
+        ),
+        false => format!("{path} contains a partial copy of {contents}, without history."),
+    };
     text += &match (is_directory && !image.record.is_spread(), key.is_some()) {
         (true, _) => format!(
             " To start the copy as an independent cluster, run {}",
@@ -140,11 +155,42 @@ pub async fn copy(directory: &Path, to: &Path, form: Form) -> Result<(), Failure
         false => image.write_file(&to, key, stop),
     };
     interruptibly(&mut signals, "writing the copy", write).await?;
-    say(&text)
+    say(&(text + &list_gaps(&gaps)))
+}
+
+/// Returns the lines that follow the description of a partial backup.
+fn list_gaps(gaps: &[String]) -> String {
+    gaps.iter()
+        .map(|gap| format!("\nThe backup is partial: {}", visible(gap)))
+        .collect()
+}
+
+/// Reads and verifies a cluster of which no node responds.
+async fn read_stopped(
+    directory: &Path,
+    may_be_partial: bool,
+    signals: &mut Signals,
+) -> Result<ClusterImage, Failure> {
+    let (mut image, path) = (
+        read_directory(directory, may_be_partial, signals).await?,
+        directory.to_owned(),
+    );
+    let verify = move || {
+        let problems = image.verify(&path)?.problems;
+        if !problems.is_empty() && !may_be_partial {
+            return Err(DataError::Incomplete { problems });
+        }
+        problems.iter().for_each(|problem| image.add_gap(problem));
+        Ok(image)
+    };
+    read(signals, "verifying the copy", verify).await
 }
 
 /// Returns the cluster as its running nodes have it, or `None` if no node responds.
-async fn read_running(folder: &DataFolder) -> Result<Option<ClusterImage>, Failure> {
+async fn read_running(
+    folder: &DataFolder,
+    may_be_partial: bool,
+) -> Result<Option<ClusterImage>, Failure> {
     let cluster = match RunningCluster::supervised(folder.root()) {
         Ok(cluster) => cluster,
         Err(_) => RunningCluster::standalone(folder)?,
@@ -152,17 +198,23 @@ async fn read_running(folder: &DataFolder) -> Result<Option<ClusterImage>, Failu
     let nodes = backup::responding(&cluster).await;
     match nodes.is_empty() {
         true => Ok(None),
-        false => backup::read(&cluster, folder, &nodes).await.map(Some),
+        false => backup::read(&cluster, folder, &nodes, may_be_partial)
+            .await
+            .map(Some),
     }
 }
 
-async fn read_directory(directory: &Path, signals: &mut Signals) -> Result<ClusterImage, Failure> {
+async fn read_directory(
+    directory: &Path,
+    may_be_partial: bool,
+    signals: &mut Signals,
+) -> Result<ClusterImage, Failure> {
     let directory = directory.to_owned();
     read(signals, "reading the nodes' data", move || {
         DataFolder::hold(&directory).and_then(|(folder, nodes)| {
             // Opening a store takes its lock again.
             drop(nodes);
-            folder.image()
+            folder.image(may_be_partial)
         })
     })
     .await
@@ -214,11 +266,12 @@ pub enum Restore {
     Authority(PathBuf),
 }
 
-/// Verifies a backup, and restores it.
+/// Verifies a backup, and restores it. A backup that lacks keys fails unless it `may_be_partial`.
 pub async fn restore(
     backup: &Path,
     passphrase_file: Option<&Path>,
     action: Restore,
+    may_be_partial: bool,
 ) -> Result<(), Failure> {
     let (world, mut signals) = (World::real(), Signals::catch()?);
     if let Restore::Cluster(to, _) = &action
@@ -230,7 +283,7 @@ pub async fn restore(
     }
     let path = backup.to_owned();
     let image = match backup.is_dir() {
-        true => read_directory(backup, &mut signals).await?,
+        true => read_directory(backup, may_be_partial, &mut signals).await?,
         false => {
             let file = read(&mut signals, "reading the backup", move || {
                 BackupFile::read(&path)
@@ -253,13 +306,42 @@ pub async fn restore(
         let (image, path) = (image.clone(), path.clone());
         move || image.verify(&path)
     };
-    read(&mut signals, "verifying the backup", verify).await?;
-    let contents = image.describe();
-    match action {
-        Restore::Check => say(&format!(
-            "{} is intact, and contains {contents}",
+    let verified = read(&mut signals, "verifying the backup", verify).await?;
+    let (contents, mut gaps) = (image.describe(), image.gaps());
+    if image.states.is_empty() {
+        return Err(format!(
+            "nothing was changed: {} has no usable data",
             backup.display()
-        )),
+        )
+        .into());
+    }
+    if !verified.problems.is_empty() && !may_be_partial && !matches!(action, Restore::Authority(_))
+    {
+        return Err(format!(
+            "nothing was changed: a cluster that is restored from {} would lack keys: {}. Use another backup, or pass \
+             --partial to accept this one; `keyrum domain-key restore` can then add a missing domain key version",
+            backup.display(),
+            verified.problems.join("; ")
+        )
+        .into());
+    }
+    for problem in verified.problems {
+        if !gaps.contains(&problem) {
+            gaps.push(problem);
+        }
+    }
+    let gaps = list_gaps(&gaps);
+    match action {
+        Restore::Check => {
+            let locked = verified.locked.iter().map(|region| {
+                format!("\n{region}: the domain key is locked, so its versions were compared but nothing was decrypted")
+            });
+            let locked: String = locked.collect();
+            say(&format!(
+                "{} is intact, and contains {contents}{locked}{gaps}",
+                backup.display()
+            ))
+        }
         Restore::Authority(directory) => {
             let nodes = image.restore_authority(backup, &DataFolder::look(&directory)?)?;
             nodes
@@ -288,7 +370,7 @@ pub async fn restore(
                 ),
             };
             say(&format!(
-                "restored {contents} as a new cluster in {}. {next}",
+                "restored {contents} as a new cluster in {}. {next}{gaps}",
                 root.display()
             ))
         }

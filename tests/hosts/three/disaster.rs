@@ -309,3 +309,72 @@ fn a_lost_region_and_a_lost_host_are_removed() {
         );
     });
 }
+
+/// Catches a command that trusts the `cluster.json` of a host that was down while a Region was added, and a wiped host
+/// that rejoins a restored cluster as a voter with only the backup's state.
+#[test]
+fn an_outdated_host_loses_no_key() {
+    in_network(async {
+        let mut site = Site::new();
+        let clients = start(&mut site).await;
+        let [first, second, third] = [1, 2, 3].map(|host| data(&site, host));
+        site.hosts[2].cut_power();
+        let add = [
+            "cluster",
+            "add-region",
+            "ap-south-1",
+            "--at",
+            ADDRESSES[0],
+            "--data",
+            &first,
+        ];
+        done(&add, "");
+        let config = site.config();
+        site.hosts[0].start_on("ap-south-1/1", &config, Path::new(&first));
+        let added = sdk::client("http://10.77.0.1:4603", "ap-south-1", "test");
+        wait_for(&added).await;
+        added.create_key().send().await.unwrap();
+        let backup = text(&site.path("backup"));
+        let copied = done(
+            &[
+                "cluster",
+                "copy",
+                "--archive",
+                "--to",
+                &backup,
+                "--data",
+                &third,
+            ],
+            "",
+        );
+        assert!(copied.contains("ap-south-1 (1 key)"), "{copied}");
+
+        for host in &mut site.hosts {
+            host.cut_power();
+        }
+        let [first, second, third] = [first, second, third].map(|data| format!("{data}-restored"));
+        done(&["cluster", "restore", &backup, "--data", &first], "");
+        for (id, data) in [(2, &second), (3, &third)] {
+            hand_over(&site, &[&format!("{HERE}/{id}")], &first, data);
+        }
+        let start = |site: &mut Site, id: usize, data: &str| {
+            site.hosts[id - 1].start_on(&format!("{HERE}/{id}"), &config, Path::new(data));
+        };
+        for (id, data) in (1..).zip([&first, &second, &third]) {
+            start(&mut site, id, data);
+        }
+        for client in &clients[0] {
+            wait_for(client).await;
+        }
+        site.hosts[2].cut_power();
+        let wiped = format!("{third}-again");
+        hand_over(&site, &["us-east-1/3"], &first, &wiped);
+        start(&mut site, 3, &wiped);
+        says(
+            &site.hosts[2],
+            "us-east-1/3",
+            "has only the state from a backup",
+        )
+        .await;
+    });
+}

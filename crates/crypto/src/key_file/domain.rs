@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use keyrum_types::Entropy;
 
-use super::contents::{Contents, Unfit};
+use super::contents::{Contents, Unfit, named_in};
 use super::disk::{Held, Old, Place};
 use super::error::{KeyFileError, SecretKind};
 use super::kept::{NotKept, Seen};
@@ -28,6 +28,27 @@ pub fn create(path: &Path, entropy: &dyn Entropy) -> Result<DomainKeyring, KeyFi
     }
     place.create(&contents.render(entropy), entropy)?;
     Ok(contents.into_keyring())
+}
+
+/// What the bytes of a domain key file reveal without a passphrase or secret shares.
+pub struct DomainKeyContents {
+    /// The fingerprint of each version.
+    pub versions: BTreeMap<u32, Fingerprint>,
+    /// The keys, unless the file is locked.
+    pub keyring: Option<DomainKeyring>,
+}
+
+impl DomainKeyContents {
+    /// Parses a domain key file, or returns what is wrong with it.
+    pub fn parse(bytes: &[u8]) -> Result<Self, &'static str> {
+        let keyring = match Contents::parse(bytes, &Unlock::default()) {
+            Ok(contents) => Some(contents.into_keyring()),
+            Err(Unfit::Locked(_)) => None,
+            Err(Unfit::Damaged(problem)) => return Err(problem),
+        };
+        let versions = named_in(bytes)?.versions;
+        Ok(Self { versions, keyring })
+    }
 }
 
 /// What opens a domain key's file.

@@ -38,20 +38,20 @@ pub fn load_region_key(path: &Path) -> Result<RegionKey, KeyFileError> {
 /// The public half that a file of the Region's key names. Takes nothing to open a locked one.
 pub fn region_key_name(path: &Path) -> Result<RegionPublicKey, KeyFileError> {
     let place = Place::new(path, SecretKind::RegionKey);
-    let bytes = place.read()?;
-    let text = &*text_of(&bytes).map_err(|problem| place.unusable(problem))?;
-    let problem = match format_of(text, SecretKind::RegionKey.begins()) {
+    region_key_in(&place.read()?).map_err(|problem| place.unusable(problem))
+}
+
+/// Returns the public key in the bytes of a Region key file, locked or not, or what is wrong with them.
+pub fn region_key_in(bytes: &[u8]) -> Result<RegionPublicKey, &'static str> {
+    let text = &*text_of(bytes)?;
+    match format_of(text, SecretKind::RegionKey.begins()) {
         Some("1" | "2") => {
             let public = field(text.lines().nth(1), "public").unwrap_or_default();
-            match public.parse() {
-                Ok(public) => return Ok(public),
-                Err(_) => BAD_PUBLIC,
-            }
+            public.parse().map_err(|_| BAD_PUBLIC)
         }
-        Some(_) => OTHER_FORMAT,
-        None => NO_BEGINNING,
-    };
-    Err(place.unusable(problem))
+        Some(_) => Err(OTHER_FORMAT),
+        None => Err(NO_BEGINNING),
+    }
 }
 
 /// Makes a new key pair for the Region and its file. Durable on return.

@@ -233,6 +233,9 @@ pub(crate) struct CopyCluster {
     /// Like --encrypt, but read the passphrase from this file. Use `-` for standard input
     #[arg(long, value_name = "FILE|-")]
     pub(crate) passphrase_file: Option<PathBuf>,
+    /// Back up what remains if a Region has no quorum, has diverged or lacks a key file. The backup lists what it lacks
+    #[arg(long)]
+    pub(crate) partial: bool,
 }
 
 #[derive(Debug, Args)]
@@ -256,6 +259,9 @@ pub(crate) struct RestoreCluster {
     /// Restore only the certificate authority (CA), into this host's existing data directory of the original cluster
     #[arg(long)]
     pub(crate) authority_only: bool,
+    /// Accept a backup that lacks a domain key version or a Region that its data refers to
+    #[arg(long)]
+    pub(crate) partial: bool,
 }
 
 #[derive(Debug, Args)]

@@ -163,7 +163,7 @@ impl Copying {
                 self.copy_folder(&directory, &to.root.join(relative))?;
             }
         }
-        for name in ["topology.toml", "domain-key.rotating"] {
+        for name in ["topology.toml", "domain-key.rotating", super::image::GAPS] {
             if from.root.join(name).exists() {
                 self.copy_file(&from.root.join(name), &to.root.join(name))?;
             }
@@ -207,16 +207,6 @@ impl Copying {
         sync_all(&self.copy.root)?;
         let mut warnings = Vec::new();
         for region in &self.copy.record.regions {
-            let region = &region.name;
-            if let Some(version) = keyrum_crypto::missing_version(&self.copy.domain_key(region))? {
-                warnings.push(format!(
-                    "{region}: the domain key file lacks version {version}, which encrypts the Region's keys. The \
-                     keys cannot be used, in the original or in the copy, until you run `keyrum domain-key restore` \
-                     with a backup that has this version"
-                ));
-            }
-        }
-        for region in &self.copy.record.regions {
             for node in self.copy.gone(&region.name) {
                 warnings.push(format!(
                     "{node}: the node's data is missing, in the original and in the copy: run `keyrum cluster remove \
@@ -235,6 +225,18 @@ impl Copying {
             }
         }
         self.copy.save()?;
+        let verified = self
+            .copy
+            .image(false)
+            .and_then(|image| image.verify(&self.from.root));
+        let problems = match verified {
+            Ok(verified) => verified.problems,
+            Err(DataError::Backup { problem, .. }) => vec![problem],
+            Err(error) => return Err(error),
+        };
+        if !problems.is_empty() {
+            return Err(DataError::Incomplete { problems });
+        }
         let whole = self.from.whole_directories();
         let mut unexpected = omitted::unexpected(&self.from.root, &self.copy.root, &whole);
         // A removed node's data must never be started again.

@@ -255,6 +255,16 @@ pub enum DataError {
         /// What the system said.
         cause: io::Error,
     },
+    /// A backup would lack keys.
+    #[error(
+        "nothing was copied, because the backup would be incomplete: {}. Repair the cluster first (see `keyrum cluster \
+         status`), or pass --partial to back up what remains",
+        problems.join("; ")
+    )]
+    Incomplete {
+        /// What it would lack.
+        problems: Vec<String>,
+    },
 }
 
 fn kind(is_spread: bool) -> &'static str {

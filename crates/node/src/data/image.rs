@@ -14,7 +14,7 @@ use keyrum_consensus::{StateImage, StateSummary, check_owner, remains};
 use keyrum_crypto::{Archive, ArchiveKey};
 use keyrum_peers::NodeName;
 use keyrum_store::{RealDisk, Store, StoreConfig};
-use keyrum_types::Region;
+use keyrum_types::{LogIndex, NodeId, Region};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -24,6 +24,13 @@ use super::record::{Record, RegionRecord};
 use super::secret_files::ORIGINAL_AUTHORITY;
 use super::{DataError, DataFolder};
 use crate::files;
+
+/// The file that lists what a partial backup lacks.
+pub(super) const GAPS: &str = "partial-backup.txt";
+
+/// The last entry of a node's log: the term and ID of the leader that wrote it, and its index. The greatest is the most
+/// recent log.
+pub type LogEnd = (Option<(u64, NodeId)>, Option<LogIndex>);
 
 /// A cluster in memory.
 pub struct ClusterImage {
@@ -117,28 +124,36 @@ impl ClusterImage {
         })
     }
 
-    /// Fails unless every Region has its domain key and a state that decodes to its digest. `path` names the backup.
-    pub fn verify(&self, path: &Path) -> Result<(), DataError> {
-        for region in self.record.regions.iter().map(|region| &region.name) {
-            let key = self
-                .files
-                .get(&Path::new(region.as_str()).join("domain.key"));
-            let state = self.states.get(region).filter(|_| key.is_some());
-            let state = state.ok_or_else(|| {
-                unusable(
-                    path,
-                    format_args!("it lacks the state or the domain key of {region}"),
-                )
-            })?;
-            let verified = state.decode(region);
-            verified.map_err(|problem| {
-                unusable(
-                    path,
-                    format_args!("the state of {region} cannot be read: {problem}"),
-                )
-            })?;
-        }
-        Ok(())
+    /// Records what this partial backup lacks.
+    pub fn add_gap(&mut self, gap: &str) {
+        let text = [self.gaps().as_slice(), &[gap.replace('\n', " ")]]
+            .concat()
+            .join("\n");
+        self.files.0.retain(|(path, _)| path != Path::new(GAPS));
+        self.files.0.push((GAPS.into(), text.into_bytes().into()));
+    }
+
+    /// Records that a Region has no quorum, so that its state is that of one node.
+    pub fn add_minority_gap(&mut self, node: &NodeName) {
+        self.add_gap(&format!(
+            "{} had no quorum, so its state is that of node {}, which may lack acknowledged writes",
+            node.region, node.id
+        ));
+    }
+
+    /// Leaves a Region out of this partial backup. In a restored cluster, it counts as removed.
+    pub fn omit_region(&mut self, region: &Region, cause: &str) {
+        self.record.remove_region(region);
+        self.states.remove(region);
+        self.add_gap(&format!(
+            "{region} is omitted ({cause}); after a restore, run `keyrum cluster remove-region {region} --lost`"
+        ));
+    }
+
+    /// Returns what this backup lacks. The list is empty unless it is partial.
+    pub fn gaps(&self) -> Vec<String> {
+        let text = String::from_utf8_lossy(self.files.get(Path::new(GAPS)).unwrap_or_default());
+        text.lines().map(str::to_owned).collect()
     }
 
     /// Returns whether it holds the CA of a cluster on several hosts.
@@ -235,8 +250,9 @@ pub(super) fn write_archive(
 }
 
 impl DataFolder {
-    /// Reads a data directory whose nodes do not run, such as a copy. A majority of each Region's nodes must be intact.
-    pub fn image(&self) -> Result<ClusterImage, DataError> {
+    /// Reads a data directory whose nodes do not run, such as a copy. A majority of each Region's nodes must be intact,
+    /// unless the image `may_be_partial`.
+    pub fn image(&self, may_be_partial: bool) -> Result<ClusterImage, DataError> {
         if self.record.resetting {
             return Err(DataError::Resetting {
                 folder: self.root.clone(),
@@ -247,12 +263,6 @@ impl DataFolder {
             files: self.shared_files()?,
             states: BTreeMap::new(),
         };
-        for region in &self.record.regions {
-            image
-                .states
-                .insert(region.name.clone(), self.stored_state(region)?);
-            image.files.extend(self.key_files(&region.name)?);
-        }
         // A copy that never ran stands for its original.
         let original = fs::read(self.root.join(ORIGINAL))
             .ok()
@@ -260,63 +270,87 @@ impl DataFolder {
         match original.and_then(|text| serde_json::from_slice::<Record>(&text).ok()) {
             Some(original) => {
                 image.record.cluster_id = original.cluster_id;
-                image.files.extend(FileList::read(
-                    &self.root,
-                    self.relative_files(ORIGINAL_AUTHORITY),
-                )?);
+                let paths = self
+                    .relative_files(ORIGINAL_AUTHORITY)
+                    .into_iter()
+                    .chain([GAPS.into()]);
+                image.files.extend(self.existing(paths)?);
             }
             None => image.files.extend(self.authority_files()?),
+        }
+        for region in &self.record.regions {
+            let (intact, problem) = self.stored_logs(&region.name);
+            let has_majority = intact.len() * 2 > region.nodes.len();
+            let newest = intact
+                .into_iter()
+                .max()
+                .filter(|_| has_majority || may_be_partial);
+            let region = &region.name;
+            let Some((_, node)) = newest else {
+                match problem {
+                    _ if may_be_partial => {
+                        image.omit_region(region, "no node of it has usable data here")
+                    }
+                    Some(problem) => return Err(unusable(&self.root, problem)),
+                    None if self.record.is_spread() => {
+                        return Err(DataError::PartOnly {
+                            folder: self.root.clone(),
+                        });
+                    }
+                    None => {
+                        let problem =
+                            format!("the data of a majority of the nodes of {region} is missing");
+                        return Err(unusable(&self.root, problem));
+                    }
+                }
+                continue;
+            };
+            image
+                .states
+                .insert(region.clone(), self.stored_state(&node)?);
+            image.files.extend(self.key_files(region)?);
+            if !has_majority {
+                image.add_minority_gap(&node);
+            }
         }
         Ok(image)
     }
 
-    /// Returns the state that a Region would have if its nodes in this directory elected a leader.
-    fn stored_state(&self, region: &RegionRecord) -> Result<StateImage, DataError> {
+    /// Returns the end of each log of a Region's stopped nodes in this directory, and why another log cannot be read.
+    pub fn stored_logs(&self, region: &Region) -> (Vec<(LogEnd, NodeName)>, Option<String>) {
         let (mut intact, mut problem) = (Vec::new(), None);
-        for id in region.nodes.iter().map(|node| node.id) {
-            let node = NodeName {
-                region: region.name.clone(),
-                id,
-            };
+        for node in self
+            .nodes()
+            .into_iter()
+            .filter(|node| node.region == *region)
+        {
             if self.restored_state(&node).exists() {
-                intact.push((None, node));
+                intact.push(((None, None), node));
             } else if self.has_store(&node) {
                 match self
                     .open_store(&node)
                     .and_then(|store| remains(&store).map_err(|error| error.to_string()))
                 {
-                    Ok(log) => intact.push((Some((log.last_log_leader, log.last_log)), node)),
+                    Ok(log) => intact.push(((log.last_log_leader, log.last_log), node)),
                     Err(error) => {
                         problem = Some(format!("the data of {node} cannot be read: {error}"))
                     }
                 }
             }
         }
-        let has_majority = intact.len() * 2 > region.nodes.len();
-        match intact.into_iter().max().filter(|_| has_majority) {
-            Some((None, node)) => {
-                Ok(read_restored_state(&self.restored_state(&node), &region.name)?.1)
-            }
-            Some((Some(_), node)) => {
-                let store = self
-                    .open_store(&node)
-                    .map_err(|error| unusable(&self.root, error))?;
-                StateImage::of_store(&store, &region.name)
-                    .map_err(|error| unusable(&self.root, error))
-            }
-            None if self.record.is_spread() && problem.is_none() => Err(DataError::PartOnly {
-                folder: self.root.clone(),
-            }),
-            None => {
-                let missing = || {
-                    format!(
-                        "the data of a majority of the nodes of {} is missing",
-                        region.name
-                    )
-                };
-                Err(unusable(&self.root, problem.unwrap_or_else(missing)))
-            }
+        (intact, problem)
+    }
+
+    /// Returns the state that a stopped node would have if it were elected leader.
+    pub fn stored_state(&self, node: &NodeName) -> Result<StateImage, DataError> {
+        let restored = self.restored_state(node);
+        if restored.exists() {
+            return Ok(read_restored_state(&restored, &node.region)?.1);
         }
+        let store = self
+            .open_store(node)
+            .map_err(|error| unusable(&self.root, error))?;
+        StateImage::of_store(&store, &node.region).map_err(|error| unusable(&self.root, error))
     }
 
     fn open_store(&self, node: &NodeName) -> Result<Store, String> {

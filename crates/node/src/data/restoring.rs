@@ -12,7 +12,7 @@ use keyrum_types::{Entropy, Region, hex};
 
 use super::copying::{ORIGINAL, Stop, not_copied, staging_path};
 use super::file_list::FileList;
-use super::image::{ClusterImage, unusable, write_archive};
+use super::image::{ClusterImage, GAPS, unusable, write_archive};
 use super::record::{Record, new_record};
 use super::secret_files::ORIGINAL_AUTHORITY;
 use super::{DataError, DataFolder, TOPOLOGY, absolute, io_at};
@@ -112,7 +112,8 @@ impl ClusterImage {
         files::private_folder(&root).map_err(not_copied(&root))?;
         super::hide_from_git(&root);
         self.files.write(&root, |path| {
-            matches!(layout, Layout::Copy) || !path.starts_with(ORIGINAL_AUTHORITY)
+            matches!(layout, Layout::Copy)
+                || !path.starts_with(ORIGINAL_AUTHORITY) && path != Path::new(GAPS)
         })?;
         let extra = match layout {
             Layout::Copy => Some((ORIGINAL, self.record.render())),

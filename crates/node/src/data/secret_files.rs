@@ -50,18 +50,8 @@ impl WrappedFiles {
 }
 
 impl DataFolder {
-    /// Reads a Region's key files, and fails unless they can open its secrets.
+    /// Reads those of a Region's key files that exist. [`Requirements`](super::Requirements) checks them.
     pub fn key_files(&self, region: &Region) -> Result<FileList, DataError> {
-        self.check_whole_key_files(region)?;
-        if let Some(version) = self.check_key_files(region)? {
-            let problem = format!(
-                "the file lacks version {version} of the domain key; run `keyrum domain-key status`"
-            );
-            return Err(DataError::Backup {
-                path: self.domain_key(region),
-                problem,
-            });
-        }
         let names = ["domain.key", REGION_KEY, ".domain.key.seals"];
         self.existing(names.map(|name| Path::new(region.as_str()).join(name)))
     }
@@ -95,7 +85,10 @@ impl DataFolder {
             .collect()
     }
 
-    fn existing(&self, paths: impl IntoIterator<Item = PathBuf>) -> Result<FileList, DataError> {
+    pub(super) fn existing(
+        &self,
+        paths: impl IntoIterator<Item = PathBuf>,
+    ) -> Result<FileList, DataError> {
         FileList::read(
             &self.root,
             paths
