@@ -62,7 +62,16 @@ async fn lose_a_revocation(region: &'static str, revocation: &[&str]) -> Cluster
     identity(&cluster, revocation).await;
     let is_revoked = async || list_keys(&cluster, THERE, BOB).await == UNKNOWN;
     wait::until_true("the revocation", wait::LONG, is_revoked).await;
-    cluster.settled().await;
+    // A message that is still queued would be delivered again after the rescue.
+    let is_delivered = async || {
+        let mut nodes = cluster
+            .status()
+            .await
+            .into_iter()
+            .filter(|line| line.node != survivor);
+        nodes.all(|line| line.say("channels")[0]["waiting"] == 0)
+    };
+    wait::until_true("an empty queue", wait::LONG, is_delivered).await;
     cluster.stop().await;
     for node in ["node-1", "node-2"] {
         std::fs::remove_dir_all(cluster.data().join(region).join(node)).unwrap();
