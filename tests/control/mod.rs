@@ -3,5 +3,7 @@
 mod contract;
 mod deterministic;
 mod discovery;
+mod gitignore;
 mod http;
+mod overload;
 mod site;

@@ -1,11 +1,19 @@
 //! `--forward`, byte by byte. `tests/other_services.py` tests it with real clients against moto.
 
-use keyrum_runtime::{BoxStream, World};
+use keyrum_runtime::{BoxStream, Listener, World};
+use keyrum_tests::Dev;
 use keyrum_tests::http::Raw;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::{HOME, ok, plain, small};
+
+/// Starts a cluster that forwards to the returned listener.
+async fn with_upstream() -> (Dev, Box<dyn Listener>) {
+    let listener = World::real().network.listen("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    (small(&["--forward", &url]).await, listener)
+}
 
 /// Reads until the text ends with `end`.
 async fn read_until(stream: &mut BoxStream, end: &str) -> String {
@@ -20,12 +28,7 @@ async fn read_until(stream: &mut BoxStream, end: &str) -> String {
 #[tokio::test]
 async fn other_services_are_streamed_unchanged() {
     let network = World::real().network;
-    let mut listener = network.listen("127.0.0.1:0").await.unwrap();
-    let dev = small(&[
-        "--forward",
-        &format!("http://{}", listener.local_addr().unwrap()),
-    ])
-    .await;
+    let (dev, mut listener) = with_upstream().await;
     let mut client = network
         .connect(&dev.ready.endpoint["http://".len()..])
         .await
@@ -65,6 +68,30 @@ async fn other_services_are_streamed_unchanged() {
     });
     let services = json!({ "kms": "running", "s3": "available", "sts": "running" });
     assert_eq!(health.unwrap().json()["services"], services);
+}
+
+/// Catches a connection to the upstream that outlives its client, before or during the response.
+#[tokio::test]
+async fn an_abandoned_request_is_closed_upstream() {
+    let network = World::real().network;
+    let (dev, mut listener) = with_upstream().await;
+    for response in ["", "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\none"] {
+        let mut client = network
+            .connect(&dev.ready.endpoint["http://".len()..])
+            .await
+            .unwrap();
+        client
+            .write_all(b"GET /queue/long-poll HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            .await
+            .unwrap();
+        let (mut upstream, _) = listener.accept().await.unwrap();
+        read_until(&mut upstream, "\r\n\r\n").await;
+        upstream.write_all(response.as_bytes()).await.unwrap();
+        assert_eq!(read_until(&mut client, response).await, response);
+        drop(client);
+        let closed = tokio::time::timeout(keyrum_tests::wait::LONG, upstream.read_u8()).await;
+        assert!(closed.expect("the connection is closed").is_err());
+    }
 }
 
 /// Catches an unreachable upstream whose error does not name the setting, or that takes KMS and STS down with it.

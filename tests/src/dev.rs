@@ -49,6 +49,14 @@ impl Dev {
         Self::launch(shell, args).await
     }
 
+    /// Starts it with a hard limit on open files.
+    pub async fn start_with_open_files(limit: u32, args: &[&str]) -> Self {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &format!(r#"ulimit -n {limit}; exec "$@""#), "sh"]);
+        shell.arg(binary::keyrum());
+        Self::launch(shell, args).await
+    }
+
     /// Starts it with standard error on a disk that is full.
     pub async fn start_with_full_log(args: &[&str]) -> Self {
         let mut shell = Command::new("sh");

@@ -14,7 +14,6 @@ use keyrum_server::{
 };
 use keyrum_service::{AttestationRoots, Service};
 use keyrum_store::{Retention, StoreConfig};
-use rustix::process::{Resource, getrlimit};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
@@ -371,10 +370,7 @@ pub fn api_options(topology: &Topology, tls: Option<Tls>) -> Options {
 /// that may be open to everything else: a store that cannot open one stops its node.
 pub fn limits() -> Limits {
     let usual = Limits::default();
-    let files = getrlimit(Resource::Nofile).current;
-    let half = files.map_or(usize::MAX, |files| {
-        usize::try_from(files / 2).unwrap_or(usize::MAX)
-    });
+    let half = keyrum_runtime::descriptors::limit() / 2;
     Limits {
         stop_wait: STOP_WAIT,
         connections_max: usual.connections_max.min(half),

@@ -39,6 +39,11 @@ impl<T> Kept<T> {
         None
     }
 
+    /// Closes all connections.
+    pub fn clear(&self) {
+        lock(&self.kept).clear();
+    }
+
     /// Keeps one for a while.
     pub fn put(&self, connection: T) {
         let mut kept = lock(&self.kept);

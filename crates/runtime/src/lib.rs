@@ -6,6 +6,7 @@
 
 mod blocking;
 pub mod chance;
+pub mod descriptors;
 mod kept;
 mod limit;
 mod lock;

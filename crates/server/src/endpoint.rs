@@ -3,6 +3,7 @@
 //! The order of checks is the real service's: target, signature, JSON, constraints of the model;
 //! everything after that is the service's.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use crate::answers::{self, Answers, Names};
 use crate::audit::StsCall;
 use crate::console::{self, ConsoleHandler, ConsoleOutcome};
 use crate::error::ApiError;
+use crate::failover::Attempt;
 use crate::feed::Feed;
 use crate::health;
 use crate::hooks::{self, ControlApi, Hooks, RegionGate, hook_answer, no_hooks};
@@ -166,8 +168,40 @@ impl Endpoint {
         if let Some(watched) = watched {
             watched.is_for(&chosen.region);
         }
+        let mut attempt = Attempt::first(
+            chosen,
+            operation.reads,
+            time_left(&request.parts.headers).ok().flatten(),
+        );
+        loop {
+            let work = self.kms_on(
+                &attempt,
+                operation,
+                request,
+                (claim.as_ref(), mode),
+                span,
+                watched,
+            );
+            match attempt.run(&self.regions, work).await {
+                ControlFlow::Break(result) => return result,
+                ControlFlow::Continue(next) => attempt = next,
+            }
+        }
+    }
+
+    /// Executes a KMS request on one node.
+    async fn kms_on(
+        &self,
+        attempt: &Attempt,
+        operation: &'static Operation,
+        request: &Incoming,
+        (claim, mode): (Option<&Claim<'_>>, ReadMode),
+        span: &Span,
+        watched: &mut Option<Watched>,
+    ) -> Result<Vec<u8>, ApiError> {
+        let chosen = &attempt.chosen;
         chosen.receive(request).await?;
-        let mut context = self.context(request, claim.as_ref(), &chosen, mode).await?;
+        let mut context = self.context(request, claim, chosen, mode).await?;
         let left = time_left(&request.parts.headers)?;
         let audit = chosen.audit.as_ref();
         let mut record = audit
@@ -194,8 +228,11 @@ impl Endpoint {
                 }
                 let call = chosen.node.call(operation, &context, input);
                 let call = span.around(call);
-                match left {
-                    Some(left) => answer_by(Instant::now() + left, call).await,
+                match attempt
+                    .shortened_deadline()
+                    .or(left.map(|left| Instant::now() + left))
+                {
+                    Some(deadline) => answer_by(deadline, call).await,
                     None => call.await,
                 }
             }
@@ -259,7 +296,7 @@ impl Endpoint {
     }
 
     async fn sts(&self, request: &Incoming, counted: &mut Call) -> Result<sts::Answer, ApiError> {
-        let action = sts::parse(&request.parts, &request.body)?;
+        let mut action = sts::parse(&request.parts, &request.body)?;
         counted.is(action.name());
         let claim = Claim::of(&request.parts)?;
         let mode = self.settings.consistency;
@@ -267,8 +304,30 @@ impl Endpoint {
             .choose(request, claim.as_ref(), "sts", mode > ReadMode::Lease)
             .await?;
         counted.is_for(&chosen.region);
+        // No STS action changes the state.
+        let mut attempt = Attempt::first(chosen, true, None);
+        loop {
+            let work = self.sts_on(&attempt.chosen, action, request, claim.as_ref());
+            match attempt.run(&self.regions, work).await {
+                ControlFlow::Break(result) => return result,
+                ControlFlow::Continue(next) => attempt = next,
+            }
+            action = sts::parse(&request.parts, &request.body)?;
+        }
+    }
+
+    /// Executes an STS request on one node.
+    async fn sts_on(
+        &self,
+        chosen: &Chosen,
+        action: Action,
+        request: &Incoming,
+        claim: Option<&Claim<'_>>,
+    ) -> Result<sts::Answer, ApiError> {
         chosen.receive(request).await?;
-        let context = self.context(request, claim.as_ref(), &chosen, mode).await?;
+        let context = self
+            .context(request, claim, chosen, self.settings.consistency)
+            .await?;
         let node = &chosen.node;
         let asked = action.told();
         let role = match &action {

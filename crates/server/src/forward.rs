@@ -15,7 +15,7 @@ use hyper::header::{self, HeaderMap};
 use hyper::http::request::Parts;
 use hyper::{Request, Response, Uri, Version};
 use hyper_util::rt::TokioIo;
-use keyrum_runtime::{BoxFuture, Network, spawn};
+use keyrum_runtime::{BoxFuture, Network, descriptors, spawn};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -30,8 +30,8 @@ use crate::sts;
 /// How long connecting to the upstream may take.
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 
-/// How long the upstream may take to begin its response. Long polls take 20 s or more, but a request that its client
-/// has abandoned must not stay in flight forever.
+/// How long the upstream may take to begin its response. Long polls take 20 s or more, but a request whose client
+/// has vanished without closing its connection must not stay in flight forever.
 const RESPONSE_LIMIT: Duration = Duration::from_secs(300);
 
 /// How long the upstream's health document may take, and how many bytes it may have.
@@ -124,6 +124,9 @@ impl Upstream {
                 "{IN_FLIGHT_MAX} forwarded requests are already in flight: the emulator has stopped responding, or the URL leads back to Keyrum"
             )
         })?;
+        if descriptors::are_scarce() {
+            return Err("Keyrum is close to its limit on open files (`ulimit -n`)".to_owned());
+        }
         let address = self.address();
         let stream = timeout(CONNECT_LIMIT, self.network.connect(&address)).await;
         let stream = stream.map_err(|_| format!("no connection within {CONNECT_LIMIT:?}"))?;

@@ -587,3 +587,36 @@ async fn a_stop_is_bounded() {
     assert!(begin.elapsed() < Duration::from_secs(2));
     assert!(soon(hanging).await.unwrap());
 }
+
+/// Catches a read that stays with a deposed or stopped leader, one that leaves a leader that is merely slow, and a write
+/// that is executed twice.
+#[tokio::test(start_paused = true)]
+async fn only_reads_move_to_the_new_leader() {
+    for (operation, event, moves) in [
+        ("DescribeKey", "election", true),
+        ("DescribeKey", "stop", true),
+        ("DescribeKey", "nothing", false),
+        ("EnableKey", "election", false),
+        ("EnableKey", "stop", false),
+    ] {
+        let world = world();
+        let (_server, nodes) = start(&world, Limits::default()).await;
+        nodes[0].term.store(2, Ordering::Relaxed);
+        nodes[0].leads.store(true, Ordering::Relaxed);
+        nodes[0].is_stuck.store(true, Ordering::Relaxed);
+        // It was deposed earlier, and has not noticed.
+        nodes[1].leads.store(true, Ordering::Relaxed);
+        let mut client = Client::http1(&world, ADDR).await;
+        let sent = client.send(request(operation, None, r#"{"KeyId":"k"}"#));
+        let (response, ()) = tokio::join!(timeout(Duration::from_millis(1200), sent), async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            match event {
+                "election" => nodes[1].term.store(3, Ordering::Relaxed),
+                "stop" => nodes[0].runs.store(false, Ordering::Relaxed),
+                _ => {}
+            }
+        });
+        let has_moved = response.is_ok_and(|response| response.body.starts_with("east-2"));
+        assert_eq!(has_moved, moves, "{operation} after {event}");
+    }
+}

@@ -17,6 +17,7 @@ pub mod console;
 mod endpoint;
 mod error;
 mod explain;
+mod failover;
 mod feed;
 pub mod fields;
 mod form;

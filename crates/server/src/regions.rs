@@ -132,6 +132,10 @@ impl Node {
         !is_cut_off(self.client_faults.as_ref())
     }
 
+    fn is_live(&self) -> bool {
+        self.backend.runs() && self.is_reachable()
+    }
+
     fn is_ready(&self) -> bool {
         self.backend.is_ready()
             && self.is_reachable()
@@ -169,6 +173,10 @@ pub(crate) struct Chosen {
     pub(crate) audit: Option<Arc<dyn Auditor>>,
     /// The node's faults, while one affects its clients and the endpoint must apply it.
     pub(crate) client_faults: Option<Arc<Faults>>,
+    /// Whether the endpoint has other nodes of this Region.
+    pub(crate) has_peers: bool,
+    /// Whether the request does not need the leader.
+    any_node: bool,
 }
 
 impl Regions {
@@ -236,23 +244,54 @@ impl Regions {
         };
         Some(entry.choose(any_node))
     }
+
+    /// Returns the node that should take over a read, if its present node is gone or a newer leader exists.
+    pub(crate) fn replacement(&self, present: &Chosen) -> Option<Chosen> {
+        let entries = self.0.load();
+        let entry = entries
+            .iter()
+            .find(|entry| entry.region == present.region)?;
+        let (term, id) = present.node.leader_rank();
+        let is_present = |node: &Node| node.backend.leader_rank().1 == id;
+        let is_gone = !present.node.runs()
+            || !entry
+                .nodes
+                .iter()
+                .any(|node| is_present(node) && node.is_live());
+        let node = if is_gone {
+            entry.best(present.any_node)?
+        } else if present.any_node {
+            return None;
+        } else {
+            let leader = entry
+                .leader(Node::is_ready)
+                .filter(|node| !is_present(node))?;
+            let least = (term, if present.node.leads() { id } else { 0 });
+            (leader.backend.leader_rank() > least).then_some(leader)?
+        };
+        Some(entry.chosen(node, present.any_node))
+    }
 }
 
 impl Entry {
+    /// Returns the newest leader among the eligible nodes. A partitioned node does not know that it was deposed.
+    fn leader(&self, eligible: impl Fn(&Node) -> bool) -> Option<&Node> {
+        let leaders = self
+            .nodes
+            .iter()
+            .filter(|node| node.backend.leads() && eligible(node));
+        leaders.reduce(|newest, other| {
+            match other.backend.leader_rank() > newest.backend.leader_rank() {
+                true => other,
+                false => newest,
+            }
+        })
+    }
+
     /// Returns an eligible node: the leader unless any node will do, otherwise the next in turn.
     fn pick(&self, any_node: bool, eligible: impl Fn(&Node) -> bool) -> Option<&Node> {
-        if !any_node {
-            let leads = |node: &&Node| node.backend.leads() && eligible(node);
-            // One that is cut off from the others does not know that it leads no more.
-            let newest = self.nodes.iter().filter(leads).reduce(|newest, other| {
-                match other.backend.leader_rank() > newest.backend.leader_rank() {
-                    true => other,
-                    false => newest,
-                }
-            });
-            if newest.is_some() {
-                return newest;
-            }
+        if !any_node && let Some(leader) = self.leader(&eligible) {
+            return Some(leader);
         }
         // Keeps the turn if no node is eligible, so that a second attempt skips none.
         self.nodes.iter().find(|node| eligible(node))?;
@@ -262,8 +301,14 @@ impl Entry {
         in_turn.find(|node| eligible(node))
     }
 
-    fn choose(&self, any_node: bool) -> Result<Chosen, ApiError> {
-        let chosen = |node: &Node| Chosen {
+    /// Returns a ready node. Without one, it returns a live node, which can still serve weak reads.
+    fn best(&self, any_node: bool) -> Option<&Node> {
+        self.pick(any_node, Node::is_ready)
+            .or_else(|| self.pick(any_node, Node::is_live))
+    }
+
+    fn chosen(&self, node: &Node, any_node: bool) -> Chosen {
+        Chosen {
             region: self.region.clone(),
             node: node.backend.clone(),
             audit: node.audit.clone(),
@@ -272,17 +317,18 @@ impl Entry {
                 .as_ref()
                 .filter(|faults| faults.affects_clients())
                 .cloned(),
-        };
-        if let [only] = &self.nodes[..] {
-            return Ok(chosen(only));
+            has_peers: self.nodes.len() > 1,
+            any_node,
         }
-        let node = self.pick(any_node, Node::is_ready);
-        // Without a ready node, a live one can still serve weak reads.
-        let node =
-            node.or_else(|| self.pick(any_node, |node| node.backend.runs() && node.is_reachable()));
+    }
+
+    fn choose(&self, any_node: bool) -> Result<Chosen, ApiError> {
+        if let [only] = &self.nodes[..] {
+            return Ok(self.chosen(only, any_node));
+        }
         // One that has stopped tells why.
-        let node = node.or(self.nodes.first());
-        node.map(chosen).ok_or_else(|| {
+        let node = self.best(any_node).or(self.nodes.first());
+        node.map(|node| self.chosen(node, any_node)).ok_or_else(|| {
             ApiError::dependency_timeout(format!(
                 "No node of the Region {} is running.",
                 self.region

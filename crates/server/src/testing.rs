@@ -271,6 +271,9 @@ pub(crate) struct Fake {
     pub(crate) keys: Keys,
     pub(crate) leads: AtomicBool,
     pub(crate) runs: AtomicBool,
+    pub(crate) term: AtomicU64,
+    /// Whether its operations never end.
+    pub(crate) is_stuck: AtomicBool,
 }
 
 impl Fake {
@@ -285,6 +288,8 @@ impl Fake {
             keys,
             leads: AtomicBool::new(false),
             runs: AtomicBool::new(true),
+            term: AtomicU64::new(0),
+            is_stuck: AtomicBool::new(false),
         })
     }
 }
@@ -296,6 +301,11 @@ impl Backend for Fake {
 
     fn leads(&self) -> bool {
         self.leads.load(Ordering::Relaxed)
+    }
+
+    fn leader_rank(&self) -> (u64, keyrum_types::NodeId) {
+        let id = self.name.rsplit('-').next().and_then(|id| id.parse().ok());
+        (self.term.load(Ordering::Relaxed), id.unwrap_or(1))
     }
 
     fn runs(&self) -> bool {
@@ -312,8 +322,8 @@ impl Backend for Fake {
             "{} {} {} {:?}",
             self.name, operation.name, context.caller.arn, context.mode
         );
-        let hangs =
-            operation.name == "DescribeKey" && input.text("KeyId").as_deref() == Some("hang");
+        let hangs = self.is_stuck.load(Ordering::Relaxed)
+            || operation.name == "DescribeKey" && input.text("KeyId").as_deref() == Some("hang");
         Box::pin(async move {
             if hangs {
                 pending::<()>().await;

@@ -22,6 +22,7 @@ impl Supervisor {
             return self.finish_adding(node, record).await;
         }
         self.folder().check_unused(node)?;
+        self.check_descriptors(1, self.nodes_of(&node.region).len())?;
         self.check_majority(&node.region, None).await?;
         let record = {
             let mut folder = self.folder();

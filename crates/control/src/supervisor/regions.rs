@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use keyrum_node::output;
 use keyrum_peers::NodeName;
+use keyrum_runtime::descriptors;
 use keyrum_types::Region;
 use tokio::time::{Instant, sleep};
 
@@ -46,6 +47,7 @@ impl Supervisor {
             known.is_some_and(|known| known.joined && known.founders == ids)
         };
         if !is_begun {
+            self.check_descriptors(ids.len(), 0)?;
             self.folder()
                 .add_region(&region, ids, &*self.world.entropy)?;
         }
@@ -69,6 +71,21 @@ impl Supervisor {
                  when they are reachable: {untold}"
             ),
         })
+    }
+
+    /// Fails unless this process has the file descriptors for `new` nodes in a Region that has `present` nodes.
+    pub(super) fn check_descriptors(
+        &self,
+        new: usize,
+        present: usize,
+    ) -> Result<(), SupervisorError> {
+        let needed = match self.host.is_in_process() {
+            // A node has its files and listeners, and both ends of its connections to its peers and to other Regions.
+            true => new * (8 + 4 * (new + 2 * present)) + 6 * self.folder().record().regions.len(),
+            // The supervisor has only a node's pipes, and the endpoint's connections to it.
+            false => new * 6,
+        };
+        descriptors::check_available(needed).map_err(SupervisorError::TooFewDescriptors)
     }
 
     /// Forgets a Region that the others have fenced, and stops its nodes.

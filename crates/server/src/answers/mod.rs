@@ -22,10 +22,10 @@ use keyrum_runtime::spawn;
 use keyrum_types::Region;
 use ring::digest::{SHA256, digest};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::error::ApiError;
-use crate::http::Breakage;
+use crate::http::{Breakage, cancellable};
 use crate::model::Model;
 
 pub use log::{CallFilter, CallList, CallLog, LoggedCall};
@@ -175,17 +175,17 @@ impl Answers {
                     return answer.inject_about(entry.number, operation, done, names);
                 }
                 Answer::Silence => {
-                    entry.lifted().await;
+                    cancellable(entry.lifted()).await;
                     // Whoever sent it may have gone, and must not find later that it was done.
                     if !done {
                         let unavailable = Answer::Error("ServiceUnavailable".to_owned());
                         return unavailable.inject(entry.number, operation, false);
                     }
                 }
-                Answer::SlowMs(by_ms) => tokio::select! {
-                    () = sleep(Duration::from_millis(*by_ms)) => {}
-                    () = entry.lifted() => {}
-                },
+                Answer::SlowMs(by_ms) => {
+                    let _ =
+                        cancellable(timeout(Duration::from_millis(*by_ms), entry.lifted())).await;
+                }
             }
         }
         None

@@ -15,7 +15,7 @@ use tokio::io::AsyncWrite as _;
 
 use crate::error::ApiError;
 
-/// Marks the notice.
+/// Marks the notice, and any other response to a proxy whose request was not run.
 pub(crate) const CLOSING: HeaderName = HeaderName::from_static("x-keyrum-closing");
 
 /// It is a valid error too, because a proxy of an older version passes it on to its client.

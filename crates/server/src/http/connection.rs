@@ -4,10 +4,11 @@
 //! time too. So each connection has one timer that looks at a few counters every now and then.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -18,18 +19,21 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, Version};
 use hyper_util::rt::TokioIo;
 use hyper_util::server::conn::auto;
-use keyrum_runtime::{BoxStream, spawn};
+use keyrum_runtime::{BoxStream, lock, spawn};
 use rustls::server::Acceptor;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_rustls::LazyConfigAcceptor;
 
+use super::abandoned::{Detachable, cancellable};
+use super::admission::{self, Slot};
 use super::body::{self, Lacking};
 use super::breakage::Breaker;
-use super::closing::Notice;
+use super::closing::{CLOSING, Notice};
 use super::facts::{self, Origin, TlsFacts};
 use super::forwarding::{self, Destination};
+use super::hangup::ReadAhead;
 use super::request_uid::UidSource;
 use super::{Incoming, Shared, Stage, Tls, error_answer, header_case, live, web};
 use crate::error::ApiError;
@@ -51,6 +55,10 @@ const CONNECTION_WINDOW: u32 = 128 << 10;
 
 /// How often a connection's timer looks, as a part of the shortest wait.
 const LOOKS_PER_WAIT: u32 = 4;
+
+/// How long a cancellable wait continues after the client's input has ended. Such a client has usually left, but may
+/// still read the response.
+const HALF_CLOSED_WAIT: Duration = Duration::from_secs(2);
 
 /// What the timer looks at.
 struct Activity {
@@ -75,6 +83,7 @@ pub(super) async fn serve(
     stream: BoxStream,
     from: &str,
     mut stages: watch::Receiver<Stage>,
+    slot: &Slot,
 ) {
     let limits = &shared.limits;
     let breaker = Arc::<Breaker>::default();
@@ -87,9 +96,12 @@ pub(super) async fn serve(
         true => limits.idle_wait,
         false => limits.head_wait,
     };
+    let mut evicted = std::pin::pin!(shared.admission.evicted(slot));
     let opened = tokio::select! {
+        biased;
         opened = timeout(wait, open(shared, stream, from)) => opened,
         _ = stages.changed() => return,
+        () = evicted.as_mut() => return,
     };
     let (stream, door) = match opened {
         Ok(Ok(opened)) => opened,
@@ -112,8 +124,9 @@ pub(super) async fn serve(
         breaker: breaker.clone(),
         stages: stages.clone(),
     });
+    let input = Arc::new(Mutex::new(ReadAhead::new(stream)));
     let io = TokioIo::new(Observed {
-        stream,
+        input: input.clone(),
         activity: activity.clone(),
         notice: Notice::default(),
     });
@@ -124,7 +137,7 @@ pub(super) async fn serve(
         .header_read_timeout(None)
         .preserve_header_case(shared.forwarder.is_some())
         .max_buf_size(limits.head_bytes_max)
-        // Who stops sending after a request still gets the answer, and what was begun is finished.
+        // `hung_up` below handles the end of the input.
         .half_close(!shared.drops_abandoned);
     builder
         .http2()
@@ -133,9 +146,15 @@ pub(super) async fn serve(
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_header_list_size(u32::try_from(limits.head_bytes_max).unwrap_or(u32::MAX));
+    let is_working = Arc::<AtomicBool>::default();
     let service = service_fn(|request| {
         let (shared, activity) = (shared.clone(), activity.clone());
-        async move { Ok::<_, Infallible>(answer(&shared, activity, door, request).await) }
+        let is_regular = shared.admission.is_regular(slot);
+        let server = (!shared.drops_abandoned).then(|| activity.stages.clone());
+        let work = async move {
+            Ok::<_, Infallible>(answer(&shared, activity, door, is_regular, request).await)
+        };
+        Detachable::new(Box::pin(work), is_working.clone(), server)
     });
     let mut connection = std::pin::pin!(builder.serve_connection(io, service));
 
@@ -143,6 +162,24 @@ pub(super) async fn serve(
         (limits.head_wait.min(limits.idle_wait) / LOOKS_PER_WAIT).max(Duration::from_millis(1));
     let mut timer = std::pin::pin!(tokio::time::sleep(look));
     let mut broken = std::pin::pin!(breaker.broken());
+    let mut hung_up = std::pin::pin!(async {
+        // Otherwise hyper is reading itself. The loop below polls this future after each poll of the connection.
+        let is_waiting =
+            || activity.running.load(Relaxed) > 0 && !activity.multiplexed.load(Relaxed);
+        poll_fn(|cx| match is_waiting() {
+            true => lock(&input).poll_end(cx),
+            false => Poll::Pending,
+        })
+        .await;
+        if let Some(_permit) = shared.admission.keep_half_closed() {
+            sleep(HALF_CLOSED_WAIT).await;
+            poll_fn(|_| match is_waiting() && !is_working.load(Relaxed) {
+                true => Poll::Ready(()),
+                false => Poll::Pending,
+            })
+            .await;
+        }
+    });
     let (mut begun, mut quiet, mut ending) = (0, Duration::ZERO, false);
     loop {
         tokio::select! {
@@ -154,6 +191,14 @@ pub(super) async fn serve(
                 return;
             }
             () = broken.as_mut() => return,
+            () = hung_up.as_mut() => return,
+            () = evicted.as_mut(), if !ending => {
+                if activity.begun.load(Relaxed) == 0 {
+                    return;
+                }
+                ending = true;
+                connection.as_mut().graceful_shutdown();
+            }
             changed = stages.changed() => {
                 if changed.is_err() {
                     return; // The server was dropped.
@@ -264,6 +309,7 @@ async fn answer(
     shared: &Shared,
     activity: Arc<Activity>,
     door: Door,
+    is_regular: bool,
     request: Request<hyper::body::Incoming>,
 ) -> Response<live::Body> {
     let id = activity.uids.next();
@@ -281,14 +327,23 @@ async fn answer(
         None => shared.pages.admit(&parts, door.origin.is_here()),
     };
     let is_shut = door.shut && told.is_none() && !asks_health(&door.origin, &parts);
+    let is_rejected = !(is_regular || shared.for_operators || admission::is_for_operators(&parts));
     let is_own_preflight = matches!(page, Ok(Some(_))) && web::is_preflight(&parts);
     let is_http1 = parts.version < Version::HTTP_2;
     // The upstream applies its own rules for web pages.
     let forwarder = shared.forwarder.as_deref();
-    let forwarder = forwarder.filter(|_| !(is_shut || is_own_preflight && parts.uri.path() == "/"));
+    let forwarder = forwarder
+        .filter(|_| !(is_shut || is_rejected || is_own_preflight && parts.uri.path() == "/"));
     let destination = forwarder.map_or(Destination::Own, |to| to.destination(&parts));
     if let (Some(forwarder), Destination::Upstream) = (forwarder, destination) {
-        return forwarding::relay(forwarder, parts, Either::Left(body), id, running).await;
+        return cancellable(forwarding::relay(
+            forwarder,
+            parts,
+            Either::Left(body),
+            id,
+            running,
+        ))
+        .await;
     }
     let mut response = match &page {
         _ if is_shut => {
@@ -299,6 +354,17 @@ async fn answer(
             }
             response.map(Either::Left)
         }
+        _ if is_rejected => {
+            body::throw_away(body, &parts.headers, &shared.limits, ());
+            let mut response = error_answer(&shared.admission.reject());
+            if told.is_some() {
+                // The proxy then tries another node, even for a write.
+                response
+                    .headers_mut()
+                    .insert(CLOSING, HeaderValue::from_static("true"));
+            }
+            response.map(Either::Left)
+        }
         Ok(_) if is_own_preflight => web::preflight(&parts).map(Either::Left),
         Ok(_) => match body::read(&shared.room, &shared.limits, &mut body).await {
             Ok((body, _held)) => {
@@ -306,7 +372,8 @@ async fn answer(
                     && !forwarder.is_own(&parts, &body)
                 {
                     let body = Either::Right(Full::new(body));
-                    return forwarding::relay(forwarder, parts, body, id, running).await;
+                    return cancellable(forwarding::relay(forwarder, parts, body, id, running))
+                        .await;
                 }
                 let incoming = Incoming {
                     parts,
@@ -382,7 +449,7 @@ impl Drop for Running {
 
 /// A stream that notes when bytes arrive.
 struct Observed {
-    stream: BoxStream,
+    input: Arc<Mutex<ReadAhead>>,
     activity: Arc<Activity>,
     notice: Notice,
 }
@@ -396,7 +463,7 @@ impl Observed {
             && activity.running.load(Relaxed) == 0
             && *activity.stages.borrow() == Stage::Finish;
         match is_due {
-            true => self.notice.poll_write(&mut self.stream, cx),
+            true => self.notice.poll_write(&mut lock(&self.input).stream, cx),
             false => Poll::Ready(Ok(())),
         }
     }
@@ -404,12 +471,12 @@ impl Observed {
 
 impl AsyncRead for Observed {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
-        let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
+        let polled = lock(&self.input).poll_read(cx, buf);
         if buf.filled().len() > before {
             self.activity.partial.store(true, Relaxed);
         }
@@ -417,46 +484,48 @@ impl AsyncRead for Observed {
     }
 }
 
-/// Passes on what is written to a stream that only looks at what is read.
+/// Passes on what is written to a stream that only looks at what is read. `$stream` is the inner stream of `$this`.
 macro_rules! passes_writes {
-    ($outer:ty $(, $before_shutdown:ident)?) => {
+    ($outer:ty, $this:ident => $stream:expr $(, $before_shutdown:ident)?) => {
         impl AsyncWrite for $outer {
             fn poll_write(
-                mut self: Pin<&mut Self>,
+                self: Pin<&mut Self>,
                 cx: &mut Context<'_>,
                 buf: &[u8],
             ) -> Poll<io::Result<usize>> {
-                Pin::new(&mut self.stream).poll_write(cx, buf)
+                let $this = self.get_mut();
+                Pin::new(&mut $stream).poll_write(cx, buf)
             }
 
-            fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-                Pin::new(&mut self.stream).poll_flush(cx)
+            fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+                let $this = self.get_mut();
+                Pin::new(&mut $stream).poll_flush(cx)
             }
 
-            fn poll_shutdown(
-                mut self: Pin<&mut Self>,
-                cx: &mut Context<'_>,
-            ) -> Poll<io::Result<()>> {
-                $(std::task::ready!(self.$before_shutdown(cx))?;)?
-                Pin::new(&mut self.stream).poll_shutdown(cx)
+            fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+                let $this = self.get_mut();
+                $(std::task::ready!($this.$before_shutdown(cx))?;)?
+                Pin::new(&mut $stream).poll_shutdown(cx)
             }
 
             fn poll_write_vectored(
-                mut self: Pin<&mut Self>,
+                self: Pin<&mut Self>,
                 cx: &mut Context<'_>,
                 bufs: &[io::IoSlice<'_>],
             ) -> Poll<io::Result<usize>> {
-                Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
+                let $this = self.get_mut();
+                Pin::new(&mut $stream).poll_write_vectored(cx, bufs)
             }
 
             fn is_write_vectored(&self) -> bool {
-                self.stream.is_write_vectored()
+                let $this = self;
+                $stream.is_write_vectored()
             }
         }
     };
 }
 
-passes_writes!(Observed, poll_notice);
+passes_writes!(Observed, this => lock(&this.input).stream, poll_notice);
 
 /// A socket that an injected fault can reset.
 struct Breakable {
@@ -474,7 +543,7 @@ impl AsyncRead for Breakable {
     }
 }
 
-passes_writes!(Breakable);
+passes_writes!(Breakable, this => this.stream);
 
 impl Drop for Breakable {
     fn drop(&mut self) {
@@ -504,7 +573,7 @@ impl AsyncRead for Begun {
     }
 }
 
-passes_writes!(Begun);
+passes_writes!(Begun, this => this.stream);
 
 /// Runs hyper's own tasks (one a request on HTTP/2) where all tasks are run.
 #[derive(Clone, Copy)]

@@ -4,14 +4,19 @@
 //! shape of its errors. Every answer of a handler or of this module carries a request id; only
 //! bytes that are not HTTP at all are answered by hyper itself, without one.
 
+mod abandoned;
+mod admission;
 mod body;
 mod breakage;
 mod closing;
 mod connection;
 mod facts;
 mod forwarding;
+mod hangup;
 mod header_case;
 mod live;
+#[cfg(test)]
+mod overload_tests;
 mod request_uid;
 mod response;
 mod stamp;
@@ -25,7 +30,6 @@ mod web_tests;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use http_body_util::Full;
@@ -38,6 +42,8 @@ use keyrum_types::{Clock, Entropy, UnixMillis};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
+pub(crate) use abandoned::cancellable;
+pub(crate) use admission::overloaded;
 pub use breakage::Breakage;
 pub(crate) use closing::CLOSING;
 pub use facts::{Origin, ProxyToken, RequestFacts, TlsFacts};
@@ -99,7 +105,7 @@ pub struct Limits {
     pub drain_bytes_max: u64,
     /// Longest request head, in bytes.
     pub head_bytes_max: usize,
-    /// Most connections at a time; more are closed at once.
+    /// Most connections at a time. A few more are accepted, but serve only the routes for operators.
     pub connections_max: usize,
     /// Most requests at a time on one HTTP/2 connection.
     pub streams_max: u32,
@@ -147,7 +153,7 @@ pub struct Options {
     pub origins: Vec<WebOrigin>,
     /// Whether all of it is for operators, and so for no web page at all.
     pub for_operators: bool,
-    /// Whether a request is dropped when its client hangs up; else it is finished, and nobody reads the answer.
+    /// Whether a request is dropped as soon as its client hangs up. Otherwise it runs up to its next cancellable wait.
     pub drops_abandoned: bool,
     /// With it, requests for other services go to another server.
     pub forwarder: Option<Arc<dyn Forwarder>>,
@@ -183,8 +189,11 @@ struct Shared {
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
     dates: stamp::Dates,
-    connections: AtomicUsize,
+    for_operators: bool,
+    admission: admission::Admission,
     room: body::Room,
+    /// Keeps a graceful stop waiting while a connection or a request is left.
+    _alive: mpsc::Sender<()>,
 }
 
 /// A listener and its connections. Dropping it closes all of them at once.
@@ -192,7 +201,7 @@ pub struct Server {
     local: SocketAddr,
     stage: watch::Sender<Stage>,
     accepting: JoinHandle<()>,
-    /// Closed when the last connection has ended.
+    /// Closed when the last connection and request have ended.
     ended: mpsc::Receiver<()>,
     stop_wait: Duration,
 }
@@ -237,8 +246,10 @@ impl Server {
         let listener = world.network.listen(addr).await?;
         let local = listener.local_addr()?;
         let stop_wait = limits.stop_wait;
+        let (alive, ended) = mpsc::channel(1);
         let shared = Arc::new(Shared {
             handler,
+            admission: admission::Admission::new(limits.connections_max),
             room: body::Room::new(&limits),
             limits,
             tls,
@@ -250,11 +261,11 @@ impl Server {
             clock: world.clock.clone(),
             entropy: world.entropy.clone(),
             dates: stamp::Dates::new(world.clock.clone()),
-            connections: AtomicUsize::new(0),
+            for_operators,
+            _alive: alive,
         });
         let (stage, stages) = watch::channel(Stage::Serve);
-        let (alive, ended) = mpsc::channel(1);
-        let accepting = spawn(accept(listener, shared, stages, alive));
+        let accepting = spawn(accept(listener, shared, stages));
         Ok(Self {
             local,
             stage,
@@ -292,20 +303,10 @@ impl Drop for Server {
     }
 }
 
-/// Counts a connection for as long as it lives.
-struct Counted(Arc<Shared>);
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        self.0.connections.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
 async fn accept(
     mut listener: Box<dyn Listener>,
     shared: Arc<Shared>,
     stages: watch::Receiver<Stage>,
-    alive: mpsc::Sender<()>,
 ) {
     loop {
         let (stream, from) = match listener.accept().await {
@@ -319,16 +320,8 @@ async fn accept(
                 continue;
             }
         };
-        if shared.connections.fetch_add(1, Ordering::Relaxed) >= shared.limits.connections_max {
-            shared.connections.fetch_sub(1, Ordering::Relaxed);
-            tracing::warn!(%from, "too many client connections are open; closing one of them");
-            continue;
-        }
-        let counted = Counted(shared.clone());
-        let (stages, alive) = (stages.clone(), alive.clone());
-        spawn(async move {
-            connection::serve(&counted.0, stream, &from, stages).await;
-            drop((counted, alive));
-        });
+        let slot = shared.admission.admit().await;
+        let (shared, stages) = (shared.clone(), stages.clone());
+        spawn(async move { connection::serve(&shared, stream, &from, stages, &slot).await });
     }
 }

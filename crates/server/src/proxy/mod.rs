@@ -3,8 +3,8 @@
 //!
 //! A request that changes something is sent once. It goes to another node only if nothing of it
 //! was sent; if the answer does not come, the client is told that the outcome is unknown. A
-//! request that only reads goes to further nodes while the first is silent; the first good answer
-//! counts.
+//! request that only reads goes to further nodes while the first is silent or follows a deposed leader; the first good
+//! answer counts.
 //!
 //! A node that looks for a key pair may take longer than that. It is waited for as long as it answers
 //! when it is asked whether it is there, and no other is asked: all would look on the same cores.
@@ -37,7 +37,9 @@ use crate::endpoint::{span_of, time_left};
 use crate::error::ApiError;
 use crate::health;
 use crate::hooks::{self, ControlApi, HookAnswer, Hooks, hook_answer};
-use crate::http::{Handler, Incoming, Live, Origin, ProxyToken, Tls, error_answer};
+use crate::http::{
+    Handler, Incoming, Live, Origin, ProxyToken, Tls, cancellable, error_answer, overloaded,
+};
 use crate::identity;
 use crate::metrics::{self, Call, Calls};
 use crate::model::Operation;
@@ -47,6 +49,7 @@ use crate::route::Route;
 use crate::sigv4::Claim;
 use crate::sts;
 use node::{Failure, Node, Outgoing};
+use polling::State;
 
 /// How long nodes may take to answer. A Region without a quorum has 5 s to say so, with the way to
 /// the client and back; a node by itself gives up after 4.5 s.
@@ -317,10 +320,11 @@ impl Proxy {
         if let Some(mode) = self.consistency {
             outgoing.read_by_default(mode);
         }
+        // A node that has received the request finishes it, and writes its audit record.
         if reads {
-            self.read(&region, order, &outgoing, deadline).await
+            cancellable(self.read(&region, order, &outgoing, deadline)).await
         } else {
-            self.change(&region, order, &outgoing, deadline).await
+            cancellable(self.change(&region, order, &outgoing, deadline)).await
         }
     }
 
@@ -346,7 +350,9 @@ impl Proxy {
         let mut outgoing = Outgoing::of(request, claim.as_ref());
         outgoing.ask(ASKS_NAMES);
         let deadline = Instant::now() + self.waits.answer;
-        let answer = self.read(&region, order, &outgoing, deadline).await.ok()?;
+        let answer = cancellable(self.read(&region, order, &outgoing, deadline))
+            .await
+            .ok()?;
         let body = answer.into_body().collect().await.ok()?.to_bytes();
         serde_json::from_slice(&body).ok()
     }
@@ -379,8 +385,9 @@ impl Proxy {
             if self.waits.left(deadline).is_none() {
                 break;
             }
-            match node.ask(outgoing, &self.waits, deadline).await {
+            match node.ask(outgoing, &self.waits, deadline, false).await {
                 Ok(answer) => return Ok(answer),
+                Err(Failure::NoDescriptor) => return Err(overloaded()),
                 Err(failure) => {
                     node.mark_down();
                     if failure == Failure::Unanswered {
@@ -395,57 +402,72 @@ impl Proxy {
     async fn read(
         &self,
         region: &Region,
-        order: Vec<Arc<Node>>,
+        mut untried: Vec<Arc<Node>>,
         outgoing: &Outgoing,
         deadline: Instant,
     ) -> Result<Response<Full<Bytes>>, ApiError> {
         let mut fallback = None;
         let mut asked = FuturesUnordered::new();
-        let mut order = order.into_iter();
         let mut silent: Vec<Arc<Node>> = Vec::new();
-        let mut ask_next = true;
+        // When another node is asked even if nothing is known against the silent ones.
+        let mut hedge = Instant::now();
         loop {
-            if (ask_next || asked.is_empty())
-                && self.waits.left(deadline).is_some()
-                && let Some(node) = order.next()
-            {
+            let next = if silent.is_empty() {
+                (!untried.is_empty()).then_some(0)
+            } else if Instant::now() >= hedge {
+                untried.iter().position(|node| node.state() != State::Down)
+            } else {
+                let is_ahead = |node: &Arc<Node>| {
+                    node.leader().is_some()
+                        && silent.iter().all(|other| other.leader() != node.leader())
+                };
+                untried.iter().position(is_ahead)
+            };
+            if let Some(next) = next.filter(|_| self.waits.left(deadline).is_some()) {
+                let node = untried.remove(next);
+                // Silence may mean that the node is generating a key pair. A partitioned node must therefore report its
+                // failure while there is still time for another node.
+                let is_first = silent.is_empty() && fallback.is_none();
+                let halves = outgoing.searches
+                    && is_first
+                    && untried.iter().any(|other| other.state() == State::Ready);
                 silent.push(node.clone());
                 asked.push(async move {
-                    let answer = node.ask(outgoing, &self.waits, deadline).await;
+                    let answer = node.ask(outgoing, &self.waits, deadline, halves).await;
                     (node, answer)
                 });
+                hedge = Instant::now()
+                    + match outgoing.searches {
+                        true => self.waits.search,
+                        false => self.waits.hedge,
+                    };
             }
             if asked.is_empty() {
-                break;
+                return fallback.unwrap_or_else(|| Err(nobody(region)));
             }
-            ask_next = true;
-            let hedge = match outgoing.searches {
-                true => Instant::now() + self.waits.search,
-                false => deadline.min(Instant::now() + self.waits.hedge),
-            };
+            let checked = Instant::now();
             tokio::select! {
                 biased;
                 Some((node, answer)) = asked.next() => {
                     silent.retain(|other| !Arc::ptr_eq(other, &node));
                     match answer {
-                        Ok(answer) if answer.status().is_server_error() => fallback = Some(answer),
+                        Ok(answer) if answer.status().is_server_error() => fallback = Some(Ok(answer)),
                         Ok(answer) => return Ok(answer),
+                        Err(Failure::NoDescriptor) => fallback = fallback.or(Some(Err(overloaded()))),
                         Err(_) => node.mark_down(),
                     }
+                    hedge = Instant::now();
                 }
-                // The node that was asked last is slow: it waits in the background until it
-                // answers a probe.
-                () = sleep_until(hedge) => {
-                    if let Some(slow) = silent.last() {
+                () = sleep_until(checked + self.waits.probe) => {
+                    // The polls show whether the Region has another leader by now.
+                    silent.iter().chain(&untried).for_each(|node| node.poll_soon());
+                    // A slow node gets no new requests until it responds to a poll.
+                    if let Some(slow) = silent.last().filter(|_| checked < hedge && hedge <= Instant::now()) {
                         slow.mark_down();
-                    }
-                    if Instant::now() >= deadline {
-                        break;
                     }
                 }
             }
         }
-        fallback.ok_or_else(|| nobody(region))
     }
 
     /// What the nodes that answer tell of themselves.

@@ -10,7 +10,7 @@ use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use keyrum_consensus::ReadMode;
-use keyrum_runtime::{Kept, Network, Span, spawn};
+use keyrum_runtime::{Kept, Network, Span, descriptors, spawn};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::polling::Polled;
@@ -118,6 +118,8 @@ impl Outgoing {
 pub(super) enum Failure {
     /// Nothing of the request was sent, or a stopping node reported that it did not run it.
     NotSent,
+    /// Nothing was sent, because this process cannot spare a file descriptor for a connection.
+    NoDescriptor,
     /// Something was sent: it may have taken effect.
     Unanswered,
 }
@@ -130,7 +132,7 @@ pub(super) struct Node {
     pub(super) polled: Polled,
     /// Connections for health and metrics requests.
     monitoring: Kept<Sender>,
-    kept: Kept<Sender>,
+    pub(super) kept: Kept<Sender>,
 }
 
 impl Node {
@@ -154,12 +156,14 @@ impl Node {
     }
 
     /// Sends a request and waits for the answer until `deadline`. The node learns how long that is,
-    /// so that it says in time what it knows; with nothing left nothing is sent.
+    /// so that it says in time what it knows; with nothing left nothing is sent. With `halves`, the node may wait for
+    /// its Region for only half of that time.
     pub(super) async fn ask(
         &self,
         outgoing: &Outgoing,
         waits: &ProxyWaits,
         deadline: Instant,
+        halves: bool,
     ) -> Result<Response<Full<Bytes>>, Failure> {
         let mut request = outgoing.request();
         match (&self.at.protected, &self.at.token) {
@@ -171,6 +175,7 @@ impl Node {
         loop {
             let (mut sender, fresh) = match self.kept.take() {
                 Some(sender) => (sender, false),
+                None if descriptors::are_scarce() => return Err(Failure::NoDescriptor),
                 None => {
                     let connected = timeout_at(connect_by, self.connect()).await;
                     (connected.ok().flatten().ok_or(Failure::NotSent)?, true)
@@ -183,6 +188,7 @@ impl Node {
                 continue;
             }
             let left = waits.left(deadline).ok_or(Failure::NotSent)?;
+            let left = if halves { left / 2 } else { left };
             let left = HeaderValue::from(u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
             request.headers_mut().insert(TIME_LEFT, left);
             let sent = tokio::select! {

@@ -1,9 +1,12 @@
 //! Polls the readiness of the nodes behind a proxy, so that routing a request needs no I/O.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keyrum_runtime::descriptors;
+use keyrum_types::NodeId;
+use serde_json::Value;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
@@ -26,6 +29,8 @@ pub(super) enum State {
 #[derive(Default)]
 pub(super) struct Polled {
     state: AtomicU8,
+    /// The leader that the node last reported, or 0 for none.
+    leader: AtomicU64,
     poll_soon: Notify,
 }
 
@@ -33,6 +38,12 @@ impl Node {
     pub(super) fn state(&self) -> State {
         let index = self.polled.state.load(Ordering::Relaxed);
         [State::Ready, State::NotReady, State::Down][usize::from(index)]
+    }
+
+    /// Returns the leader that the node follows, if it is ready.
+    pub(super) fn leader(&self) -> Option<NodeId> {
+        let leader = self.polled.leader.load(Ordering::Relaxed);
+        (leader != 0 && self.state() == State::Ready).then_some(leader)
     }
 
     fn set_state(&self, state: State) {
@@ -60,6 +71,10 @@ impl Node {
     /// Queries the node's readiness, records it for routing, and returns the response.
     pub(super) async fn poll(&self) -> Option<(u16, Vec<u8>)> {
         let response = self.health(HEALTH_WAIT).await;
+        let leader = response.as_ref().and_then(|(_, body)| leader_in(body));
+        self.polled
+            .leader
+            .store(leader.unwrap_or(0), Ordering::Relaxed);
         self.set_state(match response {
             None => State::Down,
             Some((503, _)) => State::NotReady,
@@ -68,6 +83,12 @@ impl Node {
         });
         response
     }
+}
+
+/// Returns the leader in a node's readiness response.
+fn leader_in(body: &[u8]) -> Option<NodeId> {
+    let body: Value = serde_json::from_slice(body).ok()?;
+    body["regions"].as_object()?.values().next()?["leader"].as_u64()
 }
 
 impl Nodes {
@@ -93,6 +114,9 @@ pub(super) async fn run(nodes: Nodes, pause: Duration) {
 
 async fn poll_forever(node: &Node, pause: Duration) {
     loop {
+        if descriptors::are_scarce() {
+            node.kept.clear();
+        }
         node.poll().await;
         sleep(pause).await;
         if node.state() == State::Ready {

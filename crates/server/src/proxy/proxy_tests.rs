@@ -21,6 +21,8 @@ enum Manner {
     Fails,
     /// Answers operations after 20 s, and whether it is there at once.
     Searches,
+    /// Fails operations when their time is up, and still reports that it is ready.
+    Partitioned,
     /// Takes the request and never answers.
     Hangs,
     /// Takes the request and closes the connection.
@@ -35,6 +37,8 @@ struct FakeNode {
     asked: Arc<AtomicU64>,
     /// How long it was told to have, in milliseconds.
     left: Arc<AtomicU64>,
+    /// The leader in its readiness response, or 0 for none.
+    leader: Arc<AtomicU64>,
 }
 
 impl FakeNode {
@@ -44,6 +48,7 @@ impl FakeNode {
             manner: Arc::new(Mutex::new(Manner::Answers)),
             asked: Arc::default(),
             left: Arc::default(),
+            leader: Arc::default(),
         };
         let options = Options {
             proxy: Some(ProxyToken::of_node(NODES[number])),
@@ -82,11 +87,22 @@ impl Handler for FakeNode {
                     }
                     200
                 }
+                Manner::Partitioned if operation => {
+                    tokio::time::sleep(Duration::from_millis(self.left.load(Ordering::Relaxed)))
+                        .await;
+                    500
+                }
+                Manner::Partitioned => 200,
                 Manner::Fails => 500,
                 Manner::Hangs => std::future::pending().await,
                 // Nothing that a handler may do closes a connection but this.
                 Manner::Breaks => panic!("a node that ends in the middle of a request"),
             };
+            let leader = self.leader.load(Ordering::Relaxed);
+            if !operation && leader != 0 {
+                let json = format!(r#"{{"regions":{{"us-east-1":{{"leader":{leader}}}}}}}"#);
+                return hook_answer(HookAnswer { status, json });
+            }
             let host = request
                 .parts
                 .headers
@@ -355,6 +371,68 @@ async fn reads_find_a_node_that_answers() {
             .header("content-type"),
         "x/node"
     );
+}
+
+/// Catches a read that waits for a deposed leader although another node follows the new one, even if the read may
+/// generate a key pair, and a write that is sent again.
+#[tokio::test(start_paused = true)]
+async fn reads_follow_a_new_leader() {
+    for (operation, moves) in [
+        ("Encrypt", true),
+        ("GenerateDataKeyPair", true),
+        ("CreateKey", false),
+    ] {
+        for manner in [Manner::Hangs, Manner::Searches] {
+            let mut setting = setting().await;
+            let (old, new) = (setting.nodes[0].clone(), setting.nodes[1].clone());
+            old.leader.store(1, Ordering::Relaxed);
+            new.leader.store(1, Ordering::Relaxed);
+            setting.addresses.refresh().await;
+            old.set(manner);
+            let sent = tokio::time::timeout(
+                Duration::from_millis(1400),
+                setting.ask(operation, "us-east-1"),
+            );
+            let (response, ()) = tokio::join!(sent, async {
+                tokio::time::sleep(Duration::from_millis(700)).await;
+                assert_eq!((old.asked(), new.asked()), (1, 0), "{operation}");
+                new.leader.store(2, Ordering::Relaxed);
+            });
+            assert_eq!(
+                (response.is_ok(), new.asked()),
+                (moves, moves.into()),
+                "{operation}"
+            );
+        }
+    }
+}
+
+/// Catches a partitioned follower that uses up all the time of a read which may generate a key pair.
+#[tokio::test(start_paused = true)]
+async fn a_key_pair_request_leaves_time_for_another_node() {
+    let mut setting = setting().await;
+    setting.nodes[0].set(Manner::Partitioned);
+    let response = setting.ask("GenerateDataKeyPair", "us-east-1").await;
+    assert_eq!((response.status, setting.nodes[0].asked()), (200, 1));
+}
+
+/// Catches a proxy that keeps trying nodes for a client that has left.
+#[tokio::test(start_paused = true)]
+async fn an_abandoned_read_is_not_sent_again() {
+    let setting = setting().await;
+    setting
+        .nodes
+        .iter()
+        .for_each(|node| node.set(Manner::Searches));
+    let mut client = Client::http2(&setting.world, FRONT).await;
+    let sent = client.send(request("ListKeys", None, "{}"));
+    assert!(
+        tokio::time::timeout(Duration::from_secs(1), sent)
+            .await
+            .is_err()
+    );
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(setting.nodes.iter().map(FakeNode::asked).sum::<u64>(), 1);
 }
 
 /// Catches a request that takes longer the more nodes it was tried at, one that is sent when there

@@ -1,0 +1,60 @@
+//! The budget of file descriptors, which all listeners and nodes of a process share.
+//!
+//! Clients may use all descriptors except a reserve. Nodes need the reserve for their files and peers, and so do the
+//! control operations that end an overload.
+
+use rustix::fd::AsRawFd as _;
+use rustix::process::{Resource, getrlimit};
+
+/// The most descriptors in the reserve. Under a low limit, it is a fifth of the limit.
+const RESERVE_MAX: usize = 1024;
+
+/// The most descriptors that new nodes must leave for clients. Under a low limit, it is an eighth of the limit.
+const CLIENT_SHARE_MAX: usize = 256;
+
+/// Returns how many descriptors this process may have open.
+pub fn limit() -> usize {
+    let limit = getrlimit(Resource::Nofile).current;
+    limit.map_or(usize::MAX, |limit| {
+        usize::try_from(limit).unwrap_or(usize::MAX)
+    })
+}
+
+fn reserve(limit: usize) -> usize {
+    RESERVE_MAX.min(limit / 5)
+}
+
+/// Returns whether only the reserve is left, so that no further descriptor may be opened for a client.
+pub fn are_scarce() -> bool {
+    let limit = limit();
+    // POSIX assigns the lowest free number, so all descriptors below it are in use.
+    match rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), 0) {
+        Ok(lowest) => {
+            usize::try_from(lowest.as_raw_fd()).is_ok_and(|used| used >= limit - reserve(limit))
+        }
+        Err(error) => error == rustix::io::Errno::MFILE,
+    }
+}
+
+/// New nodes would leave too few descriptors for clients.
+#[derive(Debug, Clone, Copy)]
+pub struct Shortage {
+    /// The process's limit.
+    pub limit: usize,
+    /// How many are open.
+    pub open: usize,
+}
+
+/// Fails unless new nodes can open `needed` descriptors, and still leave the reserve and a share for clients.
+pub fn check_available(needed: usize) -> Result<(), Shortage> {
+    let limit = limit();
+    // Not every system lists them.
+    let listed = ["/proc/self/fd", "/dev/fd"]
+        .into_iter()
+        .find_map(|path| std::fs::read_dir(path).ok());
+    let open = listed.map_or_else(|| if are_scarce() { limit } else { 0 }, Iterator::count);
+    match open + needed <= limit - reserve(limit) - CLIENT_SHARE_MAX.min(limit / 8) {
+        true => Ok(()),
+        false => Err(Shortage { limit, open }),
+    }
+}

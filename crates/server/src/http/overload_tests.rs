@@ -1,0 +1,170 @@
+//! Clients that leave, and clients that fill the connection limit.
+
+use std::future::pending;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+use hyper::Request;
+use hyper::header::HeaderValue;
+use tokio::io::AsyncWriteExt as _;
+use tokio::time::{sleep, timeout};
+
+use super::*;
+use crate::testing::{Client, exchange, world};
+
+const ADDR: &str = "127.0.0.1:4599";
+const SECOND: Duration = Duration::from_secs(1);
+const CONNECTIONS: usize = 8;
+
+/// Works for 30 s at `/work` and for 10 s at `/brief`. At `/work` and `/wait`, it then waits forever.
+#[derive(Default)]
+struct Probe {
+    finished: AtomicUsize,
+    /// Each request in progress holds a clone.
+    in_progress: Arc<()>,
+}
+
+impl Probe {
+    /// Returns how many requests have finished their work, and how many are in progress.
+    fn counts(&self) -> (usize, usize) {
+        (
+            self.finished.load(SeqCst),
+            Arc::strong_count(&self.in_progress) - 1,
+        )
+    }
+}
+
+impl Handler for Probe {
+    fn handle(&self, request: Incoming) -> BoxFuture<'_, Response<Full<Bytes>>> {
+        Box::pin(async move {
+            let _in_progress = self.in_progress.clone();
+            let path = request.parts.uri.path();
+            match path {
+                "/brief" => sleep(10 * SECOND).await,
+                "/work" => {
+                    sleep(30 * SECOND).await;
+                    self.finished.fetch_add(1, SeqCst);
+                }
+                _ => {}
+            }
+            if matches!(path, "/work" | "/wait") {
+                cancellable(pending::<()>()).await;
+            }
+            plain_answer(200, HeaderValue::from_static("text/plain"), Vec::new())
+        })
+    }
+}
+
+async fn start(world: &World) -> (Server, Arc<Probe>) {
+    let limits = Limits {
+        connections_max: CONNECTIONS,
+        stop_wait: 60 * SECOND,
+        ..Limits::default()
+    };
+    let probe = Arc::<Probe>::default();
+    (
+        Server::start(world, ADDR, probe.clone(), limits)
+            .await
+            .unwrap(),
+        probe,
+    )
+}
+
+fn get(path: &str) -> Request<Full<Bytes>> {
+    let request = Request::get(format!("http://localhost{path}")).header("host", "localhost");
+    request.body(Full::default()).unwrap()
+}
+
+fn head(path: &str) -> Vec<u8> {
+    format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n").into_bytes()
+}
+
+async fn status(world: &World, path: &str) -> u16 {
+    Client::http1(world, ADDR)
+        .await
+        .send(get(path))
+        .await
+        .status
+}
+
+/// Sends a request, and leaves before the response.
+async fn abandon(mut client: Client, path: &str) {
+    assert!(timeout(SECOND / 100, client.send(get(path))).await.is_err());
+}
+
+/// Catches a wait or a connection that outlives its client, and work that is dropped halfway because its client left.
+#[tokio::test(start_paused = true)]
+async fn work_is_finished_and_waits_are_cancelled() {
+    let world = world();
+    let (_server, probe) = start(&world).await;
+    for path in ["/work", "/wait"].repeat(CONNECTIONS) {
+        abandon(Client::http1(&world, ADDR).await, path).await;
+        abandon(Client::http2(&world, ADDR).await, path).await;
+    }
+    // Unread input must not hide the end of the connection.
+    let pipelined = [head("/wait"), head("/")].concat();
+    assert_eq!(
+        exchange(&world, ADDR, &pipelined, 5 * SECOND).await,
+        Some(Vec::new())
+    );
+    sleep(5 * SECOND).await;
+    assert_eq!(
+        (status(&world, "/").await, probe.counts()),
+        (200, (0, 2 * CONNECTIONS))
+    );
+    sleep(30 * SECOND).await;
+    assert_eq!(probe.counts(), (2 * CONNECTIONS, 0));
+}
+
+/// Catches a graceful stop that interrupts an abandoned request, and such a request that outlives a killed server.
+#[tokio::test(start_paused = true)]
+async fn abandoned_work_belongs_to_its_server() {
+    for is_graceful in [true, false] {
+        let world = world();
+        let (server, probe) = start(&world).await;
+        abandon(Client::http2(&world, ADDR).await, "/work").await;
+        sleep(5 * SECOND).await;
+        match is_graceful {
+            true => server.stop().await,
+            false => drop(server),
+        }
+        sleep(SECOND).await;
+        assert_eq!(probe.counts(), (is_graceful.into(), 0));
+    }
+}
+
+/// Catches a client that loses its response because it has closed its sending direction, as `nc` does.
+#[tokio::test(start_paused = true)]
+async fn a_half_closed_client_gets_its_response() {
+    let world = world();
+    let _server = start(&world).await;
+    let response = exchange(&world, ADDR, &head("/brief"), 20 * SECOND).await;
+    assert!(response.unwrap().starts_with(b"HTTP/1.1 200"));
+}
+
+/// Catches waiting or idle clients that lock out the control API, and a connection that stays limited afterwards.
+#[tokio::test(start_paused = true)]
+async fn the_control_api_is_reachable_at_the_connection_limit() {
+    for sent in [head("/wait"), Vec::new(), b"GET /".to_vec()] {
+        let world = world();
+        let _server = start(&world).await;
+        let mut crowd = Vec::new();
+        for _ in 0..3 * CONNECTIONS {
+            let mut stream = world.network.connect(ADDR).await.unwrap();
+            stream.write_all(&sent).await.unwrap();
+            crowd.push(stream);
+        }
+        assert_eq!(
+            timeout(5 * SECOND, status(&world, "/_keyrum/faults")).await,
+            Ok(200)
+        );
+        let mut late = Client::http1(&world, ADDR).await;
+        let rejected = late.send(get("/")).await;
+        assert!(
+            rejected.status == 503 && rejected.body.contains("too many open connections"),
+            "{rejected:?}"
+        );
+        drop(crowd);
+        sleep(5 * SECOND).await;
+        assert_eq!(late.send(get("/")).await.status, 200);
+    }
+}
