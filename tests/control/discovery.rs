@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use keyrum_tests::http::Raw;
 use keyrum_tests::sdk::HERE;
 use keyrum_tests::{Dev, keyrum};
 
@@ -11,7 +12,9 @@ use keyrum_tests::{Dev, keyrum};
 fn command(line: &str, temporary: &Path) -> Command {
     let mut command = Command::new(keyrum());
     command.args(line.split(' ')).env("TMPDIR", temporary);
-    command.env_remove("KEYRUM_DATA");
+    command
+        .env_remove("KEYRUM_DATA")
+        .env_remove("KEYRUM_ENDPOINT");
     command
 }
 
@@ -43,6 +46,77 @@ async fn commands_find_an_ephemeral_cluster_of_their_directory() {
         let error = String::from_utf8_lossy(&output.stderr);
         assert!(error.contains("no cluster is running"), "{output:?}");
     }
+}
+
+/// Catches a command that acts on the cluster in `.keyrum` although a variable names another, commands that disagree
+/// about the order of the settings, and a reset that does not name its target.
+#[tokio::test(flavor = "multi_thread")]
+async fn every_command_selects_the_same_cluster() {
+    let project = tempfile::tempdir().unwrap();
+    let project = project.path();
+    let start = async |name: &str| {
+        let data = project.join(name).display().to_string();
+        Dev::start(&["--regions", HERE, "--nodes", "1", "--data", &data]).await
+    };
+    let (default, other) = (start(".keyrum").await, start("other").await);
+    let urls = [&*default.ready.endpoint, &*other.ready.endpoint];
+    let run = |line: &str, variables: &[(&str, &str)]| {
+        let mut command = command(line, project);
+        command.current_dir(project).envs(variables.iter().copied());
+        let output = command.output().unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        (
+            output.status.success(),
+            text(output.stdout),
+            text(output.stderr),
+        )
+    };
+    let (data, endpoint) = (("KEYRUM_DATA", "other"), ("KEYRUM_ENDPOINT", urls[1]));
+    for (flags, variables, selected) in [
+        ("", &[endpoint][..], 1),
+        ("", &[], 0),
+        ("", &[data, ("KEYRUM_ENDPOINT", urls[0])], 1),
+        (" --data .keyrum", &[data, endpoint], 0),
+    ] {
+        for url in urls {
+            assert_eq!(
+                Raw::kms("CreateKey", "{}").send(url).await.unwrap().status,
+                200
+            );
+        }
+        let (_, printed, notice) = run(&format!("test reset{flags}"), variables);
+        for (at, url) in urls.into_iter().enumerate() {
+            let keys = Raw::kms("ListKeys", "{}").send(url).await.unwrap().json();
+            assert_eq!(
+                keys["Keys"][0].is_null(),
+                at == selected,
+                "{flags} {variables:?}"
+            );
+        }
+        assert_eq!(printed, "the cluster is reset\n");
+        assert!(notice.contains(urls[selected]), "{notice}");
+        let health = run(&format!("health --live{flags}"), variables);
+        assert_eq!(health.1, format!("{} is alive\n", urls[selected]));
+    }
+    // These commands need the data directory, which only the default cluster's URL leads to.
+    for line in [
+        "cluster stop",
+        "domain-key rotate",
+        "cluster copy --to copy",
+    ] {
+        let (succeeded, _, error) = run(line, &[endpoint]);
+        assert!(
+            !succeeded && error.contains("KEYRUM_ENDPOINT"),
+            "{line}: {error}"
+        );
+    }
+    let by_name = urls[0].replace("127.0.0.1", "localhost");
+    assert!(run("identity list", &[("KEYRUM_ENDPOINT", &by_name)]).0);
+    assert!(run("cluster stop", &[data]).0);
+    assert!(!run("health", &[data, ("KEYRUM_ENDPOINT", urls[0])]).0);
+    // The container image sets KEYRUM_DATA even if the cluster keeps its data elsewhere.
+    let (_, port) = urls[0].rsplit_once(':').unwrap();
+    assert!(run("health --live", &[data, ("KEYRUM_PORT", port)]).0);
 }
 
 /// Catches a status command that accepts `--watch` and prints only once.

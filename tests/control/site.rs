@@ -120,7 +120,12 @@ impl Site {
             .run(move || command.output().unwrap())
             .await;
         let printed = String::from_utf8([output.stdout, output.stderr].concat());
-        (output.status.success(), printed.unwrap())
+        let printed = printed.unwrap();
+        // `discovery` tests this notice.
+        let lines = printed
+            .split_inclusive('\n')
+            .filter(|line| !line.starts_with("keyrum: target: "));
+        (output.status.success(), lines.collect())
     }
 
     pub(super) async fn run(&self, line: &str) -> String {

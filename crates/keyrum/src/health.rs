@@ -105,9 +105,11 @@ async fn selected_url(place: &cli::Place) -> Result<String, Failure> {
             })?;
             Ok(run.endpoint)
         }
-        Selection::DataVariable(_) | Selection::Default => {
-            let run = RunFile::find(&place::running_directory(place).await?);
-            run.map_or_else(|_| dev_url(), |run| Ok(run.endpoint))
+        _ if names_port() => dev_url(),
+        _ => {
+            let directory = place::running_directory(place).await.ok();
+            let run = directory.and_then(|directory| RunFile::find(&directory).ok());
+            run.map_or_else(dev_url, |run| Ok(run.endpoint))
         }
     }
 }
@@ -115,9 +117,13 @@ async fn selected_url(place: &cli::Place) -> Result<String, Failure> {
 /// Returns whether `KEYRUM_DATA` names a cluster that is down. The container image always sets this variable and
 /// `KEYRUM_PORT`, but may keep its data elsewhere, so the port decides there.
 async fn is_stopped(directory: &Path) -> bool {
-    place::variable("KEYRUM_PORT").is_none()
+    !names_port()
         && DataFolder::look(directory).is_ok()
         && RunningCluster::find(directory).await.is_err()
+}
+
+fn names_port() -> bool {
+    place::variable("KEYRUM_PORT").is_some()
 }
 
 /// Returns the URL at which `keyrum dev` would listen in this environment.

@@ -137,8 +137,6 @@ impl StandIns {
     }
 
     fn open(world: &World, data: &Path) -> io::Result<[StandIn; 3]> {
-        crate::files::private_folder(&data.join("key-stores"))?;
-        crate::data::hide_from_git(data);
         let proxy = StandIn::open(world, &proxy_folder(data))?;
         proxy.take_usual_credential()?;
         proxy.make_usual_keys()?;
