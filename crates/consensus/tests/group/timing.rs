@@ -6,24 +6,18 @@ use super::*;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quorum_of_slower_nodes_replaces_a_cut_off_leader() {
     let cluster = Cluster::new(5, 1000);
-    let config = GroupConfig {
-        timing: Timing::new(None, Some(Duration::from_millis(200))).unwrap(),
-        ..cluster.config(5)
-    };
-    let fast = cluster.start_holding(config, DOMAIN_KEY).await.unwrap();
-    // Node 4 never starts, so the quorum without node 5 needs all of these.
+    // Node 5 never starts, so the quorum without node 1 needs all of these.
     let mut slow = Vec::new();
-    for node in 1..=3 {
+    for node in 2..=4 {
         slow.push(cluster.start(node).await);
     }
-    eventually("node 5 leads", async || {
-        if let Some(at) = slow.iter().position(Group::is_leader) {
-            let other = slow.remove(at);
-            other.crash().await;
-            let node = other.node();
-            drop(other);
-            slow.push(cluster.start(node).await);
-        }
+    // Node 1 bootstraps the group, so it is the first leader.
+    let config = GroupConfig {
+        timing: Timing::new(None, Some(Duration::from_millis(200))).unwrap(),
+        ..cluster.config(1)
+    };
+    let fast = cluster.start_holding(config, DOMAIN_KEY).await.unwrap();
+    eventually("node 1 leads", async || {
         fast.is_leader() && fast.not_ready().is_none()
     })
     .await;
@@ -36,7 +30,7 @@ async fn a_quorum_of_slower_nodes_replaces_a_cut_off_leader() {
         ),
         direction: Direction::Both,
     };
-    cluster.inject(5, cut);
+    cluster.inject(1, cut);
     eventually("another node leads", async || {
         slow.iter().any(Group::is_leader)
     })
