@@ -2,15 +2,11 @@
 //! vanishes with the test's processes.
 
 use std::io::Write as _;
-use std::os::unix::process::parent_id;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use keyrum_prerequisites::{Prerequisite, current_test, network_tools};
-use keyrum_tests::keyrum;
-
-/// Programs that only administrators have in their path.
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+use keyrum_prerequisites::Prerequisite;
+use keyrum_tests::{keyrum, namespace};
 
 /// Debian's `faketime`: the machine's clock is what a variable says, to a process that loads it.
 const OTHER_CLOCK: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
@@ -18,43 +14,19 @@ const OTHER_CLOCK: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1
 /// Runs the current test in a network of its own. Gives whether this is the process in it, which does the
 /// work; the other one waits for that.
 pub(crate) fn enter() -> bool {
-    let network = |pid: u32| std::fs::read_link(format!("/proc/{pid}/ns/net")).ok();
-    if network(std::process::id()) != network(parent_id()) {
+    if namespace::is_inside() {
         return true;
     }
-    let inside = |program: &Path| {
-        let mut command = Command::new("unshare");
-        command.args(["--net", "--mount", "--"]).arg(program);
-        command.env("PATH", path());
-        command
-    };
-    let works = |program: &str, words: &str| {
-        let probe = inside(Path::new(program)).args(words.split(' ')).output();
-        probe.is_ok_and(|output| output.status.success())
-    };
-    let is_allowed =
-        || works("ip", "link add probe type bridge") && works("nft", "add table inet probe");
-    if !network_tools() || !Prerequisite::Namespaces.check(is_allowed()) {
-        return false;
+    if namespace::is_available() {
+        let output = namespace::current_test().stderr(Stdio::inherit()).output();
+        let output = output.unwrap();
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert!(
+            namespace::has_passed(&output),
+            "the test failed in its network:\n{printed}"
+        );
     }
-    let test = current_test();
-    let own = std::env::current_exe().unwrap();
-    let output = inside(&own)
-        .args(["--exact", &test, "--nocapture"])
-        .env("KEYRUM_BIN", keyrum())
-        .stderr(Stdio::inherit())
-        .output()
-        .unwrap();
-    // A name that matches no test would succeed too.
-    let printed = String::from_utf8_lossy(&output.stdout);
-    let passed = output.status.success() && printed.contains(" 1 passed;");
-    assert!(passed, "{test} failed in its network:\n{printed}");
     false
-}
-
-fn path() -> String {
-    let others = std::env::var("PATH").unwrap_or_default();
-    format!("{others}:{PATH}")
 }
 
 /// Runs a command that must succeed.

@@ -12,6 +12,7 @@ mod cluster;
 mod dev;
 pub mod http;
 pub mod import;
+pub mod namespace;
 mod ready;
 pub mod recipients;
 pub mod sdk;

@@ -1,0 +1,50 @@
+//! Reruns a test in its own network and mount namespaces, where it may use any address and port.
+
+use std::os::unix::process::parent_id;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use keyrum_prerequisites::{Prerequisite, network_tools};
+
+/// The directories of programs that only administrators have in their path.
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Returns whether this process is the rerun, which has another network namespace than its parent.
+pub fn is_inside() -> bool {
+    let network = |pid: u32| std::fs::read_link(format!("/proc/{pid}/ns/net")).ok();
+    network(std::process::id()) != network(parent_id())
+}
+
+/// Returns whether this machine lets a test build its own network, and records a skip if not.
+#[must_use]
+pub fn is_available() -> bool {
+    let works = |program: &str, words: &str| {
+        let probe = isolated(Path::new(program)).args(words.split(' ')).output();
+        probe.is_ok_and(|output| output.status.success())
+    };
+    let is_allowed =
+        || works("ip", "link add probe type bridge") && works("nft", "add table inet probe");
+    network_tools() && Prerequisite::Namespaces.check(is_allowed())
+}
+
+/// Returns the command that reruns the current test in new namespaces. Call it on the test's own thread.
+pub fn current_test() -> Command {
+    let mut command = isolated(&std::env::current_exe().expect("a process knows its program"));
+    let test = keyrum_prerequisites::current_test();
+    command.args(["--exact", &test, "--include-ignored", "--nocapture"]);
+    command.env("KEYRUM_BIN", crate::keyrum());
+    command
+}
+
+/// Returns whether the rerun passed. Its exit status is not enough, because a name that matches no test succeeds too.
+pub fn has_passed(output: &Output) -> bool {
+    output.status.success() && String::from_utf8_lossy(&output.stdout).contains(" 1 passed;")
+}
+
+fn isolated(program: &Path) -> Command {
+    let others = std::env::var("PATH").unwrap_or_default();
+    let mut command = Command::new("unshare");
+    command.args(["--net", "--mount", "--"]).arg(program);
+    command.env("PATH", format!("{others}:{PATH}"));
+    command
+}
