@@ -41,6 +41,7 @@ test: tools
 test-long: tools
 	$(CARGO) build --workspace
 	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored cluster:: power::nodes:: regions::
+	$(BUILT) $(CARGO) test --workspace --test procedures -- --ignored --nocapture
 	$(CARGO) test --workspace --test sim -- --ignored many_
 	$(call PIP,boto3) boto3
 	PYTHONPATH=$(TARGET)/boto3 python3 packages/try.py source

@@ -1,0 +1,180 @@
+//! The check after each step: the nodes keep the ledger's promises, and the status does not hide a broken one.
+//!
+//! A Region that breaks a promise which it holds fails the check at once. Other problems, such as a message in flight
+//! or an election, fail it only if they persist.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use fastrand::Rng;
+use futures_util::future::join_all;
+use serde_json::json;
+use tokio::time::Instant;
+
+use crate::client::{Client, Failure, ROOT_KEY};
+use crate::command::Refusal;
+use crate::layout::{Layout, Node};
+use crate::ledger::{Credential, Ledger, Promise, Subject};
+use crate::site::Site;
+
+/// How long a problem may persist on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(40);
+
+/// How long the check waits for a node that need not serve, such as one without a quorum.
+const BRIEFLY: Duration = Duration::from_millis(700);
+
+enum Verdict {
+    Kept,
+    Broken(String),
+    Unknown(String),
+}
+
+/// Panics unless the cluster keeps its promises. With `must_be_healthy`, `cluster status --check` must also succeed.
+pub(crate) async fn check(
+    site: &mut Site,
+    ledger: &mut Ledger,
+    rng: &mut Rng,
+    must_be_healthy: bool,
+) {
+    let deadline = Instant::now() + PATIENCE;
+    let host = site.random_host(rng);
+    loop {
+        let status = site.command(host, "cluster status --check");
+        let status = status.run_quietly().await;
+        let problem = match (
+            inspect(&mut site.layout, ledger, rng, status.is_ok()).await,
+            status,
+        ) {
+            (Ok(()), Err(Refusal(reason))) if must_be_healthy => {
+                format!("the cluster stays unhealthy after all repairs: {reason}")
+            }
+            (Ok(()), _) => return,
+            (Err(problem), Ok(_)) => {
+                format!("`cluster status --check` succeeds on host {host}, but {problem}")
+            }
+            (Err(problem), Err(Refusal(reason))) => format!("{problem}\nThe status is: {reason}"),
+        };
+        assert!(Instant::now() < deadline, "{problem}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+/// Tests the promises on the nodes that serve, and returns a problem that may still resolve.
+async fn inspect(
+    layout: &mut Layout,
+    ledger: &mut Ledger,
+    rng: &mut Rng,
+    is_reported_healthy: bool,
+) -> Result<(), String> {
+    let mut nodes = serving_nodes(layout).await?;
+    rng.shuffle(&mut nodes);
+    let are_all_due = is_reported_healthy || layout.is_connected();
+    let mut result = Ok(());
+    let mut inspected = BTreeSet::new();
+    for node in &nodes {
+        layout.region_mut(node.region).has_served = true;
+        // One node of each Region is tested on all promises, and the others on those that they were not seen to keep.
+        let is_sample = inspected.insert(node.region);
+        let client = node.client();
+        for promise in &mut ledger.promises {
+            let region = node.region;
+            if !promise.owed_in.contains(region)
+                || !is_sample && promise.holders.contains(&node.name)
+            {
+                continue;
+            }
+            let is_held = promise.held_in.contains(region) || promise.inherited_in.contains(region);
+            match test(&client, promise).await {
+                Verdict::Kept => promise.confirm(node),
+                Verdict::Broken(how) if is_held => panic!("on {}, {promise} {how}", node.name),
+                Verdict::Broken(how) | Verdict::Unknown(how) => {
+                    if let Subject::Revocation(credential) = &mut promise.subject
+                        && is_accepted(&client, credential).await.is_ok()
+                    {
+                        credential.known_in.insert(region);
+                    }
+                    if is_reported_healthy || layout.must_serve(node) && (is_held || are_all_due) {
+                        result = Err(format!("on {}, {promise} {how}", node.name));
+                    }
+                }
+            }
+        }
+        for credential in &mut ledger.credentials {
+            if !credential.known_in.contains(node.region)
+                && is_accepted(&client, credential).await.is_ok()
+            {
+                credential.known_in.insert(node.region);
+            }
+        }
+    }
+    let mut held_in = ledger.promises.iter().flat_map(|promise| &promise.held_in);
+    match held_in.find(|region| !inspected.contains(*region)) {
+        Some(region) if is_reported_healthy => Err(format!("no node of {region} serves requests")),
+        _ => result,
+    }
+}
+
+/// Returns the nodes that answer a linearizable read, or the problem of a node that must answer and does not.
+async fn serving_nodes(layout: &Layout) -> Result<Vec<Node>, String> {
+    let serves = async |node: Node| {
+        let client = node.client();
+        let read = client.call("ListKeys", json!({ "Limit": 1 }));
+        if layout.must_serve(&node) {
+            let problem =
+                |failure| format!("{} has a quorum but does not serve: {failure:?}", node.name);
+            read.await.map_err(problem)?;
+        } else if !matches!(tokio::time::timeout(BRIEFLY, read).await, Ok(Ok(_))) {
+            return Ok(None);
+        }
+        assert!(
+            !(node.is_wiped && node.is_voter),
+            "{} lost its votes and its log, but serves requests again",
+            node.name
+        );
+        let forged = client
+            .call_as((ROOT_KEY, "wrong"), "ListKeys", json!({}))
+            .await;
+        assert!(
+            forged.is_err(),
+            "{} serves a declared access key without verifying its signature",
+            node.name
+        );
+        Ok(Some(node))
+    };
+    let started = layout.select(|node| node.is_started);
+    let results = join_all(started.into_iter().map(serves)).await;
+    results.into_iter().filter_map(Result::transpose).collect()
+}
+
+async fn test(client: &Client, promise: &Promise) -> Verdict {
+    match &promise.subject {
+        Subject::Ciphertext {
+            blob, plaintext, ..
+        } => {
+            match client
+                .call("Decrypt", json!({ "CiphertextBlob": blob }))
+                .await
+            {
+                Ok(response) if response["Plaintext"] == *plaintext => Verdict::Kept,
+                Ok(_) => Verdict::Broken("decrypts to another plaintext".to_owned()),
+                Err(Failure::Rejected(error)) => Verdict::Broken(format!("is lost: {error}")),
+                Err(Failure::Unavailable(error)) => {
+                    Verdict::Unknown(format!("does not decrypt: {error}"))
+                }
+            }
+        }
+        Subject::Revocation(credential) => match is_accepted(client, credential).await {
+            Ok(()) => Verdict::Broken("is not enforced: the access key works".to_owned()),
+            Err(Failure::Rejected(_)) => Verdict::Kept,
+            Err(Failure::Unavailable(error)) => {
+                Verdict::Unknown(format!("cannot be tested: {error}"))
+            }
+        },
+    }
+}
+
+async fn is_accepted(client: &Client, credential: &Credential) -> Result<(), Failure> {
+    let key = (credential.id.as_str(), credential.secret.as_str());
+    let request = client.call_as(key, "ListKeys", json!({ "Limit": 1 }));
+    request.await.map(drop)
+}

@@ -1,0 +1,163 @@
+//! Runs `keyrum` commands as an operator does, and writes each one with its output to the journal (standard error).
+
+use std::fs::File;
+use std::io::{Read as _, Seek as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus};
+use std::time::Duration;
+
+use fastrand::Rng;
+use keyrum_tests::{keyrum, wait};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::time::Instant;
+
+/// Marks an interrupted command in the journal.
+pub(crate) const INTERRUPTED: &str = "interrupted with";
+
+/// The time after which a command counts as hanging.
+const LIMIT: Duration = Duration::from_secs(120);
+
+/// The error message of a command that exited with a reason.
+#[derive(Debug)]
+pub(crate) struct Refusal(pub(crate) String);
+
+/// Accepts a refusal that contains `words`, with which a rerun fails if the interrupted run had done the work.
+pub(crate) fn or_already_done(
+    result: Result<String, Refusal>,
+    words: &str,
+) -> Result<String, Refusal> {
+    match result {
+        Err(Refusal(reason)) if reason.contains(words) => Ok(String::new()),
+        result => result,
+    }
+}
+
+/// A child process that is killed when this is dropped.
+pub(crate) struct Process(Child);
+
+impl Process {
+    /// Starts a server in a host's directory, and appends its output to the file `output` there.
+    pub(crate) fn serve(directory: &Path, line: &str) -> Self {
+        eprintln!("    {}$ keyrum {line} &", prompt(directory));
+        let mut options = File::options();
+        let log = options.create(true).append(true);
+        let log = log.open(directory.join("output")).unwrap();
+        Self::spawn(
+            directory,
+            line,
+            [&tempfile::tempfile().unwrap(), &log, &log],
+        )
+    }
+
+    fn spawn(directory: &Path, line: &str, streams: [&File; 3]) -> Self {
+        let [stdin, stdout, stderr] = streams.map(|file| file.try_clone().unwrap());
+        let mut command = Command::new(keyrum());
+        command.args(line.split_whitespace()).current_dir(directory);
+        command
+            .env_remove("KEYRUM_DATA")
+            .env_remove("KEYRUM_ENDPOINT");
+        command.stdin(stdin).stdout(stdout).stderr(stderr);
+        Self(command.spawn().expect("keyrum can be started"))
+    }
+
+    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.0.try_wait().expect("a child can be waited for")
+    }
+
+    pub(crate) async fn wait(&mut self) -> ExitStatus {
+        wait::until("exit of the command", LIMIT, async || self.exit_status()).await
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // An error means that the process has already exited.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A command line on one host. The host's data directory is `.keyrum` in its directory.
+pub(crate) struct Invocation {
+    directory: PathBuf,
+    line: String,
+    input: String,
+}
+
+impl Invocation {
+    pub(crate) fn new(directory: PathBuf, line: &str) -> Self {
+        Self {
+            directory,
+            line: line.to_owned(),
+            input: String::new(),
+        }
+    }
+
+    pub(crate) fn input(mut self, input: &str) -> Self {
+        input.clone_into(&mut self.input);
+        self
+    }
+
+    /// Runs the command to its end, and returns its standard output.
+    pub(crate) async fn run(&self) -> Result<String, Refusal> {
+        let started = Instant::now();
+        eprintln!("    {}$ keyrum {}", prompt(&self.directory), self.line);
+        let result = self.run_quietly().await;
+        if let Err(Refusal(reason)) = &result {
+            eprintln!("      after {:.1?}: {reason}", started.elapsed());
+        }
+        result
+    }
+
+    /// Runs the command without a journal entry. A crash, or a failure without a reason, fails the test.
+    pub(crate) async fn run_quietly(&self) -> Result<String, Refusal> {
+        let (mut process, outputs) = self.spawn();
+        let status = process.wait().await;
+        let [stdout, stderr] = outputs.map(|mut file| {
+            let mut text = String::new();
+            file.rewind().unwrap();
+            file.read_to_string(&mut text).unwrap();
+            text
+        });
+        match status.code() {
+            Some(0) => Ok(stdout),
+            Some(1 | 2) if !stderr.is_empty() => Err(Refusal(stderr.trim().replace('\n', " "))),
+            _ => panic!("`keyrum {}` ended with {status}: {stderr}", self.line),
+        }
+    }
+
+    /// Runs the command. One time in three, interrupts it first, and then reruns it as the manual says.
+    pub(crate) async fn run_unreliably(&self, rng: &mut Rng) -> Result<String, Refusal> {
+        // Commands take from a few milliseconds to a second, so the delay is spread over that range logarithmically.
+        let delay = Duration::from_millis(8).mul_f64(64_f64.powf(rng.f64()));
+        let signals = [("SIGINT", Signal::INT), ("SIGKILL", Signal::KILL)];
+        let (name, signal) = signals[rng.usize(..2)];
+        if rng.u8(..3) > 0 {
+            return self.run().await;
+        }
+        let (mut process, _) = self.spawn();
+        tokio::time::sleep(delay).await;
+        if process.exit_status().is_none() {
+            kill_process(Pid::from_child(&process.0), signal).unwrap();
+            let host = prompt(&self.directory);
+            eprintln!(
+                "    {host}$ keyrum {} # {INTERRUPTED} {name} after {delay:.0?}",
+                self.line
+            );
+        }
+        process.wait().await;
+        self.run().await
+    }
+
+    fn spawn(&self) -> (Process, [File; 2]) {
+        let [mut stdin, stdout, stderr] = [(); 3].map(|()| tempfile::tempfile().unwrap());
+        stdin.write_all(self.input.as_bytes()).unwrap();
+        stdin.rewind().unwrap();
+        let process = Process::spawn(&self.directory, &self.line, [&stdin, &stdout, &stderr]);
+        (process, [stdout, stderr])
+    }
+}
+
+fn prompt(directory: &Path) -> impl std::fmt::Display {
+    directory.file_name().unwrap_or_default().display()
+}

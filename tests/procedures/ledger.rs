@@ -1,0 +1,170 @@
+//! The promises that a cluster has made, and which of them survive a loss.
+//!
+//! A ciphertext or a revocation is promised once it is acknowledged. A restore keeps the promises from before its
+//! backup. A rescue and the removal of a lost Region keep those that a surviving node or Region holds. The ledger
+//! counts a node as a holder only after a check has seen it keep the promise, so it never promises too much.
+
+use std::collections::BTreeSet;
+
+use crate::layout::Node;
+
+type Regions = BTreeSet<&'static str>;
+
+/// A user's access key.
+#[derive(Debug, Clone)]
+pub(crate) struct Credential {
+    pub(crate) user: String,
+    pub(crate) id: String,
+    pub(crate) secret: String,
+    pub(crate) is_generated: bool,
+    /// The Regions that know the access key. Only there does a rejection prove that a revocation has arrived.
+    pub(crate) known_in: Regions,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum Subject {
+    /// A ciphertext that must decrypt. The blob and the plaintext are in Base64.
+    Ciphertext {
+        key: String,
+        blob: String,
+        plaintext: String,
+    },
+    /// An access key that must be rejected.
+    Revocation(Credential),
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Promise {
+    pub(crate) subject: Subject,
+    /// The step during which it was acknowledged.
+    pub(crate) step: usize,
+    /// The Regions that hold it, and must never break it.
+    pub(crate) held_in: Regions,
+    /// The Regions that must keep it once they have received the other Regions' messages.
+    pub(crate) owed_in: Regions,
+    /// The Regions that were added after a revocation. They must not serve requests before they hold it.
+    pub(crate) inherited_in: Regions,
+    /// The nodes that were seen to keep it.
+    pub(crate) holders: BTreeSet<String>,
+}
+
+impl Promise {
+    /// Returns a promise that a Region has acknowledged, and that `owed_in` receive from there.
+    pub(crate) fn new(
+        subject: Subject,
+        step: usize,
+        region: &'static str,
+        mut owed_in: Regions,
+    ) -> Self {
+        owed_in.insert(region);
+        Self {
+            subject,
+            step,
+            held_in: [region].into(),
+            owed_in,
+            inherited_in: Regions::new(),
+            holders: BTreeSet::new(),
+        }
+    }
+
+    /// Records that a node has kept the promise in a linearizable read.
+    pub(crate) fn confirm(&mut self, node: &Node) {
+        let is_proof = match &self.subject {
+            Subject::Ciphertext { .. } => true,
+            Subject::Revocation(credential) => {
+                credential.known_in.contains(node.region) || self.inherited_in.contains(node.region)
+            }
+        };
+        if is_proof {
+            self.held_in.insert(node.region);
+            self.holders.insert(node.name.clone());
+        }
+    }
+}
+
+impl std::fmt::Display for Promise {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.subject {
+            Subject::Ciphertext { key, .. } => write!(f, "the ciphertext under key {key}"),
+            Subject::Revocation(key) => {
+                write!(f, "the revocation of {} (user {})", key.id, key.user)
+            }
+        }?;
+        write!(f, " from step {}, held in {:?},", self.step, self.held_in)
+    }
+}
+
+/// A step's effect on the promises. It applies after the writes that were acknowledged during the step.
+pub(crate) enum Change {
+    None,
+    Restored(Ledger),
+    /// Each of these nodes became the only member of its Region.
+    Rescued(Vec<Node>),
+    RegionAdded {
+        region: &'static str,
+        first: &'static str,
+    },
+    RegionRemoved {
+        region: &'static str,
+        /// Whether it delivered all of its messages first.
+        is_drained: bool,
+    },
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Ledger {
+    pub(crate) promises: Vec<Promise>,
+    /// The access keys that have not been revoked.
+    pub(crate) credentials: Vec<Credential>,
+}
+
+impl Ledger {
+    pub(crate) fn apply(&mut self, change: Change) {
+        match change {
+            Change::None => {}
+            Change::Restored(ledger) => {
+                *self = ledger;
+                for promise in &mut self.promises {
+                    promise.holders.clear();
+                }
+            }
+            Change::Rescued(survivors) => survivors.iter().for_each(|node| self.rescue(node)),
+            Change::RegionAdded { region, first } => {
+                for promise in &mut self.promises {
+                    if let Subject::Revocation(_) = promise.subject {
+                        promise.owed_in.insert(region);
+                        if promise.held_in.contains(first) {
+                            promise.inherited_in.insert(region);
+                        }
+                    }
+                }
+            }
+            Change::RegionRemoved { region, is_drained } => {
+                for promise in &mut self.promises {
+                    promise.owed_in.remove(region);
+                    if promise.held_in.remove(region) && is_drained {
+                        promise.held_in.extend(&promise.owed_in);
+                    } else {
+                        promise.inherited_in.clear();
+                    }
+                }
+            }
+        }
+        self.promises.retain(|promise| !promise.held_in.is_empty());
+    }
+
+    fn rescue(&mut self, survivor: &Node) {
+        for credential in &mut self.credentials {
+            credential.known_in.remove(survivor.region);
+        }
+        for promise in &mut self.promises {
+            if !promise.holders.contains(&survivor.name) {
+                promise.held_in.remove(survivor.region);
+                promise.inherited_in.clear();
+                if let Subject::Revocation(credential) = &mut promise.subject {
+                    credential.known_in.remove(survivor.region);
+                }
+            }
+        }
+    }
+}

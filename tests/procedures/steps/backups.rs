@@ -1,0 +1,158 @@
+//! Backups, each of which is restored and checked at once, and the restores that replace the cluster or its CA.
+
+use std::path::PathBuf;
+
+use super::{Operator, Outcome, choose, random_size};
+use crate::check::check;
+use crate::command::or_already_done;
+use crate::layout::{Layout, Node};
+use crate::ledger::{Change, Ledger};
+use crate::site::Site;
+
+/// A backup that `cluster copy` and `cluster restore --check` have accepted.
+#[derive(Clone)]
+pub(super) struct Backup {
+    path: PathBuf,
+    layout: Layout,
+    /// The promises from before the backup began.
+    ledger: Ledger,
+    /// The Regions that a partial backup lacks.
+    omitted: Vec<&'static str>,
+    /// Whether it was made from the current cluster since the last attempt to replace the CA.
+    has_current_authority: bool,
+}
+
+impl Backup {
+    /// Drops the promises that a partial backup says it may lack. It must keep those of every Region with a quorum.
+    fn discount_gaps(&mut self, contents: &str) {
+        let original = self.layout.clone();
+        for region in original.names() {
+            let nodes = original.select(|node| node.region == region);
+            if nodes.iter().any(|node| original.must_serve(node)) {
+                continue;
+            }
+            let is_source = |node: &Node| {
+                contents.contains(&format!(
+                    "{region} had no quorum, so its state is that of node {},",
+                    node.id
+                ))
+            };
+            if let Some(source) = nodes.into_iter().find(is_source) {
+                self.layout.region_mut(region).needs_reunion = true;
+                self.ledger.apply(Change::Rescued(vec![source]));
+            } else if contents.contains(&format!("{region} is omitted")) {
+                self.layout.regions.retain(|other| other.name != region);
+                self.ledger.apply(Change::RegionRemoved {
+                    region,
+                    is_drained: false,
+                });
+                self.omitted.push(region);
+            }
+        }
+    }
+}
+
+impl Operator {
+    /// Returns whether some Regions serve requests and others have no quorum.
+    pub(super) fn is_partly_available(&self) -> bool {
+        let layout = &self.site.layout;
+        !layout.all_have_quorum() && layout.nodes.iter().any(|node| layout.must_serve(node))
+    }
+
+    pub(super) async fn back_up(&mut self, is_partial: bool) -> Outcome {
+        let mut backup = Backup {
+            path: self.directory.join(format!("backup{}", self.step)),
+            layout: self.site.layout.clone(),
+            ledger: self.ledger.clone(),
+            omitted: Vec::new(),
+            has_current_authority: self.site.layout.is_multi_host && self.site.authority.is_some(),
+        };
+        let path = backup.path.display().to_string();
+        let flags = match is_partial {
+            true => "--archive --partial",
+            false => choose(["--archive", "--archive", ""], &mut self.rng),
+        };
+        or_already_done(
+            self.operate(&format!("cluster copy --to {path} {flags}"))
+                .await,
+            "already exists",
+        )?;
+        let verify = self
+            .site
+            .command(1, &format!("cluster restore {path} --check"));
+        let contents = verify.run().await.expect("a new backup passes its check");
+        eprintln!("      {}", contents.trim().replace('\n', " "));
+        if is_partial {
+            backup.discount_gaps(&contents);
+        }
+
+        eprintln!("  Checking the backup in a temporary cluster.");
+        let mut layout = backup.layout.clone().with_new_nodes(|| 1);
+        layout.is_multi_host = false;
+        let mut site = self.restored_site(&backup, layout).await;
+        let mut ledger = Ledger::default();
+        ledger.apply(Change::Restored(backup.ledger.clone()));
+        check(&mut site, &mut ledger, &mut self.rng.fork(), false).await;
+        site.shut_down().await;
+        self.backups.push(backup);
+        Ok(Change::None)
+    }
+
+    /// Replaces the cluster with a new one from a backup, which may have other numbers of nodes.
+    pub(super) async fn restore(&mut self) -> Outcome {
+        let backup = choose(&self.backups, &mut self.rng).clone();
+        let layout = backup
+            .layout
+            .clone()
+            .with_new_nodes(|| random_size(&mut self.rng));
+        self.site.shut_down().await;
+        self.site = self.restored_site(&backup, layout).await;
+        self.outdate_authority_backups();
+        Ok(Change::Restored(backup.ledger))
+    }
+
+    async fn restored_site(&mut self, backup: &Backup, layout: Layout) -> Site {
+        let directory = self.directory.join(format!("cluster{}", self.step));
+        let site = Site::create(directory, layout, Some(&backup.path), &mut self.rng).await;
+        let site = site.expect("an accepted backup can be restored and started");
+        if !backup.omitted.is_empty() {
+            let line = format!(
+                "cluster remove-region {} --lost --yes",
+                backup.omitted.join(" ")
+            );
+            site.finish(&mut self.rng, &line).await;
+        }
+        site
+    }
+
+    pub(super) fn authority_backup(&self) -> Option<&Backup> {
+        self.backups
+            .iter()
+            .rfind(|backup| backup.has_current_authority)
+    }
+
+    pub(super) fn outdate_authority_backups(&mut self) {
+        for backup in &mut self.backups {
+            backup.has_current_authority = false;
+        }
+    }
+
+    /// Gives the CA to a remaining host. If a host still has the CA's private key, it loses that key first.
+    pub(super) async fn restore_authority(&mut self) -> Outcome {
+        if let Some(host) = self.site.authority.take() {
+            self.site.delete(host, "certs/authority.key");
+        }
+        let host = choose(self.site.layout.hosts(Node::is_intact_voter), &mut self.rng);
+        let path = self.authority_backup().unwrap().path.display();
+        let restore = self
+            .site
+            .command(host, &format!("cluster restore {path} --authority-only"));
+        if let Err(refusal) = restore.run_unreliably(&mut self.rng).await {
+            // A backup lacks the CA if the host with the CA was down.
+            self.outdate_authority_backups();
+            return Err(refusal);
+        }
+        self.site.authority = Some(host);
+        Ok(Change::None)
+    }
+}

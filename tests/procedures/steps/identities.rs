@@ -1,0 +1,120 @@
+//! Users and access keys that are created and revoked.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use keyrum_tests::wait;
+use serde_json::{Value, json};
+
+use super::{Kind, Operator, Outcome, choose};
+use crate::client::{ACCOUNT, Failure, ROOT_KEY, SECRET};
+use crate::command::or_already_done;
+use crate::layout::Layout;
+use crate::ledger::{Change, Credential, Promise, Subject};
+
+const DECLARED_USERS: usize = 5;
+
+/// Returns an identity file with the account and these users, each with its access key ID if it has one.
+fn identity_file<'a>(users: impl IntoIterator<Item = (&'a str, Option<&'a str>)>) -> String {
+    let keys = |id| format!("access_keys = [{{ id = {id:?}, secret = {SECRET:?} }}]\n");
+    let mut text = format!("[[account]]\nid = {ACCOUNT:?}\n{}", keys(ROOT_KEY));
+    for (name, id) in users {
+        text += &format!(
+            "[[account.user]]\nname = {name:?}\n{}[account.user.policies.kms]\nVersion = \"2012-10-17\"\n\
+             Statement = [{{ Effect = \"Allow\", Action = \"kms:*\", Resource = \"*\" }}]\n",
+            id.map(keys).unwrap_or_default()
+        );
+    }
+    text
+}
+
+/// Writes the identity file that every node reads when it starts, and returns its users' access keys.
+pub(super) fn declare(directory: &Path) -> Vec<Credential> {
+    let credential = |number| Credential {
+        user: format!("declared{number}"),
+        id: format!("AKIAUSEREXAMPLE{number:05}"),
+        secret: SECRET.to_owned(),
+        is_generated: false,
+        known_in: BTreeSet::new(),
+    };
+    let credentials: Vec<_> = (0..DECLARED_USERS).map(credential).collect();
+    let users = credentials.iter().map(|key| (&*key.user, Some(&*key.id)));
+    std::fs::write(directory.join("identities.toml"), identity_file(users)).unwrap();
+    credentials
+}
+
+/// Waits until every node of a new cluster verifies the declared access keys, which it creates after its bootstrap.
+pub(super) async fn wait_for_declared(layout: &Layout, credentials: &[Credential]) {
+    for client in layout.nodes.iter().map(|node| node.client()) {
+        for id in credentials.iter().map(|key| key.id.as_str()) {
+            let read = async |secret| client.call_as((id, secret), "ListKeys", json!({})).await;
+            let verifies = async || {
+                read(SECRET).await.is_ok()
+                    && matches!(read("wrong").await, Err(Failure::Rejected(_)))
+            };
+            wait::until_true("declared identities", wait::LONG, verifies).await;
+        }
+    }
+}
+
+impl Operator {
+    /// Creates a user with a generated access key.
+    pub(super) async fn create_access_key(&mut self) -> Outcome {
+        let user = format!("user{}", self.step);
+        let file = self.directory.join(format!("{user}.toml"));
+        std::fs::write(&file, identity_file([(&*user, None)])).unwrap();
+        self.operate(&format!("identity apply {}", file.display()))
+            .await?;
+        let line = format!("identity create-access-key {ACCOUNT}:user/{user} --json");
+        let created: Value = serde_json::from_str(&self.operate(&line).await?).unwrap();
+        let [id, secret] =
+            ["id", "secret"].map(|field| created["access_key"][field].as_str().unwrap().to_owned());
+        self.ledger.credentials.push(Credential {
+            user,
+            id,
+            secret,
+            is_generated: true,
+            known_in: BTreeSet::new(),
+        });
+        Ok(Change::None)
+    }
+
+    /// Returns the positions of the working access keys that a step of this kind revokes.
+    pub(super) fn revocable_credentials(&self, kind: Kind) -> Vec<usize> {
+        let (layout, credentials) = (&self.site.layout, &self.ledger.credentials);
+        let is_revocable = |key: &Credential| {
+            // A cluster that accepts any access key also accepts a deleted one, unless Keyrum generated it.
+            let is_final =
+                key.is_generated || !layout.accepts_any_key || kind == Kind::DisableAccessKey;
+            is_final && key.known_in.contains(layout.first()) && layout.has_quorum(layout.first())
+        };
+        (0..credentials.len())
+            .filter(|&at| is_revocable(&credentials[at]))
+            .collect()
+    }
+
+    pub(super) async fn revoke(&mut self, kind: Kind) -> Outcome {
+        let position = choose(self.revocable_credentials(kind), &mut self.rng);
+        // After a refusal, the access key's state is unknown, so the ledger forgets it.
+        let credential = self.ledger.credentials.remove(position);
+        let line = match kind {
+            Kind::DeleteUser => format!("identity delete {ACCOUNT}:user/{}", credential.user),
+            Kind::DeleteAccessKey => format!("identity delete-access-key {}", credential.id),
+            _ => format!("identity disable-access-key {}", credential.id),
+        };
+        let already_done = match kind {
+            Kind::DeleteUser => "does not exist",
+            _ => "there is no access key",
+        };
+        or_already_done(self.operate(&line).await, already_done)?;
+        let (layout, subject) = (&self.site.layout, Subject::Revocation(credential));
+        let promise = Promise::new(
+            subject,
+            self.step,
+            layout.first(),
+            layout.names().into_iter().collect(),
+        );
+        self.ledger.promises.push(promise);
+        Ok(Change::None)
+    }
+}

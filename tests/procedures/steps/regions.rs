@@ -1,0 +1,116 @@
+//! Regions that are added, removed and reunited.
+
+use super::{Operator, Outcome, choose, random_size};
+use crate::layout::{Node, REGIONS, Region, address, ports};
+use crate::ledger::Change;
+
+impl Operator {
+    pub(super) async fn add_region(&mut self) -> Outcome {
+        let region = REGIONS[self.used_regions];
+        let mut hosts = self.healthy_hosts();
+        self.rng.shuffle(&mut hosts);
+        hosts.truncate(random_size(&mut self.rng).into());
+        if hosts.is_empty() {
+            hosts.extend(self.site.authority);
+        }
+        let mut nodes: Vec<_> = (1..)
+            .zip(&hosts)
+            .map(|(id, &host)| Node::new(region, id, host))
+            .collect();
+        let placement = if self.site.layout.is_multi_host {
+            let addresses: Vec<_> = hosts.into_iter().map(address).collect();
+            let ports = ports(region).map(|port| port.to_string());
+            format!("--at {} --ports {}", addresses.join(","), ports.join(","))
+        } else {
+            nodes.iter_mut().for_each(|node| node.is_started = true);
+            format!("--nodes {}", nodes.len())
+        };
+        let line = format!("cluster add-region {region} {placement}");
+        let add = self.site.command(self.site.authority.unwrap(), &line);
+        if let Err(refusal) = add.run_unreliably(&mut self.rng).await {
+            // The command can fail after it has started the Region, which then finishes joining automatically.
+            let status = self
+                .site
+                .command(self.site.authority.unwrap(), "cluster status --json");
+            if !status
+                .run_quietly()
+                .await
+                .is_ok_and(|nodes| nodes.contains(region))
+            {
+                return Err(refusal);
+            }
+        }
+        self.used_regions += 1;
+        self.site.layout.regions.push(Region::new(region));
+        self.site.layout.nodes.extend(nodes.clone());
+        let started = match self.site.layout.is_multi_host {
+            true => self.site.install(&nodes, "").await,
+            false => self.site.find_urls().await,
+        };
+        started.expect("a registered Region can be started");
+        let first = self.site.layout.first();
+        Ok(Change::RegionAdded { region, first })
+    }
+
+    pub(super) async fn remove_region(&mut self) -> Outcome {
+        let region = choose(self.site.layout.names(), &mut self.rng);
+        let line = format!("cluster remove-region {region} --yes");
+        match self.operate(&line).await {
+            Err(refusal) if refusal.0.contains("nothing was changed") => return Err(refusal),
+            Err(_) => self.site.finish(&mut self.rng, &line).await,
+            Ok(_) => {}
+        }
+        Ok(self.forget_region(region, true))
+    }
+
+    /// Returns the Regions that can be removed as lost, because all others serve requests.
+    pub(super) fn expendable_regions(&self) -> Vec<&'static str> {
+        let layout = &self.site.layout;
+        let serves = |region: &Region| region.has_served && layout.has_quorum(region.name);
+        let mut names = layout.names();
+        names.retain(|name| {
+            let mut others = layout.regions.iter().filter(|other| other.name != *name);
+            layout.regions.len() > 1 && others.all(serves)
+        });
+        names
+    }
+
+    pub(super) async fn remove_lost_region(&mut self) -> Outcome {
+        let region = choose(self.expendable_regions(), &mut self.rng);
+        let line = format!("cluster remove-region {region} --lost --yes");
+        self.site.destroy(|node| node.region == region).await;
+        // Only hosts of the remaining Regions are left to run the command.
+        let change = self.forget_region(region, false);
+        if !self.site.layout.is_multi_host && self.rng.bool() {
+            self.site.stop_supervisor().await;
+            self.site.delete(1, region);
+            self.site.finish(&mut self.rng, &line).await;
+            let started = self.site.start_supervisor().await;
+            started.expect("the cluster starts without its lost Region");
+        }
+        self.site.finish(&mut self.rng, &line).await;
+        Ok(change)
+    }
+
+    fn forget_region(&mut self, region: &'static str, is_drained: bool) -> Change {
+        self.site.forget(|node| node.region == region);
+        self.site
+            .layout
+            .regions
+            .retain(|other| other.name != region);
+        Change::RegionRemoved { region, is_drained }
+    }
+
+    pub(super) async fn reunite(&mut self) -> Outcome {
+        let rescued = self
+            .site
+            .layout
+            .regions
+            .iter()
+            .filter(|region| region.needs_reunion);
+        let region = choose(rescued, &mut self.rng).name;
+        self.operate(&format!("cluster reunite {region}")).await?;
+        self.site.layout.region_mut(region).needs_reunion = false;
+        Ok(Change::None)
+    }
+}
