@@ -337,17 +337,17 @@ fn a_failing_plan_is_shortened() {
 /// for what such a group cannot show.
 #[test]
 fn groups_of_any_size_pass() {
-    let sized = |(regions, nodes, minutes)| Run {
+    let sized = |(seed, regions, nodes, minutes)| Run {
         nodes,
-        ..Run::new(3, regions, minutes)
+        ..Run::new(seed, regions, minutes)
     };
     all_pass(
         &[
-            (1, 1, 0.5),
-            (3, 2, 0.5),
-            (2, 3, 1.0),
-            (1, 4, 0.5),
-            (1, 5, 0.5),
+            (3, 1, 1, 0.5),
+            (4, 3, 2, 0.5),
+            (3, 2, 3, 1.0),
+            (3, 1, 4, 0.5),
+            (3, 1, 5, 0.5),
         ]
         .map(sized),
     );
