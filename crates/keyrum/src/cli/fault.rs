@@ -48,8 +48,8 @@ pub(crate) enum Inject {
     Cut(Cut),
     /// Add network latency, in each direction
     ///
-    /// Within a Region, a delay acts as a partition once the round trip reaches half the election timeout: 175ms each
-    /// way by default.
+    /// Within a Region, a delay acts as a partition once the round trip nears the election timeout: about 330ms
+    /// each way by default.
     #[command(after_help = "Examples:
   # Add 50 to 60 ms of latency in each direction between two Regions
   keyrum fault delay 50ms us-east-1 eu-west-1 --jitter 10ms")]
