@@ -86,15 +86,17 @@ impl Inner {
     }
 
     /// Asks the other nodes for as long as this one runs; `founds` says that it is one of those that found the group.
+    /// If it `is_restored`, it started with only the state from a backup.
     pub(crate) async fn stay_apart(
         self: Arc<Self>,
         start: u64,
         founds: bool,
+        is_restored: bool,
         mut closing: watch::Receiver<bool>,
     ) {
         let stay = async {
             let mut remarks = Remarks::new();
-            let (mut founds, is_restored) = (founds, self.is_unused_restore());
+            let mut founds = founds;
             loop {
                 let answers = self.ask_all(start).await;
                 if self.is_superseded(start, &answers) {

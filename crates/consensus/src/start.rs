@@ -211,11 +211,12 @@ impl Group {
         group.set_neighbours(&group.inner.config.neighbours);
         if is_apart {
             let (inner, closing) = (group.inner.clone(), group.inner.closing.subscribe());
-            group
-                .inner
-                .world
-                .tasks
-                .spawn_background(inner.stay_apart(boot, founds_apart, closing));
+            group.inner.world.tasks.spawn_background(inner.stay_apart(
+                boot,
+                founds_apart,
+                restores_apart,
+                closing,
+            ));
         }
         if newcomer && !founds_apart && !group.inner.ask_for_vote().await {
             let (inner, closing) = (group.inner.clone(), group.inner.closing.subscribe());
