@@ -12,6 +12,7 @@ mod removal_tests;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keyrum_consensus::readiness::Cause;
 use keyrum_consensus::{NodeStatus, Role};
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
@@ -61,6 +62,30 @@ pub async fn leaders(
                 )
             });
     join_all(leaders).await
+}
+
+/// Waits up to `limit` for a new Region to accept requests. Returns a sentence for the operator if it does not, and
+/// otherwise nothing.
+pub(crate) async fn describe_admission(
+    region: &Region,
+    nodes: impl Fn() -> Vec<Admin>,
+    limit: Duration,
+) -> String {
+    let deadline = Instant::now() + limit;
+    loop {
+        let statuses = GroupStatus::query(region, nodes()).await.statuses;
+        let mut reasons = statuses.into_iter().filter_map(|status| status.not_ready);
+        match reasons.find(|why| why.cause == Cause::Joining) {
+            None => return String::new(),
+            Some(why) if Instant::now() >= deadline => {
+                return format!(
+                    "\n{region} rejects requests for now, because {}",
+                    why.reason
+                );
+            }
+            Some(_) => sleep(POLL_INTERVAL).await,
+        }
+    }
 }
 
 /// The nodes of a Region that respond, and their statuses.

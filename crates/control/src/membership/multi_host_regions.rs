@@ -5,6 +5,7 @@
 //! of nodes that come and go. So nothing waits for this command.
 
 use std::path::Path;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use keyrum_consensus::NodeStatus;
@@ -18,6 +19,9 @@ use super::multi_host::tell_all;
 use crate::Failure;
 use crate::clock;
 use crate::running::RunningCluster;
+
+/// How long the command waits for the new Region to receive the identities.
+const ADMISSION_WAIT: Duration = Duration::from_secs(5);
 
 /// Why a Region is not added.
 #[derive(Debug, thiserror::Error)]
@@ -76,7 +80,15 @@ pub async fn add_region(
     tell_all(&reached, &folder).await;
     let clock = level_clock(&reached, region).await;
     let untold = untold(&world, &reached, region).await;
-    let nodes = reached.nodes_of(region).len();
+    let nodes = reached.nodes_of(region);
+    let admins = || {
+        nodes
+            .iter()
+            .filter_map(|node| reached.admin(&world, node))
+            .collect()
+    };
+    let admission = super::describe_admission(region, admins, ADMISSION_WAIT).await;
+    let nodes = nodes.len();
     let told = match untold.is_empty() {
         true => "every node of the other Regions knows about the new Region".to_owned(),
         false => format!(
@@ -86,7 +98,7 @@ pub async fn add_region(
         ),
     };
     Ok(format!(
-        "{region} has joined with {nodes} nodes; {told}{clock}"
+        "{region} has joined with {nodes} nodes; {told}{clock}{admission}"
     ))
 }
 

@@ -18,6 +18,7 @@ use super::error::{START_LIMIT, SupervisorError};
 use super::{POLL_INTERVAL, Supervisor};
 use crate::clock;
 use crate::host::Condition;
+use crate::membership::describe_admission;
 use crate::running::RunningCluster;
 
 /// How long nodes that run may take to say that they know a Region.
@@ -62,6 +63,13 @@ impl Supervisor {
             1 => "1 node".to_owned(),
             nodes => format!("{nodes} nodes"),
         };
+        let admins = || {
+            self.nodes_of(&region)
+                .iter()
+                .map(|node| self.admin(node))
+                .collect()
+        };
+        let admission = describe_admission(&region, admins, Duration::ZERO).await;
         Ok(match untold.join(", ") {
             none if none.is_empty() => format!(
                 "{region} has joined with {members}; every node of the other Regions knows about the new Region"
@@ -70,7 +78,7 @@ impl Supervisor {
                 "{region} has joined with {members}; these nodes of other Regions will learn about the new Region \
                  when they are reachable: {untold}"
             ),
-        })
+        } + &admission)
     }
 
     /// Fails unless this process has the file descriptors for `new` nodes in a Region that has `present` nodes.

@@ -31,10 +31,14 @@ pub async fn declare_first(node: Admin, file: PathBuf) {
             continue;
         };
         let is_empty = all["accounts"].as_array().is_none_or(Vec::is_empty);
-        // An interrupted declaration has left some identities, and a Region that waits for the rest.
-        let why = node.status().await.ok().and_then(|status| status.not_ready);
-        if !is_empty && tries == 0 && why.is_none_or(|why| why.cause != Cause::Joining) {
-            return;
+        if !is_empty && tries == 0 {
+            // An interrupted declaration has left some identities, and a Region that waits for the rest.
+            match node.status().await.map(|status| status.not_ready) {
+                Ok(None) => return,
+                Ok(Some(why)) if why.cause == Cause::Joining => {}
+                // Another cause may hide that one.
+                Ok(Some(_)) | Err(_) => continue,
+            }
         }
         match &read {
             Ok(identities) => match identities.declare(std::slice::from_ref(&node)).await {
