@@ -8,8 +8,8 @@ use std::sync::mpsc;
 
 use keyrum_peers::codec;
 use keyrum_state::codec::encode_proposal;
-use keyrum_state::recovery::RecoveryStep;
-use keyrum_state::{Command, Proposal, REVOCATION_LEVEL, RequestId};
+use keyrum_state::recovery::log_loss_commands;
+use keyrum_state::{Proposal, RequestId};
 use keyrum_store::{LogRow, Store};
 use keyrum_types::{LogIndex, NodeId, Region, UnixMillis};
 use openraft::entry::RaftEntry as _;
@@ -90,14 +90,7 @@ pub fn begin_alone(
     store.save_vote(format::encode(&vote))?;
     let id = |index: LogIndex| LogId::new(vote.leader_id.to_committed(), index);
     // In the log, so that the loss is on record before the node accepts another write.
-    let commands = [
-        Command::Recover {
-            step: RecoveryStep::RecordLogLoss(other_regions),
-        },
-        Command::RaiseFeatureLevel {
-            level: REVOCATION_LEVEL,
-        },
-    ];
+    let commands = log_loss_commands(other_regions);
     let mut entries = Vec::new();
     for (index, command) in (last.index + 1..).zip(commands) {
         let proposal = Proposal {

@@ -3,9 +3,11 @@
 use keyrum_node::data::DataFolder;
 use keyrum_runtime::World;
 use keyrum_state::REVOCATION_LEVEL;
+use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
 
 use crate::Failure;
+use crate::membership::leaders;
 use crate::reconcile::Reconciler;
 use crate::running::RunningCluster;
 use crate::status::NodeReport;
@@ -49,15 +51,30 @@ pub async fn compare(
         reconciler.removed = folder.record().removed_regions.clone();
     }
     let mut problems = Vec::new();
+    // A Region's nodes stay ready during a short election.
+    let is_electing = |region: &Region| {
+        let mut statuses = nodes.iter().filter_map(|node| node.status.as_ref());
+        !reconciler.regions.contains_key(region)
+            && statuses.any(|status| status.region == region.as_str() && status.ready == Some(true))
+    };
+    for (region, leader) in leaders(cluster, is_electing).await {
+        match leader {
+            Ok(leader) => drop(reconciler.regions.insert(region, leader)),
+            Err(cause) => problems.push(format!(
+                "{region} was not compared with the other Regions: {cause}"
+            )),
+        }
+    }
+    let skipped = problems.len();
     if has_identity_versions {
         problems.extend(reconciler.unreunited().await?.iter().map(|region| {
             format!("{region} has lost writes that another Region has seen; run `keyrum cluster reunite {region}`")
         }));
     }
-    if is_diverged && problems.is_empty() {
+    if is_diverged && problems.len() == skipped {
         problems.push("two Regions have diverged; run `keyrum cluster reunite REGION` with the Region that lost data".to_owned());
     }
-    let is_diverged = !problems.is_empty();
+    let is_diverged = problems.len() > skipped;
     if let Some(problem) = unfinished_removal(cluster, &reconciler).await? {
         problems.push(problem);
         return Ok(ConsistencyReport { problems });
@@ -98,6 +115,8 @@ async fn unfinished_removal(
         })
     });
     Ok(fenced.or(unfenced).map(|region| {
-        format!("{region}: its removal is unfinished; run `keyrum cluster remove-region {region}` again, with the same flags")
+        let flags = if fenced.is_some() { " again, with the same flags" } else { "" };
+        let lost = if fenced.is_some() { "" } else { " --lost" };
+        format!("{region}: its removal is unfinished; run `keyrum cluster remove-region {region}{lost}`{flags}")
     }))
 }

@@ -189,13 +189,23 @@ impl Removal {
             }
             reconciler.regions.insert(region, leader);
         }
+        let (views, mut draining) = (reconciler.views().await?, Vec::new());
+        let is_fenced = |region: &Region| {
+            views
+                .iter()
+                .any(|(other, view)| other != region && view.removed.contains(region))
+        };
         // A Region to be removed may hold the only copy of the lost key material and revocations.
-        if let Some(region) = reconciler.unreunited().await?.first() {
+        if let Some(region) = reconciler
+            .unreunited()
+            .await?
+            .iter()
+            .find(|region| !is_fenced(region))
+        {
             return Err(unchanged(format_args!(
                 "{region} has lost writes that another Region has seen; run `keyrum cluster reunite {region}` first"
             )));
         }
-        let (views, mut draining) = (reconciler.views().await?, Vec::new());
         let recorded = DataFolder::look(cluster.directory())?
             .record()
             .removed_regions
@@ -213,12 +223,9 @@ impl Removal {
             }
         }
         for removed in views.values().flat_map(|view| &view.removed) {
-            let is_fenced = views
-                .iter()
-                .any(|(other, view)| other != removed && view.removed.contains(removed));
             if !cluster.regions.contains_key(removed) || self.regions.contains(removed) {
                 reconciler.removed.insert(removed.clone());
-            } else if self.is_lost && !is_fenced {
+            } else if self.is_lost && !is_fenced(removed) {
                 // It may be the only Region that is left.
                 draining.push(removed.clone());
             } else {

@@ -4,16 +4,26 @@
 //! writes would then hide the loss, and overwrite revocations that only those Regions still have. The record of the
 //! loss keeps the counters from that moment, so the loss stays detectable however much is written afterwards.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use keyrum_types::Region;
 
-use crate::State;
-use crate::records::recovery::LogLoss;
+use crate::records::recovery::{LogLoss, RecoveryStep};
 use crate::records::row::{Row, RowName};
+use crate::{Command, REVOCATION_LEVEL, State};
 
-/// How many identity revisions are skipped, so that later changes rank above all lost ones.
-const REVISIONS_SKIPPED: u64 = 1 << 40;
+/// How many identity revisions the home skips at a loss, so that later changes rank above all lost ones.
+pub const REVISIONS_SKIPPED: u64 = 1 << 40;
+
+/// Returns the commands that record a loss with respect to `others`, for a log or a state that is not in use.
+pub fn log_loss_commands(others: BTreeSet<Region>) -> [Command; 2] {
+    let (step, level) = (RecoveryStep::RecordLogLoss(others), REVOCATION_LEVEL);
+    [
+        Command::Recover { step },
+        Command::RaiseFeatureLevel { level },
+    ]
+}
 
 /// Starts to track a loss with respect to other Regions. The counters of an earlier loss stay.
 pub(crate) fn record(state: &mut State, others: &[Region]) {
@@ -23,7 +33,10 @@ pub(crate) fn record(state: &mut State, others: &[Region]) {
         loss.sent.entry(other.clone()).or_insert(sent);
     }
     state.put(Row::LogLoss(Arc::new(loss)));
-    if let Some(mut book) = state.identity_book().cloned() {
+    let book = state
+        .identity_book()
+        .filter(|book| book.home == *state.region());
+    if let Some(mut book) = book.cloned() {
         book.revision += REVISIONS_SKIPPED;
         state.put(Row::IdentityBook(book));
     }

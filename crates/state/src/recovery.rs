@@ -12,6 +12,7 @@ use crate::records::identity::IdentityBook;
 use crate::records::row::{Row, RowName};
 use crate::{Event, Outcome, REVOCATION_LEVEL, Refusal, State, conversation, identity, log_loss};
 
+pub use crate::log_loss::{REVISIONS_SKIPPED, log_loss_commands};
 pub use crate::records::recovery::{FAMILY_STEPS_MAX, FamilyStep, RecoveryStep};
 pub use plan::{Plan, Problem, Situation};
 pub use view::{

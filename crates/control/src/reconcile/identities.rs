@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use keyrum_server::RecoveryRequest;
-use keyrum_state::recovery::{IdentityVersions, RecoveryStep};
-use keyrum_state::{IdentityName, Message};
+use keyrum_state::recovery::{IdentityVersion, IdentityVersions, REVISIONS_SKIPPED, RecoveryStep};
+use keyrum_state::{IdentityName, IdentityNews, Message};
 use keyrum_types::Region;
 use tokio::time::{Instant, sleep};
 
@@ -38,6 +38,52 @@ fn differing(one: &IdentityVersions, other: &IdentityVersions) -> BTreeSet<Ident
     names
         .filter(|name| contents(one, name) != contents(other, name))
         .cloned()
+        .collect()
+}
+
+/// Returns tombstones for the identities that were deleted below feature level 11, when only the home kept tombstones.
+///
+/// A Region that has no trace of an identity, although it has received a later change, must have received its deletion.
+fn implied_deletions(views: &Views) -> Vec<IdentityNews> {
+    let mut newest = BTreeMap::<&IdentityName, IdentityVersion>::new();
+    for (name, version) in views.values().flat_map(|view| &view.versions) {
+        let entry = newest.entry(name).or_insert(*version);
+        if version.revision > entry.revision {
+            *entry = *version;
+        }
+    }
+    newest.retain(|name, version| version.contents.is_some() && name.account().is_some());
+    let mut deletions = BTreeMap::new();
+    for (region, view) in views {
+        // A resend is in the order of names, so a Region that is receiving one may only lack the identity so far.
+        let is_sending = |other: &IdentityVersions| {
+            other.sending_to.contains(region) && !other.unreconciled.contains(region)
+        };
+        if view.is_joining || views.values().any(is_sending) {
+            continue;
+        }
+        // Revisions after a log loss are all from level 11, and prove nothing about the lost ones.
+        let revisions = view
+            .versions
+            .values()
+            .map(|version| version.revision)
+            .chain(view.home.iter().map(|(_, newest)| *newest));
+        let received = revisions
+            .filter(|revision| *revision < REVISIONS_SKIPPED)
+            .max()
+            .unwrap_or(0);
+        let deleted = newest.iter().filter(|(name, version)| {
+            version.revision < received && !view.versions.contains_key(name)
+        });
+        deletions.extend(deleted.map(|(name, _)| ((*name).clone(), received)));
+    }
+    deletions
+        .into_iter()
+        .map(|(name, revision)| IdentityNews {
+            name,
+            revision,
+            identity: None,
+        })
         .collect()
 }
 
@@ -146,6 +192,12 @@ impl Reconciler {
             .get(home)
             .ok_or_else(|| format!("{home}, which manages the identities, is unreachable"))?;
         let mut merged = BTreeSet::new();
+        for versions in implied_deletions(&before).chunks(MERGE_BATCH) {
+            merged.extend(versions.iter().map(|deletion| deletion.name.clone()));
+            let (from, versions) = (home.clone(), versions.to_vec());
+            self.step(home, RecoveryStep::MergeIdentities { from, versions })
+                .await?;
+        }
         for (region, view) in &before {
             let differs = view
                 .versions
@@ -199,5 +251,63 @@ impl Reconciler {
             .await?;
         }
         self.drain(|sender| sender == home).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a user who was deleted before the upgrade to level 11 and comes back, and one who is deleted because a
+    /// Region has not received them yet.
+    #[test]
+    fn a_region_without_tombstones_still_proves_a_deletion() {
+        let [stale, other] = ["us-east-1", "eu-west-1"].map(|name| name.parse::<Region>().unwrap());
+        let bob = IdentityName::User("111122223333".parse().unwrap(), "bob".to_owned());
+        let view = |received: u64, bob_revision: Option<u64>| IdentityVersions {
+            home: Some((stale.clone(), received)),
+            versions: bob_revision
+                .iter()
+                .map(|&revision| {
+                    (
+                        bob.clone(),
+                        IdentityVersion {
+                            revision,
+                            contents: Some(1),
+                        },
+                    )
+                })
+                .collect(),
+            sending_to: BTreeSet::new(),
+            unreconciled: BTreeSet::new(),
+            is_joining: false,
+        };
+        let deleted = |own: &IdentityVersions, theirs: IdentityVersions| {
+            let deletions =
+                implied_deletions(&[(stale.clone(), own.clone()), (other.clone(), theirs)].into());
+            deletions
+                .into_iter()
+                .map(|deletion| (deletion.name, deletion.revision))
+                .collect::<Vec<_>>()
+        };
+        let mut own = view(5, Some(5));
+        assert_eq!(deleted(&own, view(6, None)), [(bob.clone(), 6)]);
+        assert_eq!(deleted(&own, view(4, None)), []);
+        assert_eq!(deleted(&own, view(6, Some(5))), []);
+        assert_eq!(deleted(&own, view(REVISIONS_SKIPPED + 4, None)), []);
+        assert_eq!(
+            deleted(
+                &own,
+                IdentityVersions {
+                    is_joining: true,
+                    ..view(6, None)
+                }
+            ),
+            []
+        );
+        own.sending_to.insert(other.clone());
+        assert_eq!(deleted(&own, view(6, None)), []);
+        own.unreconciled.insert(other.clone());
+        assert_eq!(deleted(&own, view(6, None)), [(bob.clone(), 6)]);
     }
 }

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use keyrum_consensus::ReadMode;
 use keyrum_peers::codec;
 use keyrum_service::Service;
-use keyrum_state::recovery::{KeyQuery, RecoveryStep};
+use keyrum_state::recovery::{IdentityVersions, KeyQuery, RecoveryStep};
 use keyrum_state::{IdentityName, Message};
 use keyrum_types::{Region, byte_string};
 use serde::de::DeserializeOwned;
@@ -86,9 +86,14 @@ pub(super) async fn respond(service: &Service, body: &Value) -> Result<Value, Re
         }
         RecoveryRequest::Step(step) => service.recover(step).await.map(|_| recovery_body(&()))?,
         RecoveryRequest::IdentityVersions => {
-            service
-                .look_at_state(|state| recovery_body(&state.identity_versions()))
-                .await
+            let is_joining = !service.is_admitted();
+            let versions = service
+                .look_at_state(|state| state.identity_versions())
+                .await;
+            recovery_body(&IdentityVersions {
+                is_joining,
+                ..versions
+            })
         }
         RecoveryRequest::ExportIdentities(to, names) => {
             let exported = service.export_identities(&to, &names).await;

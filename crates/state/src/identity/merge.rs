@@ -2,7 +2,8 @@
 //!
 //! The version with the higher revision wins. If this Region has changed an identity since it lost part of its log, both
 //! sides have changes that the other lacks. The changes made here are then reapplied to the other Region's version, one
-//! access key or policy at a time. Where the two sides conflict, the revocation wins.
+//! access key or policy at a time. A deleted identity or access key stays deleted. If both sides changed the same policy
+//! or the settings, the later change wins.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +14,7 @@ use twox_hash::XxHash3_128;
 
 use super::changes::{ACCESS_KEYS_MAX, next_revision};
 use crate::codec::encoding::encoded;
+use crate::log_loss::REVISIONS_SKIPPED;
 use crate::records::identity::{AccessKey, Identity, IdentityName, IdentityNews};
 use crate::records::recovery::{IdentityEdits, IdentityPart};
 use crate::{Event, State, StoredPolicy, log_loss};
@@ -58,13 +60,23 @@ fn merge_one(state: &State, from: &Region, theirs: &IdentityNews) -> Option<(Ide
     let edits = loss.and_then(|loss| loss.edits.get(&name));
     let base = edits.map_or(own_revision, |edits| edits.base);
 
+    // Only the home records a loss. Without it, versions from before and after a loss may each lack the other's changes.
+    let is_home = state
+        .identity_book()
+        .is_none_or(|book| book.home == *state.region());
+    let is_forked = !is_home
+        && own_revision > 0
+        && own_revision / REVISIONS_SKIPPED != theirs.revision / REVISIONS_SKIPPED;
+    let both = || own.clone().zip(theirs.identity.clone());
+
     let mut merged = match (theirs.revision.cmp(&base), edits) {
+        (Ordering::Greater, _) if is_forked => {
+            both().map(|(own, theirs)| common_keys(theirs, &own))
+        }
+        (Ordering::Less, _) if is_forked => both().map(|(own, theirs)| common_keys(own, &theirs)),
         (Ordering::Less, _) | (Ordering::Equal, Some(_)) => own.clone(),
         // Two changes share a revision if a loss went unrecorded, so either side may hold a revocation.
-        (Ordering::Equal, None) => own
-            .clone()
-            .zip(theirs.identity.as_ref())
-            .map(|(own, theirs)| common_keys(own, theirs)),
+        (Ordering::Equal, None) => both().map(|(own, theirs)| common_keys(own, &theirs)),
         (Ordering::Greater, _) => theirs.identity.clone().map(|theirs| match (&own, loss) {
             (Some(own), Some(_)) => reapply(own, edits.map(|edits| &edits.parts), theirs),
             _ => theirs,
@@ -106,13 +118,13 @@ fn reapply(own: &Identity, edited: Option<&BTreeSet<IdentityPart>>, theirs: Iden
     let own_policies = own.policies.into_iter();
     policies.extend(own_policies.filter(|(name, _)| is_edited(IdentityPart::Policy(name.clone()))));
 
-    let is_key_edited = |key: &AccessKey| is_edited(IdentityPart::AccessKey(key.id.clone()));
-    let mut keys: Vec<AccessKey> = own
-        .keys
-        .iter()
-        .filter(|key| is_key_edited(key))
-        .cloned()
-        .collect();
+    let is_new = |key: &AccessKey| is_edited(IdentityPart::NewAccessKey(key.id.clone()));
+    let is_key_edited =
+        |key: &AccessKey| is_new(key) || is_edited(IdentityPart::AccessKey(key.id.clone()));
+    let survives =
+        |key: &AccessKey| is_new(key) || theirs.keys.iter().any(|other| other.id == key.id);
+    let mut keys = own.keys.clone();
+    keys.retain(|key| is_key_edited(key) && survives(key));
     for mut key in theirs.keys.into_iter().filter(|key| !is_key_edited(key)) {
         key.active &= own.keys.iter().all(|own| own.id != key.id || own.active);
         keys.push(key);
@@ -225,10 +237,16 @@ impl Parts {
         }
     }
 
-    fn differences(&self, other: &Self) -> Vec<IdentityPart> {
+    /// Returns the parts in which a `later` version differs.
+    fn differences(&self, later: &Self) -> Vec<IdentityPart> {
         let mut parts =
-            Vec::from_iter((self.settings != other.settings).then_some(IdentityPart::Settings));
-        for (one, other) in [(self, other), (other, self)] {
+            Vec::from_iter((self.settings != later.settings).then_some(IdentityPart::Settings));
+        let created = later
+            .keys
+            .iter()
+            .filter(|key| self.keys.iter().all(|old| old.id != key.id));
+        parts.extend(created.map(|key| IdentityPart::NewAccessKey(key.id.clone())));
+        for (one, other) in [(self, later), (later, self)] {
             let keys = one.keys.iter().filter(|key| !other.keys.contains(key));
             parts.extend(keys.map(|key| IdentityPart::AccessKey(key.id.clone())));
             let policies = one

@@ -92,8 +92,10 @@ pub(crate) struct IdentityEdits {
 /// A part of an identity that an operator can change alone. Stored: variants keep their place.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum IdentityPart {
-    /// An access key, by ID.
+    /// An access key that was changed or removed, by ID.
     AccessKey(String),
+    /// An access key that was created, by ID.
+    NewAccessKey(String),
     /// A policy, by name.
     Policy(String),
     /// Everything else, such as the tags, the permissions boundary and the trust policy.

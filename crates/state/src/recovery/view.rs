@@ -29,7 +29,7 @@ pub struct RegionView {
     pub identities: Option<IdentitiesView>,
 }
 
-/// The identities in one Region.
+/// The identities in one Region. Released commands read all of its fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdentitiesView {
     /// The Region that it takes for their home.
@@ -53,6 +53,8 @@ pub struct IdentityVersions {
     pub sending_to: BTreeSet<Region>,
     /// The Regions that have not been compared with this one since it lost part of its log.
     pub unreconciled: BTreeSet<Region>,
+    /// Whether it is still receiving the identities for the first time. The node that responds sets this.
+    pub is_joining: bool,
 }
 
 /// One version of an identity.
@@ -160,6 +162,7 @@ impl State {
             versions: self.all_identity_news().map(version).collect(),
             sending_to: sending.map(|(to, ..)| to.clone()).collect(),
             unreconciled: unreconciled.cloned().collect(),
+            is_joining: false,
         }
     }
 

@@ -12,15 +12,17 @@ use crate::spreading::{Place, carry};
 
 const USERS: [&str; 3] = ["1:ada", "1:bob", "1:eve"];
 
-/// Unique names of users, active access keys and policies. A revoked one is never granted again.
+/// Unique names of users, access keys, their active states, and policies. A revoked one is never granted again.
 type Access = BTreeSet<String>;
 
 fn access_of(identity: &Identity) -> Access {
     let Identity::User(user) = identity else {
         return Access::new();
     };
-    let keys = user.access_keys.iter().filter(|key| key.active);
-    let keys = keys.map(|key| key.id.clone());
+    let keys = user.access_keys.iter().flat_map(|key| {
+        let active = key.active.then(|| format!("{} is active", key.id));
+        active.into_iter().chain([key.id.clone()])
+    });
     keys.chain(user.policies.keys().cloned())
         .chain([user.id.clone()])
         .collect()
@@ -308,6 +310,32 @@ fn an_upgrade_replicates_earlier_deletions() {
     deliver_all(&mut late, &mut home);
     deliver_all(&mut home, &mut late);
     assert!(has_tombstone(&late));
+}
+
+/// Catches an access key that comes back when a rescued home has updated only one Region before it is lost too.
+#[test]
+fn a_new_home_merges_versions_from_both_sides_of_a_loss() {
+    let (mut home, mut others) = cluster(REVOCATION_LEVEL);
+    let mut operator = Operator::default();
+    // Creates a user with an access key, which both Regions receive.
+    operator.run(&mut home, &mut others, &[(0, 0), (1, 0), (10, 0), (10, 1)]);
+    let mut survivor = home.clone();
+    // Deletes the key, which only the first Region receives.
+    operator.run(&mut home, &mut others, &[(3, 0), (10, 0)]);
+    let revoked = operator.revocations_in(&others[0]);
+    assert!(!revoked.is_empty());
+    recover(
+        &mut survivor,
+        RecoveryStep::RecordLogLoss(others.iter().map(region).collect()),
+    );
+    operator.change(&mut survivor, 6, 0);
+    reconnect(&mut survivor, &mut others[1]);
+    for (new_home, other) in [(0, 1), (1, 0)] {
+        let mut new_home = others[new_home].clone();
+        merge(&mut new_home, &others[other]);
+        assert_eq!(&access(&new_home) & &revoked, Access::new());
+        assert!(access(&new_home).contains(&operator.added[0].0));
+    }
 }
 
 /// Catches users that outlive an account whose deletion was lost.
