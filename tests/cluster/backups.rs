@@ -129,8 +129,14 @@ async fn a_partial_backup_keeps_what_remains() {
         });
         let config = restored.config().to_str().unwrap().to_owned();
         for flags in [&["--check"][..], &["--config", &config]] {
+            fails_with(
+                &restored
+                    .try_command(&[&["restore", backup], flags].concat())
+                    .await,
+                "not a complete backup",
+            );
             let output = restored
-                .command(&[&["restore", backup], flags].concat())
+                .command(&[&["restore", backup, "--partial"], flags].concat())
                 .await;
             let text = String::from_utf8(output.stdout).unwrap();
             for part in [
@@ -215,4 +221,34 @@ async fn a_backup_must_unseal_its_keys() {
             .await,
         "version 2",
     );
+}
+
+/// Catches a locked domain key of another Region that passes for the right one, and a restore that invents a missing
+/// domain key or binds the data to a wrong one.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_never_replaces_a_domain_key() {
+    let mut cluster = Cluster::up(&shape(1)).await;
+    let path = |name: &str| cluster.folder().join(name).to_str().unwrap().to_owned();
+    let [backup, passphrase] = ["backup", "passphrase"].map(path);
+    std::fs::write(&passphrase, "twelve or more characters").unwrap();
+    let locked = cluster
+        .ask("domain-key", &["lock", "--passphrase-file", &passphrase])
+        .await;
+    assert!(locked.status.success(), "{locked:?}");
+    cluster.stop().await;
+    let key_file = |cluster: &Cluster, region| cluster.data().join(region).join("domain.key");
+    std::fs::rename(key_file(&cluster, THERE), key_file(&cluster, HERE)).unwrap();
+    let output = cluster
+        .try_command(&["copy", "--to", &backup, "--archive"])
+        .await;
+    fails_with(&output, "a different domain key");
+    fails_with(&output, "domain.key of eu-west-1 is missing");
+    cluster
+        .command(&["copy", "--to", &backup, "--archive", "--partial"])
+        .await;
+    let restored = Cluster::prepare(&shape(1));
+    restored.command(&["restore", &backup, "--partial"]).await;
+    for region in [HERE, THERE] {
+        assert!(!key_file(&restored, region).exists(), "{region}");
+    }
 }

@@ -189,9 +189,13 @@ async fn a_deleted_user_stays_deleted_without_the_first_region() {
 async fn a_new_region_waits_for_the_identities() {
     let cluster = start(&[(HERE, 1), (THERE, 1)], "any").await;
     cluster.command(&["kill", "us-east-1/1"]).await;
-    cluster
+    let added = cluster
         .command(&["add-region", THIRD, "--nodes", "1"])
         .await;
+    assert!(
+        String::from_utf8_lossy(&added.stdout).contains("rejects requests for now"),
+        "{added:?}"
+    );
     assert_eq!(
         list_keys(&cluster, THIRD, ADA).await,
         "DependencyTimeoutException"
@@ -224,4 +228,32 @@ async fn a_cluster_without_identities_grows_while_its_first_region_is_down() {
         .await;
     let serves = async || list_keys(&cluster, THIRD, "test").await == "ok";
     wait::until_true("the new Region", wait::LONG, serves).await;
+}
+
+/// Catches a partial backup whose Region without a quorum does not know, once restored, that it may have lost writes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partial_backup_records_the_log_loss() {
+    let cluster = start(&[(HERE, 2), (THERE, 1)], "declared").await;
+    cluster.command(&["kill", "us-east-1/1"]).await;
+    let backup = cluster.folder().join("backup");
+    let backup = backup.to_str().unwrap();
+    cluster
+        .command(&["copy", "--to", backup, "--archive", "--partial"])
+        .await;
+    let mut restored = Cluster::prepare(&Shape {
+        regions: vec![(HERE, 1), (THERE, 1)],
+        ..Shape::one_region(1)
+    });
+    let config = restored.config().to_str().unwrap().to_owned();
+    restored
+        .command(&["restore", backup, "--partial", "--config", &config])
+        .await;
+    restored.start().await;
+    // Nothing was lost, so the Region compares itself with the other one and resumes without an operator.
+    let has_compared = async || {
+        let history = restored.ask("log", &["show", "--region", HERE]).await;
+        String::from_utf8_lossy(&history.stdout).contains("RegionsReunited")
+    };
+    wait::until_true("the comparison", wait::LONG, has_compared).await;
+    restored.command(&["status", "--check"]).await;
 }

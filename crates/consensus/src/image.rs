@@ -1,13 +1,14 @@
 //! A Region's state without its log or its members. A backup holds one for each Region, and any set of new nodes can
 //! start from it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_peers::codec;
 use keyrum_state::codec::{StateDecoder, decode_proposal, encode_state};
-use keyrum_state::{Digest, State};
+use keyrum_state::recovery::log_loss_commands;
+use keyrum_state::{Digest, State, try_out};
 use keyrum_store::Store;
-use keyrum_types::{LogIndex, NodeId, Region};
+use keyrum_types::{LogIndex, NodeId, Region, UnixMillis};
 use openraft::EntryPayload;
 use openraft::vote::RaftLeaderId as _;
 use serde::{Deserialize, Serialize};
@@ -96,10 +97,24 @@ impl StateImage {
     /// Returns the state that a stopped node's whole log leads to.
     pub fn of_store(store: &Store, region: &Region) -> Result<Self, StartError> {
         let (state, index) = replay(store, region)?;
-        Ok(Self {
-            summary: StateSummary::of(&state, index),
-            chunks: encode_state(&state).collect(),
-        })
+        Ok(Self::of(&state, index))
+    }
+
+    fn of(state: &State, index: LogIndex) -> Self {
+        Self {
+            summary: StateSummary::of(state, index),
+            chunks: encode_state(state).collect(),
+        }
+    }
+
+    /// Returns this state with a record that it may lack writes which `others` have seen, as after a rescue.
+    pub fn with_log_loss(&self, region: &Region, others: BTreeSet<Region>) -> Result<Self, String> {
+        let mut state = self.decode(region)?;
+        for command in log_loss_commands(others) {
+            // The state may have the feature level already.
+            let _ = try_out(&mut state, None, UnixMillis(0), &command);
+        }
+        Ok(Self::of(&state, self.summary.index))
     }
 
     /// Decodes every row, and fails unless the result is this Region's state with the recorded digest.

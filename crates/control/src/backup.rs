@@ -10,7 +10,7 @@ use futures_util::future::{join_all, try_join_all};
 use keyrum_consensus::StateImage;
 use keyrum_crypto::RegionKey;
 use keyrum_node::data::{
-    ClusterImage, DataFolder, FileList, Requirements, SecretFiles, SecretFilesRequest,
+    ClusterImage, DataFolder, FileList, KeyProof, Requirements, SecretFiles, SecretFilesRequest,
 };
 use keyrum_node::progress::Progress;
 use keyrum_peers::NodeName;
@@ -69,7 +69,8 @@ pub async fn read(
         }
     }
     let pinned = pin_consistent_cut(&sources, nodes).await?;
-    if let Some((from, to)) = inconsistent_channel(&pinned) {
+    let diverged = inconsistent_channel(&pinned);
+    if let Some((from, to)) = diverged {
         let problem = format!(
             "{from} and {to} disagree on the messages between them; if `keyrum cluster status` reports that they have \
              diverged, run `keyrum cluster reunite`"
@@ -90,24 +91,26 @@ pub async fn read(
         .into_iter()
         .collect();
     for region in folder.record().regions.iter().map(|region| &region.name) {
-        let state = match states.remove(region) {
-            Some(state) => state,
+        match states.remove(region) {
+            Some(state) => {
+                image.states.insert(region.clone(), state);
+                if diverged.is_some() {
+                    image.record_log_loss(region)?;
+                }
+            }
             None if !may_be_partial => {
                 return Err(format!("{region} is still starting; run the command again").into());
             }
             None => match read_without_quorum(folder, nodes, region).await? {
-                Some((node, state)) => {
-                    image.add_minority_gap(&node);
-                    state
-                }
-                None => {
-                    image.omit_region(
-                        region,
-                        "no node of it responds or has usable data on this host",
-                    );
-                    continue;
-                }
+                Some((node, state)) => image.add_minority_state(&node, state)?,
+                None => image.omit_region(
+                    region,
+                    "no node of it responds or has usable data on this host",
+                ),
             },
+        }
+        let Some(state) = image.states.remove(region) else {
+            continue;
         };
         let name = region.clone();
         let decode = move || Requirements::of(&name, &state).map(|needs| (needs, state));
@@ -262,12 +265,18 @@ async fn key_files(
             _ => folder.key_files(region).map_err(Failure::from),
         };
         let problem = match files.map(|files| (needs.check_keys(folder.record(), &files), files)) {
-            Ok((Ok(_), files)) => return (files, None),
-            Ok((Err(problem), files)) => {
+            Ok((Ok(KeyProof::Unsealed), files)) => return (files, None),
+            // Locked files prove less than a node that uses the keys.
+            Ok((Ok(KeyProof::Locked), files))
+                if node_problem.is_none() && (source.is_some() || first_problem.is_none()) =>
+            {
+                return (files, None);
+            }
+            Ok((proof, files)) => {
                 if fallback.is_empty() {
                     fallback = files;
                 }
-                problem
+                proof.err().unwrap_or_default()
             }
             Err(error) => error.to_string(),
         };

@@ -206,9 +206,9 @@ impl DataFolder {
         let names = self.record.regions.iter().map(|region| region.name.clone());
         for (at, name) in names.collect::<Vec<_>>().iter().enumerate() {
             let path = self.domain_key(name);
-            // Only a fresh cluster draws a domain key: a lost one cannot be replaced, and the
+            // Only a new Region draws a domain key: a lost one cannot be replaced, not even in a restore, and the
             // nodes say so.
-            if self.fresh && !path.exists() {
+            if self.fresh && !self.record.regions[at].founded && !path.exists() {
                 self.make_domain_keys(std::slice::from_ref(name), entropy)?;
             }
             // Likewise, but a cluster made before Regions had one gets it now.

@@ -130,17 +130,18 @@ pub async fn copy(
         ),
         false => format!("{path} contains a partial copy of {contents}, without history."),
     };
+    let partial = if gaps.is_empty() { "" } else { " --partial" };
     text += &match (is_directory && !image.record.is_spread(), key.is_some()) {
         (true, _) => format!(
             " To start the copy as an independent cluster, run {}",
             supervisor::start_command(&to, image.has_topology())
         ),
         (false, true) => format!(
-            " It is encrypted. To restore it, run `keyrum cluster restore {}`",
+            " It is encrypted. To restore it, run `keyrum cluster restore {}{partial}`",
             to.display()
         ),
         (false, false) => format!(
-            " It is not encrypted. To restore it, run `keyrum cluster restore {}`",
+            " It is not encrypted. To restore it, run `keyrum cluster restore {}{partial}`",
             to.display()
         ),
     };
@@ -266,7 +267,7 @@ pub enum Restore {
     Authority(PathBuf),
 }
 
-/// Verifies a backup, and restores it. A backup that lacks keys fails unless it `may_be_partial`.
+/// Verifies a backup, and restores it. An incomplete backup fails unless it `may_be_partial`.
 pub async fn restore(
     backup: &Path,
     passphrase_file: Option<&Path>,
@@ -315,20 +316,18 @@ pub async fn restore(
         )
         .into());
     }
-    if !verified.problems.is_empty() && !may_be_partial && !matches!(action, Restore::Authority(_))
-    {
-        return Err(format!(
-            "nothing was changed: a cluster that is restored from {} would lack keys: {}. Use another backup, or pass \
-             --partial to accept this one; `keyrum domain-key restore` can then add a missing domain key version",
-            backup.display(),
-            verified.problems.join("; ")
-        )
-        .into());
-    }
     for problem in verified.problems {
         if !gaps.contains(&problem) {
             gaps.push(problem);
         }
+    }
+    if !gaps.is_empty() && !may_be_partial && !matches!(action, Restore::Authority(_)) {
+        return Err(format!(
+            "nothing was changed: {} is not a complete backup. Use another one, or pass --partial to accept it.{}",
+            backup.display(),
+            list_gaps(&gaps)
+        )
+        .into());
     }
     let gaps = list_gaps(&gaps);
     match action {

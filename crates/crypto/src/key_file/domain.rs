@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use keyrum_types::Entropy;
 
-use super::contents::{Contents, Unfit, named_in};
+use super::contents::{Contents, Named, Unfit, named_in};
 use super::disk::{Held, Old, Place};
 use super::error::{KeyFileError, SecretKind};
-use super::kept::{NotKept, Seen};
+use super::kept::{NotKept, Seen, noted_seals};
 use super::keys::{DomainKeys, DomainKeysError, copy, same};
 use super::lock::{FileLock, UnlockKey};
 use super::region;
@@ -39,15 +39,20 @@ pub struct DomainKeyContents {
 }
 
 impl DomainKeyContents {
-    /// Parses a domain key file, or returns what is wrong with it.
-    pub fn parse(bytes: &[u8]) -> Result<Self, &'static str> {
+    /// Parses a domain key file, or returns what is wrong with it. `note` is the file beside it, which names the domain
+    /// key that the Region's nodes use.
+    pub fn parse(bytes: &[u8], note: Option<&[u8]>) -> Result<Self, &'static str> {
         let keyring = match Contents::parse(bytes, &Unlock::default()) {
             Ok(contents) => Some(contents.into_keyring()),
             Err(Unfit::Locked(_)) => None,
             Err(Unfit::Damaged(problem)) => return Err(problem),
         };
-        let versions = named_in(bytes)?.versions;
-        Ok(Self { versions, keyring })
+        let Named { name, versions } = named_in(bytes)?;
+        let note = note.and_then(|note| noted_seals(&String::from_utf8_lossy(note)));
+        match note.is_some_and(|note| note.name != name) {
+            true => Err("the file contains a different domain key than the Region uses"),
+            false => Ok(Self { versions, keyring }),
+        }
     }
 }
 

@@ -93,13 +93,13 @@ pub fn domain_key_name(path: &Path) -> Result<Fingerprint, KeyFileError> {
 const SEALS: &str = "keyrum-domain-key-seals 1";
 
 /// What is noted beside a domain key's file.
-struct NotedSeals {
-    name: Fingerprint,
+pub(super) struct NotedSeals {
+    pub(super) name: Fingerprint,
     version: u32,
     secret: Fingerprint,
 }
 
-fn noted_seals(text: &str) -> Option<NotedSeals> {
+pub(super) fn noted_seals(text: &str) -> Option<NotedSeals> {
     let mut parts = text.strip_prefix(SEALS)?.split_whitespace();
     Some(NotedSeals {
         name: parts.next()?.parse().ok()?,

@@ -259,7 +259,7 @@ pub(crate) struct RestoreCluster {
     /// Restore only the certificate authority (CA), into this host's existing data directory of the original cluster
     #[arg(long)]
     pub(crate) authority_only: bool,
-    /// Accept a backup that lacks a domain key version or a Region that its data refers to
+    /// Accept an incomplete backup, such as one that lacks a Region or a domain key version
     #[arg(long)]
     pub(crate) partial: bool,
 }

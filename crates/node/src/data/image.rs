@@ -133,12 +133,28 @@ impl ClusterImage {
         self.files.0.push((GAPS.into(), text.into_bytes().into()));
     }
 
-    /// Records that a Region has no quorum, so that its state is that of one node.
-    pub fn add_minority_gap(&mut self, node: &NodeName) {
+    /// Adds the state of a Region without a quorum, which is that of one node.
+    pub fn add_minority_state(&mut self, node: &NodeName, state: StateImage) -> Result<(), String> {
         self.add_gap(&format!(
             "{} had no quorum, so its state is that of node {}, which may lack acknowledged writes",
             node.region, node.id
         ));
+        self.states.insert(node.region.clone(), state);
+        self.record_log_loss(&node.region)
+    }
+
+    /// Makes a Region compare itself with the others after a restore, before it sends them anything.
+    pub fn record_log_loss(&mut self, region: &Region) -> Result<(), String> {
+        let others = self
+            .record
+            .regions
+            .iter()
+            .map(|other| other.name.clone())
+            .collect();
+        if let Some(state) = self.states.get_mut(region) {
+            *state = state.with_log_loss(region, others)?;
+        }
+        Ok(())
     }
 
     /// Leaves a Region out of this partial backup. In a restored cluster, it counts as removed.
@@ -305,13 +321,14 @@ impl DataFolder {
                 }
                 continue;
             };
-            image
-                .states
-                .insert(region.clone(), self.stored_state(&node)?);
-            image.files.extend(self.key_files(region)?);
-            if !has_majority {
-                image.add_minority_gap(&node);
+            let state = self.stored_state(&node)?;
+            match has_majority {
+                true => drop(image.states.insert(region.clone(), state)),
+                false => image
+                    .add_minority_state(&node, state)
+                    .map_err(|problem| unusable(&self.root, problem))?,
             }
+            image.files.extend(self.key_files(region)?);
         }
         Ok(image)
     }

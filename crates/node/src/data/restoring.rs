@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use keyrum_crypto::KeyFileError;
 use keyrum_peers::{NodeName, certs};
 use keyrum_types::{Entropy, Region, hex};
 
@@ -126,6 +127,11 @@ impl ClusterImage {
         folder.fresh = true;
         folder.establish(entropy)?;
         for (region, state) in &self.states {
+            // A node would bind its data to the wrong domain key of a partial backup, and then reject the right one.
+            let key = folder.domain_key(region);
+            if let Err(KeyFileError::Exchanged { .. }) = keyrum_crypto::missing_version(&key) {
+                fs::rename(&key, key.with_extension("key.foreign")).map_err(not_copied(&key))?;
+            }
             let mut first: Option<PathBuf> = None;
             for node in folder.nodes().iter().filter(|node| node.region == *region) {
                 let path = folder.restored_state(node);

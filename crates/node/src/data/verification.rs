@@ -93,7 +93,8 @@ impl Requirements {
                 "{REGION_KEY} of {region} is corrupt, or belongs to another Region"
             ));
         }
-        let contents = DomainKeyContents::parse(file("domain.key")?);
+        let contents =
+            DomainKeyContents::parse(file("domain.key")?, file(".domain.key.seals").ok());
         let contents = contents
             .map_err(|problem| format!("domain.key of {region} cannot be used: {problem}"))?;
         let lacks = |version: u32| {
