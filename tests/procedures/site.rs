@@ -4,7 +4,7 @@
 //! machine, all hosts share a directory, and `keyrum cluster up` runs the nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use fastrand::Rng;
 use keyrum_tests::{NodeLine, wait};
@@ -31,7 +31,7 @@ impl Site {
     pub(crate) async fn create(
         directory: PathBuf,
         layout: Layout,
-        backup: Option<&Path>,
+        backup: Option<&str>,
         rng: &mut Rng,
     ) -> Result<Self, Refusal> {
         std::fs::create_dir(&directory).unwrap();
@@ -48,8 +48,7 @@ impl Site {
         };
         let config = "--config ../topology.toml";
         if let Some(backup) = backup {
-            let restore =
-                site.command(1, &format!("cluster restore {} {config}", backup.display()));
+            let restore = site.command(1, &format!("cluster restore {backup} {config}"));
             or_already_done(restore.run_unreliably(rng).await, "is not empty")?;
         }
         if site.layout.is_multi_host {

@@ -1,7 +1,5 @@
 //! Backups, each of which is restored and checked at once, and the restores that replace the cluster or its CA.
 
-use std::path::PathBuf;
-
 use super::{Operator, Outcome, choose, random_size};
 use crate::check::check;
 use crate::command::or_already_done;
@@ -12,7 +10,8 @@ use crate::site::Site;
 /// A backup that `cluster copy` and `cluster restore --check` have accepted.
 #[derive(Clone)]
 pub(super) struct Backup {
-    path: PathBuf,
+    /// The path, followed by the flag that `cluster restore` needs for a partial backup.
+    arguments: String,
     layout: Layout,
     /// The promises from before the backup began.
     ledger: Ledger,
@@ -60,26 +59,26 @@ impl Operator {
     }
 
     pub(super) async fn back_up(&mut self, is_partial: bool) -> Outcome {
+        let path = self.directory.join(format!("backup{}", self.step));
+        let flag = if is_partial { "--partial" } else { "" };
         let mut backup = Backup {
-            path: self.directory.join(format!("backup{}", self.step)),
+            arguments: format!("{} {flag}", path.display()),
             layout: self.site.layout.clone(),
             ledger: self.ledger.clone(),
             omitted: Vec::new(),
             has_current_authority: self.site.layout.is_multi_host && self.site.authority.is_some(),
         };
-        let path = backup.path.display().to_string();
-        let flags = match is_partial {
-            true => "--archive --partial",
-            false => choose(["--archive", "--archive", ""], &mut self.rng),
-        };
-        or_already_done(
-            self.operate(&format!("cluster copy --to {path} {flags}"))
-                .await,
-            "already exists",
-        )?;
+        let (arguments, format) = (
+            &backup.arguments,
+            choose(["--archive", "--archive", ""], &mut self.rng),
+        );
+        let copied = self
+            .operate(&format!("cluster copy --to {arguments} {format}"))
+            .await;
+        or_already_done(copied, "already exists")?;
         let verify = self
             .site
-            .command(1, &format!("cluster restore {path} --check"));
+            .command(1, &format!("cluster restore {arguments} --check"));
         let contents = verify.run().await.expect("a new backup passes its check");
         eprintln!("      {}", contents.trim().replace('\n', " "));
         if is_partial {
@@ -113,7 +112,7 @@ impl Operator {
 
     async fn restored_site(&mut self, backup: &Backup, layout: Layout) -> Site {
         let directory = self.directory.join(format!("cluster{}", self.step));
-        let site = Site::create(directory, layout, Some(&backup.path), &mut self.rng).await;
+        let site = Site::create(directory, layout, Some(&backup.arguments), &mut self.rng).await;
         let site = site.expect("an accepted backup can be restored and started");
         if !backup.omitted.is_empty() {
             let line = format!(
@@ -143,10 +142,10 @@ impl Operator {
             self.site.delete(host, "certs/authority.key");
         }
         let host = choose(self.site.layout.hosts(Node::is_intact_voter), &mut self.rng);
-        let path = self.authority_backup().unwrap().path.display();
+        let backup = &self.authority_backup().unwrap().arguments;
         let restore = self
             .site
-            .command(host, &format!("cluster restore {path} --authority-only"));
+            .command(host, &format!("cluster restore {backup} --authority-only"));
         if let Err(refusal) = restore.run_unreliably(&mut self.rng).await {
             // A backup lacks the CA if the host with the CA was down.
             self.outdate_authority_backups();
