@@ -1,20 +1,26 @@
 //! Stopping in order.
 
 use std::collections::BTreeSet;
+use std::future::pending;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use keyrum_peers::Kind;
 use keyrum_types::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::type_config::TypeConfigExt;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::config::StopReason;
 use crate::group::{Group, Inner};
+use crate::reads::{ReadAnswer, ReadQuestion};
 use crate::types::TypeConfig;
 
 /// How long a leader that stops waits for another to take over.
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// How long the leader waits for the acknowledgement of a new heartbeat. On slow links it then relies on earlier ones.
+const HEARTBEAT_WAIT: Duration = Duration::from_millis(200);
 
 /// How long a follower may take to start its election before the next one is asked. It may be shutting down too.
 const CANDIDACY_TIMEOUT: Duration = Duration::from_millis(300);
@@ -53,7 +59,7 @@ impl Group {
 impl Inner {
     /// Transfers leadership, if this node has it, and waits until another node leads.
     ///
-    /// A follower that is down can have the longest log, so only those that acknowledge a new heartbeat are asked.
+    /// A follower that is down can have the longest log, so those that acknowledge a new heartbeat are preferred.
     async fn hand_over(&self) -> Option<()> {
         let me = self.config.node;
         let mut metrics = self.raft.metrics();
@@ -64,27 +70,47 @@ impl Inner {
             return None;
         }
         let (begun, last_log) = (TypeConfig::now(), metrics.borrow_watched().last_log_index);
+        let term = metrics.borrow_watched().current_term;
         self.raft.trigger().heartbeat().await.ok()?;
         let find_successor = async {
+            let heartbeat_deadline = Instant::now() + HEARTBEAT_WAIT;
             loop {
+                let is_late = Instant::now() >= heartbeat_deadline;
                 let successor = {
                     let metrics = metrics.borrow_and_update();
-                    let acknowledged = metrics.heartbeat.as_ref()?;
-                    let responds = |node| acknowledged.get(node)?.filter(|sent| **sent >= begun);
-                    let logs = metrics.replication.iter().flatten();
-                    logs.filter(|(node, _)| candidates.contains(node) && responds(node).is_some())
-                        .map(|(node, matched)| (matched.map(|id| id.index), *node))
-                        .filter(|(matched, _)| *matched >= last_log)
+                    let (acknowledged, logs) =
+                        (metrics.heartbeat.as_ref()?, metrics.replication.as_ref()?);
+                    let ranked = candidates.iter().filter_map(|node| {
+                        let sent = **acknowledged.get(node)?.as_ref()?;
+                        let is_caught_up = logs.get(node)?.map(|id| id.index) >= last_log;
+                        Some((sent >= begun && is_caught_up, sent, *node))
+                    });
+                    ranked
                         .max()
+                        .filter(|(is_certain, ..)| *is_certain || is_late)
                 };
-                let Some((_, successor)) = successor else {
-                    metrics.changed().await.ok()?;
+                let Some((.., successor)) = successor else {
+                    tokio::select! {
+                        biased;
+                        changed = metrics.changed() => changed.ok()?,
+                        () = sleep_until(heartbeat_deadline), if !is_late => {}
+                    }
                     continue;
                 };
                 candidates.remove(&successor);
                 self.handing_over.store(true, Ordering::Release);
                 self.raft.trigger().transfer_leader(successor).await.ok()?;
-                tokio::time::sleep(CANDIDACY_TIMEOUT).await;
+                sleep(CANDIDACY_TIMEOUT).await;
+                // A successor with a slow disk is still saving its vote, and a second candidate would depose it.
+                let (peer, question) = (
+                    self.directory.requests(successor),
+                    ReadQuestion::Follows(term, me),
+                );
+                if let Ok(ReadAnswer::Follows(false)) =
+                    peer.call(Kind::ReadIndex, &question, HEARTBEAT_WAIT).await
+                {
+                    return pending().await;
+                }
             }
         };
         let deposed = leaders.wait_for(|leader| *leader != Some(me));

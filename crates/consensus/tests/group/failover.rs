@@ -150,3 +150,21 @@ async fn leadership_is_handed_to_a_follower_that_responds() {
         wait_for_successor(&followers).await;
     }
 }
+
+/// Catches a leader that stops without a handover because no heartbeat is acknowledged in time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leadership_is_handed_over_on_slow_links() {
+    let mut cluster = Cluster::new(3, 1000);
+    cluster.timing = Timing::new(None, Some(Duration::from_secs(30))).unwrap();
+    let (old, followers) = start(&cluster).await;
+    // Only the acknowledgements are slow, and they take longer than the whole handover.
+    let delay = Fault::Delay {
+        with: With::Nodes,
+        direction: Direction::In,
+        by_ms: 1000,
+        jitter_ms: 0,
+    };
+    cluster.inject(old.node(), delay);
+    old.shutdown().await;
+    wait_for_successor(&followers).await;
+}
