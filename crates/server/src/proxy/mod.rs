@@ -7,11 +7,13 @@
 //! answer counts.
 //!
 //! A node that looks for a key pair may take longer than that. It is waited for as long as it answers
-//! when it is asked whether it is there, and no other is asked: all would look on the same cores.
+//! when it is asked whether it is there, and no other is asked unless the leader has changed: all would look on the same
+//! cores.
 
 mod node;
 mod polling;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -26,10 +28,10 @@ use hyper::body::Bytes;
 use keyrum_consensus::ReadMode;
 use keyrum_peers::{NodeName, Operator};
 use keyrum_runtime::{BoxFuture, Network, Span, World, spawn};
-use keyrum_types::Region;
+use keyrum_types::{NodeId, Region};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::answers::{self, Answers, Names};
 use crate::console::{self, ConsoleHandler, ConsoleOutcome};
@@ -198,10 +200,23 @@ impl Nodes {
 
 impl Entry {
     /// Returns the nodes in the order they are tried: ready, then alive, then down. The best ones take turns to be
-    /// first, unless `fixed`.
-    fn order(&self, fixed: bool) -> Vec<Arc<Node>> {
-        let mut nodes: Vec<_> = self.nodes.iter().map(|node| (node.state(), node)).collect();
-        nodes.sort_by_key(|(state, _)| *state);
+    /// first, unless `fixed`. A write is sent only once, so it also avoids nodes that are slow or follow a deposed leader.
+    fn order(&self, fixed: bool, is_write: bool) -> Vec<Arc<Node>> {
+        let leaders = || self.nodes.iter().filter_map(|node| node.leader());
+        let has_majority = |leader: &NodeId| {
+            leaders().filter(|other| other == leader).count() * 2 > self.nodes.len()
+        };
+        let is_careful = is_write && !fixed;
+        let leader = leaders().take_while(|_| is_careful).find(has_majority);
+        let is_avoided = |node: &Node| {
+            is_careful && node.is_slow() || leader.is_some() && node.leader() != leader
+        };
+        let mut nodes: Vec<_> = self
+            .nodes
+            .iter()
+            .map(|node| ((node.state(), is_avoided(node)), node))
+            .collect();
+        nodes.sort_by_key(|(rank, _)| *rank);
         if !fixed && let Some(best) = nodes.chunk_by_mut(|a, b| a.0 == b.0).next() {
             best.rotate_left(self.turn.fetch_add(1, Ordering::Relaxed) % best.len());
         }
@@ -310,7 +325,7 @@ impl Proxy {
                 None => regions.first(),
             };
             let entry = entry.ok_or_else(identity::wrong_region)?;
-            (entry.region.clone(), entry.order(self.one_node))
+            (entry.region.clone(), entry.order(self.one_node, !reads))
         };
         counted.is_for(&region);
         let mut outgoing = Outgoing::of(request, claim.as_ref());
@@ -345,7 +360,7 @@ impl Proxy {
         let order = {
             let regions = self.nodes.regions.load();
             let entry = regions.iter().find(|entry| entry.region == region)?;
-            entry.order(true)
+            entry.order(true, false)
         };
         let mut outgoing = Outgoing::of(request, claim.as_ref());
         outgoing.ask(ASKS_NAMES);
@@ -381,11 +396,19 @@ impl Proxy {
         outgoing: &Outgoing,
         deadline: Instant,
     ) -> Result<Response<Full<Bytes>>, ApiError> {
-        for node in order {
+        for node in &order {
             if self.waits.left(deadline).is_none() {
                 break;
             }
-            match node.ask(outgoing, &self.waits, deadline, false).await {
+            let mut response = pin!(node.ask(outgoing, &self.waits, deadline, false));
+            let response = loop {
+                match timeout(self.waits.probe, &mut response).await {
+                    Ok(response) => break response,
+                    // The polls show later writes whether the Region has another leader by now.
+                    Err(_) => order.iter().for_each(|node| node.poll_soon()),
+                }
+            };
+            match response {
                 Ok(answer) => return Ok(answer),
                 Err(Failure::NoDescriptor) => return Err(overloaded()),
                 Err(failure) => {

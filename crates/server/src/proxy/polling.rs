@@ -1,6 +1,7 @@
 //! Polls the readiness of the nodes behind a proxy, so that routing a request needs no I/O.
 
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -15,6 +16,9 @@ use super::{HEALTH_WAIT, Nodes};
 
 /// The pause between two polls of a ready node.
 const READY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A node whose poll takes longer than this may be paused.
+const SLOW_POLL: Duration = Duration::from_millis(500);
 
 /// A node's state, in the order of preference for requests.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +35,7 @@ pub(super) struct Polled {
     state: AtomicU8,
     /// The leader that the node last reported, or 0 for none.
     leader: AtomicU64,
+    is_slow: AtomicBool,
     poll_soon: Notify,
 }
 
@@ -44,6 +49,11 @@ impl Node {
     pub(super) fn leader(&self) -> Option<NodeId> {
         let leader = self.polled.leader.load(Ordering::Relaxed);
         (leader != 0 && self.state() == State::Ready).then_some(leader)
+    }
+
+    /// Returns whether the node's current poll is overdue.
+    pub(super) fn is_slow(&self) -> bool {
+        self.polled.is_slow.load(Ordering::Relaxed)
     }
 
     fn set_state(&self, state: State) {
@@ -70,7 +80,15 @@ impl Node {
 
     /// Queries the node's readiness, records it for routing, and returns the response.
     pub(super) async fn poll(&self) -> Option<(u16, Vec<u8>)> {
-        let response = self.health(HEALTH_WAIT).await;
+        let mut response = pin!(self.health(HEALTH_WAIT));
+        let response = match timeout(SLOW_POLL, &mut response).await {
+            Ok(response) => response,
+            Err(_) => {
+                self.polled.is_slow.store(true, Ordering::Relaxed);
+                response.await
+            }
+        };
+        self.polled.is_slow.store(false, Ordering::Relaxed);
         let leader = response.as_ref().and_then(|(_, body)| leader_in(body));
         self.polled
             .leader

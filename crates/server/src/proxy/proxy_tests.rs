@@ -407,6 +407,31 @@ async fn reads_follow_a_new_leader() {
     }
 }
 
+/// Catches new writes that are sent to a node which is paused, or which a majority no longer follows.
+#[tokio::test(start_paused = true)]
+async fn writes_avoid_a_paused_or_deposed_node() {
+    for (manner, leader) in [(Manner::Hangs, 1), (Manner::Partitioned, 2)] {
+        let mut setting = setting().await;
+        setting
+            .addresses
+            .set(vec![("us-east-1".parse().unwrap(), NODES.map(at).into())]);
+        setting
+            .nodes
+            .iter()
+            .for_each(|node| node.leader.store(1, Ordering::Relaxed));
+        setting.addresses.refresh().await;
+        setting.nodes[0].set(manner);
+        setting.nodes[1..]
+            .iter()
+            .for_each(|node| node.leader.store(leader, Ordering::Relaxed));
+        // Long enough for the next poll to be overdue, but not to time out.
+        tokio::time::sleep(Duration::from_millis(1600)).await;
+        for _ in 0..NODES.len() {
+            assert_eq!(setting.ask("CreateKey", "us-east-1").await.status, 200);
+        }
+    }
+}
+
 /// Catches a partitioned follower that uses up all the time of a read which may generate a key pair.
 #[tokio::test(start_paused = true)]
 async fn a_key_pair_request_leaves_time_for_another_node() {
