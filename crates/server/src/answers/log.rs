@@ -168,12 +168,23 @@ impl CallLog {
             Some(injected) => Some(injected.0.to_owned()),
             None => crate::metrics::error_of(response),
         };
+        self.edit(ticket, |call| {
+            call.status = is_sent.then(|| response.status().as_u16());
+            (call.error, call.fault) = (error, fault);
+        });
+    }
+
+    /// Logs the fault that withholds the response to a call.
+    pub(super) fn attribute(&self, ticket: u64, fault: u64) {
+        self.edit(ticket, |call| call.fault = Some(fault));
+    }
+
+    fn edit(&self, ticket: u64, change: impl FnOnce(&mut LoggedCall)) {
         let mut calls = lock(&self.0);
         // A reset may have removed the call.
         let from_end = usize::try_from(calls.total - ticket).unwrap_or(usize::MAX);
         if let Some((call, _)) = calls.kept.iter_mut().nth_back(from_end) {
-            call.status = is_sent.then(|| response.status().as_u16());
-            (call.error, call.fault) = (error, fault);
+            change(call);
         }
     }
 

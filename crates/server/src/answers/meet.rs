@@ -23,7 +23,7 @@ pub(crate) async fn meet(
     let number = answers.log.begin(operation, region.as_ref(), request);
     // A request for an unknown Region gets its usual error.
     let response = match region.filter(|_| answers.any()) {
-        Some(region) => apply(answers, operation, &region, calls, names, pass).await,
+        Some(region) => apply(answers, number, operation, &region, calls, names, pass).await,
         None => pass.await,
     };
     answers.log.end(number, &response);
@@ -32,6 +32,7 @@ pub(crate) async fn meet(
 
 async fn apply(
     answers: &Answers,
+    ticket: u64,
     operation: &'static Operation,
     region: &Region,
     calls: &Calls,
@@ -44,8 +45,8 @@ async fn apply(
         true => names.await,
         false => Names::default(),
     };
-    let name = operation.name;
-    if let Some(answered) = answers.do_to(name, region, &names, false).await {
+    let (name, on_silence) = (operation.name, |fault| answers.log.attribute(ticket, fault));
+    if let Some(answered) = answers.do_to(name, region, &names, false, on_silence).await {
         calls.end(&call, Some(answered.error.code));
         calls.faulted(&call, answered.error.code);
         return answered.respond(None);
@@ -55,7 +56,7 @@ async fn apply(
     if !passed.status().is_success() {
         return passed;
     }
-    match answers.do_to(name, region, &names, true).await {
+    match answers.do_to(name, region, &names, true, on_silence).await {
         Some(answered) => {
             calls.faulted(&call, answered.error.code);
             answered.respond(Some(passed))

@@ -154,13 +154,14 @@ impl Answers {
     }
 
     /// What faults do to a call before it is carried out, or once it was: they let it wait, and answer an error in
-    /// its place.
+    /// its place. `on_silence` gets the number of a fault that withholds the response, whose client may leave meanwhile.
     pub(crate) async fn do_to(
         &self,
         operation: &str,
         region: &Region,
         names: &Names,
         done: bool,
+        on_silence: impl Fn(u64),
     ) -> Option<Answered> {
         let entries = self.entries.load_full();
         for entry in entries.iter() {
@@ -175,6 +176,7 @@ impl Answers {
                     return answer.inject_about(entry.number, operation, done, names);
                 }
                 Answer::Silence => {
+                    on_silence(entry.number);
                     cancellable(entry.lifted()).await;
                     // Whoever sent it may have gone, and must not find later that it was done.
                     if !done {
@@ -199,7 +201,7 @@ impl Answers {
         done: bool,
     ) -> Option<Answered> {
         let operation = Model::get().operation(operation)?;
-        self.do_to(operation.name, region, &Names::default(), done)
+        self.do_to(operation.name, region, &Names::default(), done, drop)
             .await
     }
 }

@@ -89,7 +89,7 @@ fn only_what_kms_answers_is_taken() {
 
 async fn meets(answers: &Answers, operation: &str, region: &str, names: &Names) -> Option<u16> {
     let region = region.parse().unwrap();
-    let answered = answers.do_to(operation, &region, names, false).await;
+    let answered = answers.do_to(operation, &region, names, false, drop).await;
     answered.map(|answered| answered.error.status)
 }
 
