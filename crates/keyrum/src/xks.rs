@@ -35,7 +35,7 @@ async fn serve(args: XksRun) -> Result<ExitCode, Failure> {
     let world = World::real();
     let in_folder = |error: io::Error| format!("{}: {error}", args.data.display());
     keyrum_node::files::private_folder(&args.data).map_err(in_folder)?;
-    keyrum_node::data::hide_from_git(&args.data);
+    keyrum_node::data::hide_xks_proxy_from_git(&args.data);
     let stand_in = StandIn::open(&world, &args.data).map_err(in_folder)?;
     if stand_in.keys().map_err(in_folder)?.is_empty() {
         stand_in.make_usual_keys().map_err(in_folder)?;

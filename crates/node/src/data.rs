@@ -66,7 +66,7 @@ pub use copying::{Copying, Stop};
 pub use error::DataError;
 pub use exchange::{MembershipGossip, NodePlace};
 pub use file_list::FileList;
-pub use gitignore::{hide_from_git, is_empty_directory};
+pub use gitignore::{hide_from_git, hide_xks_proxy_from_git, is_empty_directory};
 pub(crate) use image::read_restored_state;
 pub use image::{BackupFile, ClusterImage, LogEnd};
 pub use record::{NodeRecord, Record, RegionRecord, Unnamed};

@@ -1,7 +1,8 @@
 //! Keeps the private keys in a data directory out of Git.
 //!
 //! A directory of Keyrum's own gets a `.gitignore` that hides all of it. In a directory that Keyrum shares with a
-//! user's files, each of Keyrum's subdirectories gets one instead. An existing `.gitignore` is never changed.
+//! user's files, each of Keyrum's subdirectories gets one instead. Where Keyrum's files are beside the
+//! user's, the `.gitignore` names them. An existing `.gitignore` is never changed.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
@@ -18,17 +19,41 @@ use super::{TOPOLOGY, below, omitted};
 const NAME: &str = ".gitignore";
 const CONTENT: &str = "*\n";
 
+/// Keyrum's files in a `certs` directory that a project also uses.
+const CERTIFICATES: &str =
+    "/.gitignore\n/authority.*\n/endpoint.*\n/operator.*\n/*-node-*\n/lock\n";
+
+/// The files of a mock XKS proxy.
+const XKS_PROXY: [&str; 4] = [
+    "certificate-key.pem",
+    "certificate.pem",
+    "credential.json",
+    "keys",
+];
+
 /// Hides a data directory's contents from Git. It never fails, because the cluster works without the file.
 pub fn hide_from_git(root: &Path) {
     let entries = below(root);
-    let was_shared = is_hidden(&root.join("certs"));
+    let was_shared = root.join("certs").join(NAME).exists();
     if !was_shared && !may_be_project(root) && entries.iter().all(|entry| is_own(root, entry)) {
-        create(root);
+        create(root, CONTENT);
     }
     if !is_hidden(root) {
         let directories = entries.iter().filter(|entry| is_own_directory(entry));
-        directories.for_each(|directory| create(directory));
+        directories.for_each(|directory| create(directory, CONTENT));
+        if entries.contains(&root.join("certs")) {
+            create(&root.join("certs"), CERTIFICATES);
+        }
     }
+}
+
+/// Hides the files of a mock XKS proxy from Git.
+pub fn hide_xks_proxy_from_git(directory: &Path) {
+    let names = XKS_PROXY.into_iter().chain([NAME]);
+    create(
+        directory,
+        &names.map(|name| format!("/{name}\n")).collect::<String>(),
+    );
 }
 
 /// Returns whether a directory exists and is empty, except for Keyrum's `.gitignore`, which `rm DIR/*` leaves behind.
@@ -71,19 +96,29 @@ fn is_own_directory(entry: &Path) -> bool {
             .iter()
             .any(|key| entry.join(key).exists())
     };
+    let has_only_own_certificates = || {
+        below(entry).iter().all(|file| {
+            let name = file.file_name().unwrap_or_default().to_string_lossy();
+            name.contains("-node-")
+                || [".", "authority.", "endpoint.", "operator.", "lock"]
+                    .iter()
+                    .any(|own| name.starts_with(own))
+        })
+    };
     entry.is_dir()
-        && (["certs", ORIGINAL_AUTHORITY, "key-stores"].contains(&&*name)
+        && ([ORIGINAL_AUTHORITY, "key-stores"].contains(&&*name)
+            || name == "certs" && has_only_own_certificates()
             || name.parse::<Region>().is_ok() && has_keys())
 }
 
-fn create(directory: &Path) {
+fn create(directory: &Path, content: &str) {
     let path = directory.join(NAME);
     let mut options = OpenOptions::new();
     // It fails if the file exists.
     let Ok(mut file) = options.write(true).create_new(true).mode(0o600).open(&path) else {
         return;
     };
-    let written = file.write_all(CONTENT.as_bytes());
+    let written = file.write_all(content.as_bytes());
     if let Err(error) = written.and_then(|()| keyrum_types::durability::sync(|| file.sync_all())) {
         tracing::warn!(%error, path = %path.display(), "cannot hide the data directory from Git");
         // An empty file would be taken for the user's own.
@@ -94,6 +129,18 @@ fn create(directory: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Catches a project's own certificates that become hidden.
+    #[test]
+    fn a_shared_certs_directory_names_keyrums_files() {
+        let root = tempfile::tempdir().unwrap();
+        let certs = root.path().join("certs");
+        fs::create_dir(&certs).unwrap();
+        fs::write(certs.join("my-ca.pem"), "text").unwrap();
+        hide_from_git(root.path());
+        assert!(!is_hidden(root.path()));
+        assert_eq!(fs::read_to_string(certs.join(NAME)).unwrap(), CERTIFICATES);
+    }
 
     /// Catches keys that stay visible to Git, a user's files that become hidden, and a replaced `.gitignore`.
     #[test]
