@@ -29,6 +29,7 @@ pub(crate) async fn name_target(verb: &Verb) {
         Verb::Cluster(Cluster::Rescue(args)) => {
             place::directory(&args.place).map(|data| describe(&data))
         }
+        Verb::Fault(Fault::Inject(Inject::Kill(args))) => controlled(&args.lasting.target).await,
         Verb::Fault(Fault::Inject(Inject::Flip(args) | Inject::Tear(args))) => {
             controlled(&args.target).await
         }
