@@ -56,6 +56,31 @@ async fn a_region_begins_again_with_its_last_node() {
     assert_eq!(lines[1].say("voters"), &serde_json::json!([3, 4]));
 }
 
+/// Catches a rescue that rejects, or leaves in the cluster, a lost node that was added while the survivor was down.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rescue_removes_nodes_that_the_survivor_never_knew() {
+    let mut cluster = Cluster::up(&Shape::one_region(3)).await;
+    let kms = sdk::client(cluster.endpoint(), HERE, "test");
+    kms.create_key().send().await.unwrap();
+    cluster.agree().await;
+    cluster.command(&["kill", "us-east-1/3"]).await;
+    cluster.leader().await;
+    for node in ["us-east-1/4", "us-east-1/5"] {
+        cluster.command(&["add", node]).await;
+    }
+    cluster.stop().await;
+    for id in [1, 2, 4, 5] {
+        std::fs::remove_dir_all(cluster.data().join(format!("{HERE}/node-{id}"))).unwrap();
+    }
+    let lost = "us-east-1/1,us-east-1/2,us-east-1/4";
+    cluster
+        .command(&["rescue", "us-east-1/3", "--lost", lost])
+        .await;
+    cluster.start().await;
+    let lines = cluster.agree().await;
+    assert_eq!((lines.len(), lines[0].number("keys")), (1, 1), "{lines:?}");
+}
+
 /// Catches a data directory that stays unusable, or loses keys, after an earlier version marked it by mistake.
 #[tokio::test(flavor = "multi_thread")]
 async fn wrongly_marked_nodes_are_recovered() {

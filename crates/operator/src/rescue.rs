@@ -98,7 +98,12 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
         ))?);
     }
     let is_voter = |node: &NodeName| name(node.id) == *node && own.voters.contains(&node.id);
-    if let Some(other) = lost.iter().chain([node]).find(|node| !is_voter(node)) {
+    // This node may not know of voters that were added while it was down.
+    let mut later = folder.nodes();
+    later.retain(|other| other.region == node.region && !is_voter(other));
+    let lost_voters: Vec<_> = lost.iter().filter(|other| !later.contains(other)).collect();
+    let mut named = lost_voters.iter().copied().chain([node]);
+    if let Some(other) = named.find(|node| !is_voter(node)) {
         let names: Vec<_> = own.voters.iter().map(|id| name(*id).to_string()).collect();
         return Err(RescueError::NoVote {
             node: other.clone(),
@@ -115,7 +120,8 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
             return Err(RescueError::Recoverable { node }.into());
         }
     }
-    let ends = ends(&world, &folder, &others).await?;
+    let discarded = [&others[..], &later].concat();
+    let ends = ends(&world, &folder, &discarded).await?;
     if lost.contains(node) {
         let (node, why) = (node.clone(), "its data is in this data directory");
         return Err(RescueError::NotLost { node, why }.into());
@@ -128,7 +134,7 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
         }
         .into());
     }
-    let (left, voters) = (own.voters.len() - lost.len(), own.voters.len());
+    let (left, voters) = (own.voters.len() - lost_voters.len(), own.voters.len());
     if left * 2 > voters {
         return Err(RescueError::Majority { left, voters }.into());
     }
@@ -147,11 +153,8 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
             Some(_) => {}
         }
     }
-    // This node may not know of voters that were added while it was down.
-    let mut later = folder.nodes();
-    later.retain(|other| other.region == node.region && !own.voters.contains(&other.id));
     let cluster = RunningCluster::standalone(&folder)?;
-    for (other, end) in self::ends(&world, &folder, &later).await? {
+    for (other, end) in ends.into_iter().filter(|(other, _)| later.contains(other)) {
         let voters = match cluster
             .admin(&world, &other)
             .expect("it is recorded")
@@ -178,7 +181,7 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
     };
     begin_alone(&store, node.id, &record.peer_at(), other_regions)?;
     drop(store);
-    for other in &others {
+    for other in &discarded {
         DataFolder::note_removed(&root, other)?;
     }
     let last = own.last_log.unwrap_or(0);
