@@ -1,6 +1,9 @@
 //! Material in tags, recent additions to the KMS API, and corrected results on released data.
 
-use std::path::PathBuf;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::Command;
 
 use aws_lc_rs::encoding::{AsDer as _, Pkcs8V1Der};
 use aws_lc_rs::rsa::{KeyPair, KeySize};
@@ -123,9 +126,19 @@ async fn prehashes_are_signed_and_ml_dsa_pairs_are_generated() {
 /// Catches a key that is lost or locked out because the released binary logged it under rules that were wrong.
 #[tokio::test]
 async fn a_released_log_replays_under_its_own_rules() {
-    let Some(released) = std::env::var_os("KEYRUM_FORMER_BIN").map(PathBuf::from) else {
+    // The last release with those rules. It is built for x86-64.
+    let archive =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/released/fe3944d/keyrum.xz");
+    if !archive.exists() || !cfg!(target_arch = "x86_64") {
         return Prerequisite::Released.skip();
-    };
+    }
+    let binaries = tempfile::tempdir().unwrap();
+    let released = binaries.path().join("keyrum");
+    fs::copy(archive, released.with_extension("xz")).unwrap();
+    let mut xz = Command::new("xz");
+    xz.arg("--decompress").arg(released.with_extension("xz"));
+    assert!(xz.status().unwrap().success());
+    fs::set_permissions(&released, Permissions::from_mode(0o700)).unwrap();
     let folder = tempfile::tempdir().unwrap();
     let regions = [(HOME, "arn:aws:"), ("us-isof-east-1", "arn:aws-iso-f:")];
     let args = [
