@@ -58,6 +58,7 @@ async fn every_documented_operation_responds_as_documented() {
         ("POST", "snapshots/{handle}/restore", ""),
         ("DELETE", "snapshots/{handle}", ""),
         ("POST", "settle", ""),
+        ("GET", "consistency", ""),
         ("GET", "calls", ""),
         ("GET", "log", ""),
         (
