@@ -86,7 +86,7 @@ fn is_own(root: &Path, entry: &Path) -> bool {
         // A topology file that was there before the cluster is the user's.
         || entry.ends_with(TOPOLOGY) && root.join(FILE).exists()
         || is_own_directory(entry)
-        || omitted::is_disposable(root, entry)
+        || !entry.ends_with("certs") && omitted::is_disposable(root, entry)
 }
 
 fn is_own_directory(entry: &Path) -> bool {
