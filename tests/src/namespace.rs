@@ -1,6 +1,5 @@
 //! Reruns a test in its own network and mount namespaces, where it may use any address and port.
 
-use std::os::unix::process::parent_id;
 use std::path::Path;
 use std::process::{Command, Output};
 
@@ -9,10 +8,12 @@ use keyrum_prerequisites::{Prerequisite, network_tools};
 /// The directories of programs that only administrators have in their path.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Returns whether this process is the rerun, which has another network namespace than its parent.
+/// Marks the rerun's command line. It is the value of `--skip`, and matches no test.
+const MARKER: &str = "inside-own-namespaces";
+
+/// Returns whether this process is the rerun.
 pub fn is_inside() -> bool {
-    let network = |pid: u32| std::fs::read_link(format!("/proc/{pid}/ns/net")).ok();
-    network(std::process::id()) != network(parent_id())
+    std::env::args().any(|argument| argument == MARKER)
 }
 
 /// Returns whether this machine lets a test build its own network, and records a skip if not.
@@ -32,6 +33,7 @@ pub fn current_test() -> Command {
     let mut command = isolated(&std::env::current_exe().expect("a process knows its program"));
     let test = keyrum_prerequisites::current_test();
     command.args(["--exact", &test, "--include-ignored", "--nocapture"]);
+    command.args(["--skip", MARKER]);
     command.env("KEYRUM_BIN", crate::keyrum());
     command
 }
