@@ -29,6 +29,8 @@ pub struct Operation {
     pub(crate) number: usize,
     /// A structure.
     pub input: ShapeId,
+    /// The structure of its response, if that has members.
+    pub output: Option<ShapeId>,
     /// Whether it changes nothing, so that asking twice does no harm.
     pub reads: bool,
     /// What it may answer beside errors that every operation has.
@@ -51,6 +53,11 @@ const SEARCHES: &[&str] = &[
 ];
 
 impl Operation {
+    /// Returns the names of the errors that the model lists for it.
+    pub fn error_names(&self) -> impl Iterator<Item = &'static str> {
+        self.errors.iter().map(|error| error.name)
+    }
+
     /// Whether its answer may take a busy machine longer than any Region.
     pub(crate) fn searches(&self) -> bool {
         SEARCHES.contains(&self.name)
@@ -74,7 +81,7 @@ const READS: &[&str] = &[
 ];
 
 /// A place in the table of shapes.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShapeId(u16);
 
 impl ShapeId {
@@ -118,7 +125,8 @@ pub struct Member {
     pub name: &'static str,
     /// Its type and constraints.
     pub shape: ShapeId,
-    pub(crate) required: bool,
+    /// Whether a request must have it.
+    pub required: bool,
 }
 
 /// An enumeration's values.
@@ -287,6 +295,7 @@ impl Model {
                 name,
                 number: 0,
                 input: id(json::find(operation, "input")?)?,
+                output: json::find(operation, "output").and_then(id),
                 reads: READS.iter().any(|read| name.starts_with(read)),
                 errors: match json::find(operation, "errors") {
                     Some(Value::List(errors)) => errors.iter().map(error).collect::<Option<_>>()?,
@@ -311,6 +320,11 @@ fn order(name: &str) -> (usize, &str) {
 }
 
 impl Shape {
+    /// Returns the values of an enumeration, and nothing for any other shape.
+    pub fn accepted_values(&self) -> &[&'static str] {
+        self.values.as_ref().map_or(&[], |values| &values.accepted)
+    }
+
     fn read(
         name: &str,
         shape: &Members<'static>,

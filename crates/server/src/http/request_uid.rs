@@ -8,7 +8,7 @@ use hyper::header::HeaderValue;
 use keyrum_types::Entropy;
 
 /// Names one request in its answer, and in what is recorded about it.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct RequestUid([u8; 16]);
 
 /// Makes the ids of one connection: random bytes once, then counted up.
