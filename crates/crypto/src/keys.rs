@@ -38,6 +38,7 @@ use crate::material::MaterialSecret;
 pub use agreement::PeerKeyError;
 pub use given::given_material;
 pub use import::{InvalidMaterial, import_material};
+pub use rsa::wrap_for_import;
 
 /// Why a key does not do what it was asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

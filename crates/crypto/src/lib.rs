@@ -49,7 +49,7 @@ pub use keyring::{
 };
 pub use keys::{
     Encapsulated, InvalidMaterial, PeerKeyError, UnusableMaterial, UsableKey, UseError,
-    generate_material, given_material, import_material,
+    generate_material, given_material, import_material, wrap_for_import,
 };
 pub use local_kms::LocalKmsBlob;
 pub use material::{KeyName, MATERIAL_BYTES, MATERIAL_BYTES_MAX, MaterialSecret};

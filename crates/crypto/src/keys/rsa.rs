@@ -13,7 +13,9 @@ use aws_lc_rs::rsa::{
 use aws_lc_rs::signature::{
     self, KeyPair as _, ParsedPublicKey, RsaEncoding, VerificationAlgorithm,
 };
-use keyrum_types::{EncryptionAlgorithm, KeySpec, MessageType, SigningAlgorithm};
+use keyrum_types::{
+    EncryptionAlgorithm, Entropy, KeySpec, MessageType, SigningAlgorithm, WrappingAlgorithm,
+};
 use zeroize::Zeroizing;
 
 use super::UseError;
@@ -279,4 +281,40 @@ pub(super) fn unwrap_padded(key: &[u8], wrapped: &[u8]) -> Option<Zeroizing<Vec<
     let length = key.unwrap_with_padding(wrapped, &mut material).ok()?.len();
     material.truncate(length);
     Some(material)
+}
+
+/// Wraps key material as a caller of ImportKeyMaterial does, with the `PublicKey` that GetParametersForImport returned.
+pub fn wrap_for_import(
+    public_key_der: &[u8],
+    algorithm: WrappingAlgorithm,
+    material: &[u8],
+    entropy: &dyn Entropy,
+) -> Result<Vec<u8>, UseError> {
+    let specs = [KeySpec::Rsa2048, KeySpec::Rsa3072, KeySpec::Rsa4096];
+    let key = specs
+        .into_iter()
+        .find_map(|spec| RsaPublicKey::new(spec, public_key_der))
+        .ok_or(FAILED)?;
+    let with_aes_key = |algorithm| {
+        let mut secret = Zeroizing::new([0; WRAPPING_KEY_BYTES]);
+        entropy.fill(&mut *secret);
+        let mut buffer = vec![0; material.len().next_multiple_of(8) + KEY_WRAP_OVERHEAD_BYTES];
+        let wrapped = AesKek::new(&AES_256, &*secret)
+            .and_then(|aes| aes.wrap_with_padding(material, &mut buffer))
+            .map_err(|_| FAILED)?;
+        Ok([&key.encrypt(algorithm, &*secret)?, &*wrapped].concat())
+    };
+    match algorithm {
+        WrappingAlgorithm::RsaesOaepSha1 => {
+            key.encrypt(EncryptionAlgorithm::RsaesOaepSha1, material)
+        }
+        WrappingAlgorithm::RsaesOaepSha256 => {
+            key.encrypt(EncryptionAlgorithm::RsaesOaepSha256, material)
+        }
+        WrappingAlgorithm::RsaAesKeyWrapSha1 => with_aes_key(EncryptionAlgorithm::RsaesOaepSha1),
+        WrappingAlgorithm::RsaAesKeyWrapSha256 => {
+            with_aes_key(EncryptionAlgorithm::RsaesOaepSha256)
+        }
+        WrappingAlgorithm::RsaesPkcs1V15 | WrappingAlgorithm::Sm2Pke => Err(FAILED),
+    }
 }
