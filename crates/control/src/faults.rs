@@ -15,7 +15,7 @@ mod stores;
 pub use error::FaultError;
 pub use inject::{Injected, inject};
 pub use injector::{FaultInjector, FaultsByNode};
-pub use plan::cuts;
+pub use plan::node_faults;
 pub use report::{ActiveFault, FaultReport, NodeFaults, effect_count, heal, list};
 pub use request::{FaultRequest, FaultSpec, OutageMode};
 pub use stores::{MockStore, MockStores, StoreFault};

@@ -89,7 +89,7 @@ pub(crate) async fn describe_admission(
 }
 
 /// The nodes of a Region that respond, and their statuses.
-pub(crate) struct GroupStatus {
+pub struct GroupStatus {
     region: Region,
     admins: Vec<Admin>,
     statuses: Vec<NodeStatus>,
@@ -111,7 +111,7 @@ impl GroupStatus {
     }
 
     /// Queries the nodes of a Region until a quorum follows a leader, and would remain without `leaving`.
-    pub(crate) async fn with_quorum(
+    pub async fn with_quorum(
         region: &Region,
         nodes: impl Fn() -> Vec<Admin>,
         leaving: Option<&NodeName>,
@@ -174,7 +174,7 @@ impl GroupStatus {
 
     /// Adds a running node as a learner, and promotes it to a voter once it has caught up. The wait for that ends early
     /// with the error of `failed`.
-    pub(crate) async fn join(
+    pub async fn join(
         &self,
         node: &NodeName,
         address: String,
@@ -190,7 +190,7 @@ impl GroupStatus {
     }
 
     /// Removes a node from the group.
-    pub(crate) async fn remove(&self, node: &NodeName) -> Result<(), SupervisorError> {
+    pub async fn remove(&self, node: &NodeName) -> Result<(), SupervisorError> {
         let (member, status) = self.leader()?;
         // A leader that removes itself can be deposed before it learns the outcome, and never hears of its successor.
         // Repeating a removal is harmless.

@@ -3,7 +3,7 @@
 //! The Regions' counters cannot be read at one instant. But they only grow, so two equal rounds of readings show that no
 //! message was sent or delivered between the rounds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::Failure;
+use crate::admin::{Admin, AdminError};
 use crate::faults::FaultInjector;
 
 /// How long the Regions may make no progress.
@@ -93,6 +94,19 @@ pub async fn settle(injector: &FaultInjector) -> Result<(), Failure> {
     watcher.wait_until_quiet(true).await
 }
 
+/// Like [`settle`], for a caller that knows which nodes run and which faults they have. Returns the nodes that have
+/// caught up.
+pub async fn settle_nodes(
+    admins: &BTreeMap<NodeName, Admin>,
+    running: Vec<NodeName>,
+    faults: Vec<(NodeName, u64, Fault)>,
+) -> Result<Vec<NodeName>, Failure> {
+    let regions = BTreeSet::from_iter(admins.keys().map(|node| node.region.clone()));
+    let mut watcher = Watcher::of(admins, Vec::from_iter(regions), running, faults)?;
+    watcher.wait_until_quiet(true).await?;
+    Ok(watcher.nodes)
+}
+
 /// Waits until every message that is not held has been delivered, whatever faults are active.
 pub async fn deliver_all(injector: &FaultInjector) -> Result<(), Failure> {
     Watcher::new(injector).await?.wait_until_quiet(false).await
@@ -139,7 +153,9 @@ pub async fn step(injector: &FaultInjector) -> Result<Step, Failure> {
 }
 
 struct Watcher<'i> {
-    injector: &'i FaultInjector,
+    admins: &'i BTreeMap<NodeName, Admin>,
+    /// The Regions, in the order in which their messages are released.
+    order: Vec<Region>,
     /// The active faults, with their nodes and numbers.
     faults: Vec<(NodeName, u64, Fault)>,
     /// The nodes that respond.
@@ -165,10 +181,20 @@ impl<'i> Watcher<'i> {
                     );
                     nodes.push(node);
                 }
-                Err(error @ crate::admin::AdminError::Refused { .. }) => return Err(error.into()),
+                Err(error @ AdminError::Refused { .. }) => return Err(error.into()),
                 Err(_) => {}
             }
         }
+        let order = injector.cluster.order.clone();
+        Ok(Self::of(&injector.nodes, order, nodes, faults)?)
+    }
+
+    fn of(
+        admins: &'i BTreeMap<NodeName, Admin>,
+        order: Vec<Region>,
+        mut nodes: Vec<NodeName>,
+        faults: Vec<(NodeName, u64, Fault)>,
+    ) -> Result<Self, PropagationError> {
         // An isolated node cannot catch up, and would delay every round.
         let is_isolation = |fault: &Fault| {
             matches!(
@@ -184,22 +210,22 @@ impl<'i> Watcher<'i> {
                 .iter()
                 .any(|(other, _, fault)| other == node && is_isolation(fault))
         });
-        for region in injector.regions() {
+        for region in BTreeSet::from_iter(admins.keys().map(|node| &node.region)) {
             let (up, all) = (
                 nodes.iter().filter(|node| node.region == *region).count(),
-                injector.of(region).len(),
+                admins.keys().filter(|node| node.region == *region).count(),
             );
             if up * 2 <= all {
                 let cause = format!("{up} of its {all} nodes are running and connected");
                 return Err(PropagationError::NoQuorum {
                     region: region.clone(),
                     cause,
-                }
-                .into());
+                });
             }
         }
         Ok(Self {
-            injector,
+            admins,
+            order,
             faults,
             nodes,
             release: None,
@@ -254,7 +280,7 @@ impl<'i> Watcher<'i> {
                 release: release.map(|(_, to, number)| (to, number)),
                 reveal,
             };
-            let admin = &self.injector.nodes[node];
+            let admin = &self.admins[node];
             async move { admin.propagation(&query).await }
         });
         let responses = join_all(reads.collect::<Vec<_>>()).await;
@@ -281,7 +307,7 @@ impl<'i> Watcher<'i> {
 
     /// Returns the sender, the receiver and the first message of each channel on which messages wait.
     fn pending(&self) -> impl Iterator<Item = (&Region, &Region, &NextMessage)> {
-        let order = self.injector.cluster.order.iter();
+        let order = self.order.iter();
         let senders = order.filter_map(|from| Some((from, self.regions.get(from)?)));
         senders.flat_map(|(from, progress)| {
             let channels = progress.channels.iter();

@@ -42,7 +42,7 @@ pub struct Reconciler {
     pub removed: BTreeSet<Region>,
     /// The Region to promote where a primary is gone.
     pub preferred: Option<Region>,
-    /// Whether to omit the progress line.
+    /// Whether to log progress instead of printing it.
     pub is_quiet: bool,
 }
 
@@ -56,6 +56,15 @@ pub struct Reconciled {
 }
 
 impl Reconciler {
+    /// Reports a completed step to the operator.
+    pub fn report(&self, line: impl std::fmt::Display) -> std::io::Result<()> {
+        if self.is_quiet {
+            tracing::info!("{line}");
+            return Ok(());
+        }
+        keyrum_node::output::print(&format!("{line}\n"))
+    }
+
     async fn ask_all<T: DeserializeOwned>(
         &self,
         request: &RecoveryRequest,

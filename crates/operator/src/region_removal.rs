@@ -54,7 +54,7 @@ pub async fn run(removal: &Removal) -> Result<(), Failure> {
         }
         Err(error) => return Err(error),
     };
-    let (mut reconciler, draining) = removal.reach(&cluster).await?;
+    let (reconciler, draining) = removal.reach(&cluster).await?;
     output::print(&preview::describe(&reconciler, removal, &first).await?)?;
     for region in &draining {
         output::print(&format!(
@@ -66,31 +66,81 @@ pub async fn run(removal: &Removal) -> Result<(), Failure> {
         for region in &draining {
             reconciler.step(region, RecoveryStep::CancelDrain).await?;
         }
-        removal.drain(&mut reconciler, &first).await?;
-        reconciler.fence(&first).await?;
-        for region in reconciler.regions.keys() {
-            output::print(&format!("{region}: fenced {}\n", removal.names()))?;
-        }
-        let outcome = reconciler.reconcile().await?;
-        output::print(&format!(
-            "multi-Region keys reconciled: {}\n",
-            outcome.repaired.len()
-        ))?;
-        check_finished(&outcome)?;
-        if let Some(home) = reconciler.identity_home(&first).await? {
-            // The remaining Regions may have received different changes from a lost home.
-            for line in reconciler.merge_identities(&home).await? {
-                output::print(&format!("{line}\n"))?;
-            }
-            reconciler.resend_identities(&home).await?;
-            output::print(&format!("{home} manages the identities\n"))?;
-        }
+        remove(reconciler, &removal.regions, &first).await?;
         removal.forget(&cluster).await
     };
     let removed: Result<(), Failure> = removed.await;
     Ok(removed.map_err(|cause| {
         format!("the removal is unfinished: {cause}. Run the same command again to finish it")
     })?)
+}
+
+/// Drains and fences the Regions, reconciles the keys and moves the identities. `first` is the cluster's first Region
+/// after the removal.
+pub async fn remove(
+    mut reconciler: Reconciler,
+    regions: &BTreeSet<Region>,
+    first: &Region,
+) -> Result<(), Failure> {
+    drain(&mut reconciler, regions, first).await?;
+    reconciler.fence(first).await?;
+    for region in reconciler.regions.keys() {
+        reconciler.report(format_args!("{region}: fenced {}", names(regions)))?;
+    }
+    let outcome = reconciler.reconcile().await?;
+    reconciler.report(format_args!(
+        "multi-Region keys reconciled: {}",
+        outcome.repaired.len()
+    ))?;
+    check_finished(&outcome)?;
+    if let Some(home) = reconciler.identity_home(first).await? {
+        // The remaining Regions may have received different changes from a lost home.
+        for line in reconciler.merge_identities(&home).await? {
+            reconciler.report(line)?;
+        }
+        reconciler.resend_identities(&home).await?;
+        reconciler.report(format_args!("{home} manages the identities"))?;
+    }
+    Ok(())
+}
+
+/// Makes the running Regions among those to remove reject writes, and waits for their messages.
+async fn drain(
+    reconciler: &mut Reconciler,
+    regions: &BTreeSet<Region>,
+    first: &Region,
+) -> Result<(), Failure> {
+    let views = reconciler.views().await?;
+    for region in regions.iter().filter(|region| views.contains_key(region)) {
+        let step = RecoveryStep::RemoveRegion {
+            region: region.clone(),
+            first: first.clone(),
+        };
+        reconciler.step(region, step).await?;
+        reconciler.report(format_args!(
+            "{region}: rejects writes; waiting for its messages to arrive"
+        ))?;
+        // After an interruption, a Region may have fenced it already. It was drained before that.
+        if !views
+            .iter()
+            .any(|(other, view)| other != region && view.removed.contains(region))
+        {
+            reconciler.drain(|sender| sender == region).await?;
+        }
+        reconciler.report(format_args!("{region}: has delivered its messages"))?;
+    }
+    reconciler
+        .regions
+        .retain(|region, _| !regions.contains(region));
+    Ok(())
+}
+
+fn names(regions: &BTreeSet<Region>) -> String {
+    regions
+        .iter()
+        .map(Region::as_str)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Returns whether the failure to find a cluster shows that it does not run. One host cannot tell that of several.
@@ -115,14 +165,6 @@ pub(crate) fn check_finished(outcome: &Reconciled) -> Result<(), Failure> {
 }
 
 impl Removal {
-    fn names(&self) -> String {
-        self.regions
-            .iter()
-            .map(Region::as_str)
-            .collect::<Vec<_>>()
-            .join(", ")
-    }
-
     /// Returns the cluster's first Region after the removal.
     fn check_names(&self, folder: &DataFolder) -> Result<Region, Failure> {
         let record = folder.record();
@@ -248,7 +290,7 @@ impl Removal {
         }
         output::remark(&format!(
             "To remove {} permanently, type yes:",
-            self.names()
+            names(&self.regions)
         ));
         let answer = World::real()
             .blocking
@@ -261,37 +303,6 @@ impl Removal {
             true => Ok(()),
             false => Err(unchanged("the removal was not confirmed")),
         }
-    }
-
-    /// Makes the running Regions among those to remove reject writes, and waits for their messages.
-    async fn drain(&self, reconciler: &mut Reconciler, first: &Region) -> Result<(), Failure> {
-        let views = reconciler.views().await?;
-        for region in self
-            .regions
-            .iter()
-            .filter(|region| views.contains_key(region))
-        {
-            let step = RecoveryStep::RemoveRegion {
-                region: region.clone(),
-                first: first.clone(),
-            };
-            reconciler.step(region, step).await?;
-            output::print(&format!(
-                "{region}: rejects writes; waiting for its messages to arrive\n"
-            ))?;
-            // After an interruption, a Region may have fenced it already. It was drained before that.
-            if !views
-                .iter()
-                .any(|(other, view)| other != region && view.removed.contains(region))
-            {
-                reconciler.drain(|sender| sender == region).await?;
-            }
-            output::print(&format!("{region}: has delivered its messages\n"))?;
-        }
-        reconciler
-            .regions
-            .retain(|region, _| !self.regions.contains(region));
-        Ok(())
     }
 
     /// Takes the Regions out of `cluster.json`, which ends their nodes.
@@ -313,7 +324,7 @@ impl Removal {
         output::print(&format!(
             "removed {}. Its nodes exit, and its name cannot be used again. Its directory in each data directory still has \
              its keys; delete that when you no longer need it\n",
-            self.names()
+            names(&self.regions)
         ))?;
         if cluster.is_spread() {
             let untold = multi_host::tell_all(cluster, &DataFolder::look(root)?).await;
@@ -331,7 +342,7 @@ impl Removal {
     async fn forget_while_stopped(&self, folder: &DataFolder) -> Result<(), Failure> {
         output::print(&format!(
             "The cluster is not running. The keys that exist only in {} will be lost.\n",
-            self.names()
+            names(&self.regions)
         ))?;
         self.confirm().await?;
         for region in &self.regions {
@@ -339,7 +350,7 @@ impl Removal {
         }
         Ok(output::print(&format!(
             "The cluster now starts without {}. Start it, and run the same command again to finish the removal\n",
-            self.names()
+            names(&self.regions)
         ))?)
     }
 }

@@ -1,6 +1,8 @@
 //! `keyrum cluster reunite`: reconnects a Region that has lost a part of its log, and reconciles the identities and
 //! multi-Region keys.
 
+use std::fmt::Display;
+
 use keyrum_control::membership::leaders;
 use keyrum_control::reconcile::{Reconciler, list_keys};
 use keyrum_control::running::RunningCluster;
@@ -8,6 +10,7 @@ use keyrum_node::data::DataFolder;
 use keyrum_node::output;
 use keyrum_state::{RECOVERY_LEVEL, REVOCATION_LEVEL};
 use keyrum_types::Region;
+use keyrum_types::planted::{self, Bug};
 
 use crate::{Failure, region_removal};
 
@@ -17,24 +20,45 @@ const RERUN: &str = "Fix the cause, and run the same command again to finish";
 pub async fn run(cluster: RunningCluster, region: &Region) -> Result<(), Failure> {
     cluster.check_region(region)?;
     let (mut reconciler, mut failed) = (Reconciler::default(), Vec::<Failure>::new());
-    let not_resumed = |other: &Region, cause: &dyn ToString| -> Failure {
-        let cause = cause.to_string();
-        format!("replication between {region} and {other} has not resumed: {cause}. {RERUN}").into()
-    };
     for (other, leader) in leaders(&cluster, |_| true).await {
         match leader {
             Ok(leader) => drop(reconciler.regions.insert(other, leader)),
             Err(cause) if other == *region => {
                 return Err(format!("nothing was changed: {cause}").into());
             }
-            Err(cause) => failed.push(not_resumed(&other, &cause)),
+            Err(cause) => failed.push(not_resumed(region, &other, &cause)),
         }
     }
+    let removed = DataFolder::look(cluster.directory())?
+        .record()
+        .removed_regions
+        .clone();
+    reconciler.removed.extend(removed);
+    failed.extend(reunite(reconciler, region, &cluster.order).await?);
+    output::print(&format!(
+        "Writes that {region} lost and that no other Region received remain lost. Review the keys and identities \
+         that changed around the time of the loss; docs/guides/recovery.md lists what may differ\n"
+    ))?;
+    crate::conclude(failed)
+}
+
+fn not_resumed(region: &Region, other: &Region, cause: &dyn Display) -> Failure {
+    format!("replication between {region} and {other} has not resumed: {cause}. {RERUN}").into()
+}
+
+/// Runs the procedure on the reconciler's Regions, and returns the failures that did not stop it. `order` lists all of
+/// the cluster's Regions.
+pub async fn reunite(
+    mut reconciler: Reconciler,
+    region: &Region,
+    order: &[Region],
+) -> Result<Vec<Failure>, Failure> {
+    let mut failed = Vec::new();
     let mut level = u32::MAX;
     for admin in reconciler.regions.values() {
         level = level.min(admin.status().await?.feature_level.unwrap_or(0));
     }
-    let can_reconcile = level >= RECOVERY_LEVEL;
+    let can_reconcile = level >= RECOVERY_LEVEL && !planted::is(Bug::ReunionOnlyResends);
     if can_reconcile {
         // The Region may have lost its fence against a Region that was removed.
         let removed = reconciler
@@ -42,19 +66,13 @@ pub async fn run(cluster: RunningCluster, region: &Region) -> Result<(), Failure
             .await?
             .into_values()
             .flat_map(|view| view.removed);
-        reconciler.removed = removed
-            .filter(|removed| !cluster.order.contains(removed))
-            .collect();
-        reconciler.removed.extend(
-            DataFolder::look(cluster.directory())?
-                .record()
-                .removed_regions
-                .clone(),
-        );
+        reconciler
+            .removed
+            .extend(removed.filter(|removed| !order.contains(removed)));
     }
     // Before messages flow again, because the home's would overwrite the revocations that it has lost.
     let home = match level >= REVOCATION_LEVEL {
-        true => merge_identities(&reconciler, &cluster.order[0])
+        true => merge_identities(&reconciler, &order[0])
             .await
             .map_err(|cause| format!("{cause}. {RERUN}"))?,
         false => {
@@ -73,18 +91,18 @@ pub async fn run(cluster: RunningCluster, region: &Region) -> Result<(), Failure
         .collect();
     for other in others {
         match reconciler.reconnect(region, &other, !can_reconcile).await {
-            Ok(()) => output::print(&format!(
-                "replication between {region} and {other} has resumed\n"
+            Ok(()) => reconciler.report(format_args!(
+                "replication between {region} and {other} has resumed"
             ))?,
             Err(cause) => {
-                failed.push(not_resumed(&other, &cause));
+                failed.push(not_resumed(region, &other, &cause));
                 reconciler.regions.remove(&other);
             }
         }
     }
     match can_reconcile {
         true => failed.extend(
-            reconcile(reconciler, &cluster.order[0], home)
+            reconcile(reconciler, &order[0], home)
                 .await
                 .err()
                 .map(|cause| format!("{cause}. {RERUN}").into()),
@@ -94,11 +112,7 @@ pub async fn run(cluster: RunningCluster, region: &Region) -> Result<(), Failure
              upgrade or remove its older nodes, and run this command again"
         )),
     }
-    output::print(&format!(
-        "Writes that {region} lost and that no other Region received remain lost. Review the keys and identities \
-         that changed around the time of the loss; docs/guides/recovery.md lists what may differ\n"
-    ))?;
-    crate::conclude(failed)
+    Ok(failed)
 }
 
 /// Merges the identities into their home Region, and returns that Region, unless there is none or it is unreachable.
@@ -110,7 +124,7 @@ async fn merge_identities(
     let home = home.filter(|home| reconciler.regions.contains_key(home));
     if let Some(home) = &home {
         for line in reconciler.merge_identities(home).await? {
-            output::print(&format!("{line}\n"))?;
+            reconciler.report(line)?;
         }
     }
     Ok(home)
@@ -128,9 +142,9 @@ async fn reconcile(
     reconciler.drain(|_| true).await?;
     let outcome = reconciler.reconcile().await?;
     match outcome.repaired.is_empty() {
-        true => output::print("no multi-Region key was changed\n")?,
-        false => output::print(&format!(
-            "reconciled these multi-Region keys: {}\n",
+        true => reconciler.report("no multi-Region key was changed")?,
+        false => reconciler.report(format_args!(
+            "reconciled these multi-Region keys: {}",
             list_keys(&outcome.repaired)
         ))?,
     }

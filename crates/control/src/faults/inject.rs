@@ -1,7 +1,7 @@
 //! Executes a fault request.
 
 use keyrum_peers::NodeName;
-use keyrum_peers::faults::{Direction, Fault, Party};
+use keyrum_peers::faults::{Fault, Party, Shape};
 use keyrum_server::answers::{Answer, AnswerFault, AnswerOrder};
 use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use super::injector::FaultInjector;
 use super::plan::{self, Links};
 use super::request::{Effect, FaultRequest};
 use crate::Failure;
-use crate::leader::OrLeader;
+use crate::leader::{OrLeader, leader};
 use crate::protocol::{ApiFaultRequest, Corruption, Request};
 
 /// The file that is corrupted unless the request names one.
@@ -34,6 +34,7 @@ pub async fn inject(injector: &FaultInjector, request: FaultRequest) -> Result<I
         injector,
         for_ms: request.for_ms,
     };
+    let mut nodes: Vec<NodeName> = injector.nodes.keys().cloned().collect();
     match request.into_effect() {
         Effect::Links {
             targets,
@@ -41,14 +42,29 @@ pub async fn inject(injector: &FaultInjector, request: FaultRequest) -> Result<I
             clients,
             fault,
         } => {
-            let links = injection.links(&targets, direction, clients).await?;
-            let parts = plan::between(injector, &links, &*fault)?;
-            injection.on_nodes(parts).await
+            let parties = injection.parties(&targets).await?;
+            let links = Links {
+                parties,
+                direction,
+                clients,
+            };
+            injection
+                .on_nodes(plan::between(&nodes, &links, &*fault)?)
+                .await
         }
         Effect::Shape(targets, shape) => {
-            let links = injection.links(&targets, Direction::Both, false).await?;
-            let parts = plan::shaped(injector, &links, shape).await?;
-            injection.on_nodes(parts).await
+            let parties = injection.parties(&targets).await?;
+            if let (Shape::Minority, [party]) = (shape, &parties[..]) {
+                let leader = leader(&injector.cluster, &party.region).await.map_err(|_| {
+            FaultError::Invalid(format!(
+                "the minority shape isolates the leader, but {party} has no leader; try again after an election"
+            ))
+        })?;
+                nodes.sort_by_key(|node| *node != leader);
+            }
+            injection
+                .on_nodes(plan::shaped(&nodes, &parties, shape)?)
+                .await
         }
         Effect::Node(node, fault) => {
             let node = injection.node(&node).await?;
@@ -84,21 +100,20 @@ impl Injection<'_> {
         Ok(node)
     }
 
-    async fn links(
-        &self,
-        targets: &[OrLeader<Party>],
-        direction: Direction,
-        clients: bool,
-    ) -> Result<Links, Failure> {
-        let mut parties = Vec::new();
+    async fn parties(&self, targets: &[OrLeader<Party>]) -> Result<Vec<Party>, Failure> {
+        let (cluster, mut parties) = (&self.injector.cluster, Vec::new());
         for target in targets {
-            parties.push(target.resolve(&self.injector.cluster).await?);
+            let party = target.resolve(cluster).await?;
+            let region = party.region.clone();
+            match party.node {
+                Some(id) => cluster
+                    .check_node(&NodeName { region, id })
+                    .map_err(FaultError::from)?,
+                None => cluster.check_region(&region).map_err(FaultError::from)?,
+            }
+            parties.push(party);
         }
-        Ok(Links {
-            parties,
-            direction,
-            clients,
-        })
+        Ok(parties)
     }
 
     async fn on_nodes(&self, parts: Vec<(NodeName, Fault)>) -> Result<Injected, Failure> {

@@ -6,8 +6,8 @@ use keyrum_peers::NodeName;
 use keyrum_peers::faults::{Direction, Fault, Party, Shape, With};
 
 use super::error::FaultError;
-use super::injector::FaultInjector;
-use crate::leader::leader;
+use super::request::{Effect, FaultRequest, FaultSpec};
+use crate::leader::OrLeader;
 
 type Faults = Vec<(NodeName, Fault)>;
 
@@ -18,16 +18,47 @@ pub(super) struct Links {
     pub(super) clients: bool,
 }
 
-/// Returns the nodes of a party, and fails unless the cluster has it.
-fn members(injector: &FaultInjector, party: &Party) -> Result<Vec<NodeName>, FaultError> {
-    let region = party.region.clone();
-    let Some(id) = party.node else {
-        injector.cluster.check_region(&region)?;
-        return Ok(injector.of(&region));
+/// Returns the nodes of a party.
+fn members(nodes: &[NodeName], party: &Party) -> Vec<NodeName> {
+    let is_member =
+        |node: &&NodeName| node.region == party.region && party.node.is_none_or(|id| id == node.id);
+    nodes.iter().filter(is_member).cloned().collect()
+}
+
+/// Returns each node's part of a network or disk fault whose targets are named explicitly. A shape arranges the
+/// Region's nodes in the order of `nodes`.
+pub fn node_faults(spec: FaultSpec, nodes: &[NodeName]) -> Result<Faults, FaultError> {
+    fn named<T>(target: OrLeader<T>) -> Result<T, FaultError> {
+        match target {
+            OrLeader::Named(target) => Ok(target),
+            OrLeader::LeaderOf(region) => invalid(format!("the leader of {region} is not known")),
+        }
+    }
+    let parties = |targets: Vec<_>| {
+        targets
+            .into_iter()
+            .map(named)
+            .collect::<Result<Vec<Party>, _>>()
     };
-    let node = NodeName { region, id };
-    injector.cluster.check_node(&node)?;
-    Ok(vec![node])
+    let request = FaultRequest { spec, for_ms: None };
+    match request.into_effect() {
+        Effect::Links {
+            targets,
+            direction,
+            clients,
+            fault,
+        } => {
+            let links = Links {
+                parties: parties(targets)?,
+                direction,
+                clients,
+            };
+            between(nodes, &links, &*fault)
+        }
+        Effect::Shape(targets, shape) => shaped(nodes, &parties(targets)?, shape),
+        Effect::Node(node, fault) => Ok(vec![(named(node)?, fault)]),
+        _ => invalid("this is not a network or disk fault"),
+    }
 }
 
 fn invalid<T>(why: impl Into<String>) -> Result<T, FaultError> {
@@ -36,7 +67,7 @@ fn invalid<T>(why: impl Into<String>) -> Result<T, FaultError> {
 
 /// Faults on the connections between parties, or between one and its clients.
 pub(super) fn between(
-    injector: &FaultInjector,
+    all: &[NodeName],
     links: &Links,
     fault: &dyn Fn(With, Direction) -> Fault,
 ) -> Result<Faults, FaultError> {
@@ -47,7 +78,6 @@ pub(super) fn between(
         _ => return invalid("this fault requires one or two targets, each a node or a Region"),
     };
     if let Some(other) = second {
-        members(injector, other)?;
         if links.clients {
             return invalid(
                 "--clients applies to the clients of a single node or Region; specify only one",
@@ -63,7 +93,7 @@ pub(super) fn between(
             };
         }
     }
-    let nodes = members(injector, first)?;
+    let nodes = members(all, first);
     let with = match second {
         Some(other) if other == first => {
             return invalid(format!(
@@ -73,7 +103,7 @@ pub(super) fn between(
         Some(other) => With::These(BTreeSet::from([other.clone()])),
         None if links.clients => With::Clients,
         None if first.node.is_some() => With::Nodes,
-        None if injector.regions().len() == 1 => {
+        None if nodes.len() == all.len() => {
             return invalid(format!(
                 "{first} is the only Region, so it has no connections to other Regions; specify a node, or \
                  partition the Region with `keyrum fault cut {first} --shape halves`"
@@ -81,7 +111,7 @@ pub(super) fn between(
         }
         None => With::OtherRegions,
     };
-    if injector.nodes.len() == 1 && !links.clients {
+    if all.len() == 1 && !links.clients {
         return invalid(
             "the cluster has only one node, so there are no connections between nodes; use --clients to affect \
              client connections",
@@ -91,13 +121,13 @@ pub(super) fn between(
     Ok(nodes.into_iter().map(fault).collect())
 }
 
-/// Cuts a Region's nodes from each other.
-pub(super) async fn shaped(
-    injector: &FaultInjector,
-    links: &Links,
+/// Cuts a Region's nodes from each other, in the order of `all`.
+pub(super) fn shaped(
+    all: &[NodeName],
+    parties: &[Party],
     shape: Shape,
 ) -> Result<Faults, FaultError> {
-    let [party] = &links.parties[..] else {
+    let [party] = parties else {
         return invalid("--shape partitions the nodes of a single Region; specify only one Region");
     };
     if party.node.is_some() {
@@ -106,21 +136,7 @@ pub(super) async fn shaped(
             party.region
         ));
     }
-    let mut nodes = members(injector, party)?;
-    if shape == Shape::Minority {
-        let Ok(leader) = leader(&injector.cluster, &party.region).await else {
-            return invalid(format!(
-                "the minority shape isolates the leader, but {party} has no leader; try again after an election"
-            ));
-        };
-        nodes.retain(|node| *node != leader);
-        nodes.insert(0, leader);
-    }
-    cuts(nodes, shape)
-}
-
-/// Cuts nodes of a Region from each other, in the order given.
-pub fn cuts(nodes: Vec<NodeName>, shape: Shape) -> Result<Faults, FaultError> {
+    let nodes = members(all, party);
     let cuts = shape.apart(nodes.len()).map_err(|needs| {
         let have = nodes.len();
         FaultError::Invalid(format!(

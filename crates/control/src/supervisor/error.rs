@@ -25,7 +25,7 @@ fn names(region: &Region, ids: &[NodeId]) -> String {
 
 /// Why the cluster did not come up, or a request was not carried out.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SupervisorError {
+pub enum SupervisorError {
     #[error(
         "nothing was added: Keyrum has {} files open and may open {}, which leaves too few for more nodes and their \
          clients; raise the hard limit on open files (`ulimit -Hn`, or `--ulimit nofile` for a container) and restart \

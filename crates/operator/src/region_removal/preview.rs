@@ -54,7 +54,10 @@ pub(super) async fn describe(
             () => replicas.insert(key),
         };
     }
-    let mut text = format!("Removing {} cannot be undone:\n", removal.names());
+    let mut text = format!(
+        "Removing {} cannot be undone:\n",
+        super::names(&removal.regions)
+    );
     for region in &removal.regions {
         let count = views.get(region).map_or_else(
             || "an unknown number".to_owned(),
@@ -95,7 +98,7 @@ pub(super) async fn describe(
         writeln!(
             text,
             "- Changes that had not reached another Region are lost. With --lost, you attest that no node of {} runs.",
-            removal.names()
+            super::names(&removal.regions)
         )?;
     }
     writeln!(
