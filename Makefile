@@ -40,7 +40,8 @@ test: tools
 # optimized packages, including the size limits of the container images.
 test-long: tools
 	$(CARGO) build --workspace
-	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored cluster:: power::nodes:: regions::
+	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored cluster:: power::nodes:: regions:: lab::families::
+	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored --nocapture lab::parity::
 	$(BUILT) $(CARGO) test --workspace --test procedures -- --ignored --nocapture
 	$(CARGO) test --workspace --test sim -- --ignored many_
 	$(call PIP,boto3) boto3

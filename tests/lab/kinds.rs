@@ -33,7 +33,12 @@ const PAUSE_MS: usize = 100;
 const QUIET: [&str; 6] = ["sever", "cut-courier", "delay", "distant", "lose", "answer"];
 
 /// A value that a setting may have, as it stands in a file.
-fn value(kind: FaultKind, setting: Setting, other: &str, lasts_ms: usize) -> String {
+fn value(
+    kind: FaultKind,
+    setting: Setting,
+    (here, other): (&str, &str),
+    lasts_ms: usize,
+) -> String {
     match setting {
         Setting::For => format!("\"{lasts_ms}ms\""),
         Setting::Node => match kind {
@@ -43,7 +48,9 @@ fn value(kind: FaultKind, setting: Setting, other: &str, lasts_ms: usize) -> Str
             }
             _ => "\"leader\"".to_owned(),
         },
+        Setting::To if kind == FaultKind::CutPair => format!("\"{here}/follower2\""),
         Setting::To => format!("{other:?}"),
+        Setting::Times => "100".to_owned(),
         Setting::Direction if kind == FaultKind::OneWay => "\"out\"".to_owned(),
         Setting::Direction => "\"both\"".to_owned(),
         Setting::Clients | Setting::BetweenRegions => "true".to_owned(),
@@ -72,7 +79,11 @@ fn every_fault_takes_effect_with_every_setting() {
     let kinds = FaultKind::ALL.into_iter();
     let mut wanted: Vec<(FaultKind, Vec<Setting>)> = Vec::new();
     for kind in kinds.filter(|kind| kind.check(STAGE, &topology).is_ok()) {
-        let all = kind.settings().to_vec();
+        let mut all = kind.settings().to_vec();
+        // `by` replaces `days`, and a node has no regular traffic with another Region.
+        all.retain(|setting| {
+            *setting != Setting::By && (kind, *setting) != (FaultKind::Slow, Setting::To)
+        });
         // These two are about different links.
         let without = |not: Setting| -> Vec<Setting> {
             all.iter()
@@ -82,7 +93,13 @@ fn every_fault_takes_effect_with_every_setting() {
         };
         if all.contains(&Setting::BetweenRegions) {
             wanted.push((kind, without(Setting::Node)));
-            wanted.push((kind, without(Setting::BetweenRegions)));
+            wanted.push((
+                kind,
+                without(Setting::BetweenRegions)
+                    .into_iter()
+                    .filter(|setting| *setting != Setting::To)
+                    .collect(),
+            ));
         } else {
             wanted.push((kind, all));
         }
@@ -113,7 +130,7 @@ fn play(wanted: &[(FaultKind, Vec<Setting>)], regions: &[String], lasts_ms: usiz
         let at = 1_500 + nth * every_ms;
         faults += &format!("[[fault]]\nkind = \"{kind}\"\nregion = {here:?}\nat = \"{at}ms\"\n");
         for setting in settings {
-            let value = value(*kind, *setting, other, lasts_ms);
+            let value = value(*kind, *setting, (here, other), lasts_ms);
             faults += &format!("{setting} = {value}\n");
         }
     }

@@ -3,9 +3,11 @@
 mod examples;
 mod explore;
 #[cfg(target_os = "linux")]
+mod families;
 mod hosts;
 mod kinds;
 mod packets;
+mod parity;
 mod power;
 mod program;
 mod run;

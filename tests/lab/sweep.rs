@@ -170,14 +170,32 @@ fn mistakes_are_rejected_before_any_run() {
     }
 }
 
-/// Catches cells that fail because their read mode prevents the stale read that the scenario was written to provoke.
+/// Catches an expectation that `--set` or `--vary` drops, and a script's value that a sweep cannot vary.
 #[test]
-fn an_expected_violation_is_not_required_with_other_settings() {
+fn expectations_hold_for_every_setting() {
     let file = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../cluster-config/experiments/stale-read-local.toml"
     );
-    let directory = tempfile::tempdir().unwrap();
-    let all = cells(directory.path(), &format!("'{file}' --vary reads=lease"));
-    assert_eq!(all[0]["verdicts"]["passed"], 1);
+    let output = Command::new(keyrum())
+        .args([
+            "lab",
+            "sweep",
+            file,
+            "--seeds",
+            "1",
+            "--json",
+            "--set",
+            "nodes=3",
+            "--vary",
+            "values.reads=local,lease",
+        ])
+        .output()
+        .unwrap();
+    let sweep: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let verdicts = |cell: usize| &sweep["cells"][cell]["verdicts"];
+    assert!(
+        verdicts(0)["passed"] == 1 && verdicts(1)["failed"] == 1,
+        "{sweep}"
+    );
 }

@@ -3,8 +3,8 @@
 use keyrum_tests::{Cluster, Shape, wait};
 
 use crate::regions::faults::leader;
+use crate::regions::messages::messages_were_taken_once;
 use crate::regions::relatives::{REGIONS, Relatives};
-use crate::regions::storm::messages_were_taken_once;
 
 const FAMILIES: usize = 10;
 

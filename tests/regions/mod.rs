@@ -13,6 +13,7 @@ mod identities;
 mod imports;
 mod joining;
 mod kinds;
+mod messages;
 mod month;
 mod older;
 mod provider;
@@ -20,5 +21,5 @@ mod relatives;
 mod removal;
 mod revocations;
 mod rotation;
-mod storm;
+
 mod walk;

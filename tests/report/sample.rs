@@ -102,6 +102,7 @@ fn faults(draw: &mut Draw) -> Vec<FaultWindow> {
                     "clock-jump" => None,
                     _ => Some(draw.next(400)),
                 },
+                ..FaultWindow::default()
             }
         })
         .collect();
@@ -161,6 +162,7 @@ fn calls(draw: &mut Draw, keys: &[String], faults: &[FaultWindow]) -> Vec<Call> 
                 .then_some(["linearizable", "lease", "local"][client % 3].into()),
             input,
             outcome,
+            is_retry: false,
         });
     }
     // As long as the run, however fast the clients were.

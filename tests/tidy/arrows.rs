@@ -23,10 +23,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("control", &["node"]),
     ("console", &["control"]),
     ("lab", &["console"]),
-    ("sim", &["lab"]),
     ("operator", &["control"]),
+    ("sim", &["lab", "operator"]),
     ("emulator", &["control"]),
-    ("keyrum", &["sim", "operator", "emulator"]),
+    ("keyrum", &["sim", "emulator"]),
     ("tests", &["keyrum", "prerequisites", "reference"]),
     ("benches", &["keyrum"]),
     // The handle of other people's tests: it knows the program's commands, and nothing of its code.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::checks::{Finding, exercised};
+use crate::experiment::Violation;
 use crate::experiment::{EXERCISED, Experiment, Holds, Judgement, Status};
 use crate::wording::{count, list};
 
@@ -55,7 +56,7 @@ impl Experiment {
         match self
             .beyond_fault_model
             .as_ref()
-            .filter(|_| status == Status::Failed)
+            .filter(|_| status == Status::Failed && self.is_excused())
         {
             Some(why) => Conclusion {
                 status: Status::Inconclusive,
@@ -82,6 +83,32 @@ impl Experiment {
             Holds::True if self.is_unexercised() => Status::Inconclusive,
             Holds::True | Holds::False => Status::Failed,
         }
+    }
+
+    /// Returns whether every failure may stem from a Region whose faults exceeded what Raft tolerates.
+    fn is_excused(&self) -> bool {
+        let excused = &self.regions_beyond_fault_model;
+        let may_stem = |violation: &Violation| {
+            let calls = violation
+                .calls
+                .iter()
+                .filter_map(|call| self.calls.get(*call));
+            let regions: Vec<&String> = calls
+                .map(|call| &call.region)
+                .chain(&violation.finding.region)
+                .collect();
+            // Released histories do not name the Regions.
+            excused.is_empty()
+                || regions.is_empty()
+                || regions.iter().any(|region| excused.contains(*region))
+        };
+        let failed = self
+            .judgements
+            .iter()
+            .filter(|judgement| self.status_of(judgement) == Status::Failed);
+        failed
+            .flat_map(|judgement| &judgement.findings)
+            .all(may_stem)
     }
 
     fn is_unexercised(&self) -> bool {
@@ -202,6 +229,25 @@ mod tests {
         }
         let Conclusion { status, reasons } = experiment.conclusion();
         (status.exit_code(), reasons.len())
+    }
+
+    /// Catches a lost disk in one Region that excuses a violation in another.
+    #[test]
+    fn a_lost_disk_excuses_only_its_own_region() {
+        let status = |regions: &[&str]| {
+            let findings = regions
+                .iter()
+                .map(|region| Finding::new("ballots", "wrong").within(region));
+            let experiment = Experiment {
+                beyond_fault_model: Some("a lost disk".to_owned()),
+                regions_beyond_fault_model: ["us-east-1".to_owned()].into(),
+                judgements: vec![Judgement::of("invariants", findings.collect())],
+                ..Experiment::default()
+            };
+            experiment.conclusion().status
+        };
+        assert_eq!(status(&["us-east-1"]), Status::Inconclusive);
+        assert_eq!(status(&["us-east-1", "eu-west-1"]), Status::Failed);
     }
 
     /// Catches a run that tested nothing and passes, and a violation that an inconclusive check hides.

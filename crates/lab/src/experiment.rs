@@ -74,6 +74,18 @@ pub struct Experiment {
     /// The status of [`Self::conclusion`], for readers of the history file. `None` until the checkers have run.
     #[serde(default)]
     pub status: Option<Status>,
+    /// The Regions that `beyond_fault_model` is about. A violation within another Region is still a bug.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub regions_beyond_fault_model: BTreeSet<String>,
+    /// The clients that set up workloads or probe nodes directly. Their calls are checked, but not measured.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unmeasured: BTreeSet<usize>,
+    /// The lines of the script that were executed, in the order in which they first began.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub script: Vec<ScriptStep>,
+    /// When the clients' final reads began, with all Regions at rest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub final_reads_from_us: Option<u64>,
     /// What the checkers say.
     pub judgements: Vec<Judgement>,
     /// What the scenario expects of checkers, by their names.
@@ -92,6 +104,21 @@ pub struct Experiment {
     pub load_until_us: u64,
     /// When the run was over.
     pub ended_us: u64,
+}
+
+/// All executions of one line of a script.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScriptStep {
+    /// The line's number in the scenario file.
+    pub line: usize,
+    /// The line, without its comment.
+    pub text: String,
+    /// When it first began, or when the execution that failed began.
+    pub start_us: u64,
+    /// How long its longest execution took.
+    pub longest_us: u64,
+    /// How often it had each result.
+    pub results: BTreeMap<String, u64>,
 }
 
 /// A Region and the nodes it began with.
@@ -130,6 +157,9 @@ pub struct Call {
     pub input: Value,
     /// How it ended for its client.
     pub outcome: Outcome,
+    /// Whether it repeats its client's previous call, as an SDK does after a transient error.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_retry: bool,
 }
 
 impl Call {
@@ -157,8 +187,39 @@ pub enum Outcome {
     Unknown(String),
 }
 
+impl Outcome {
+    /// Returns whether KMS executed or rejected the call.
+    pub fn is_definite(&self) -> bool {
+        matches!(self, Self::Done(_) | Self::Refused { .. })
+    }
+
+    /// Returns whether the call was executed, or may still be.
+    pub fn may_be_applied(&self) -> bool {
+        matches!(self, Self::Done(_) | Self::Unknown(_))
+    }
+
+    /// Returns the response of a successful call.
+    pub fn response(&self) -> Option<&Value> {
+        match self {
+            Self::Done(response) => Some(response),
+            _ => None,
+        }
+    }
+
+    /// Returns the name of the error that the client received, if it received one.
+    pub fn error(&self) -> Option<&str> {
+        match self {
+            Self::Done(_) => None,
+            Self::Refused { error, .. } => Some(error),
+            Self::NotDone(reason) | Self::Unknown(reason) => {
+                reason.split(':').next().filter(|name| !name.contains(' '))
+            }
+        }
+    }
+}
+
 /// A fault from its beginning to its end.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultWindow {
     /// The name under which faults of its kind are counted, such as `crash`.
     pub kind: Cow<'static, str>,
@@ -175,6 +236,12 @@ pub struct FaultWindow {
     /// How often it took effect: messages that it lost or held back, calls on the disk that it failed,
     /// processes that it ended; `None` if that cannot be counted, or chance put it where it met nothing.
     pub effects: Option<u64>,
+    /// Whether the scenario asks for this very fault, in a table or in its script.
+    #[serde(default)]
+    pub scheduled: bool,
+    /// Why it could not be injected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skipped: Option<String>,
 }
 
 /// Whom a node takes for its group's leader.

@@ -19,6 +19,7 @@ pub mod report;
 pub mod rolling;
 pub mod runner;
 pub mod scenario;
+pub mod script;
 pub mod sweep;
 pub mod wording;
 pub mod workload;

@@ -1,15 +1,21 @@
 //! The measurements of one run: availability, latency, failover, staleness and multi-Region convergence.
 //!
 //! They are computed from the recorded experiment, so they mean the same for a simulation and for real processes. They
-//! cover the calls from the first successful one, or from an earlier fault, until the clients are told to stop.
+//! cover the calls from the first successful one, or from an earlier fault, until the clients are told to stop. A
+//! call includes its retries, as an application sees it.
 
-use std::collections::BTreeMap;
+mod impact;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::experiment::{Call, Experiment, MemberSeen, Outcome, is_write};
+use crate::experiment::LeaderSeen;
+use crate::experiment::{Call, Experiment, MemberSeen, is_write};
 use crate::judge::stale_read_ages;
+
+pub use impact::{Impact, impact_table, impacts};
 
 /// One thing that is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +45,7 @@ const fn metric(
 }
 
 /// All metrics, in the order in which they are shown.
-pub const METRICS: [Metric; 11] = [
+pub const METRICS: [Metric; 17] = [
     metric(
         "availability_percent",
         "availability",
@@ -106,6 +112,42 @@ pub const METRICS: [Metric; 11] = [
         "ms",
         "The mean time from one Region's stepping down as the primary to the next Region's stepping up.",
     ),
+    metric(
+        "longest_outage_ms",
+        "longest outage",
+        "ms",
+        "The longest time for which a Region served no write, or no read, although clients were trying.",
+    ),
+    metric(
+        "max_ms",
+        "max",
+        "ms",
+        "The highest latency of a call that KMS executed or rejected.",
+    ),
+    metric(
+        "failover_max_ms",
+        "longest failover",
+        "ms",
+        "The longest failover.",
+    ),
+    metric(
+        "stale_age_max_ms",
+        "oldest stale read",
+        "ms",
+        "The highest stale age.",
+    ),
+    metric(
+        "convergence_max_ms",
+        "longest convergence",
+        "ms",
+        "The longest convergence.",
+    ),
+    metric(
+        "no_primary_max_ms",
+        "longest no primary",
+        "ms",
+        "The longest time for which a multi-Region key had no primary.",
+    ),
 ];
 
 /// The longest pause of a built-in client between two calls, which counts towards the first of them.
@@ -113,6 +155,9 @@ const PAUSE_US_MAX: u64 = 200_000;
 
 /// A slower call counts as unavailable. Otherwise an outage that is shorter than the timeout would not show.
 const DEADLINE_US: u64 = 1_000_000;
+
+/// A Region that makes clients wait this long has an outage, even if no call fails.
+const STALL_US: u64 = 500_000;
 
 /// How long after the end of a fault an election can still be its result.
 const FAILOVER_GRACE_US: u64 = 2_000_000;
@@ -124,25 +169,8 @@ pub struct Measurements(pub BTreeMap<String, f64>);
 impl Measurements {
     /// Measures an experiment.
     pub fn of(experiment: &Experiment) -> Self {
-        let is_done = |call: &&Call| matches!(call.outcome, Outcome::Done(_));
-        let from_us = experiment
-            .calls
-            .iter()
-            .filter(is_done)
-            .filter_map(|call| call.end_us)
-            .chain(experiment.faults.iter().map(|fault| fault.from_us))
-            .min();
-        let in_load = |call: &&Call| {
-            call.end_us.is_none_or(|end_us| Some(end_us) > from_us)
-                && call.start_us < experiment.load_until_us
-        };
-        let calls: Vec<&Call> = experiment.calls.iter().filter(in_load).collect();
-        let all = spans(&calls, experiment.ended_us);
-        let reads: Vec<_> = all
-            .iter()
-            .copied()
-            .filter(|(call, _)| !is_write(&call.operation))
-            .collect();
+        let all = whole_calls(experiment);
+        let reads: Vec<WholeCall<'_>> = all.iter().copied().filter(|call| !call.is_write).collect();
         let answered_reads = latencies(&reads).len();
         let ages = stale_read_ages(experiment).filter(|_| answered_reads > 0);
         let elections = elections(experiment);
@@ -156,19 +184,39 @@ impl Measurements {
             };
             has_primary(members) && !members.iter().any(is_transient)
         };
+        let failovers: Vec<u64> = failovers(experiment, &elections)
+            .into_values()
+            .map(|(_, us)| us)
+            .collect();
+        let lengths = |periods: Vec<Period>| Vec::from_iter(periods.iter().map(Period::length_us));
+        let (convergences, gaps) = (
+            lengths(episodes(experiment, is_settled)),
+            lengths(episodes(experiment, has_primary)),
+        );
+        let regions = BTreeSet::from_iter(all.iter().map(|call| call.region));
+        let outages = regions
+            .into_iter()
+            .flat_map(|region| [true, false].map(|is_write| outages(&all, region, is_write)));
+        let longest_outage_us = outages.flat_map(lengths).max().unwrap_or(0);
         let values = [
             availability(&all),
             availability(&reads),
             percentile_ms(latencies(&all), 50),
             percentile_ms(latencies(&all), 99),
             percentile_ms(latencies(&reads), 50),
-            mean_ms(&failovers(experiment, &elections)),
+            mean_ms(&failovers),
             Some(elections.len() as f64),
             ages.as_ref()
                 .map(|ages| (100.0 * ages.len() as f64 / answered_reads as f64).min(100.0)),
-            ages.and_then(|ages| percentile_ms(ages, 50)),
-            mean_ms(&episodes(experiment, is_settled)),
-            mean_ms(&episodes(experiment, has_primary)),
+            ages.clone().and_then(|ages| percentile_ms(ages, 50)),
+            mean_ms(&convergences),
+            mean_ms(&gaps),
+            (!all.is_empty()).then_some(longest_outage_us as f64 / 1e3),
+            percentile_ms(latencies(&all), 100),
+            percentile_ms(failovers, 100),
+            ages.and_then(|ages| percentile_ms(ages, 100)),
+            percentile_ms(convergences, 100),
+            percentile_ms(gaps, 100),
         ];
         let named = METRICS.iter().zip(values);
         Self(
@@ -213,108 +261,201 @@ fn mean_ms(durations_us: &[u64]) -> Option<f64> {
     (!durations_us.is_empty()).then(|| sum as f64 / durations_us.len() as f64 / 1e3)
 }
 
-fn is_answered(call: &Call) -> bool {
-    matches!(call.outcome, Outcome::Done(_) | Outcome::Refused { .. })
+/// A call with all of its attempts.
+#[derive(Clone, Copy)]
+struct WholeCall<'e> {
+    region: &'e str,
+    is_write: bool,
+    start_us: u64,
+    end_us: u64,
+    /// Whether KMS executed or rejected it in the end.
+    is_served: bool,
+    /// The time that its client spent on it, with the pause that follows. A blocked client makes few calls, so a share
+    /// of calls would hide an outage.
+    weight_us: u64,
 }
 
-/// Returns each call with the time that its client spent on it. A blocked client makes few calls, so a share of calls
-/// would hide an outage.
-fn spans<'e>(calls: &[&'e Call], ended_us: u64) -> Vec<(&'e Call, u64)> {
-    let mut next_start: BTreeMap<usize, u64> = BTreeMap::new();
-    let spans = calls.iter().rev().map(|call| {
-        let end_us = call.end_us.unwrap_or(ended_us);
-        let next_us = next_start
-            .insert(call.client, call.start_us)
-            .unwrap_or(end_us);
-        (
-            *call,
-            next_us
-                .clamp(end_us, end_us + PAUSE_US_MAX)
-                .saturating_sub(call.start_us),
-        )
-    });
-    spans.collect()
+/// A stretch of a run's time.
+#[derive(Clone, Copy)]
+struct Period {
+    from_us: u64,
+    until_us: u64,
 }
 
-fn availability(spans: &[(&Call, u64)]) -> Option<f64> {
-    let total: u64 = spans.iter().map(|(_, us)| us).sum();
-    let answered: u64 = spans
+impl Period {
+    fn length_us(&self) -> u64 {
+        self.until_us.saturating_sub(self.from_us)
+    }
+
+    fn overlaps(&self, from_us: u64, until_us: u64) -> bool {
+        self.from_us <= until_us && from_us <= self.until_us
+    }
+}
+
+/// Returns the measured calls of the load.
+fn whole_calls(experiment: &Experiment) -> Vec<WholeCall<'_>> {
+    let successes = experiment
+        .calls
         .iter()
-        .filter(|(call, _)| is_answered(call) && call.end_us <= Some(call.start_us + DEADLINE_US))
-        .map(|(_, us)| us)
-        .sum();
-    (total > 0).then(|| 100.0 * answered as f64 / total as f64)
+        .filter(|call| call.outcome.response().is_some())
+        .filter_map(|call| call.end_us);
+    let from_us = successes
+        .chain(experiment.faults.iter().map(|fault| fault.from_us))
+        .min();
+    let is_measured = |call: &&Call| !experiment.unmeasured.contains(&call.client);
+    let has_measured = experiment.calls.iter().any(|call| is_measured(&call));
+    let (mut calls, mut latest) = (Vec::<WholeCall<'_>>::new(), BTreeMap::new());
+    for attempt in experiment
+        .calls
+        .iter()
+        .filter(|call| is_measured(call) || !has_measured)
+    {
+        let (start_us, end_us) = (
+            attempt.start_us,
+            attempt.end_us.unwrap_or(experiment.ended_us),
+        );
+        let mut call = WholeCall {
+            region: &attempt.region,
+            is_write: is_write(&attempt.operation),
+            start_us,
+            end_us,
+            is_served: attempt.outcome.is_definite(),
+            weight_us: 0,
+        };
+        let at = match latest.get(&attempt.client).copied() {
+            Some(at) if attempt.is_retry => at,
+            previous => {
+                if let Some(previous) = previous.map(|at: usize| &mut calls[at]) {
+                    previous.weight_us +=
+                        start_us.saturating_sub(previous.end_us).min(PAUSE_US_MAX);
+                }
+                calls.push(call);
+                calls.len() - 1
+            }
+        };
+        call.start_us = calls[at].start_us;
+        call.weight_us = end_us.saturating_sub(call.start_us);
+        calls[at] = call;
+        latest.insert(attempt.client, at);
+    }
+    // A script begins only once the cluster is ready.
+    let is_scripted = !experiment.script.is_empty();
+    calls.retain(|call| {
+        (is_scripted || Some(call.end_us) > from_us) && call.start_us < experiment.load_until_us
+    });
+    calls
 }
 
-fn latencies(spans: &[(&Call, u64)]) -> Vec<u64> {
-    let answered = spans.iter().filter(|(call, _)| is_answered(call));
-    answered
-        .filter_map(|(call, _)| Some(call.end_us?.saturating_sub(call.start_us)))
+fn availability(calls: &[WholeCall<'_>]) -> Option<f64> {
+    let total: u64 = calls.iter().map(|call| call.weight_us).sum();
+    let in_time = calls
+        .iter()
+        .filter(|call| call.is_served && call.end_us <= call.start_us + DEADLINE_US);
+    (total > 0)
+        .then(|| 100.0 * in_time.map(|call| call.weight_us).sum::<u64>() as f64 / total as f64)
+}
+
+fn latencies(calls: &[WholeCall<'_>]) -> Vec<u64> {
+    let served = calls.iter().filter(|call| call.is_served);
+    served
+        .map(|call| call.end_us.saturating_sub(call.start_us))
         .collect()
 }
 
-/// Returns the Region and time of each election after the Region's first.
-fn elections(experiment: &Experiment) -> Vec<(&str, u64)> {
-    let mut latest = BTreeMap::new();
-    let mut elections = Vec::new();
-    for seen in experiment
-        .leaders
+/// Returns the periods in which a Region served none of its clients' writes, or none of their reads.
+fn outages(calls: &[WholeCall<'_>], region: &str, is_write: bool) -> Vec<Period> {
+    let mut calls: Vec<_> = calls
         .iter()
-        .filter(|seen| seen.leader == Some(seen.node))
-    {
-        let ballot = (seen.term, seen.node);
-        let known = latest.entry(seen.region.as_str()).or_insert(ballot);
-        if ballot > *known {
-            *known = ballot;
-            elections.push((seen.region.as_str(), seen.at_us));
-        }
+        .filter(|call| call.region == region && call.is_write == is_write)
+        .collect();
+    calls.sort_by_key(|call| call.end_us);
+    // For each call, the earliest start of those that end no sooner: since then, a client has been waiting.
+    let mut waiting_since: Vec<u64> = calls.iter().map(|call| call.start_us).collect();
+    for at in (1..calls.len()).rev() {
+        waiting_since[at - 1] = waiting_since[at - 1].min(waiting_since[at]);
     }
-    elections
+    let (mut periods, mut first, mut served_us) = (Vec::new(), 0, 0);
+    for (at, call) in calls
+        .iter()
+        .enumerate()
+        .filter(|(at, call)| call.is_served || at + 1 == calls.len())
+    {
+        let period = Period {
+            from_us: waiting_since[first].max(served_us),
+            until_us: call.end_us,
+        };
+        let has_failure = at > first || !call.is_served;
+        periods.extend((has_failure || period.length_us() >= STALL_US).then_some(period));
+        (first, served_us) = (at + 1, call.end_us);
+    }
+    periods
 }
 
-/// Returns the time to the first election for each fault that was the latest one in its Region then.
-fn failovers(experiment: &Experiment, elections: &[(&str, u64)]) -> Vec<u64> {
-    let mut first: BTreeMap<usize, u64> = BTreeMap::new();
-    for &(region, at_us) in elections {
+/// Returns each election after its Region's first.
+pub(crate) fn elections(experiment: &Experiment) -> Vec<&LeaderSeen> {
+    let mut latest = BTreeMap::new();
+    let leaders = experiment
+        .leaders
+        .iter()
+        .filter(|seen| seen.leader == Some(seen.node));
+    leaders
+        .filter(|seen| {
+            let ballot = (seen.term, seen.node);
+            let known = latest.entry(seen.region.as_str()).or_insert(ballot);
+            std::mem::replace(known, ballot.max(*known)) < ballot
+        })
+        .collect()
+}
+
+/// Returns the Region and the delay of the first election for each fault that was the latest one in that Region then.
+fn failovers<'e>(
+    experiment: &Experiment,
+    elections: &[&'e LeaderSeen],
+) -> BTreeMap<usize, (&'e str, u64)> {
+    let mut first = BTreeMap::new();
+    for LeaderSeen { region, at_us, .. } in elections {
         let cause = experiment.faults.iter().rposition(|fault| {
-            let is_active = fault.from_us <= at_us
+            let is_active = fault.from_us <= *at_us
                 && fault
                     .until_us
-                    .is_none_or(|until_us| at_us <= until_us + FAILOVER_GRACE_US);
+                    .is_none_or(|until_us| *at_us <= until_us + FAILOVER_GRACE_US);
             is_active && fault.region.as_ref().is_none_or(|hit| hit == region)
         });
         if let Some(cause) = cause {
             first
                 .entry(cause)
-                .or_insert(at_us - experiment.faults[cause].from_us);
+                .or_insert((region.as_str(), at_us - experiment.faults[cause].from_us));
         }
     }
-    first.into_values().collect()
+    first
 }
 
 fn has_primary(members: &[&MemberSeen]) -> bool {
     members.is_empty() || members.iter().any(|member| member.primary)
 }
 
-/// Returns the length of each completed period in which a condition on a multi-Region key's members did not hold.
-fn episodes(experiment: &Experiment, holds: impl Fn(&[&MemberSeen]) -> bool) -> Vec<u64> {
+/// Returns each period in which a condition on a multi-Region key's members did not hold.
+fn episodes(experiment: &Experiment, holds: impl Fn(&[&MemberSeen]) -> bool) -> Vec<Period> {
     let mut keys: BTreeMap<&str, Vec<&MemberSeen>> = BTreeMap::new();
     let mut since: BTreeMap<&str, u64> = BTreeMap::new();
-    let mut lengths = Vec::new();
+    let mut periods = Vec::new();
     for seen in &experiment.members {
         let members = keys.entry(&seen.key).or_default();
         members.retain(|member| member.region != seen.region);
         members.extend(seen.state.is_some().then_some(seen));
         match holds(members) {
-            true => lengths.extend(
-                since
-                    .remove(seen.key.as_str())
-                    .map(|from_us| seen.at_us - from_us),
-            ),
+            true => periods.extend(since.remove(seen.key.as_str()).map(|from_us| Period {
+                from_us,
+                until_us: seen.at_us,
+            })),
             false => drop(since.entry(&seen.key).or_insert(seen.at_us)),
         }
     }
-    lengths
+    periods.extend(since.into_values().map(|from_us| Period {
+        from_us,
+        until_us: experiment.ended_us,
+    }));
+    periods
 }
 
 #[cfg(test)]
@@ -322,7 +463,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::experiment::{FaultWindow, LeaderSeen};
+    use crate::experiment::{FaultWindow, LeaderSeen, Outcome};
 
     /// Catches percentiles that are off by one, or of nothing.
     #[test]
@@ -354,6 +495,7 @@ mod tests {
             } else {
                 Outcome::Unknown(String::new())
             },
+            is_retry: false,
         };
         let leads = |(at_ms, node, term): (u64, u64, u64)| LeaderSeen {
             at_us: at_ms * 1_000,
@@ -370,7 +512,7 @@ mod tests {
                 state: Some(state.into()),
                 primary,
             };
-        let experiment = Experiment {
+        let mut experiment = Experiment {
             calls: [
                 (0, 900, "CreateKey", true),
                 (1_000, 1_010, "Encrypt", true),
@@ -392,6 +534,7 @@ mod tests {
                 from_us: 1_100_000,
                 until_us: Some(1_800_000),
                 effects: Some(1),
+                ..FaultWindow::default()
             }],
             members: [
                 (0, "a", "Enabled", true),
@@ -407,7 +550,27 @@ mod tests {
         };
         assert_eq!(
             Measurements::of(&experiment).to_string(),
-            "  measured: availability 20 %, read availability 100 %, p50 10 ms, p99 100 ms, read p50 10 ms, failover 500 ms, leader changes 2, stale reads 0 %, convergence 200 ms, no primary 40 ms\n"
+            "  measured: availability 20 %, read availability 100 %, p50 10 ms, p99 100 ms, read p50 10 ms, failover 500 ms, leader changes 2, stale reads 0 %, convergence 200 ms, no primary 40 ms, longest outage 900 ms, max 100 ms, longest failover 500 ms, longest convergence 200 ms, longest no primary 40 ms\n"
+        );
+        let [impact] = &impacts(&experiment)[..] else {
+            panic!("one fault in one Region")
+        };
+        assert_eq!(
+            (
+                impact.calls,
+                impact.failed,
+                impact.write_outage_ms,
+                impact.failover_ms
+            ),
+            (2, 1, 900.0, Some(500.0))
+        );
+
+        // An attempt that a retry makes up for is no failure.
+        experiment.calls[3].is_retry = true;
+        let measured = Measurements::of(&experiment).0;
+        assert_eq!(
+            (measured["availability_percent"], measured["max_ms"]),
+            (100.0, 900.0)
         );
     }
 }

@@ -15,10 +15,11 @@ mod program;
 mod program_faults;
 mod program_output;
 mod replay;
-mod target;
+
 mod topology;
 mod watch;
 
+use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -33,6 +34,7 @@ use keyrum_control::Failure;
 use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_node::output;
 use keyrum_runtime::World;
+
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::checks::Finding;
@@ -41,9 +43,11 @@ use crate::experiment::{Experiment, Judgement, RegionOfNodes, Status};
 use crate::judge::{self, LEFT_BEHIND};
 use crate::outputs::{self, Outputs};
 use crate::scenario::{Override, Scenario, Stage as On};
-use crate::workload::api::{Api, Directory};
+use crate::script::{Orders, ScriptRun};
+use crate::workload::api::Api;
+use crate::workload::directory::Directory;
 use crate::workload::recorder::Recorder;
-use crate::workload::{Phase, Progress, Session, Stage, Workload};
+use crate::workload::{ClientHost, Phase, Progress, Session, Stage};
 use agenda::Agenda;
 use inject::ScenarioInjector;
 use packets::Packets;
@@ -211,7 +215,12 @@ async fn one(
     // programs leave behind.
     let mut expected = scenario.expected();
     match args.command.is_empty() {
-        true => experiment.judgements.extend(scenario.unreachable_faults()),
+        true => {
+            experiment.judgements.extend(scenario.unreachable_faults());
+            experiment
+                .gaps
+                .extend(judge::untested_settings(scenario, &experiment));
+        }
         false => expected.retain(|checker, _| checker == LEFT_BEHIND),
     }
     judge::judge(&mut experiment, expected);
@@ -294,11 +303,14 @@ async fn experiment(
     let recorder = Recorder::new(since, &*world.entropy);
     let regions = scenario.topology.regions();
     let directory = cluster.directory(&regions);
-    let answers = directory.answers.clone();
+    let (answers, host) = (
+        directory.answers.clone(),
+        ClientHost::new(world.clone(), directory.clone()),
+    );
     let seen = Observations::default();
     let stage = Stage {
         seed: args.seed,
-        directory: directory.clone(),
+        hosts: vec![host.clone()],
         recorder: recorder.clone(),
         phase: Rc::new(Cell::new(Phase::Work)),
         leader_of: {
@@ -309,7 +321,7 @@ async fn experiment(
     let noticed = ProgramFaults::default();
     let has_program = !args.command.is_empty();
     let watching = {
-        let unnoted = Api::new(world.network.clone(), directory.clone(), Recorder::off(), 0);
+        let unnoted = Api::new(host, Recorder::off(), 0);
         let data = cluster.data.clone();
         watch::watch(
             seen.clone(),
@@ -320,20 +332,42 @@ async fn experiment(
             regions.clone(),
         )
     };
-    let (sessions, workers) = clients(scenario, &stage, &world, has_program)?;
+    // A program takes the place of the built-in clients.
+    let workloads = scenario
+        .clients(on(power_loss))
+        .into_iter()
+        .filter(|_| !has_program);
+    let clients = (1..)
+        .zip(workloads)
+        .flat_map(|(number, workload)| workload.sessions(number, &stage));
+    let (mut sessions, workers): (Vec<Session>, _) = clients
+        .map(|(_, session, progress)| (session, progress))
+        .unzip();
+    let script = ScriptRun::new(scenario, &stage);
+    sessions.extend(
+        script
+            .as_ref()
+            .map(|(script, _)| Box::pin(script.clone().execute()) as Session),
+    );
     let program = match has_program {
         false => None,
         true => {
             let command = &args.command;
             let seed = args.seed;
             let started = Program::start(
-                command, &world, &cluster, &recorder, &regions, seed, &answers,
+                command,
+                &world,
+                &cluster,
+                &recorder,
+                &scenario.topology,
+                seed,
+                &answers,
             );
             Some(started.await?)
         }
     };
     let lasts = Duration::from_secs_f64(scenario.minutes() * 60.0);
-    let agenda = Agenda::of(scenario, on(power_loss), args.seed, lasts);
+    let agenda = Agenda::new(scenario.plan(args.seed, on(power_loss), lasts));
     let mut show = ActiveRun {
         began,
         lasts,
@@ -341,9 +375,9 @@ async fn experiment(
         seen: seen.clone(),
         stage,
         workers,
+        script,
         inflict: ScenarioInjector::new(
             cluster.data.clone(),
-            regions[0].parse()?,
             recorder.clone(),
             (seen.clone(), noticed.clone()),
             answers.clone(),
@@ -380,6 +414,8 @@ async fn experiment(
         faults: show.inflict.take(),
         seeded_keys,
         load_until_us: shown.load_until_us,
+        final_reads_from_us: shown.rests_at_us.filter(|_| !has_program),
+        unmeasured: recorder.unmeasured(),
         faults_until_us,
         healed_at_us: shown.rests_at_us.map(|rests| healed_at_us.unwrap_or(rests)),
         ended_us: recorder.now_us(),
@@ -402,36 +438,15 @@ async fn experiment(
     }
     // The program must meet the scenario's faults, so its own are added afterwards.
     experiment.judgements = shown.judgements(&seen, &experiment, found);
+    if let Some((script, _)) = &show.script {
+        script.record(&mut experiment);
+    }
     experiment.faults.extend(noticed.take(experiment.ended_us));
     experiment.faults.sort_by_key(|fault| fault.from_us);
     experiment.printed = shown.program.map(|ended| ended.printed).unwrap_or_default();
     experiment.logs = logs::read(&cluster.data).await;
     cluster.stop().await?;
     Ok(experiment)
-}
-
-/// The clients of a scenario's workloads; without any some of each kind. A program is in their place.
-fn clients(
-    scenario: &Scenario,
-    stage: &Stage,
-    world: &World,
-    has_program: bool,
-) -> Result<(Vec<Session>, Vec<Rc<Progress>>), Failure> {
-    if has_program {
-        return Ok((Vec::new(), Vec::new()));
-    }
-    let mut workloads: Vec<_> = match scenario.workloads().next() {
-        Some(_) => scenario
-            .workloads()
-            .filter_map(|workload| workload.plan(&scenario.topology))
-            .collect(),
-        None => Workload::some_of_each(scenario.topology.regions().len()),
-    };
-    workloads.extend(scenario.client_for_stores());
-    let all = (1..)
-        .zip(&workloads)
-        .flat_map(|(number, workload)| workload.sessions(number, stage, |_| world.network.clone()));
-    Ok(all.unzip())
 }
 
 /// An experiment on its way.
@@ -442,6 +457,7 @@ struct ActiveRun {
     seen: Observations,
     stage: Stage,
     workers: Vec<Rc<Progress>>,
+    script: Option<(Rc<ScriptRun>, Orders)>,
     inflict: ScenarioInjector,
     program: Option<Program>,
     program_limit: Duration,
@@ -471,12 +487,16 @@ impl ActiveRun {
     async fn conduct(&mut self, mut agenda: Agenda) -> Result<RunOutcome, Failure> {
         let mut shown = RunOutcome::default();
         let began = self.began;
-        while let Some(at) = agenda.next_at()
-            && self.goes_on_until(at).await
-        {
-            self.inflict.turn(&mut agenda, || began.elapsed()).await?;
+        if self.script.is_some() {
+            self.follow_script(&mut agenda).await?;
+        } else {
+            while let Some(at) = agenda.next_at()
+                && self.goes_on_until(at).await
+            {
+                self.inflict.turn(&mut agenda, || began.elapsed()).await?;
+            }
+            self.goes_on_until(self.lasts).await;
         }
-        self.goes_on_until(self.lasts).await;
         self.inflict.lift_all().await;
         let recorder = self.stage.recorder.clone();
         if let Some(program) = &mut self.program {
@@ -519,6 +539,25 @@ impl ActiveRun {
         let looked = wait(LOOK_LIMIT, all(|worker| worker.looked.get())).await;
         shown.unhealed = looked.err();
         Ok(shown)
+    }
+
+    /// Carries out the script's orders and the planned faults, until the script and the listed faults are over.
+    async fn follow_script(&mut self, agenda: &mut Agenda) -> Result<(), Failure> {
+        let (began, Some((script, orders))) = (self.began, &mut self.script) else {
+            return Ok(());
+        };
+        while !(script.is_over() && (script.has_stopped() || !agenda.has_listed())) {
+            let due = agenda.next_at().map(|at| began + at);
+            tokio::select! {
+                Some((order, reply)) = orders.recv() => {
+                    let result = self.inflict.obey(order, agenda, || began.elapsed()).await;
+                    let _ = reply.send(result.map_err(|failure| failure.to_string()));
+                }
+                () = sleep_until(due.unwrap_or(began)), if due.is_some() => self.inflict.turn(agenda, || began.elapsed()).await?,
+                () = sleep(LOOK_EVERY) => {}
+            }
+        }
+        Ok(())
     }
 
     /// Waits until then; not if there is a program that has ended and called nobody.
@@ -566,7 +605,18 @@ impl RunOutcome {
         judgements.extend(self.program.iter().map(|ended| ended.judge(experiment)));
         // Most clients leave it to the checkers.
         if !found.is_empty() {
-            judgements.push(Judgement::of("key-stores", found));
+            let checks = BTreeSet::from_iter(found.iter().map(|finding| finding.check.clone()));
+            let of = |check: Cow<'static, str>| {
+                Judgement::of(
+                    check.clone(),
+                    found
+                        .iter()
+                        .filter(|finding| finding.check == check)
+                        .cloned()
+                        .collect(),
+                )
+            };
+            judgements.extend(checks.into_iter().map(of));
         }
         judgements
     }

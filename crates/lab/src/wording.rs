@@ -1,6 +1,7 @@
 //! Helpers that format counts and lists for findings and summaries.
 
 use std::fmt::Display;
+use std::time::Duration;
 
 /// Returns a number followed by the singular or plural of what it counts, such as "1 fault".
 pub fn count(value: usize, one: &str, many: &str) -> String {
@@ -28,6 +29,27 @@ pub fn quoted(word: &str) -> String {
         true => word.to_owned(),
         false => format!("'{}'", word.replace('\'', r"'\''")),
     }
+}
+
+/// Returns a duration in whole milliseconds.
+pub fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Formats a duration as one word that a scenario can contain, such as `1500ms` or `8d`.
+pub fn compact(duration: Duration) -> String {
+    let ms = millis(duration);
+    let units = [
+        (86_400_000, "d"),
+        (3_600_000, "h"),
+        (60_000, "m"),
+        (1_000, "s"),
+    ];
+    let unit = units
+        .into_iter()
+        .find(|(size, _)| ms > 0 && ms.is_multiple_of(*size));
+    let (size, name) = unit.unwrap_or((1, "ms"));
+    format!("{}{name}", ms / size)
 }
 
 #[cfg(test)]

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use keyrum_lab::scenario::FaultPlan;
+use keyrum_lab::wording::millis;
 use keyrum_peers::Links;
 use keyrum_peers::certs::{self, Changes, Validity};
 use keyrum_types::Clock;
 use tempfile::TempDir;
 
-use crate::faults::{Fault, Planned};
-use crate::named::Named;
 use crate::place::CLUSTER;
 use crate::place::{self, Place, Roster};
 use crate::seed::EPOCH_MS;
@@ -21,11 +21,10 @@ pub(crate) struct Certificates(TempDir);
 impl Certificates {
     /// Those of nodes whose Region has a fault end them, and good ones for all others. `None` without such a fault.
     pub(crate) fn of<'p>(
-        coming: impl Iterator<Item = &'p Planned>,
+        ends: impl Iterator<Item = &'p FaultPlan>,
         roster: &Roster,
     ) -> Option<Rc<Self>> {
-        let ends = coming.filter(|planned| planned.fault == Fault::Named(Named::CertificatesEnd));
-        let ends: BTreeMap<_, _> = ends.map(|end| (end.region, end.at_ms)).collect();
+        let ends: BTreeMap<_, _> = ends.map(|end| (end.region(), millis(end.at))).collect();
         if ends.is_empty() {
             return None;
         }
@@ -33,7 +32,7 @@ impl Certificates {
         let all = Self(folder);
         for place in roster.all() {
             all.ensure(place).expect("certificates are made");
-            if let Some(at_ms) = ends.get(&place.region) {
+            if let Some(at_ms) = ends.get(&place::region(place.region)) {
                 all.make(
                     place,
                     Some(Validity {

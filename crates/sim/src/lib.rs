@@ -13,38 +13,36 @@
 //! lifted and the clients finish; every group must heal, and every family must come to rest;
 //! everything is checked. A [`Disaster`] may follow.
 //!
-//! Clients of three kinds call: *sessions* own single-Region keys and aliases in the first Region,
-//! *family sessions* own multi-Region keys and call everywhere; *rights sessions* change what a
-//! key's policy allows, see that it holds at once, and count what was done.
+//! The scenarios, fault plans, clients and scripts are those of `keyrum-lab`. A Rust test writes a script with
+//! [`SimOptions::scenario`], and can [inspect](SimOptions::inspect) the nodes between its lines.
 
 mod certificates;
 mod disaster;
 mod effects;
-mod family;
-mod family_final_reads;
-mod family_requests;
-mod faults;
+
 mod flights;
+mod harness;
 mod inbound;
 mod links;
-mod named;
+
 mod network;
 mod node;
+mod operator;
 mod place;
 pub mod plant;
 mod raft_events;
-mod rights;
+
 mod run;
-mod scenario_plan;
+
 mod seed;
 mod series;
-mod session;
+
 mod shorten;
 mod stores;
 mod trace;
 mod verdict;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 use keyrum_lab::workload::Workload;
@@ -53,6 +51,7 @@ use keyrum_types::NodeId;
 use crate::plant::Plant;
 
 pub use disaster::Disaster;
+pub use harness::{Inspection, NodeView, Nodes};
 pub use run::{record, run};
 pub use series::{FaultTable, Series};
 pub use shorten::shorten;
@@ -71,15 +70,6 @@ pub const NODES: NodeId = 3;
 
 /// Machines that clients run on.
 pub(crate) const CLIENT_HOSTS: usize = 3;
-
-/// Clients a machine, each with keys of its own.
-pub(crate) const SESSIONS_PER_HOST: usize = 3;
-
-/// Such clients a machine where there are family sessions too.
-pub(crate) const SESSIONS_BESIDE_FAMILIES: usize = 1;
-
-/// Clients a machine with families of their own.
-pub(crate) const FAMILY_SESSIONS_PER_HOST: usize = 2;
 
 /// Where a node takes calls, and where its peers reach it.
 const API_PORT: u16 = 4599;
@@ -113,12 +103,14 @@ pub struct SimOptions {
     /// Which faults of the plan come, by number; all of them if `None`. Whether a run with a part of its
     /// plan went through enough is not asked.
     pub faults: Option<BTreeSet<usize>>,
-    /// What further clients do, beside the sessions that every run has.
+    /// What further clients do, beside those of the scenario or the standard ones.
     pub workloads: Vec<Workload>,
     /// Whether the verdict includes the run's measurements.
     pub measure: bool,
     /// The disaster that ends the run. It needs at least two Regions.
     pub disaster: Option<Disaster>,
+    /// The functions that the script's `inspect` lines call, by name.
+    pub inspections: BTreeMap<String, Inspection>,
 }
 
 impl SimOptions {
@@ -136,6 +128,7 @@ impl SimOptions {
             workloads: Vec::new(),
             measure: false,
             disaster: None,
+            inspections: BTreeMap::new(),
         }
     }
 }

@@ -188,3 +188,23 @@ fn change(sim: &Sim<'_>, (a, b): &(String, String), from: State, to: State) {
         sim.hold(a, b);
     }
 }
+
+/// Returns how many messages are in flight on links that a fault is about to partition.
+pub(crate) fn in_flight(sim: &Sim<'_>, faults: &[(String, String, LinkFault)]) -> u64 {
+    let ends =
+        |(a, b, _): &(String, String, LinkFault)| (sim.lookup(a.as_str()), sim.lookup(b.as_str()));
+    let held: Vec<_> = faults
+        .iter()
+        .filter(|(.., fault)| *fault == LinkFault::Hold)
+        .map(ends)
+        .collect();
+    let mut count = 0;
+    sim.links(|links| {
+        let affected = links.filter(|link| {
+            let (a, b) = link.pair();
+            held.contains(&(a, b)) || held.contains(&(b, a))
+        });
+        count = affected.flatten().count() as u64;
+    });
+    count
+}

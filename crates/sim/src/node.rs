@@ -6,6 +6,7 @@ mod domain_key;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use keyrum_audit::MemoryTrail;
 use keyrum_consensus::{Group, Timing};
@@ -17,13 +18,14 @@ use keyrum_service::Service;
 use keyrum_state::Command;
 use keyrum_store::SimDisk;
 use keyrum_types::{Clock as _, LogIndex, NodeId};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 use crate::certificates::Certificates;
 use crate::effects::Effects;
 use crate::network::Wires;
 use crate::place::{self, Place, Roster};
 use crate::raft_events::RaftEvents;
+use crate::run::STEP_MS;
 use crate::seed::{SeededEntropy, SimClock, Time};
 use crate::stores::Outside;
 use crate::trace::Trace;
@@ -36,6 +38,10 @@ pub(crate) struct Machine {
     /// Lives as long as the program: a run is all that one does.
     pub(crate) slowness: &'static Slowness,
     pub(crate) clock: SimClock,
+    /// Whether the machine is on while its node's process is not.
+    pub(crate) is_killed: Cell<bool>,
+    /// The time that its monotonic clock is to gain in the next step.
+    gain_ms: (Cell<u64>, Notify),
     /// Whether it was there when its Region was founded.
     founder: bool,
     /// Whether it may still found it: not once it has lost what it had.
@@ -114,18 +120,8 @@ pub(crate) enum Order {
     Snapshot,
     /// Takes one and forgets the log behind it.
     ForgetPast,
-    /// Changes the Region's nodes, as `keyrum cluster` does, and says what came of it.
-    Member(MemberChange, oneshot::Sender<Result<(), String>>),
     /// Proposes a command of the Region's own, for a planted bug.
     Propose(Box<Command>),
-}
-
-/// A change of a Region's nodes.
-#[derive(Debug, Clone)]
-pub(crate) enum MemberChange {
-    AddLearner(NodeId, String),
-    Promote(NodeId),
-    Remove(NodeId),
 }
 
 impl Machine {
@@ -155,6 +151,8 @@ impl Machine {
             disk: RefCell::new(disk),
             slowness: Box::leak(Box::default()),
             clock,
+            is_killed: Cell::new(false),
+            gain_ms: Default::default(),
             founder,
             founds: Cell::new(founder),
             last_start: RefCell::default(),
@@ -175,6 +173,20 @@ impl Machine {
     pub(crate) fn runs(&self) -> bool {
         let life = self.life.borrow();
         life.running.is_some() && life.ended.is_none()
+    }
+
+    /// Makes the next step longer on the machine's monotonic clock.
+    pub(crate) fn gain(&self, ms: u64) {
+        self.gain_ms.0.set(self.gain_ms.0.get() + ms);
+        self.gain_ms.1.notify_one();
+    }
+
+    /// Applies the gains. The clock is that of the host's runtime, so this must run there.
+    pub(crate) async fn hasten(&self) {
+        loop {
+            self.gain_ms.1.notified().await;
+            tokio::time::advance(Duration::from_millis(STEP_MS + self.gain_ms.0.take())).await;
+        }
     }
 
     /// One life: starts the node and keeps it until it crashes. A node that stops by itself closes
@@ -250,14 +262,6 @@ impl Machine {
                     });
                     continue;
                 }
-                Order::Member(change, told) => {
-                    keyrum_runtime::spawn(async move {
-                        let changed = change_members(&group, change).await;
-                        // Who asked may have given up.
-                        let _ = told.send(changed);
-                    });
-                    continue;
-                }
                 Order::AdvanceClock { by_ms } => {
                     let advanced = service.advance_clock(by_ms).await;
                     advanced
@@ -316,13 +320,4 @@ fn secret(seed: u64, what: &str, region: usize) -> SeededEntropy {
 
 fn first_domain_key(seed: u64, region: usize) -> DomainKeyring {
     DomainKeyring::generate(&secret(seed, "domain key", region))
-}
-
-async fn change_members(group: &Group, change: MemberChange) -> Result<(), String> {
-    let changed = match change {
-        MemberChange::AddLearner(node, addr) => group.add_learner(node, addr).await,
-        MemberChange::Promote(node) => group.promote(node).await,
-        MemberChange::Remove(node) => group.remove(node).await,
-    };
-    changed.map_err(|error| error.to_string())
 }

@@ -1,17 +1,17 @@
 //! Where things are: the Regions, their nodes, and the names of all hosts.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use keyrum_peers::NodeName;
 use keyrum_runtime::lock;
 use keyrum_types::{AccountId, NodeId, Region};
 
 use crate::{API_PORT, PEER_PORT};
-use keyrum_lab::dice::Dice;
+
 pub(crate) use keyrum_lab::scenario::REGIONS;
-use keyrum_lab::workload::api::Directory;
-pub(crate) use keyrum_lab::workload::api::Place;
+
+pub(crate) use keyrum_lab::workload::directory::Place;
 
 /// Returns the address at which peers of every Region reach a node.
 pub(crate) fn peer_addr(place: Place) -> String {
@@ -65,12 +65,6 @@ impl Roster {
         here.filter(move |other| *other != place)
     }
 
-    /// Any node of a Region.
-    pub(crate) fn pick(&self, region: usize, dice: &mut Dice) -> NodeId {
-        let nodes = self.of(region);
-        nodes[dice.index(nodes.len())].node
-    }
-
     /// The one after a node, in a circle.
     pub(crate) fn after(&self, place: Place) -> Place {
         let nodes = self.of(place.region);
@@ -95,24 +89,19 @@ impl Roster {
     }
 }
 
-/// More nodes than a Region has in the course of a run.
-const NODES_EVER: NodeId = 100;
-
-/// All nodes there may ever be.
-pub(crate) fn whoever(regions: usize) -> Vec<Place> {
-    Roster::new(regions, NODES_EVER).all()
+/// Returns the API address of each of these nodes.
+pub(crate) fn addresses(nodes: Vec<Place>) -> BTreeMap<Place, String> {
+    nodes
+        .into_iter()
+        .map(|place| (place, format!("{}:{API_PORT}", place.host())))
+        .collect()
 }
 
-/// Where nodes take calls.
-pub(crate) fn directory(nodes: Vec<Place>, regions: usize) -> Directory {
-    let addr = |place: Place| (place, format!("{}:{API_PORT}", place.host()));
-    Directory {
-        regions: REGIONS[..regions]
-            .iter()
-            .map(|name| (*name).to_owned())
-            .collect(),
-        nodes: RefCell::new(nodes.into_iter().map(addr).collect()),
-        ..Directory::default()
+/// Returns a node's name.
+pub(crate) fn name(place: Place) -> NodeName {
+    NodeName {
+        region: region(place.region),
+        id: place.node,
     }
 }
 

@@ -1,5 +1,6 @@
 //! One run, from start to verdict.
 
+mod clocks;
 mod cross_region;
 mod damage;
 mod disaster;
@@ -7,12 +8,14 @@ mod domain_key;
 mod final_checks;
 mod inject;
 mod members;
-mod named;
+
 mod recording;
+mod script;
 mod service;
 mod setup;
 mod triggers;
 
+use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -26,40 +29,36 @@ use keyrum_lab::checks::{Finding, healed, no_self_stop};
 use keyrum_lab::dice::Dice;
 use keyrum_lab::experiment::{Experiment, Holds, Judgement, Status};
 use keyrum_lab::judge;
-use keyrum_lab::measure::Measurements;
-use keyrum_lab::scenario::Scenario;
-use keyrum_lab::workload::api::Directory;
-use keyrum_lab::workload::{Phase, Progress};
-use keyrum_store::SimDisk;
+use keyrum_lab::measure::{Measurements, impacts};
+use keyrum_lab::scenario::{FaultPlan, Scenario, Stage};
+use keyrum_lab::script::timeline;
+use keyrum_lab::workload::directory::Directory;
+use keyrum_lab::workload::{Phase, Progress, Workload};
 use keyrum_types::{LogIndex, NodeId, planted};
 use turmoil::Sim;
 
 use crate::certificates::Certificates;
 use crate::effects::Effects;
-use crate::faults::Planned;
 use crate::links::Links;
 use crate::network::Wires;
 use crate::node::{End, Machine};
+use crate::operator::Operator;
 use crate::place::{self, Place, Roster};
 use crate::plant::Plant;
-use crate::scenario_plan;
 use crate::seed::Time;
-use crate::session::Book;
-use crate::stores::{self, Outside};
+use crate::stores::Outside;
 use crate::trace::{Ear, Trace};
 use crate::{CAN_RUN, NODES_MAX, REGIONS_MAX, SimOptions, Verdict};
 use cross_region::{UnderWay, Watched};
 use damage::Damaged;
-use inject::Jumping;
+use inject::Injected;
 use members::Changes;
 use recording::Recording;
+use script::Scripted;
 use setup::Cast;
 
 /// Simulated time a step, in milliseconds. Messages arrive at the beginning of one.
 pub(crate) const STEP_MS: u64 = 2;
-
-/// When random faults may begin: the group has found a leader long before.
-pub(crate) const FAULTS_FROM_MS: u64 = 3_000;
 
 /// How long the groups may take to heal once every fault is lifted: a client's call under way ends
 /// within 9 s, and another 5 s later it is carried out or not; an election, catching up, and what
@@ -112,6 +111,7 @@ fn play(options: SimOptions, animated: bool) -> (Verdict, Experiment) {
         workloads,
         measure,
         disaster,
+        inspections,
     } = options;
     let (name, scenario) = scenario.unzip();
     let topology = scenario.as_ref().map(|scenario| &scenario.topology);
@@ -120,10 +120,12 @@ fn play(options: SimOptions, animated: bool) -> (Verdict, Experiment) {
     let regions = regions.clamp(1, REGIONS_MAX);
     let nodes = nodes.clamp(1, NODES_MAX);
     let mut workloads = workloads;
-    if let Some(scenario) = &scenario {
-        workloads.extend(scenario_plan::workloads(scenario));
-    }
-    workloads.extend(stores::usual_client(seed, scenario.as_ref()));
+    workloads.extend(match &scenario {
+        Some(scenario) => scenario.clients(Stage::Simulation),
+        None => Workload::standard(regions),
+    });
+    // Every fourth seed has custom key stores.
+    workloads.extend((scenario.is_none() && seed % 4 == 2).then(Workload::of_stores));
     let time = Time::default();
     let trace = Trace::new(time.clone(), trace);
     let minutes = match minutes.is_finite() {
@@ -145,6 +147,8 @@ fn play(options: SimOptions, animated: bool) -> (Verdict, Experiment) {
         disaster,
         status: Status::Failed,
         measurements: None,
+        impacts: Vec::new(),
+        timeline: Vec::new(),
         plan: Vec::new(),
         faults: faults.clone(),
         findings: Vec::new(),
@@ -175,14 +179,13 @@ fn play(options: SimOptions, animated: bool) -> (Verdict, Experiment) {
             faults: faults.as_ref(),
             workloads: &workloads,
             animated,
+            inspections: &inspections,
         };
         experiment = simulate(&mut verdict, &cast);
     };
     let ended = tracing::subscriber::with_default(ear, || catch_unwind(AssertUnwindSafe(simulate)));
     if let Err(panic) = ended {
-        let text = panic.downcast_ref::<String>().cloned();
-        let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        let text = text.unwrap_or_else(|| "no message".to_owned());
+        let text = panic_message(panic);
         verdict
             .findings
             .push(Finding::new(RUN, format_args!("the code panicked: {text}")));
@@ -219,7 +222,11 @@ fn play(options: SimOptions, animated: bool) -> (Verdict, Experiment) {
     let conclusion = experiment.conclusion();
     experiment.status = Some(conclusion.status);
     (verdict.status, verdict.findings) = (conclusion.status, conclusion.reasons);
-    verdict.measurements = measure.then(|| Measurements::of(&experiment));
+    verdict.timeline = timeline(&experiment);
+    if measure {
+        (verdict.measurements, verdict.impacts) =
+            (Some(Measurements::of(&experiment)), impacts(&experiment));
+    }
     experiment.title = match &scenario {
         Some(scenario) => format!("{}, seed {seed}, simulated", scenario.title),
         None => format!("Seed {seed}, simulated"),
@@ -231,9 +238,21 @@ fn play(options: SimOptions, animated: bool) -> (Verdict, Experiment) {
     (verdict, experiment)
 }
 
+fn panic_message(panic: Box<dyn Any + Send>) -> String {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    text.or(panic.downcast_ref::<&str>().copied())
+        .unwrap_or("no message")
+        .to_owned()
+}
+
+/// Returns a fault as a plan lists it.
+fn describe(fault: &FaultPlan) -> String {
+    format!("at {} ms: {fault}", fault.at.as_millis())
+}
+
 fn simulate(verdict: &mut Verdict, cast: &Cast<'_>) -> Experiment {
     let mut run = Run::new(cast);
-    verdict.plan = run.plan.iter().map(ToString::to_string).collect();
+    verdict.plan = run.plan.iter().map(describe).collect();
     let ended = run.course();
     if let Err(finding) = ended {
         run.findings.push(finding);
@@ -260,13 +279,15 @@ pub(crate) struct Run {
     pub(crate) trace: Trace,
     pub(crate) wires: Arc<Wires>,
     pub(crate) machines: Vec<Rc<Machine>>,
-    pub(crate) books: Vec<Rc<RefCell<Book>>>,
+    pub(crate) seed: u64,
+    pub(crate) operator: Operator,
+    pub(crate) script: Option<Scripted>,
     /// How many times as long as usual clients of families pause.
     pub(crate) families_pace: u64,
     pub(crate) phase: Rc<Cell<Phase>>,
-    pub(crate) plan: Vec<Planned>,
+    pub(crate) plan: Vec<FaultPlan>,
     /// The faults that began, by number.
-    pub(crate) begun: BTreeSet<usize>,
+    pub(crate) begun: BTreeMap<usize, Injected>,
     /// By time; the number is the fault's in the plan.
     pub(crate) agenda: BTreeSet<(u64, usize, Turn)>,
     /// Faults whose time has come and that wait for an event.
@@ -291,14 +312,6 @@ pub(crate) struct Run {
     pub(crate) archive: Vec<Vec<NodeHistory>>,
     /// Disks in which a bit has flipped.
     pub(crate) damaged: BTreeMap<Place, Damaged>,
-    /// Copies of disks that are to be put back, by fault.
-    pub(crate) copies: BTreeMap<usize, (Place, SimDisk)>,
-    /// Machines whose disk is slow, by fault.
-    pub(crate) slow: BTreeMap<usize, Place>,
-    /// Clocks that jump, by fault.
-    pub(crate) jumping: BTreeMap<usize, Jumping>,
-    /// Faults that come only where they are named.
-    pub(crate) named: named::InForce,
     /// What is behind custom key stores, if there are any.
     pub(crate) outside: Option<Outside>,
     pub(crate) certificates: Option<Rc<Certificates>>,
@@ -317,11 +330,9 @@ pub(crate) struct Run {
     pub(crate) figures: Figures,
     pub(crate) findings: Vec<Finding>,
     pub(crate) recovery: Recovery,
-    /// Whether the cluster came to rest after the faults.
-    pub(crate) has_healed: bool,
+
     pub(crate) recording: Recording,
-    /// The names of the workloads, and how far their clients have come.
-    pub(crate) workloads: Vec<String>,
+    /// The progress of the workloads' clients.
     pub(crate) workers: Vec<Rc<Progress>>,
 }
 
@@ -333,9 +344,11 @@ impl Run {
                 self.agenda.insert((at_ms, number, turn));
                 break;
             }
-            match (turn, self.plan[number].trigger) {
-                (Turn::Begin, None) => self.begin(number),
-                (Turn::Begin, Some(trigger)) => self.arm(number, trigger.event),
+            let fault = self.plan[number].clone();
+            match (turn, fault.when) {
+                // The fault's record says why it was skipped.
+                (Turn::Begin, None) => drop(self.begin(number, &fault)),
+                (Turn::Begin, Some(event)) => self.arm(number, event),
                 (Turn::End, _) => self.end(number),
             }
         }
@@ -343,16 +356,18 @@ impl Run {
 
     /// The whole course of a run, up to the first thing that makes going on pointless.
     fn course(&mut self) -> Result<(), Finding> {
-        while self.time.ms() < self.faults_until_ms {
+        while !self
+            .is_script_over()
+            .unwrap_or(self.time.ms() >= self.faults_until_ms)
+        {
             self.take_turns();
+            self.serve_script();
             self.step()?;
         }
-        // What would have ended in the last step, too.
-        while let Some((_, number, turn)) = self.agenda.pop_first() {
-            if matches!(turn, Turn::End) && self.begun.contains(&number) {
-                self.end(number);
-            }
-        }
+        self.faults_until_ms = self.faults_until_ms.min(self.time.ms());
+        self.agenda.clear();
+        let active: Vec<usize> = self.active().map(|(number, _)| number).collect();
+        active.into_iter().for_each(|number| self.end(number));
         self.armed.clear();
         self.trace.line("run", "every fault is lifted");
         self.phase.set(Phase::Rest);
@@ -368,15 +383,11 @@ impl Run {
             }
         }
         unhealed?;
-        self.has_healed = true;
+        self.recording.final_reads_from_us = Some(self.recording.recorder.now_us());
         self.trace.line("run", "the group has healed");
         self.phase.set(Phase::Look);
         let deadline = self.time.ms() + LOOK_MS_MAX + self.settling_allowance_ms * LOOK_ALLOWANCES;
-        let looked = |run: &Self| {
-            run.books.iter().all(|book| book.borrow().looked)
-                && run.workers.iter().all(|worker| worker.looked.get())
-        };
-        while !looked(self) {
+        while !self.workers.iter().all(|worker| worker.looked.get()) {
             if self.time.ms() > deadline {
                 return Err(Finding::new(
                     "healed",
@@ -405,6 +416,7 @@ impl Run {
         self.sim
             .step()
             .map_err(|error| Finding::new(RUN, format_args!("a simulated host failed: {error}")))?;
+        self.trace.flush();
         self.time.set_ms(self.time.ms() + STEP_MS);
         Ok(())
     }
@@ -412,12 +424,18 @@ impl Run {
     /// Moves simulated time on, and looks at what that brought.
     fn step(&mut self) -> Result<(), Finding> {
         self.advance()?;
-        self.jump();
+        self.skew_clocks();
         self.watch_nodes()?;
         self.note_feature_level();
         self.watch_damaged()?;
         self.watch_raft_events();
-        self.watch_named()?;
+        if let Some(finding) = self
+            .watched
+            .iter_mut()
+            .find_map(|region| region.clock_back.take())
+        {
+            return Err(finding);
+        }
         if self.time.ms().is_multiple_of(LOOK_EVERY_MS) {
             self.watch_service()?;
         }
@@ -471,7 +489,8 @@ impl Run {
                     self.trace
                         .line(&host, format_args!("applied {index}, digest {digest}"));
                     self.figures.last_index = self.figures.last_index.max(index);
-                    watched.replicas.note(place.node, index, digest)?;
+                    let noted = watched.replicas.note(place.node, index, digest);
+                    noted.map_err(|finding| in_region(place.region, finding))?;
                     moved_on |= watched.advance(index, state);
                 }
                 // A disk that takes an entry's history no more leaves it applied without a word, and
@@ -485,9 +504,10 @@ impl Run {
             match &life.ended {
                 Some(End::Refused(reason)) if !tampered => {
                     let what = format!("node {place} failed to start: {reason}");
-                    return Err(Finding::new(RUN, what));
+                    return Err(in_region(place.region, Finding::new(RUN, what)));
                 }
-                Some(End::Stopped(reason)) => no_self_stop::check(place, reason, tampered)?,
+                Some(End::Stopped(reason)) => no_self_stop::check(place, reason, tampered)
+                    .map_err(|finding| in_region(place.region, finding))?,
                 _ => {}
             }
         }
@@ -510,7 +530,7 @@ impl Run {
                 "fault",
                 format_args!("#{fault} brought node {node} down: {sign:?}"),
             );
-            self.crash(node, fault, self.loss_of(fault), false);
+            self.crash(node, fault);
         }
         Ok(())
     }
@@ -539,13 +559,6 @@ impl Run {
     }
 
     fn healed(&self) -> Result<(), Finding> {
-        if let Some(book) = self.books.iter().find(|book| !book.borrow().rests) {
-            let calls = book.borrow().calls;
-            return Err(Finding::new(
-                "healed",
-                format_args!("call #{calls} did not complete"),
-            ));
-        }
         if !self.workers.iter().all(|worker| worker.rests.get()) {
             return Err(Finding::new("healed", "a workload call did not complete"));
         }
@@ -585,6 +598,5 @@ fn member(machine: &Machine) -> Member {
 
 /// Says which Region a finding is about.
 pub(crate) fn in_region(region: usize, finding: Finding) -> Finding {
-    let what = format_args!("{}: {}", place::region(region), finding.what);
-    Finding::new(finding.check, what)
+    finding.within(place::region(region))
 }

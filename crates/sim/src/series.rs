@@ -201,6 +201,8 @@ mod tests {
                 Status::Failed
             },
             measurements: None,
+            impacts: Vec::new(),
+            timeline: Vec::new(),
             plan: vec!["a cut".to_owned()],
             faults: None,
             findings: findings

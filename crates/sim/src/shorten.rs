@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::future::Future;
 
 use futures_util::future::join_all;
+use keyrum_lab::checks::Finding;
 use keyrum_lab::experiment::Status;
+use keyrum_lab::script;
 
 use crate::verdict::Verdict;
 
@@ -31,9 +33,18 @@ pub async fn shorten<F: Future<Output = Option<Verdict>>>(
     else {
         return;
     };
+    // A script must also stop at the same line.
+    let line = |finding: &Finding| {
+        finding
+            .what
+            .split(':')
+            .next()
+            .filter(|_| finding.check == script::CHECK)
+            .map(str::to_owned)
+    };
     let same = |verdict: &Verdict| {
         verdict.status == Status::Failed
-            && (verdict.findings.iter()).any(|f| f.check == first.check)
+            && (verdict.findings.iter()).any(|f| f.check == first.check && line(f) == line(first))
     };
     let mut left: Vec<usize> = match &failed.faults {
         Some(faults) => faults.iter().copied().collect(),
@@ -90,6 +101,8 @@ mod tests {
             settings: Vec::new(),
             status: check.map_or(Status::Passed, |_| Status::Failed),
             measurements: None,
+            impacts: Vec::new(),
+            timeline: Vec::new(),
             plan: (0..40).map(|number| number.to_string()).collect(),
             faults,
             findings: check

@@ -61,6 +61,11 @@ impl Trace {
         inner.write(who, &what);
     }
 
+    /// Writes the messages of the code under test, with the current time.
+    pub(crate) fn flush(&self) {
+        self.0.borrow_mut().drain();
+    }
+
     /// Writes what is left. Gives how many lines there were and their checksum.
     pub(crate) fn finish(&self) -> std::io::Result<(u64, u64)> {
         let mut inner = self.0.borrow_mut();

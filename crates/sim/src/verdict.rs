@@ -7,7 +7,7 @@ use keyrum_lab::checks::Finding;
 use keyrum_lab::checks::exercised::Figures;
 use keyrum_lab::conclusion::Conclusion;
 use keyrum_lab::experiment::Status;
-use keyrum_lab::measure::Measurements;
+use keyrum_lab::measure::{Impact, Measurements, impact_table};
 use keyrum_lab::wording::quoted;
 use keyrum_types::NodeId;
 use serde::{Deserialize, Serialize};
@@ -46,6 +46,12 @@ pub struct Verdict {
     /// The measurements, if they were requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub measurements: Option<Measurements>,
+    /// The impact of each fault in each Region, if measurements were requested.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub impacts: Vec<Impact>,
+    /// The lines of the scenario's script, its faults and its elections, in order of time.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub timeline: Vec<String>,
     /// Lines in the trace, and their checksum.
     pub trace: (u64, u64),
     /// Simulated time from the end of the last fault until all Regions had recovered, in milliseconds.
@@ -109,6 +115,9 @@ pub fn faults_in_words(faults: &BTreeSet<usize>) -> String {
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (status, reasons) = (self.status, self.findings.clone());
+        self.timeline
+            .iter()
+            .try_for_each(|row| writeln!(f, "{row}"))?;
         writeln!(f, "seed {}: {status}", self.seed)?;
         f.write_str(&Conclusion { status, reasons }.reasons_in_words())?;
         if let Some(faults) = &self.faults {
@@ -146,7 +155,7 @@ impl fmt::Display for Verdict {
             writeln!(f, "  disaster: recovered from a {disaster}")?;
         }
         if let Some(measurements) = &self.measurements {
-            write!(f, "{measurements}")?;
+            write!(f, "{measurements}{}", impact_table(&self.impacts))?;
         }
         if !self.passed() {
             writeln!(f, "  replay: {}", self.replay())?;
@@ -169,7 +178,7 @@ pub(crate) fn tell(figures: &Figures, regions: usize, f: &mut fmt::Formatter<'_>
         .iter()
         .map(|(kind, count)| format!("{count} {kind}{}", in_vain(kind, count)))
         .collect();
-    writeln!(f, "  faults: {}", faults.join(", "))?;
+    writeln!(f, "  faults: {}", keyrum_lab::wording::list(faults))?;
     if !figures.triggers_armed.is_empty() {
         let triggers = figures.triggers_armed.iter().map(|(event, armed)| {
             let fired = figures.triggers_fired.get(event).unwrap_or(&0);

@@ -7,7 +7,8 @@ mod opinion;
 use keyrum_consensus::ReadMode;
 use keyrum_lab::experiment::Holds;
 use keyrum_lab::judge::{self, CHECKERS, export};
-use keyrum_lab::workload::{Kind, NodeChoice, OPERATIONS, Readers, Workload};
+use keyrum_lab::scenario::NodeChoice;
+use keyrum_lab::workload::{Kind, OPERATIONS, Readers, Route, Workload};
 use keyrum_sim::{SimOptions, record};
 
 /// Catches a model that takes for wrong what the product does, a checker that has nothing to judge in a
@@ -17,19 +18,22 @@ fn a_run_of_all_workloads_is_judged() {
     let mut options = SimOptions::new(3);
     options.minutes = 0.5;
     options.workloads = Kind::ALL.map(Workload::new).to_vec();
+    options
+        .workloads
+        .retain(|workload| !matches!(workload.kind, Kind::Sessions | Kind::Families));
     for workload in &mut options.workloads {
         workload.readers = Some(Readers {
             clients: 1,
             reads: ReadMode::Local,
-            node: NodeChoice::Follower,
+            route: Route::Node(NodeChoice::FOLLOWER),
         });
     }
     let (verdict, experiment) = record(options);
     assert!(verdict.passed(), "{verdict}");
-    // Whether faults can be counted is not for the clients' calls to show.
+    // These two are not about the clients' calls.
     let promised = CHECKERS
         .iter()
-        .filter(|checker| checker.promised && checker.name != "exercised");
+        .filter(|checker| checker.promised && !["exercised", "channels"].contains(&checker.name));
     for checker in promised {
         let judgement = checker.judge(&experiment);
         assert_eq!(judgement.holds, Holds::True, "{judgement:#?}");

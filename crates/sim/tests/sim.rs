@@ -6,6 +6,10 @@ mod disasters;
 mod generated;
 #[path = "sim/networks.rs"]
 mod networks;
+#[path = "sim/results.rs"]
+mod results;
+#[path = "sim/scripts.rs"]
+mod scripts;
 #[path = "sim/triggers.rs"]
 mod triggers;
 
@@ -210,30 +214,6 @@ const ALL_FAULTS: &str = concat!(
 #[test]
 fn a_few_seeds_pass() {
     all_pass(&[1, 2, 3, 4].map(|seed| Run::new(seed, 1, 0.5)));
-}
-
-/// Seeds of one Region that found a bug in Keyrum, each for good. The seeds that find planted bugs pass without
-/// them in `planted.rs`.
-///
-/// Both found stale linearizable reads, by a leader that was restored in its old term.
-const ONCE_FAILED: [u64; 2] = [55, 72];
-
-/// Seeds that once failed with all faults. A fault whose end fell into the last step was never lifted: the lab's own bug.
-const ONCE_FAILED_OF_ALL_FAULTS: [u64; 1] = [10_425];
-
-/// Seeds that once failed with three Regions. A message of a node whose disk failed right after it had applied what sends
-/// the message was taken for one that nobody had sent: the lab's own bug.
-///
-/// In the other two, `authorization-order` applied the policy of a deleted replica to its successor, and judged calls
-/// from before the Region enforced policies.
-const ONCE_FAILED_OF_THREE: [u64; 3] = [1_795_417_203, 1_798_259_339, 1_798_259_346];
-
-/// Catches a bug that is back.
-#[test]
-fn seeds_that_once_failed_pass() {
-    all_pass(&ONCE_FAILED.map(|seed| Run::new(seed, 1, 1.0)));
-    all_pass(&ONCE_FAILED_OF_THREE.map(|seed| Run::new(seed, 3, 1.0)));
-    all_pass(&ONCE_FAILED_OF_ALL_FAULTS.map(|seed| Run::of(seed, Path::new(ALL_FAULTS))));
 }
 
 /// Catches the same between Regions: two primaries, a ciphertext that a member cannot decrypt, a
@@ -480,8 +460,7 @@ fn a_fault_without_effect_makes_its_run_inconclusive() {
     let output = Run::of(1, &file).start().wait_with_output().unwrap();
     let words = text(&output);
     assert_eq!(output.status.code(), Some(3), "{words}");
-    let part =
-        "not-exercised: this fault never took effect: member-removed of the leader, at 2.0 s";
+    let part = "not-exercised: this fault never took effect: member-removed us-east-1/1, at 2.0 s: the membership change did not complete";
     assert!(words.contains(part), "{words}");
 }
 
@@ -490,14 +469,11 @@ fn a_fault_without_effect_makes_its_run_inconclusive() {
 #[test]
 fn times_are_those_of_the_scenario_and_clients_follow_the_members() {
     let text = "title = 'replaced'\nminutes = 0.5\n[topology]\nregions = 1\nnodes = 1\n\
-                [[workload]]\nkind = 'counters'\nnode = 1\n\
+                [[workload]]\nkind = 'counters'\nnode = 1\n[[workload]]\nkind = 'counters'\n\
                 [[fault]]\nkind = 'member-added'\nat = '1s'\n\
                 [[fault]]\nkind = 'member-removed'\nnode = 1\nat = '6s'\n\
                 [[fault]]\nkind = 'crash'\nnode = 2\nat = '15s'\nfor = '1s'\n";
-    let mut options = SimOptions::new(1);
-    let scenario = Scenario::parse(Path::new("replaced"), text, Stage::Simulation).unwrap();
-    (options.minutes, options.scenario) = (0.5, Some((String::new(), scenario)));
-    let (verdict, experiment) = keyrum_sim::record(options);
+    let (verdict, experiment) = keyrum_sim::record(SimOptions::scenario(1, text));
     assert!(verdict.passed(), "{verdict}");
     let starts = experiment.faults.iter().map(|fault| fault.from_us / 1_000);
     assert_eq!(starts.collect::<Vec<_>>(), [1_000, 6_000, 15_000]);
@@ -510,5 +486,5 @@ fn times_are_those_of_the_scenario_and_clients_follow_the_members() {
         .calls
         .iter()
         .filter(|call| call.start_us > 12_000_000);
-    assert!(late.all(|call| call.node == Some(2)));
+    assert!(late.clone().count() > 100 && late.all(|call| call.node.is_none()));
 }

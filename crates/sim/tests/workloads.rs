@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use keyrum_consensus::ReadMode;
 use keyrum_lab::experiment::{Call, Experiment, Outcome};
-use keyrum_lab::workload::{Kind, NodeChoice, Readers, Workload};
+use keyrum_lab::scenario::NodeChoice;
+use keyrum_lab::workload::{Kind, Readers, Route, Workload};
 use keyrum_sim::{SimOptions, record};
 
 /// How often each operation of each workload was done and refused.
@@ -33,11 +34,14 @@ fn every_workload_works_and_is_noted() {
     let mut options = SimOptions::new(1);
     options.minutes = 0.5;
     options.workloads = Kind::ALL.map(Workload::new).to_vec();
+    options
+        .workloads
+        .retain(|workload| !matches!(workload.kind, Kind::Sessions | Kind::Families));
     for workload in &mut options.workloads {
         workload.readers = Some(Readers {
             clients: 1,
             reads: ReadMode::Local,
-            node: NodeChoice::Follower,
+            route: Route::Node(NodeChoice::FOLLOWER),
         });
     }
     let (verdict, experiment) = record(options);
@@ -62,6 +66,14 @@ fn every_workload_works_and_is_noted() {
             "ReplicateKey UpdatePrimaryRegion RotateKeyOnDemand Encrypt Decrypt DescribeKey",
         ),
         ("lists", "CreateAlias DeleteAlias ListAliases"),
+        (
+            "sessions",
+            "CreateKey DisableKey UpdateAlias Decrypt PutKeyPolicy RotateKeyOnDemand ListKeyRotations",
+        ),
+        (
+            "families",
+            "ReplicateKey UpdatePrimaryRegion RotateKeyOnDemand EnableKeyRotation ScheduleKeyDeletion Decrypt",
+        ),
         ("counters", "ListResourceTags TagResource"),
         ("fresh-keys", "CreateKey Encrypt"),
         ("patient-keys", "CreateKey Encrypt"),

@@ -1,8 +1,8 @@
 //! Generates `scenario.md`: the fields of a scenario file, and its fault kinds, events and workloads.
 
 use keyrum_reference::golden;
-use syn::visit::Visit as _;
-use syn::{Expr, ImplItem, Item};
+
+use syn::{Expr, Item};
 
 use crate::schema::{self, Schema, Syntax};
 use crate::serde_attributes::snake_case;
@@ -30,42 +30,15 @@ fn constant_rows<'s>(source: &'s Source, name: &str, owner: Found<'_>) -> Vec<Ve
     rows.elems.iter().map(cells).collect()
 }
 
-/// Returns the doc comment of the variant that a path of variants such as `["Named", "Answer"]` leads to.
-fn variant_doc(source: &Source, owner: Found<'_>, path: &[String]) -> String {
+/// Returns the doc comment of the variant of `owner` that `cell` names.
+fn variant_doc(owner: Found<'_>, cell: &Expr) -> String {
+    let name = &Leaves::of(cell).names[0];
     let Item::Enum(item) = owner.item else {
-        panic!("{path:?} is a path into an enum");
+        panic!("{name} belongs to an enum");
     };
-    let variant = item.variants.iter().find(|one| one.ident == path[0]);
+    let variant = item.variants.iter().find(|one| one.ident == name);
     let variant = variant.expect("the enum has the variant");
-    let Some(inner) = variant.fields.iter().next() else {
-        return source::doc(&variant.attrs, owner.file, &path[0]);
-    };
-    let mut leaves = Leaves::default();
-    leaves.visit_type(&inner.ty);
-    let inner = source.resolve(&leaves.names[0], owner.file);
-    variant_doc(source, inner, &path[1..])
-}
-
-/// Returns the list of settings in the arm for `variant` of `NamedFault::settings`.
-fn named_settings<'s>(source: &'s Source, variant: &str) -> &'s Expr {
-    let items = source.with_member("NamedFault", variant).file.items();
-    let mut members = items.iter().flat_map(|item| match item {
-        Item::Impl(item) => &item.items[..],
-        _ => &[],
-    });
-    let body = members.find_map(|member| match member {
-        ImplItem::Fn(method) if method.sig.ident == "settings" => Some(source::tail(&method.block)),
-        _ => None,
-    });
-    let Some(Expr::Match(body)) = body else {
-        panic!("NamedFault::settings ends with a match");
-    };
-    let arm = body.arms.iter().find(|arm| {
-        let mut leaves = Leaves::default();
-        leaves.visit_pat(&arm.pat);
-        leaves.names.iter().any(|name| name == variant)
-    });
-    &arm.expect("every variant has an arm").body
+    source::doc(&variant.attrs, owner.file, name)
 }
 
 fn name(cell: &Expr) -> String {
@@ -75,17 +48,13 @@ fn name(cell: &Expr) -> String {
 fn fault_kinds(source: &Source) -> String {
     let kinds = source.with_member("FaultKind", "Blackout");
     let row = |cells: Vec<&Expr>| {
-        let settings = match cells[2] {
-            Expr::MethodCall(call) => named_settings(source, &Leaves::of(&call.receiver).names[0]),
-            list => list,
-        };
-        let settings = Leaves::of(settings).names;
+        let settings = Leaves::of(cells[2]).names;
         let settings: Vec<_> = settings.iter().map(|one| code(snake_case(one))).collect();
         let settings = match settings.is_empty() {
             true => "none".to_owned(),
             false => settings.join(", "),
         };
-        let doc = variant_doc(source, kinds, &Leaves::of(cells[0]).names);
+        let doc = variant_doc(kinds, cells[0]);
         vec![name(cells[1]), settings, doc]
     };
     let rows = constant_rows(source, "TABLE", kinds).into_iter().map(row);
@@ -95,7 +64,7 @@ fn fault_kinds(source: &Source) -> String {
 fn events(source: &Source) -> String {
     let events = source.with_member("Event", "VoteWon");
     let row = |cells: Vec<&Expr>| {
-        let doc = variant_doc(source, events, &Leaves::of(cells[0]).names);
+        let doc = variant_doc(events, cells[0]);
         vec![name(cells[1]), doc]
     };
     let rows = constant_rows(source, "NAMES", events).into_iter().map(row);

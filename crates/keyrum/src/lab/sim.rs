@@ -21,6 +21,16 @@ pub(super) fn prepare(args: &LabSim) -> Result<SimOptions, Failure> {
     options.nodes = args.nodes.unwrap_or(NODES);
     if let Some(file) = &args.scenario {
         let scenario = Scenario::load_with(file, Stage::Simulation, &args.overrides)?;
+        if let Some(name) = scenario
+            .script()
+            .and_then(|script| script.inspections().first())
+        {
+            return Err(format!(
+                "{}: only a Rust test can run the line `inspect {name}`; remove it",
+                file.display()
+            )
+            .into());
+        }
         options.minutes = scenario.minutes();
         options.scenario = Some((file.display().to_string(), scenario));
     }

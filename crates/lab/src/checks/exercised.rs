@@ -7,6 +7,7 @@ use keyrum_types::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::Finding;
+use crate::experiment::{Call, Outcome, is_write};
 
 /// The name of this check in findings.
 pub const CHECK: &str = "not-exercised";
@@ -103,6 +104,40 @@ pub struct Figures {
     pub forbidden: u64,
 }
 
+impl Figures {
+    /// Counts the calls of a history.
+    pub fn count_calls(&mut self, calls: &[Call]) {
+        let mut encrypted_in = BTreeMap::new();
+        for call in calls {
+            self.calls += 1;
+            match &call.outcome {
+                Outcome::Done(_) if is_write(&call.operation) => self.acknowledged += 1,
+                Outcome::Done(response) => {
+                    self.answered += 1;
+                    encrypted_in.extend(
+                        response["CiphertextBlob"]
+                            .as_str()
+                            .map(|blob| (blob, &call.region)),
+                    );
+                    if call.operation == "Decrypt" {
+                        let origin = call.input["CiphertextBlob"]
+                            .as_str()
+                            .and_then(|blob| encrypted_in.get(blob));
+                        self.decrypted += 1;
+                        self.crossed +=
+                            u64::from(origin.is_some_and(|origin| **origin != call.region));
+                    }
+                }
+                Outcome::Refused { message, .. } => {
+                    self.forbidden += u64::from(message.contains("resource-based policy"))
+                }
+                Outcome::NotDone(_) => self.not_done += 1,
+                Outcome::Unknown(_) => self.unknown += 1,
+            }
+        }
+    }
+}
+
 /// What did not happen in a run of several Regions but should have, beside the rest. Clients that pause `pace` times as
 /// long as usual have that much less time for what only they bring about.
 pub fn check_families(figures: &Figures, pace: u64) -> Vec<Finding> {
@@ -186,14 +221,8 @@ pub fn check(figures: &Figures, nodes: NodeId) -> Vec<Finding> {
     missing(&needed)
 }
 
-/// What did not happen in a run of a scenario but should have: faults that are listed and never took
-/// effect, or random ones of which none did.
-pub fn check_scenario(
-    figures: &Figures,
-    nodes: NodeId,
-    listed: &[String],
-    random: bool,
-) -> Vec<Finding> {
+/// Returns what a scenario's workloads should have done, but did not.
+pub fn check_load(figures: &Figures, nodes: NodeId) -> Vec<Finding> {
     let mut found = missing(&[
         (figures.acknowledged, "no mutation was acknowledged"),
         (figures.answered, "no read received a response"),
@@ -205,11 +234,20 @@ pub fn check_scenario(
         );
         found.extend(missing(&[compared]));
     }
+    found
+}
+
+/// Returns the findings for a scenario's `listed` faults that never began, and for `random` ones that all had no effect.
+pub fn check_faults(listed: &[String], random: bool) -> Vec<Finding> {
+    let mut found = Vec::new();
     let in_vain =
         |fault: &String| Finding::new(CHECK, format_args!("this fault never took effect: {fault}"));
     found.extend(listed.iter().map(in_vain));
     if random {
-        found.push(Finding::new(CHECK, "no random fault took effect"));
+        found.push(Finding::new(
+            CHECK,
+            "no random fault took effect; raise `per_minute`, or make the run longer",
+        ));
     }
     found
 }
@@ -265,13 +303,13 @@ mod tests {
             digests_compared: 1,
             ..Figures::default()
         };
-        assert_eq!(check_scenario(&busy, 3, &[], false), []);
-        let found = check_scenario(&busy, 3, &["#0 a cut".to_owned()], true);
+        assert_eq!(check_load(&busy, 3), []);
+        let found = check_faults(&["#0 a cut".to_owned()], true);
         assert_eq!(found.len(), 2);
         assert!(found[0].what.ends_with("never took effect: #0 a cut"));
         let idle = Figures::default();
-        assert_eq!(check_scenario(&idle, 3, &[], false).len(), 3);
-        assert_eq!(check_scenario(&idle, 1, &[], false).len(), 2);
+        assert_eq!(check_load(&idle, 3).len(), 3);
+        assert_eq!(check_load(&idle, 1).len(), 2);
     }
 
     /// Catches a run of several Regions that never had to do with each other, and passes.

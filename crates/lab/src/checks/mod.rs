@@ -1,18 +1,17 @@
 //! The invariants, one a file. Each takes what was seen and gives what is wrong with it.
 
-pub mod acknowledged;
 pub mod ballots;
 pub mod channels;
-pub mod decrypts;
+
 pub mod exercised;
 pub mod families;
 pub mod healed;
 pub mod history;
 pub mod log_size;
-pub mod member;
+
 pub mod never_twice;
 pub mod no_self_stop;
-pub mod register;
+
 pub mod replicas;
 pub mod served;
 pub mod waits;
@@ -29,6 +28,9 @@ pub struct Finding {
     pub check: Cow<'static, str>,
     /// What it saw.
     pub what: String,
+    /// The Region, if the finding is about only one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<String>,
 }
 
 impl Finding {
@@ -37,6 +39,16 @@ impl Finding {
         Self {
             check: check.into(),
             what: what.to_string(),
+            region: None,
+        }
+    }
+
+    /// Returns it as a finding about one Region.
+    pub fn within(self, region: impl fmt::Display) -> Self {
+        Self {
+            what: format!("{region}: {}", self.what),
+            region: Some(region.to_string()),
+            ..self
         }
     }
 }
@@ -45,15 +57,4 @@ impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.check, self.what)
     }
-}
-
-/// How a call ended for its caller.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ending<T> {
-    /// The Region said that it was done.
-    Acknowledged(T),
-    /// The Region said that it was not done and will not be: refused, or never proposed.
-    NotDone,
-    /// Nobody knows: no answer came, or the answer says so. It may be done later still.
-    Unknown,
 }

@@ -1,117 +1,154 @@
-//! Nothing is applied twice: a description, a tag's value and new material are sent in one call only, so
-//! each may occur in one event only, and a description on one key only.
+//! Compares a Region's event history with the requests that its clients sent: no request is applied twice, and every
+//! acknowledged key exists.
 
 use std::collections::BTreeMap;
 
 use keyrum_consensus::HistoryEntry;
 use keyrum_state::Event;
-use keyrum_types::LogIndex;
 
 use super::Finding;
-use super::acknowledged::Final;
+use crate::experiment::Call;
 
-const CHECK: &str = "never-twice";
-
-/// The tag that clients count in. Whoever counts from an old number writes one that was there before.
-pub const COUNT: &str = "count";
-
-/// Looks at the state at the end and at the merged history.
-pub fn check<'a>(
-    held: &Final,
-    history: impl IntoIterator<Item = &'a HistoryEntry>,
-) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    let mut descriptions = BTreeMap::new();
-    for key in &held.keys {
-        if let Some(other) = descriptions.insert(key.description.as_str(), key.id) {
-            let what = format!(
-                "one request created two keys: the description {:?} is on keys {other} and {}",
-                key.description, key.id
-            );
-            findings.push(Finding::new(CHECK, what));
-        }
-    }
-    let mut seen: BTreeMap<String, LogIndex> = BTreeMap::new();
-    for entry in history {
-        for mark in entry.events.iter().flat_map(marks) {
-            if let Some(first) = seen.insert(mark.clone(), entry.index) {
-                let what = format!(
-                    "{mark} was applied twice, at log indexes {first} and {}",
-                    entry.index
-                );
-                findings.push(Finding::new(CHECK, what));
-            }
-        }
-    }
-    findings
+/// How often something was requested and applied.
+#[derive(Default)]
+struct Counts {
+    /// Requests that must have left an event.
+    certain: usize,
+    /// Requests that may have left one.
+    possible: usize,
+    applied: usize,
 }
 
-/// What in an event comes from one call only.
-fn marks(event: &Event) -> Vec<String> {
-    match event {
-        Event::KeyCreated { key } => {
-            vec![
-                format!("creation of {}", key.id),
-                format!("creation of {:?}", key.description),
-            ]
+/// Checks a Region's complete history against all calls to that Region.
+pub fn check<'a>(
+    calls: impl IntoIterator<Item = &'a Call>,
+    history: impl IntoIterator<Item = &'a HistoryEntry>,
+) -> Vec<Finding> {
+    let creation =
+        |description: &str| format!("the creation of a key with the description {description:?}");
+    let tagging = |name: &str, value: &str| format!("the tag {name}={value}");
+    let mut counts: BTreeMap<String, Counts> = BTreeMap::new();
+    for call in calls
+        .into_iter()
+        .filter(|call| call.outcome.may_be_applied())
+    {
+        let text = |value: &'a serde_json::Value| value.as_str().unwrap_or_default();
+        if call.operation == "CreateKey" {
+            let counts = counts
+                .entry(creation(text(&call.input["Description"])))
+                .or_default();
+            counts.certain += usize::from(call.outcome.is_definite());
+            counts.possible += 1;
         }
-        Event::KeyTagged { key, tags } => tags
-            .iter()
-            .filter(|(name, _)| *name != COUNT)
-            .map(|(name, value)| format!("{name}={value} on {}", key.id))
-            .collect(),
-        Event::KeyRotated { key, material, .. } => {
-            vec![format!("rotation of {} to {}", key.id, material.id)]
+        for tag in call.input["Tags"].as_array().into_iter().flatten() {
+            counts
+                .entry(tagging(text(&tag["TagKey"]), text(&tag["TagValue"])))
+                .or_default()
+                .possible += 1;
         }
-        _ => Vec::new(),
     }
+    for event in history.into_iter().flat_map(|entry| &entry.events) {
+        let marks = match event {
+            Event::KeyCreated { key } => vec![creation(&key.description)],
+            Event::KeyTagged { tags, .. } => tags
+                .iter()
+                .map(|(name, value)| tagging(name, value))
+                .collect(),
+            Event::KeyRotated { key, material, .. } => {
+                let mark = format!("the rotation of {} to {}", key.id, material.id);
+                counts.entry(mark.clone()).or_default().possible = 1;
+                vec![mark]
+            }
+            _ => continue,
+        };
+        // KMS creates AWS managed keys without a CreateKey request.
+        for mark in marks {
+            counts.entry(mark).and_modify(|counts| counts.applied += 1);
+        }
+    }
+    let finding = |(mark, counts): (String, Counts)| {
+        let Counts {
+            certain,
+            possible,
+            applied,
+        } = counts;
+        match () {
+            () if applied > possible => Some(Finding::new(
+                "never-twice",
+                format_args!(
+                    "{mark} was applied {applied} times, but requested only {possible} times"
+                ),
+            )),
+            () if applied < certain => Some(Finding::new(
+                "acknowledged",
+                format_args!(
+                    "{mark} was acknowledged {certain} times, but applied only {applied} times"
+                ),
+            )),
+            () => None,
+        }
+    };
+    counts.into_iter().filter_map(finding).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use keyrum_state::KeyRef;
-    use keyrum_types::{KeyId, KeyState, UnixMillis};
+    use keyrum_types::{KeyId, UnixMillis};
+    use serde_json::{Value, json};
 
-    use super::super::acknowledged::Held;
     use super::*;
+    use crate::experiment::Outcome;
 
-    fn tagged(index: LogIndex, value: &str) -> HistoryEntry {
-        let account = "000000000000".parse().unwrap();
+    fn call(operation: &str, outcome: Outcome) -> Call {
+        let input = json!({ "Tags": [{ "TagKey": "n", "TagValue": "x" }] });
+        Call {
+            client: 0,
+            start_us: 0,
+            end_us: None,
+            region: String::new(),
+            node: None,
+            operation: operation.to_owned(),
+            caller: None,
+            reads: None,
+            input,
+            outcome,
+            is_retry: false,
+        }
+    }
+
+    /// Catches a request that is applied twice, a lost key, and an SDK's retry that is mistaken for either.
+    #[test]
+    fn events_are_counted_against_requests() {
         let key = KeyRef {
-            account,
+            account: "000000000000".parse().unwrap(),
             id: KeyId::single_region([1; 16]),
         };
-        HistoryEntry {
-            index,
+        let tagged = HistoryEntry {
+            index: 1,
             at: UnixMillis(0),
             caller: None,
             command: "TagResource".into(),
             events: vec![Event::KeyTagged {
                 key,
-                tags: vec![("n".into(), value.into())],
+                tags: vec![("n".into(), "x".into())],
             }],
             origin: None,
-        }
-    }
-
-    /// Catches a check that overlooks a command that was applied twice.
-    #[test]
-    fn a_second_application_is_found() {
-        let key = |number: u8, description: &str| Held {
-            id: KeyId::single_region([number; 16]),
-            description: description.into(),
-            state: KeyState::Enabled,
-            tag: None,
         };
-        let held = |keys| Final {
-            keys,
-            aliases: BTreeMap::new(),
+        let (done, unknown) = (Outcome::Done(Value::Null), Outcome::Unknown(String::new()));
+        let checks = |calls: &[Call], times| {
+            Vec::from_iter(
+                check(calls, vec![&tagged; times])
+                    .into_iter()
+                    .map(|finding| finding.check),
+            )
         };
-        assert!(check(&held(vec![key(1, "a"), key(2, "b")]), []).is_empty());
-        assert_eq!(check(&held(vec![key(1, "a"), key(2, "a")]), []).len(), 1);
-        let once = [tagged(1, "x"), tagged(2, "y")];
-        assert!(check(&Final::default(), &once).is_empty());
-        let twice = [tagged(1, "x"), tagged(2, "y"), tagged(3, "x")];
-        assert_eq!(check(&Final::default(), &twice).len(), 1);
+        let retried = [
+            call("TagResource", unknown),
+            call("TagResource", done.clone()),
+        ];
+        assert!(checks(&retried, 2).is_empty());
+        assert_eq!(checks(&retried[1..], 2), ["never-twice"]);
+        assert_eq!(checks(&[call("CreateKey", done)], 0), ["acknowledged"]);
     }
 }

@@ -70,6 +70,26 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
         };
         let denies = |policy: &str| denies_all(policy, &call.operation);
         let policies = in_force(key, call);
+        let lacks_deny =
+            |(policy, _): &(Option<&str>, _)| policy.is_some_and(|policy| !policy.contains("Deny"));
+        if matches!(&call.outcome, Outcome::Refused { message, .. } if message.contains("explicit deny in a resource-based policy"))
+            && call.operation != "UpdatePrimaryRegion"
+            && call.operation != "ReEncrypt"
+            && policies.iter().all(lacks_deny)
+        {
+            let what = format_args!(
+                "call #{number} {} was denied by a key policy that had already been replaced",
+                call.operation
+            );
+            sight.find(
+                what,
+                policies
+                    .iter()
+                    .filter_map(|(_, put)| *put)
+                    .chain([number])
+                    .collect(),
+            );
+        }
         if stranger.is_none()
             && !policies
                 .iter()

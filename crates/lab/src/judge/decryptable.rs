@@ -28,7 +28,8 @@ struct Ciphertext<'e> {
 pub(super) fn judge(experiment: &Experiment) -> Judgement {
     let mut sight = Sight::new("decryptable");
     let known = ciphertexts(experiment);
-    let deleted = deleted(experiment);
+    let deleted = ["ScheduleKeyDeletion", "DeleteImportedKeyMaterial"]
+        .map(|operation| affected_by(experiment, operation));
     let mut decrypted = 0;
     for (number, call) in experiment.calls.iter().enumerate() {
         let (blob, algorithm) = match call.operation.as_str() {
@@ -148,13 +149,12 @@ fn same_context(one: &Value, other: &Value) -> bool {
     one == other || empty(one) && empty(other)
 }
 
-/// Keys of which a member may really be deleted, or its material.
-fn deleted(experiment: &Experiment) -> BTreeSet<String> {
-    let calls = experiment.calls.iter().filter(|call| {
-        let deletes = ["ScheduleKeyDeletion", "DeleteImportedKeyMaterial"];
-        deletes.contains(&call.operation.as_str())
-            && matches!(call.outcome, Outcome::Done(_) | Outcome::Unknown(_))
-    });
+/// Returns the keys to which an operation may have been applied.
+fn affected_by(experiment: &Experiment, operation: &str) -> BTreeSet<String> {
+    let calls = experiment
+        .calls
+        .iter()
+        .filter(|call| call.operation == operation && call.outcome.may_be_applied());
     calls.filter_map(key_of).collect()
 }
 
@@ -164,12 +164,12 @@ fn wrong(
     message: &str,
     call: &Call,
     from: &Ciphertext<'_>,
-    deleted: &BTreeSet<String>,
+    [deleted, emptied]: &[BTreeSet<String>; 2],
 ) -> Option<&'static str> {
-    let kept = !deleted.contains(&from.key);
+    let has_material = !emptied.contains(&from.key);
     // A member may be gone or of no use, but must never take a ciphertext for another key's.
     if ["InvalidCiphertextException", "IncorrectKeyException"].contains(&error) {
-        return kept.then_some("was rejected as invalid for the key that encrypted it");
+        return has_material.then_some("was rejected as invalid for the key that encrypted it");
     }
     let missing = error == "NotFoundException"
         || error == "AccessDeniedException" && message.contains("the resource does not exist");
@@ -180,7 +180,10 @@ fn wrong(
             || message.contains(id)
                 && key_in(&call.input, "DestinationKeyId", call)
                     .is_none_or(|to| !to.starts_with(id) || to == from.key));
-    let there = call.region == from.region && call.account() == from.account && kept;
+    let there = call.region == from.region
+        && call.account() == from.account
+        && has_material
+        && !deleted.contains(&from.key);
     (missing && there)
         .then_some("belongs to a key that was reported missing although it was never deleted")
 }

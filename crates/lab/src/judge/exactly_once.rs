@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Sight;
 use super::existence::walks;
+use super::model::is_weak;
+use super::model::names::is_whole;
 use super::model::names::{is_seeded, items, key_of, metadata, text};
 use crate::experiment::{Experiment, Judgement, Outcome};
 use crate::wording::count;
@@ -83,6 +85,7 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
             sight.find(what, evidence.collect());
         }
     }
+    check_rotations(experiment, &mut sight);
     for walk in walks(experiment) {
         sight.looked(1);
         let mut before = BTreeSet::new();
@@ -105,6 +108,73 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
         )
     ));
     sight.judgement()
+}
+
+/// Checks that a single-Region key lists each acknowledged on-demand rotation, and none that nobody requested.
+fn check_rotations(experiment: &Experiment, sight: &mut Sight) {
+    let mut requests: BTreeMap<String, Vec<usize>> = BTreeMap::new();
+    for (number, call) in experiment
+        .calls
+        .iter()
+        .enumerate()
+        .filter(|(_, call)| call.outcome.may_be_applied())
+    {
+        match (call.operation.as_str(), key_of(call)) {
+            ("CreateKey", Some(key)) if !key.starts_with("mrk-") => {
+                drop(requests.insert(key, Vec::new()))
+            }
+            ("RotateKeyOnDemand", Some(key)) => requests
+                .get_mut(&key)
+                .into_iter()
+                .for_each(|all| all.push(number)),
+            // The key behind an alias is not known, so no count can be trusted.
+            ("RotateKeyOnDemand", None) => return,
+            _ => {}
+        }
+    }
+    for (number, call) in experiment
+        .calls
+        .iter()
+        .enumerate()
+        .filter(|(_, call)| call.operation == "ListKeyRotations")
+    {
+        let response = call
+            .outcome
+            .response()
+            .filter(|response| is_whole(call, response) && !is_weak(call));
+        let (Some(response), Some((key, requests))) = (
+            response,
+            key_of(call).and_then(|key| requests.get_key_value(&key)),
+        ) else {
+            continue;
+        };
+        let listed = items(response, "Rotations")
+            .iter()
+            .filter(|rotation| rotation["RotationType"] == "ON_DEMAND")
+            .count();
+        let calls = || requests.iter().map(|request| &experiment.calls[*request]);
+        let least = calls()
+            .filter(|write| write.outcome.is_definite() && write.end_us < Some(call.start_us))
+            .count();
+        let most = calls()
+            .filter(|write| Some(write.start_us) < call.end_us)
+            .count();
+        sight.looked(1);
+        if !(least..=most).contains(&listed) {
+            let what = format_args!(
+                "call #{number} lists {listed} on-demand rotations of key {key}, but the requests allow {least} to {most}"
+            );
+            sight.find(
+                what,
+                requests
+                    .iter()
+                    .copied()
+                    .filter(|request| *request < number)
+                    .chain([number])
+                    .collect(),
+            );
+        }
+    }
 }
 
 fn asks_for(call: &crate::experiment::Call) -> Option<Mark> {

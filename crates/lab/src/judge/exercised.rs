@@ -1,9 +1,12 @@
 //! A run whose faults never took effect proves nothing, so it is inconclusive.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use super::Sight;
+use crate::experiment::{Call, FaultWindow};
 use crate::experiment::{EXERCISED, Experiment, Judgement};
+use crate::scenario::{FaultKind, Scenario};
 
 /// Judges `exercised`.
 pub(super) fn judge(experiment: &Experiment) -> Judgement {
@@ -16,8 +19,11 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
         }
         if fault.effects == Some(0) {
             let seconds = fault.from_us as f64 / 1e6;
+            let usual =
+                FaultKind::named(&fault.kind).map_or("it met no request", FaultKind::why_no_effect);
+            let why = fault.skipped.as_deref().unwrap_or(usual);
             let what = format_args!(
-                "this fault never took effect: {}, at {seconds:.1} s",
+                "this fault never took effect: {}, at {seconds:.1} s: {why}",
                 fault.what
             );
             sight.find(what, Vec::new());
@@ -45,4 +51,94 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
         ));
     }
     sight.judgement()
+}
+
+/// Returns whether a fault can have affected a call. One without a duration affects all later calls.
+pub fn meets(call: &Call, fault: &FaultWindow) -> bool {
+    let kind = FaultKind::named(&fault.kind);
+    let until_us = fault.until_us.filter(|_| kind.is_none_or(FaultKind::lasts));
+    let is_between_regions =
+        fault.nodes.is_empty() && matches!(kind, Some(FaultKind::Lose | FaultKind::Bandwidth));
+    let is_local = kind.is_some_and(|kind| !matches!(kind.component(), "courier" | "key stores"))
+        && !is_between_regions;
+    fault.effects != Some(0)
+        && (!is_local
+            || fault
+                .region
+                .as_ref()
+                .is_none_or(|region| *region == call.region))
+        && call.end_us.is_none_or(|end_us| end_us >= fault.from_us)
+        && until_us.is_none_or(|until_us| call.start_us <= until_us)
+}
+
+/// Returns what a scenario's settings and faults ask for, but the history of its own clients does not show.
+pub fn untested_settings(scenario: &Scenario, experiment: &Experiment) -> Vec<String> {
+    let mut gaps = Vec::new();
+    let load = || {
+        experiment
+            .calls
+            .iter()
+            .filter(|call| call.start_us <= experiment.load_until_us)
+    };
+    // A fault also tests something in a Region that only has a member of a key that clients use elsewhere.
+    let is_involved = |region: &str, fault: &FaultWindow| {
+        load().any(|call| {
+            let is_member = call.input["ReplicaRegion"] == region
+                || call.region == region && call.input["MultiRegion"] == true;
+            is_member
+                || call.region == region && call.end_us.is_none_or(|end_us| end_us >= fault.from_us)
+        })
+    };
+    let is_unmet = |fault: &FaultWindow| {
+        let is_shared = FaultKind::named(&fault.kind)
+            .is_some_and(|kind| matches!(kind.component(), "courier" | "key stores" | "clock"));
+        !is_shared
+            && fault
+                .region
+                .as_deref()
+                .is_some_and(|region| !is_involved(region, fault))
+    };
+    let effective = || {
+        experiment
+            .faults
+            .iter()
+            .filter(|fault| fault.effects > Some(0))
+    };
+    let none_is_met = effective().all(is_unmet);
+    for (nth, fault) in effective().enumerate().filter(|(_, fault)| is_unmet(fault)) {
+        if fault.scheduled || none_is_met && nth == 0 {
+            gaps.push(format!(
+                "no client called {} during or after this fault: {}; send requests to that Region, or move the fault",
+                fault.region.as_deref().unwrap_or_default(), fault.what
+            ));
+        }
+    }
+    let served: BTreeSet<usize> = load()
+        .filter(|call| call.outcome.is_definite())
+        .map(|call| call.client)
+        .collect();
+    let mut groups: BTreeMap<String, bool> = BTreeMap::new();
+    for (client, name) in experiment.clients.iter().enumerate() {
+        if let Some((workload, role)) = name
+            .split_once('/')
+            .filter(|(workload, role)| *workload != "script" && !role.starts_with("setup"))
+        {
+            let group = format!(
+                "{} of the workload {workload}",
+                if role.starts_with("reader") {
+                    "readers"
+                } else {
+                    "clients"
+                }
+            );
+            *groups.entry(group).or_default() |= served.contains(&client);
+        }
+    }
+    let idle = groups
+        .into_iter()
+        .filter(|(_, is_served)| !is_served && scenario.workloads().next().is_some());
+    gaps.extend(idle.map(|(group, _)| {
+        format!("the {group} never received a response; check their `node`, or make the run longer")
+    }));
+    gaps
 }

@@ -20,6 +20,7 @@ mod linear;
 mod lists;
 mod lost_updates;
 mod model;
+mod multi_region;
 mod one_primary;
 mod policy;
 mod search;
@@ -36,6 +37,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 pub(crate) use alone::shows;
+pub use exercised::{meets, untested_settings};
 pub use expected::judge;
 pub(crate) use left_behind::judge as left_behind;
 pub use left_behind::{LEFT_BEHIND, LOOKER};
@@ -62,7 +64,7 @@ pub struct Checker {
 }
 
 /// All checkers, in the order in which they are told.
-pub static CHECKERS: [Checker; 18] = [
+pub static CHECKERS: [Checker; 21] = [
     Checker {
         name: "linearizable",
         about: "writes, linearizable reads and lease reads appear to execute one at a time, in \
@@ -82,6 +84,24 @@ pub static CHECKERS: [Checker; 18] = [
         about: "no multi-Region key has two primaries at the same time",
         promised: true,
         judge: one_primary::judge,
+    },
+    Checker {
+        name: "moves-complete",
+        about: "an acknowledged UpdatePrimaryRegion makes its Region the primary",
+        promised: true,
+        judge: multi_region::moves_complete,
+    },
+    Checker {
+        name: "families-agree",
+        about: "the primary and the replicas of a multi-Region key agree once all messages are delivered",
+        promised: true,
+        judge: multi_region::agree,
+    },
+    Checker {
+        name: "channels",
+        about: "a Region applies each message from another Region exactly once and in order",
+        promised: true,
+        judge: multi_region::channels,
     },
     Checker {
         name: "decryptable",
@@ -196,7 +216,7 @@ pub fn by_name(name: &str) -> Option<&'static Checker> {
 }
 
 /// The checks that `keyrum lab run` makes on a live cluster. A scenario can expect their verdicts too.
-pub const LIVE_CHECKS: [&str; 4] = ["healed", "digests", "program", "key-stores"];
+pub const LIVE_CHECKS: [&str; 5] = ["healed", "digests", "program", "key-stores", "script"];
 
 /// How the line begins in which a judgement says that there was nothing to judge.
 const NOTHING_SEEN: &str = "nothing to check";

@@ -7,8 +7,9 @@ use super::{Outputs, put};
 use crate::conclusion::Conclusion;
 use crate::experiment::{Experiment, Judgement, Status};
 use crate::judge::export;
-use crate::measure::Measurements;
+use crate::measure::{Measurements, impact_table, impacts};
 use crate::report;
+use crate::script::timeline;
 use crate::wording::count;
 
 /// Most findings of a checker that are shown.
@@ -17,9 +18,17 @@ const SHOWN_MAX: usize = 3;
 /// Prints the verdicts of a judged experiment, writes the requested files, and returns the run's status.
 pub fn tell(experiment: &Experiment, outputs: &Outputs) -> Result<Status, Failure> {
     let conclusion = experiment.conclusion();
-    let mut text = in_words(experiment, &conclusion);
+    let mut text: String = timeline(experiment)
+        .into_iter()
+        .map(|row| row + "\n")
+        .collect();
+    text += &in_words(experiment, &conclusion);
     if outputs.measure {
         text += &Measurements::of(experiment).to_string();
+        text += &impact_table(&impacts(experiment));
+    }
+    if conclusion.status != Status::Passed {
+        text += &format!("  replay: {}\n", experiment.replay);
     }
     // First, so that they are not lost with a full disk.
     output::print(&text)?;

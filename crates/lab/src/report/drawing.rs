@@ -349,6 +349,7 @@ mod tests {
             reads: None,
             input: Value::Null,
             outcome: Outcome::Done(Value::Null),
+            is_retry: false,
         }
     }
 

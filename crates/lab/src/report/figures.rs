@@ -7,7 +7,7 @@ use super::drawing;
 use super::text::{Html, count, ending, length, moment, number, shortened};
 use crate::conclusion::{Conclusion, REASONS_SHOWN_MAX};
 use crate::experiment::{EXERCISED, Experiment, FaultWindow, Holds, Outcome, Status};
-use crate::measure::percentile;
+use crate::measure::{Impact, METRICS, Measurements, impacts, percentile, rounded};
 
 /// The most characters of a reason in the summary.
 const REASON_CHARS_MAX: usize = 400;
@@ -17,6 +17,9 @@ const DRAWN_MAX: usize = 12;
 
 /// Violations of a checker that are told at all.
 const TOLD_MAX: usize = 100;
+
+/// The most rows of the table of outages.
+const IMPACTS_MAX: usize = 300;
 
 /// A verdict's sign: the shapes differ, not only their colours.
 fn sign(holds: Holds, is_expected: bool) -> &'static str {
@@ -328,6 +331,52 @@ pub(super) fn operations(experiment: &Experiment) -> String {
         html += "</tfoot>";
     }
     html + "</table></div>\n<p class=\"note\">Latencies cover successful calls only.</p>"
+}
+
+/// Returns the run's measurements, and a table of what each fault did in each Region.
+pub(super) fn measurements(experiment: &Experiment) -> String {
+    let measured = Measurements::of(experiment).0;
+    let mut html = String::from("<dl class=\"facts\">");
+    for (metric, value) in METRICS
+        .iter()
+        .filter_map(|metric| Some((metric, *measured.get(metric.name)?)))
+    {
+        let _ = write!(
+            html,
+            "<div><dt>{}</dt><dd>{} {}</dd></div>",
+            metric.label,
+            rounded(value),
+            metric.unit
+        );
+    }
+    html += "</dl>";
+    let impacts = impacts(experiment);
+    if impacts.is_empty() {
+        return html;
+    }
+    html += "\n<h3>Outages by fault and Region</h3>\n<div class=\"wide\" tabindex=\"0\" role=\"region\" aria-label=\"Outages by fault and Region\"><table class=\"numbers\"><thead><tr>";
+    html.extend(Impact::COLUMNS.map(|column| format!("<th scope=\"col\">{column}</th>")));
+    html += "</tr></thead>\n<tbody>\n";
+    for [fault, cells @ ..] in impacts.iter().take(IMPACTS_MAX).map(Impact::cells) {
+        let cells: String = cells
+            .iter()
+            .map(|cell| format!("<td>{}</td>", Html(cell)))
+            .collect();
+        let _ = writeln!(
+            html,
+            "<tr><th scope=\"row\">{}</th>{cells}</tr>",
+            Html(&fault)
+        );
+    }
+    html += "</tbody></table></div>";
+    if impacts.len() > IMPACTS_MAX {
+        let _ = write!(
+            html,
+            "<p class=\"note\">These are the first {IMPACTS_MAX} of {} rows.</p>",
+            impacts.len()
+        );
+    }
+    html
 }
 
 /// Faults by kind, as a table.

@@ -81,6 +81,8 @@ pub fn html(experiment: &Experiment) -> String {
             empty(experiment.members.is_empty()).to_owned(),
         ),
         ("printed", said::printed(experiment)),
+        ("steps", said::script(experiment)),
+        ("measurements", figures::measurements(experiment)),
         ("operations", figures::operations(experiment)),
         ("faults", figures::faults(experiment)),
         ("data", in_script(&data)),

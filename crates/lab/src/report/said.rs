@@ -35,3 +35,26 @@ pub(super) fn printed(experiment: &Experiment) -> String {
     }
     html + "</table></div>\n</section>\n"
 }
+
+/// Returns the timeline of the run's script, if it has one.
+pub(super) fn script(experiment: &Experiment) -> String {
+    let rows = crate::script::timeline(experiment);
+    if rows.is_empty() {
+        return String::new();
+    }
+    let cells = rows
+        .iter()
+        .map(|row| row.split_once(" s  ").unwrap_or(("", row)));
+    let rows: String = cells
+        .map(|(at, text)| {
+            format!(
+                "<tr><th scope=\"row\">{}</th><td>{}</td></tr>\n",
+                Html(at.trim()),
+                Html(text)
+            )
+        })
+        .collect();
+    format!(
+        "<section id=\"script\"><h2>Script</h2>\n<p class=\"note\">Times are seconds since the run began.</p>\n<div class=\"printed\" tabindex=\"0\" role=\"region\" aria-label=\"Script\"><table>\n{rows}</table></div>\n</section>\n"
+    )
+}

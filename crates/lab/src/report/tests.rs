@@ -20,6 +20,7 @@ fn call(outcome: Outcome) -> Call {
         reads: Some(HOSTILE.into()),
         input: json!({ HOSTILE: HOSTILE }),
         outcome,
+        is_retry: false,
     }
 }
 
@@ -54,6 +55,7 @@ fn hostile() -> Experiment {
             from_us: 5,
             until_us: Some(15),
             effects: Some(1),
+            ..FaultWindow::default()
         }],
         leaders: vec![LeaderSeen {
             at_us: 1,

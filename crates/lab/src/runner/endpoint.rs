@@ -8,6 +8,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::Response;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
+use keyrum_consensus::ReadMode;
 use keyrum_runtime::{BoxFuture, lock};
 use keyrum_server::answers::FAULT;
 use keyrum_server::http::{Handler, Incoming};
@@ -16,6 +17,9 @@ use serde_json::Value;
 use crate::experiment::Outcome;
 use crate::workload::api::outcome_of;
 use crate::workload::recorder::{Asked, Recorder};
+
+/// The beginning of the names of the program's clients in a history.
+pub(super) const PROGRAM_CLIENT: &str = "program-";
 
 /// Passes on and notes.
 pub(super) struct RecordingEndpoint {
@@ -26,6 +30,8 @@ pub(super) struct RecordingEndpoint {
     first: String,
     /// The accounts of the declared access keys, and of those that STS has issued to the program.
     accounts: Mutex<BTreeMap<String, String>>,
+    /// The read mode of requests that name none, if it is not the nodes' default.
+    reads: Option<ReadMode>,
 }
 
 /// A program may call many times at once; a client of the history calls once at a time. So each call
@@ -48,7 +54,13 @@ impl RecordingEndpoint {
             lanes: Mutex::default(),
             first,
             accounts: Mutex::new(accounts),
+            reads: None,
         }
+    }
+
+    /// Records this read mode for requests that name none.
+    pub(super) fn reading(self, reads: Option<ReadMode>) -> Self {
+        Self { reads, ..self }
     }
 
     /// Returns the account that an access key id selects, if it selects one. An undeclared id of 12 digits is an account.
@@ -79,7 +91,7 @@ impl RecordingEndpoint {
         let place = free.unwrap_or_else(|| {
             let client = self
                 .recorder
-                .client(&format!("program-{}", lanes.len() + 1));
+                .client(&format!("{PROGRAM_CLIENT}{}", lanes.len() + 1));
             lanes.push(Lane {
                 client,
                 busy: false,
@@ -114,6 +126,20 @@ impl Drop for UnderWay<'_> {
 pub(super) fn operation(parts: &Parts) -> Option<String> {
     let target = parts.headers.get("x-amz-target")?.to_str().ok()?;
     Some(target.strip_prefix("TrentService.")?.to_owned())
+}
+
+/// Returns whether an AWS SDK has marked a request as a further attempt, as in `attempt=2; max=3`.
+fn is_retry(parts: &Parts) -> bool {
+    let marks = parts
+        .headers
+        .get("amz-sdk-request")
+        .and_then(|value| value.to_str().ok());
+    let mut marks = marks.into_iter().flat_map(|marks| marks.split(';'));
+    marks.any(|mark| {
+        mark.trim()
+            .strip_prefix("attempt=")
+            .is_some_and(|attempt| attempt != "1")
+    })
 }
 
 /// Access key id and Region of a request's credentials.
@@ -155,7 +181,9 @@ impl Handler for RecordingEndpoint {
                     None => (None, self.first.as_str()),
                 };
                 let reads = request.parts.headers.get("x-keyrum-consistency");
-                let reads = reads.and_then(|mode| Some(mode.to_str().ok()?.to_owned().into()));
+                let reads = reads
+                    .and_then(|mode| Some(mode.to_str().ok()?.to_owned().into()))
+                    .or(self.reads.map(|mode| mode.name().into()));
                 let input = serde_json::from_slice(&request.body).unwrap_or(Value::Null);
                 let number = self.recorder.begins(Asked {
                     client,
@@ -165,6 +193,7 @@ impl Handler for RecordingEndpoint {
                     caller: caller.as_deref(),
                     reads,
                     input: &input,
+                    is_retry: is_retry(&request.parts),
                 });
                 UnderWay {
                     noting: self,

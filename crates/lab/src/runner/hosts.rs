@@ -35,7 +35,11 @@ pub(super) fn check(scenario: &Scenario, stage: Stage) -> Result<(), Failure> {
             FaultKind::MemberAdded | FaultKind::MemberRemoved | FaultKind::BitFlip
         )
     };
-    match listed.chain(random).find(joins) {
+    let scripted = scenario
+        .script()
+        .into_iter()
+        .flat_map(|script| script.fault_kinds());
+    match listed.chain(random).chain(scripted).find(joins) {
         None => Ok(()),
         Some(kind) => Err(format!(
             "--hosts: the fault {kind} changes cluster membership, but each host has a fixed set \

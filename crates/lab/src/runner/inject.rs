@@ -6,38 +6,32 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_control::Failure;
-use keyrum_control::faults::{self, FaultInjector, StoreFault, cuts, effect_count};
+use keyrum_control::faults::{self, FaultInjector, StoreFault, effect_count};
 use keyrum_control::protocol::{Corruption, PowerLoss, Reply, Request};
+use keyrum_control::{Failure, propagation};
 use keyrum_node::output;
 use keyrum_peers::NodeName;
-use keyrum_peers::faults::{Fault, Party, Shape, With};
-use keyrum_server::answers::{AnswerOrder, Answers};
-use keyrum_types::{Region, UnixMillis};
+use keyrum_peers::faults::Fault;
+use keyrum_server::answers::Answers;
+use keyrum_types::{NodeId, Region};
 use tokio::time::{Instant, sleep};
 
 use super::agenda::{Agenda, Turn};
 use super::packets::{self, Addresses, Packets};
 use super::processes;
 use super::program_faults::{Down, ProgramFaults};
-use super::target::{Target, next_node};
+
 use super::watch::Observations;
 use crate::dice::Dice;
 use crate::experiment::FaultWindow;
-use crate::scenario::{FaultKind, FaultPlan, NamedFault, Unsynced};
+use crate::scenario::{FaultKind, FaultPlan, Origin, Unsynced};
+use crate::script::Order;
 use crate::workload::recorder::Recorder;
 
 /// How long a fault that cannot begin is tried again: a Region that has no leader soon gets one, and a node that
 /// another fault has stopped comes back.
 const PATIENCE: Duration = Duration::from_secs(10);
 const TRY_EVERY: Duration = Duration::from_millis(100);
-
-/// How a fault comes to begin.
-struct Begins {
-    by_chance: bool,
-    /// Whether it is tried again if it cannot begin.
-    may_wait: bool,
-}
 
 /// What ends a fault.
 enum Undo {
@@ -48,10 +42,11 @@ enum Undo {
         drops: bool,
         /// Nodes to be started again, which may have stopped for it.
         restart: Vec<NodeName>,
+        /// The number of its fault at the endpoint.
+        api: Option<u64>,
     },
     Restart(Vec<NodeName>),
-    /// Answer calls as they are again.
-    Answers(u64),
+
     /// Give these power again.
     Power(PowerCut),
     Resume(NodeName),
@@ -72,8 +67,7 @@ struct PowerCut {
 /// Puts faults in force and lifts them.
 pub(super) struct ScenarioInjector {
     data: PathBuf,
-    /// The Region that is hit by faults which name none.
-    first: Region,
+
     recorder: Recorder,
     seen: Observations,
     /// What clients are answered, where they make their calls.
@@ -89,8 +83,7 @@ pub(super) struct ScenarioInjector {
     seed: u64,
     /// Nodes that did not start after a power loss, and what they said.
     broken: Vec<String>,
-    /// The places of windows that came by chance.
-    by_chance: BTreeSet<usize>,
+
     /// The places of the windows of power losses.
     power_losses: BTreeSet<usize>,
 }
@@ -98,7 +91,6 @@ pub(super) struct ScenarioInjector {
 impl ScenarioInjector {
     pub(super) fn new(
         data: PathBuf,
-        first: Region,
         recorder: Recorder,
         (seen, noticed): (Observations, ProgramFaults),
         answers: Arc<Answers>,
@@ -107,7 +99,6 @@ impl ScenarioInjector {
     ) -> Self {
         Self {
             data,
-            first,
             recorder,
             seen,
             answers,
@@ -118,7 +109,7 @@ impl ScenarioInjector {
             dice: Dice::new(seed, "torn writes"),
             seed,
             broken: Vec::new(),
-            by_chance: BTreeSet::new(),
+
             power_losses: BTreeSet::new(),
         }
     }
@@ -130,23 +121,22 @@ impl ScenarioInjector {
 
     /// Returns whether any random fault took effect.
     pub(super) fn has_random_effect(&self) -> bool {
-        let mut places = self.by_chance.iter();
-        places.any(|place| self.windows[*place].effects > Some(0))
+        self.windows
+            .iter()
+            .any(|window| !window.scheduled && window.effects > Some(0))
     }
 
     /// What went wrong, and when.
     pub(super) fn take(&mut self) -> Vec<FaultWindow> {
         // A power loss stops its nodes even if they have nothing unsynced, so only one of them must lose writes.
-        if self
+        let has_lost_writes = self
             .power_losses
             .iter()
-            .any(|place| self.windows[*place].effects > Some(0))
-        {
-            self.by_chance.append(&mut self.power_losses);
-        }
-        for place in std::mem::take(&mut self.by_chance) {
-            let window = &mut self.windows[place];
-            if window.effects == Some(0) {
+            .any(|place| self.windows[*place].effects > Some(0));
+        for (place, window) in self.windows.iter_mut().enumerate() {
+            let is_optional =
+                !window.scheduled || has_lost_writes && self.power_losses.contains(&place);
+            if is_optional && window.effects == Some(0) {
                 // Chance put it where it met nothing, which is nobody's failure.
                 window.effects = None;
                 window.what += ", which had no effect";
@@ -171,11 +161,24 @@ impl ScenarioInjector {
                     return Ok(());
                 }
                 let first = *agenda.tried.entry(number).or_insert_with(&now);
-                let begins = Begins {
-                    by_chance: number >= agenda.listed,
-                    may_wait: now().saturating_sub(first) < PATIENCE,
+                let may_wait = now().saturating_sub(first) < PATIENCE;
+                let has_begun = match self.begin(number, fault).await {
+                    Ok(()) => true,
+                    Err(_) if may_wait => false,
+                    Err(failure) => {
+                        output::remark(&format!("could not inject {fault}: {failure}"));
+                        let window = fault.window(self.recorder.now_us());
+                        let (effects, until_us, skipped) =
+                            (Some(0), Some(window.from_us), Some(failure.to_string()));
+                        self.windows.push(FaultWindow {
+                            effects,
+                            until_us,
+                            skipped,
+                            ..window
+                        });
+                        true
+                    }
                 };
-                let has_begun = self.begin(number, fault, begins).await?;
                 let next = match (has_begun, fault.lasts) {
                     (false, _) => Some((now() + TRY_EVERY, Turn::Begin(number))),
                     (true, Some(lasts)) => Some((now() + lasts, Turn::End(number))),
@@ -187,6 +190,40 @@ impl ScenarioInjector {
             None => {}
         }
         Ok(())
+    }
+
+    /// Carries out an order of the script.
+    pub(super) async fn obey(
+        &mut self,
+        order: Order,
+        agenda: &mut Agenda,
+        now: impl Fn() -> Duration,
+    ) -> Result<usize, Failure> {
+        match order {
+            Order::Inject(fault) => {
+                let number = agenda.plan.len();
+                self.begin(number, &fault).await?;
+                agenda
+                    .turns
+                    .extend(fault.lasts.map(|lasts| (now() + lasts, Turn::End(number))));
+                agenda.plan.push(*fault);
+                return Ok(number);
+            }
+            Order::Heal(only) => {
+                let is_healed = |number: &usize| {
+                    agenda.plan[*number].origin == Origin::Script
+                        && only.is_none_or(|only| only == *number)
+                };
+                for number in Vec::from_iter(self.in_force.keys().copied().filter(is_healed)) {
+                    self.end_or_tell(number).await;
+                }
+            }
+            Order::Settle => propagation::settle(&processes::injector(&self.data)?).await?,
+            Order::Await(..) | Order::Inspect(_) => {
+                unreachable!("the parser accepts these only for a simulation")
+            }
+        }
+        Ok(0)
     }
 
     /// Lifts what others have left in force, and starts and resumes what they have stopped. Whether there was
@@ -206,6 +243,9 @@ impl ScenarioInjector {
 
     /// Ends a fault. One that leaves something broken is no reason to lose what was seen: it is told as such.
     async fn end_or_tell(&mut self, number: usize) {
+        if !self.in_force.contains_key(&number) {
+            return;
+        }
         if let Err(failure) = self.end(number).await {
             output::remark(&format!(
                 "the cluster did not fully recover after a fault was cleared: {failure}"
@@ -215,55 +255,39 @@ impl ScenarioInjector {
         self.seen.lifted(self.recorder.now_us());
     }
 
-    /// Has a fault begin; gives whether it is over and done with, or to be tried again.
-    async fn begin(
-        &mut self,
-        number: usize,
-        fault: &FaultPlan,
-        Begins {
-            by_chance,
-            may_wait,
-        }: Begins,
-    ) -> Result<bool, Failure> {
-        let injector = processes::injector(&self.data)?;
-        let target = Target::of(&injector, fault, &self.first, &self.seen)?;
-        let mut window = FaultWindow {
-            kind: fault.kind.name().into(),
-            what: target.in_words(fault),
-            region: Some(target.region.to_string()),
-            nodes: target.node.iter().map(|node| node.id).collect(),
-            from_us: self.recorder.now_us(),
-            until_us: None,
-            effects: None,
-        };
-        match self.inflict(number, &injector, &target, fault).await {
-            Ok(Some(undo)) => {
-                if matches!(undo, Undo::Restart(_) | Undo::Resume(_) | Undo::Replace(_)) {
-                    window.effects = Some(1);
-                }
-                if let Undo::Power(dark) = &undo {
-                    window.effects = dark.undone;
+    /// Injects a fault. An error leaves nothing of it in place.
+    async fn begin(&mut self, number: usize, fault: &FaultPlan) -> Result<(), Failure> {
+        let (injector, region) = (processes::injector(&self.data)?, fault.region());
+        let members: Vec<NodeId> = injector.of(&region).iter().map(|node| node.id).collect();
+        let fault = fault.aim(&members, self.seen.leader(region.as_str()))?;
+        let mut window = fault.window(self.recorder.now_us());
+        match self.inflict(number, &injector, &fault).await? {
+            Some(undo) => {
+                let stopped = match &undo {
+                    Undo::Restart(nodes) => &nodes[..],
+                    Undo::Resume(node) | Undo::Replace(node) => std::slice::from_ref(node),
+                    Undo::Power(cut) => &cut.nodes[..],
+                    Undo::Lift { .. } | Undo::Outside(_) => &[],
+                };
+                // A script's next line may ask for the leader sooner than the next poll.
+                stopped
+                    .iter()
+                    .for_each(|node| self.seen.note(node, None, self.recorder.now_us()));
+                window.effects = (!stopped.is_empty()).then_some(1);
+                if let Undo::Power(cut) = &undo {
+                    window.effects = cut.undone;
                     self.power_losses.insert(self.windows.len());
                 }
                 self.in_force.insert(number, (self.windows.len(), undo));
             }
-            Ok(None) => {
+            None => {
                 let now_us = self.recorder.now_us();
                 (window.effects, window.until_us) = (Some(1), Some(now_us));
                 self.seen.lifted(now_us);
             }
-            Err(_) if may_wait => return Ok(false),
-            // Another fault may have taken the node away.
-            Err(failure) => {
-                output::remark(&format!("could not inject {}: {failure}", window.what));
-                (window.effects, window.until_us) = (Some(0), Some(window.from_us));
-            }
-        }
-        if by_chance {
-            self.by_chance.insert(self.windows.len());
         }
         self.windows.push(window);
-        Ok(true)
+        Ok(())
     }
 
     /// `None`: it is done at once, and there is nothing to lift.
@@ -271,10 +295,9 @@ impl ScenarioInjector {
         &mut self,
         number: usize,
         injector: &FaultInjector,
-        target: &Target,
         fault: &FaultPlan,
     ) -> Result<Option<Undo>, Failure> {
-        if let Some(dark) = self.cut_power(injector, target, fault).await? {
+        if let Some(dark) = self.cut_power(injector, fault).await? {
             return Ok(Some(Undo::Power(dark)));
         }
         if let FaultKind::Store(what) = fault.kind {
@@ -284,33 +307,20 @@ impl ScenarioInjector {
             injector.stores.put(held, &trouble, None, None)?;
             return Ok(Some(Undo::Outside(held)));
         }
-        let node = || {
-            target
-                .node
-                .clone()
-                .ok_or("the Region currently has no leader")
+        let region = fault.region();
+        let named = |id| NodeName {
+            region: region.clone(),
+            id,
         };
-        let direction = fault.direction.unwrap_or_default();
-        let other_regions = || match &fault.to {
-            None => Ok(With::OtherRegions),
-            Some(name) => name
-                .parse()
-                .map(|region| With::These(BTreeSet::from([Party { region, node: None }]))),
-        };
-        let cut = |with| Fault::Cut { with, direction };
-        let everywhere = |fault: Fault| -> Vec<_> {
-            let nodes = injector.of(&target.region).into_iter();
-            nodes.map(|node| (node, fault.clone())).collect()
-        };
-        let faults = match fault.kind {
+        let node = named(fault.node_id().unwrap_or_default());
+        match fault.kind {
             FaultKind::Crash => {
-                let node = node()?;
                 self.ask(|node| Request::Kill { node, for_ms: None }, &node)
                     .await?;
                 return Ok(Some(Undo::Restart(vec![node])));
             }
             FaultKind::Blackout => {
-                let nodes = injector.of(&target.region);
+                let nodes = injector.of(&region);
                 for (nth, node) in nodes.iter().enumerate() {
                     let kill = |node| Request::Kill { node, for_ms: None };
                     if let Err(failure) = self.ask(kill, node).await {
@@ -324,13 +334,11 @@ impl ScenarioInjector {
                 return Ok(Some(Undo::Restart(nodes)));
             }
             FaultKind::Pause => {
-                let node = node()?;
                 self.ask(|node| Request::Pause { node, for_ms: None }, &node)
                     .await?;
                 return Ok(Some(Undo::Resume(node)));
             }
             FaultKind::BitFlip | FaultKind::Tear => {
-                let node = node()?;
                 self.ask(|node| Request::Kill { node, for_ms: None }, &node)
                     .await?;
                 let flip = |node| Request::Damage {
@@ -348,95 +356,43 @@ impl ScenarioInjector {
                 return Ok(Some(Undo::Replace(node)));
             }
             FaultKind::MemberAdded => {
-                let node = target.next_node(injector);
+                let node = next_node(injector, &region);
                 self.ask(|node| Request::Add { node }, &node).await?;
                 return Ok(None);
             }
             FaultKind::MemberRemoved => {
-                self.ask(|node| Request::Remove { node }, &node()?).await?;
+                self.ask(|node| Request::Remove { node }, &node).await?;
                 return Ok(None);
             }
             FaultKind::TimePasses => {
-                let by_ms = fault.days.unwrap_or(0) * UnixMillis::DAY_MS;
-                self.noticed.lab_moves_clock(target.region.as_str(), by_ms);
-                injector.nodes[&target.leader(&self.seen)?]
-                    .advance_clock(by_ms)
-                    .await?;
+                let (by_ms, leader) = (fault.advance_ms(), self.seen.leader(region.as_str()));
+                let leader = named(leader.ok_or("the Region has no leader")?);
+                self.noticed.lab_moves_clock(region.as_str(), by_ms);
+                injector.nodes[&leader].advance_clock(by_ms).await?;
                 return Ok(None);
             }
-            FaultKind::Isolate | FaultKind::OneWay | FaultKind::Stall => {
-                let node = node()?;
-                let mut faults = vec![(node.clone(), cut(With::Nodes))];
-                if fault.clients == Some(true) || fault.kind == FaultKind::Stall {
-                    faults.push((node, cut(With::Clients)));
-                }
-                faults
-            }
-            FaultKind::Halves => cuts(injector.of(&target.region), Shape::Halves)?,
-            FaultKind::Ring => cuts(injector.of(&target.region), Shape::Ring)?,
-            FaultKind::Minority => {
-                let nodes = target.first(injector, &node()?);
-                let fewer = &nodes[..(nodes.len() - 1) / 2];
-                let clients = fewer.iter().filter(|_| fault.clients == Some(true));
-                let clients = clients.map(|node| (node.clone(), cut(With::Clients)));
-                let clients: Vec<_> = clients.collect();
-                [cuts(nodes, Shape::Minority)?, clients].concat()
-            }
-            FaultKind::Bridge => cuts(target.in_the_middle(injector, &node()?), Shape::Bridge)?,
-            FaultKind::CutPair => {
-                let node = node()?;
-                let next = target.after(injector, &node);
-                let party = Party {
-                    region: next.region,
-                    node: Some(next.id),
-                };
-                vec![(node, cut(With::These(BTreeSet::from([party]))))]
-            }
-            FaultKind::CutClient => vec![(node()?, cut(With::Clients))],
-            FaultKind::Sever => everywhere(cut(other_regions()?)),
-            FaultKind::Delay => everywhere(cut(With::OtherRegions)),
-            FaultKind::CutCourier => vec![(node()?, cut(other_regions()?))],
-            FaultKind::Named(NamedFault::Answer) => {
-                let order = AnswerOrder {
-                    number: injector.number_for(&[]).await?,
-                    fault: fault.answers(target.region.as_str(), self.seed)?,
-                    times: None,
-                    for_ms: None,
-                };
-                let number = self.answers.put(order)?;
-                self.noticed.lab_puts(number);
-                return Ok(Some(Undo::Answers(number)));
-            }
-            other => {
-                let between_regions =
-                    other == FaultKind::Distant || fault.between_regions == Some(true);
-                let with = if between_regions {
-                    With::OtherRegions
-                } else {
-                    With::Nodes
-                };
-                let Some(part) = fault.node_fault(with) else {
-                    return Err(format!(
-                        "the fault {other} is not supported on real processes; use `keyrum lab sim`"
-                    )
-                    .into());
-                };
-                match between_regions {
-                    true => everywhere(part),
-                    false => vec![(node()?, part)],
-                }
-            }
-        };
-        let stops = faults.iter().any(|(_, fault)| fault.stops_node());
+            _ => {}
+        }
+        let faults = fault.node_faults(&Vec::from_iter(injector.nodes.keys().cloned()))?;
+        let restart = Vec::from_iter(
+            faults
+                .iter()
+                .any(|(_, fault)| fault.stops_node())
+                .then_some(node),
+        );
         let (drops, held) = self.put(number, faults, injector).await?;
-        let restart = match stops {
-            true => vec![node()?],
-            false => Vec::new(),
-        };
+        let mut api = None;
+        if let Some(mut order) = fault.api_fault(0, self.seed)? {
+            order.number = injector.number_for(&[]).await?;
+            let number = self.answers.put(order)?;
+            self.noticed.lab_puts(number);
+            api = Some(number);
+        }
         Ok(Some(Undo::Lift {
             held,
             drops,
             restart,
+            api,
         }))
     }
 
@@ -482,7 +438,6 @@ impl ScenarioInjector {
     async fn cut_power(
         &mut self,
         injector: &FaultInjector,
-        target: &Target,
         fault: &FaultPlan,
     ) -> Result<Option<PowerCut>, Failure> {
         let torn = match (fault.kind, fault.unsynced) {
@@ -490,15 +445,8 @@ impl ScenarioInjector {
             (FaultKind::TornWrites, _) | (_, Some(Unsynced::Torn)) => true,
             _ => return Ok(None),
         };
-        let nodes = match fault.kind {
-            FaultKind::Blackout => injector.of(&target.region),
-            _ => vec![
-                target
-                    .node
-                    .clone()
-                    .ok_or("the Region currently has no leader")?,
-            ],
-        };
+        let mut nodes = injector.of(&fault.region());
+        nodes.retain(|node| fault.node_id().is_none_or(|id| id == node.id));
         let at_sync = matches!(fault.kind, FaultKind::LostWrites | FaultKind::TornWrites);
         let loss = PowerLoss {
             torn_by: torn.then(|| self.dice.between(1, u64::from(u32::MAX)) as u32),
@@ -531,8 +479,8 @@ impl ScenarioInjector {
         };
         let again = |node| Request::Restart { node };
         let numbers = match &undo {
-            Undo::Lift { held, .. } => held.clone(),
-            Undo::Answers(number) | Undo::Outside(number) => vec![*number],
+            Undo::Lift { held, api, .. } => held.iter().chain(api).copied().collect(),
+            Undo::Outside(number) => vec![*number],
             _ => Vec::new(),
         };
         match undo {
@@ -540,8 +488,12 @@ impl ScenarioInjector {
                 held,
                 drops,
                 restart,
+                api,
             } => {
-                let mut sum = 0;
+                let lifted = api
+                    .into_iter()
+                    .flat_map(|number| self.answers.lift(Some(number)));
+                let mut sum = lifted.map(|fault| fault.answered).sum();
                 if let Some(packets) = self.packets.as_ref().filter(|_| drops) {
                     sum += packets.lift(number).await?;
                 }
@@ -554,11 +506,6 @@ impl ScenarioInjector {
                 for node in self.left_of(restart)? {
                     self.ask(again, &node).await?;
                 }
-            }
-            Undo::Answers(number) => {
-                let lifted = self.answers.lift(Some(number));
-                let answered = lifted.iter().map(|fault| fault.answered);
-                self.windows[place].effects = Some(answered.sum());
             }
             Undo::Restart(nodes) => {
                 for node in self.left_of(nodes)? {
@@ -680,4 +627,13 @@ async fn lift(injector: &FaultInjector, numbers: &[u64]) -> u64 {
             .sum::<u64>();
     }
     sum
+}
+
+/// Returns the node that a Region gets next.
+fn next_node(injector: &FaultInjector, region: &Region) -> NodeName {
+    let ids = injector.of(region).into_iter().map(|node| node.id);
+    NodeName {
+        region: region.clone(),
+        id: ids.max().unwrap_or(0) + 1,
+    }
 }

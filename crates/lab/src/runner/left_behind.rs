@@ -12,7 +12,9 @@ use tokio::time::sleep;
 
 use crate::experiment::Outcome;
 use crate::judge::LOOKER;
-use crate::workload::api::{Api, Directory, Place};
+use crate::workload::ClientHost;
+use crate::workload::api::Api;
+use crate::workload::directory::{Directory, Place};
 use crate::workload::recorder::Recorder;
 
 /// How often each node is asked, and how long after the one before.
@@ -47,16 +49,14 @@ pub(super) async fn look(
         return;
     }
     let client = recorder.client(LOOKER);
+    recorder.exclude_from_metrics(client);
     for (region, account, key) in places {
         let mut api = Api::new(
-            world.network.clone(),
-            directory.clone(),
+            ClientHost::new(world.clone(), directory.clone()),
             recorder.clone(),
             client,
         );
-        if let Some(account) = account {
-            api.call_as(account);
-        }
+        api.caller.account = account;
         let mut looker = Looker { api, region };
         match key {
             Some(key) => drop(looker.ask("ListGrants", &json!({ "KeyId": key })).await),
@@ -73,7 +73,7 @@ struct Looker {
 impl Looker {
     /// Asks one node after the other until one answers; for a while, since a leader may just have gone.
     async fn ask(&mut self, operation: &str, input: &Value) -> Option<Value> {
-        let nodes = self.api.nodes(self.region);
+        let nodes = self.api.directory().nodes_of(self.region);
         for (nth, node) in nodes
             .iter()
             .copied()
@@ -90,7 +90,7 @@ impl Looker {
             };
             let asked = self
                 .api
-                .call(place, operation, input, ReadMode::Linearizable);
+                .call_node(place, operation, input, ReadMode::Linearizable);
             match asked.await {
                 Outcome::Done(answer) => return Some(answer),
                 Outcome::Refused { .. } => return None,

@@ -1,5 +1,6 @@
 //! The cluster of an experiment on processes: `keyrum cluster up` in a process of its own.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -15,7 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
-use crate::workload::api::{Directory, Place};
+use crate::workload::directory::{Directory, Place};
 
 /// How long a cluster may take until each Region has a leader.
 const START_LIMIT: Duration = Duration::from_secs(60);
@@ -60,8 +61,7 @@ pub(super) fn update(directory: &Directory, data: &Path) {
     let Ok(folder) = DataFolder::look(data) else {
         return;
     };
-    let mut nodes = directory.nodes.borrow_mut();
-    nodes.clear();
+    let mut nodes = BTreeMap::new();
     for record in &folder.record().regions {
         let Some(region) = directory
             .regions
@@ -80,6 +80,7 @@ pub(super) fn update(directory: &Directory, data: &Path) {
             );
         }
     }
+    directory.set(nodes);
 }
 
 /// A running cluster. Dropped, it is killed.
@@ -141,10 +142,7 @@ impl Cluster {
 
     /// Where its nodes take calls, with Regions in the order given.
     pub(super) fn directory(&self, regions: &[String]) -> Rc<Directory> {
-        let directory = Directory {
-            regions: regions.to_vec(),
-            ..Directory::default()
-        };
+        let directory = Directory::new(regions.to_vec());
         update(&directory, &self.data);
         Rc::new(directory)
     }

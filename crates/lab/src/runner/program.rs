@@ -28,14 +28,15 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::contents;
-use super::endpoint::RecordingEndpoint;
+use super::endpoint::{PROGRAM_CLIENT, RecordingEndpoint};
 use super::namespace;
 use super::processes::{self, Cluster};
 use super::program_output::OutputCapture;
 use crate::checks::Finding;
 use crate::experiment::{Call, Experiment, FaultWindow, Judgement, Printed};
-use crate::judge::LOOKER;
-use crate::scenario::FaultKind;
+
+use crate::judge::meets;
+use crate::scenario::Topology;
 use crate::workload::recorder::Recorder;
 
 /// How long a program that is told to end may take.
@@ -74,18 +75,22 @@ impl Program {
         world: &World,
         cluster: &Cluster,
         recorder: &Recorder,
-        regions: &[String],
+        topology: &Topology,
         seed: u64,
         answers: &Arc<Answers>,
     ) -> Result<Self, Failure> {
-        let nodes = Nodes::new(world);
+        let (nodes, regions) = (Nodes::new(world), topology.regions());
         nodes.set(routes(&DataFolder::look(&cluster.data)?, None));
         let following = follow_members(nodes.clone(), cluster.data.clone());
         let names: Vec<Region> = regions
             .iter()
             .map(|name| name.parse())
             .collect::<Result<_, _>>()?;
-        let proxy = Proxy::new(nodes, ProxyWaits::default(), None).with_answers(answers.clone());
+        let mut proxy =
+            Proxy::new(nodes, ProxyWaits::default(), None).with_answers(answers.clone());
+        if let Some(mode) = topology.default_reads() {
+            proxy = proxy.reading(mode);
+        }
         let proxy = proxy.with_control(ControlServer::open(LocalCluster::at(cluster.data.clone())));
         // The program calls this endpoint, so `keyrum fault answer` must act here.
         let socket = Socket::bind(cluster.data.parent().unwrap_or(&cluster.data), "lab")?;
@@ -96,7 +101,8 @@ impl Program {
             .await?
             .into_message()?;
         let accounts = contents::accounts(&cluster.data, &regions[0]).await?;
-        let noting = RecordingEndpoint::new(proxy, recorder.clone(), regions[0].clone(), accounts);
+        let noting = RecordingEndpoint::new(proxy, recorder.clone(), regions[0].clone(), accounts)
+            .reading(topology.default_reads());
         let options = Options {
             // What its client gives up on has an unknown outcome.
             drops_abandoned: true,
@@ -223,7 +229,8 @@ impl Ended {
                 humantime::format_duration(self.limit)
             )),
         }
-        let calls = &experiment.calls;
+        let is_own = |call: &&Call| experiment.clients[call.client].starts_with(PROGRAM_CLIENT);
+        let calls: Vec<&Call> = experiment.calls.iter().filter(is_own).collect();
         if calls.is_empty() {
             wrong.push(format!(
                 "the application made no calls to the lab's endpoint, so there is nothing to \
@@ -233,9 +240,8 @@ impl Ended {
                 self.url
             ));
         }
-        let is_own = |call: &&Call| experiment.clients[call.client] != LOOKER;
-        let was_met =
-            |fault: &FaultWindow| calls.iter().filter(is_own).any(|call| meets(call, fault));
+
+        let was_met = |fault: &FaultWindow| calls.iter().any(|call| meets(call, fault));
         let faults = &experiment.faults;
         if wrong.is_empty() && !faults.is_empty() && !faults.iter().any(was_met) {
             let seconds = faults[0].from_us as f64 / 1e6;
@@ -247,24 +253,4 @@ impl Ended {
         let findings = wrong.into_iter().map(|what| Finding::new("program", what));
         Judgement::of("program", findings.collect())
     }
-}
-
-/// Returns whether a fault can have affected a call. One without a duration affects all later calls.
-fn meets(call: &Call, fault: &FaultWindow) -> bool {
-    let kind = FaultKind::ALL
-        .into_iter()
-        .find(|kind| kind.name() == fault.kind);
-    let until_us = fault.until_us.filter(|_| kind.is_none_or(FaultKind::lasts));
-    let is_between_regions =
-        fault.nodes.is_empty() && matches!(kind, Some(FaultKind::Lose | FaultKind::Bandwidth));
-    let is_local = kind.is_some_and(|kind| !matches!(kind.component(), "courier" | "key stores"))
-        && !is_between_regions;
-    fault.effects != Some(0)
-        && (!is_local
-            || fault
-                .region
-                .as_ref()
-                .is_none_or(|region| *region == call.region))
-        && call.end_us.is_none_or(|end_us| end_us >= fault.from_us)
-        && until_us.is_none_or(|until_us| call.start_us <= until_us)
 }

@@ -114,6 +114,7 @@ impl ProgramFaults {
             from_us: now_us,
             until_us: Some(now_us),
             effects: Some(1),
+            ..FaultWindow::default()
         });
     }
 
@@ -156,6 +157,7 @@ impl Inner {
                     from_us: now_us.saturating_sub(fault.since_ms * 1_000),
                     until_us: None,
                     effects: None,
+                    ..FaultWindow::default()
                 });
                 windows.len() - 1
             });
@@ -199,6 +201,7 @@ impl Inner {
                     from_us: now_us,
                     until_us: None,
                     effects: Some(1),
+                    ..FaultWindow::default()
                 });
             }
             if process.condition == "running"

@@ -17,9 +17,10 @@ use tokio::time::{sleep, timeout};
 
 use super::processes;
 use super::program_faults::ProgramFaults;
-use crate::checks::healed::{Member, Recovery};
+use crate::checks::healed::{self, Member, Recovery};
 use crate::experiment::{LeaderSeen, MemberSeen, Outcome};
-use crate::workload::api::{Api, Place};
+use crate::workload::api::Api;
+use crate::workload::directory::Place;
 use crate::workload::recorder::Recorder;
 
 /// How often it looks.
@@ -48,17 +49,16 @@ impl Inner {
         let mut regions: BTreeMap<&str, Vec<Member>> = BTreeMap::new();
         for (name, status) in &self.nodes {
             let status = status.as_ref();
-            let runs = status.is_some_and(|status| {
-                status.stopped.is_none() && status.mutations_stopped.is_none()
-            });
+            let trouble = match status {
+                Some(status) => status.stopped.clone().or(status.mutations_stopped.clone()),
+                None => Some("it does not respond".to_owned()),
+            };
             regions
                 .entry(name.region.as_str())
                 .or_default()
                 .push(Member {
                     node: name.id,
-                    running: runs
-                        .then_some(())
-                        .ok_or_else(|| "it has stopped".to_owned()),
+                    running: trouble.map_or(Ok(()), Err),
                     leader: status.and_then(|status| status.leader),
                     log: status.map_or((None, None), |status| (status.last_log, status.applied)),
                 });
@@ -87,37 +87,21 @@ impl Observations {
     /// have applied all that it has. `None`: nothing does.
     pub(super) fn unrest(&self) -> Option<String> {
         let inner = self.0.borrow();
-        for (name, status) in &inner.nodes {
-            let Some(status) = status else {
-                return Some(format!("{name} does not respond"));
-            };
-            if let Some(why) = status
-                .stopped
-                .as_ref()
-                .or(status.mutations_stopped.as_ref())
-            {
-                return Some(format!("{name} has stopped: {why}"));
-            }
-            if status.leader.is_none() {
-                return Some(format!("{name} has no known leader"));
-            }
-            let waits = status.channels.iter().any(|channel| channel.waiting > 0);
-            if waits {
-                return Some(format!("{name} has undelivered messages for other Regions"));
-            }
-            let others = inner.nodes.iter();
-            let others = others.filter(|(other, _)| other.region == name.region);
-            for (other, theirs) in
-                others.filter_map(|(other, status)| Some((other, status.as_ref()?)))
-            {
-                if theirs.leader != status.leader || theirs.applied != status.applied {
-                    return Some(format!(
-                        "{name} and {other} differ in their leader or applied log index"
-                    ));
-                }
-            }
-        }
-        None
+        let waits = |status: &NodeStatus| status.channels.iter().any(|channel| channel.waiting > 0);
+        let regions = inner.regions();
+        let names = BTreeSet::from_iter(inner.nodes.keys().map(|name| &name.region));
+        let mut unhealed = names
+            .into_iter()
+            .zip(&regions)
+            .filter_map(|(name, members)| Some(healed::check(members).err()?.within(name).what));
+        let sender = inner
+            .nodes
+            .iter()
+            .find(|(_, status)| status.as_ref().is_some_and(waits));
+        unhealed
+            .next()
+            .or(sender
+                .map(|(name, _)| format!("{name} has undelivered messages for other Regions")))
     }
 
     /// Nodes of a Region that have the same log and differ.
@@ -178,7 +162,7 @@ impl Observations {
         (std::mem::take(leaders), std::mem::take(members))
     }
 
-    fn note(&self, name: &NodeName, status: Option<NodeStatus>, at_us: u64) {
+    pub(super) fn note(&self, name: &NodeName, status: Option<NodeStatus>, at_us: u64) {
         let mut inner = self.0.borrow_mut();
         let follows = |status: &Option<NodeStatus>| {
             let status = status.as_ref();
@@ -241,11 +225,12 @@ pub(super) async fn watch(
         seen.keep(admins);
         processes::update(api.directory(), &data);
         let begun_us = recorder.now_us();
-        let asked = admins.values().map(Admin::status);
-        let statuses = join_all(asked).await;
-        for (name, status) in admins.keys().zip(statuses) {
-            seen.note(name, status.ok(), recorder.now_us());
-        }
+        // A paused node must not delay the others' statuses.
+        join_all(admins.iter().map(async |(name, admin)| {
+            let status = timeout(LOOK_LIMIT, admin.status()).await;
+            seen.note(name, status.ok().and_then(Result::ok), recorder.now_us());
+        }))
+        .await;
         // What was asked before may be from the time before.
         if seen.healed().0 < begun_us {
             seen.look_whether_healed(recorder.now_us());
@@ -265,7 +250,7 @@ pub(super) async fn watch(
                 };
                 let place = Place { region, node };
                 let input = json!({ "KeyId": key });
-                let asked = api.call(place, "DescribeKey", &input, ReadMode::Local);
+                let asked = api.call_node(place, "DescribeKey", &input, ReadMode::Local);
                 let Ok(shown) = timeout(LOOK_LIMIT, asked).await else {
                     continue;
                 };

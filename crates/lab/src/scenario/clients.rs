@@ -3,14 +3,10 @@
 use keyrum_consensus::ReadMode;
 use serde::Deserialize;
 
-use super::names::{self, Named};
-use super::{NodeChoice, Stage, Topology};
-use crate::workload::{self, Kind};
-
-/// The simulation's own clients: they know what each answer must be.
-pub const SESSIONS: &str = "sessions";
-/// The name of the simulator's multi-Region clients.
-pub const FAMILIES: &str = "families";
+use super::names::Named;
+use super::{FaultKind, Scenario, Stage, Topology};
+use crate::wording::list;
+use crate::workload::{self, Kind, Route};
 
 /// Most clients of a workload, and most keys that they share.
 const CLIENTS_MAX: usize = 1_000;
@@ -28,14 +24,16 @@ pub struct Workload {
     /// The number of keys, aliases or multi-Region keys that the clients share, from 1 to 1000. Default: `3`.
     #[serde(default)]
     pub objects: Option<usize>,
-    /// The read mode of the clients. Default: `"linearizable"`.
+    /// The read mode of the clients. Default: `"eventual"` if the topology has a `propagation_delay`, and otherwise
+    /// `"linearizable"`. The kinds `sessions` and `families` mix several modes by default.
     #[serde(default)]
     pub reads: Option<ReadMode>,
-    /// The node that the clients call, resolved from `named`. `None` means any node.
+    /// Where the clients send their requests, resolved from `named`.
     #[serde(skip)]
-    pub node: Option<NodeChoice>,
-    /// The node that the clients call: `"leader"`, `"follower"`, a node id, or a name that includes the Region, such as
-    /// `"us-east-1/2"`. Default: any node.
+    pub route: Route,
+    /// The one node that the clients call directly: `"leader"`, `"follower"`, a node id, or a name that includes the
+    /// Region, such as `"us-east-1/2"`. With `"random"`, they probe all nodes directly and never retry. Default: the
+    /// clients call the cluster's endpoint.
     #[serde(default, rename = "node")]
     named: Option<Named>,
     /// The name of the Region that the clients call. Default: the clients are spread over the Regions.
@@ -54,61 +52,49 @@ pub struct Readers {
     pub clients: usize,
     /// The read mode of the readers.
     pub reads: ReadMode,
-    /// The node that the readers call, resolved from `named`. `None` means any node.
+    /// Where the readers send their requests, resolved from `named`.
     #[serde(skip)]
-    pub node: Option<NodeChoice>,
-    /// The node that the readers call, in the same form as the workload's `node`. Default: any node.
+    pub route: Route,
+    /// The node that the readers call, in the same form as the workload's `node`. Default: the endpoint.
     #[serde(default, rename = "node")]
     named: Option<Named>,
 }
 
-impl From<NodeChoice> for workload::NodeChoice {
-    fn from(choice: NodeChoice) -> Self {
-        match choice {
-            NodeChoice::Leader => Self::Leader,
-            NodeChoice::Follower => Self::Follower,
-            NodeChoice::Number(node) => Self::Node(node),
-        }
-    }
-}
-
 impl Workload {
-    /// Takes the nodes that the file names; all are in one Region.
-    pub(super) fn settle_names(&mut self) -> Result<(), String> {
-        self.node = names::settle(self.named.take(), &mut self.region)?;
-        if let Some(readers) = &mut self.readers {
-            readers.node = names::settle(readers.named.take(), &mut self.region)?;
+    /// Resolves the nodes that the file names, which must all be in one Region.
+    pub(super) fn resolve(&mut self) -> Result<(), String> {
+        let readers = self
+            .readers
+            .iter_mut()
+            .map(|readers| (&mut readers.named, &mut readers.route));
+        for (named, route) in [(&mut self.named, &mut self.route)]
+            .into_iter()
+            .chain(readers)
+        {
+            if let Some(named) = named.take() {
+                *route = named
+                    .resolve(&mut self.region)?
+                    .map_or(Route::Random, Route::Node);
+            }
         }
         Ok(())
     }
 
-    fn known(&self) -> Option<Kind> {
-        Kind::ALL.into_iter().find(|kind| kind.name() == self.kind)
-    }
-
-    /// It as clients do it; `None` for the simulation's own.
-    pub fn plan(&self, topology: &Topology) -> Option<workload::Workload> {
-        let mut plan = workload::Workload::new(self.known()?);
-        plan.clients = self.clients.unwrap_or(plan.clients);
-        plan.objects = self.objects.unwrap_or(plan.objects);
-        plan.reads = self.reads.unwrap_or(plan.reads);
-        plan.node = self.node.map_or(plan.node, workload::NodeChoice::from);
-        let regions = topology.regions();
-        let number = |name: &String| regions.iter().position(|region| region == name);
-        plan.region = self.region.as_ref().and_then(number);
-        plan.readers = self.readers.as_ref().map(|readers| workload::Readers {
-            clients: readers.clients,
-            reads: readers.reads,
-            node: readers.node.map_or_else(Default::default, Into::into),
-        });
-        Some(plan)
-    }
-
-    /// Whether it means something on a stage, with a topology; says why not.
-    pub(super) fn check(&self, stage: Stage, topology: &Topology) -> Result<(), String> {
-        let readers = self.readers.as_ref().map(|readers| readers.clients);
-        let counts = [self.clients, readers].into_iter().flatten();
-        if { counts }.any(|clients| !(1..=CLIENTS_MAX).contains(&clients)) {
+    /// Returns the clients that it describes, or why it is invalid in this topology.
+    pub(super) fn plan(&self, topology: &Topology) -> Result<workload::Workload, String> {
+        let kind = Kind::ALL.into_iter().find(|kind| kind.name() == self.kind);
+        let kind = kind.ok_or_else(|| {
+            format!(
+                "unknown workload kind; the kinds are {}",
+                list(Kind::ALL.map(Kind::name))
+            )
+        })?;
+        let readers = self.readers.as_ref();
+        let mut counts = self
+            .clients
+            .into_iter()
+            .chain(readers.map(|readers| readers.clients));
+        if counts.any(|clients| !(1..=CLIENTS_MAX).contains(&clients)) {
             return Err(format!("`clients` must be from 1 to {CLIENTS_MAX}"));
         }
         if self
@@ -117,63 +103,78 @@ impl Workload {
         {
             return Err(format!("`objects` must be from 1 to {OBJECTS_MAX}"));
         }
-        let nodes = [
-            self.node,
-            self.readers.as_ref().and_then(|readers| readers.node),
-        ];
-        for node in nodes.into_iter().flatten() {
-            if let NodeChoice::Number(node) = node
-                && !(1..=topology.nodes()).contains(&node)
-            {
-                return Err(format!(
-                    "there is no node {node}; each Region has nodes 1 to {}",
-                    topology.nodes()
-                ));
+        for route in [self.route]
+            .into_iter()
+            .chain(readers.map(|readers| readers.route))
+        {
+            if let Route::Node(node) = route {
+                topology.check_node(node)?;
             }
         }
-        let several = topology.regions().len() > 1;
-        let own = self.kind == SESSIONS || self.kind == FAMILIES;
-        let about_families = self.kind == FAMILIES || self.known() == Some(Kind::PrimaryMoves);
-        if about_families && !several {
+        let regions = topology.regions();
+        if kind.is_multi_region() && regions.len() == 1 {
             return Err(
                 "this workload uses multi-Region keys, but the topology has only one Region"
                     .to_owned(),
             );
         }
-        match (stage, own, self.known()) {
-            (Stage::Simulation, true, _) => self.check_own(),
-            (Stage::Processes { .. }, true, _) => Err(
-                "this workload runs only in a simulation, where each client can predict every \
-                 response; use `keyrum lab sim` or choose another workload kind"
-                    .to_owned(),
-            ),
-            (_, false, Some(_)) => Ok(()),
-            (_, false, None) => {
-                let kinds = Kind::ALL.map(Kind::name).join(", ");
-                Err(format!(
-                    "unknown workload kind; the kinds are {kinds}, and in a simulation also \
-                     {SESSIONS} and {FAMILIES}"
-                ))
+        if matches!(kind, Kind::Sessions | Kind::Families)
+            && (self.objects.is_some() || readers.is_some())
+        {
+            return Err("each client of this workload has its own keys, so it accepts neither `objects` nor `readers`".to_owned());
+        }
+        if kind == Kind::Families && self.region.is_some() {
+            return Err(
+                "this workload calls every Region, so it does not accept a Region".to_owned(),
+            );
+        }
+        let default = workload::Workload::new(kind);
+        Ok(workload::Workload {
+            clients: self.clients.unwrap_or(default.clients),
+            objects: self.objects.unwrap_or(default.objects),
+            reads: self.reads.or(topology.default_reads()),
+            route: self.route,
+            region: regions
+                .iter()
+                .position(|region| Some(region) == self.region.as_ref()),
+            readers: readers.map(|readers| workload::Readers {
+                clients: readers.clients,
+                reads: readers.reads,
+                route: readers.route,
+            }),
+            ..default
+        })
+    }
+}
+
+impl Scenario {
+    /// Returns its built-in clients. A scenario with neither workloads nor a script has the standard ones.
+    pub fn clients(&self, stage: Stage) -> Vec<workload::Workload> {
+        let plans = self.workloads().map(|workload| {
+            workload
+                .plan(&self.topology)
+                .expect("the scenario was checked")
+        });
+        let mut plans: Vec<_> = plans.collect();
+        if plans.is_empty() && self.script().is_none() {
+            let regions = self.topology.regions().len();
+            plans = match stage {
+                Stage::Simulation => workload::Workload::standard(regions),
+                Stage::Processes { .. } => workload::Workload::some_of_each(regions),
+            };
+            let mut kinds = self.fault_kinds().into_iter();
+            plans.extend(
+                kinds
+                    .any(|kind| matches!(kind, FaultKind::Store(_)))
+                    .then(workload::Workload::of_stores),
+            );
+            for plan in plans
+                .iter_mut()
+                .filter(|plan| plan.route == Route::Endpoint)
+            {
+                plan.reads = self.topology.default_reads();
             }
         }
-    }
-
-    fn check_own(&self) -> Result<(), String> {
-        if let Some(ReadMode::Local | ReadMode::Eventual) = self.reads {
-            return Err(
-                "this workload checks every response against the latest state, so `reads` must \
-                 be \"linearizable\" or \"lease\""
-                    .to_owned(),
-            );
-        }
-        let further = self.node.is_some() || self.region.is_some();
-        if further || self.objects.is_some() || self.readers.is_some() {
-            return Err(
-                "this workload chooses its own nodes, Regions and keys, so it accepts only \
-                 `kind`, `clients` and `reads`"
-                    .to_owned(),
-            );
-        }
-        Ok(())
+        plans
     }
 }

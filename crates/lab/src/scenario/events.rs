@@ -67,7 +67,7 @@ impl Event {
     }
 
     /// Checks that it can trigger a fault on a stage and topology.
-    pub(super) fn check(self, stage: Stage, topology: &Topology) -> Result<(), String> {
+    pub(crate) fn check(self, stage: Stage, topology: &Topology) -> Result<(), String> {
         if stage != Stage::Simulation {
             return Err(format!(
                 "only a simulation can inject a fault at the instant of the event {self}; use `keyrum lab sim`"

@@ -1,14 +1,17 @@
 //! One `[[fault]]` table of a scenario file.
 
+use std::fmt;
 use std::time::Duration;
 
 use keyrum_peers::faults::Shape;
-use keyrum_types::NodeId;
+use keyrum_types::UnixMillis;
 use serde::Deserialize;
 use serde::de::{self, Deserializer};
 
 use super::names::Named;
 use super::{Direction, Event, FaultKind, Rate, spelling, time};
+use super::{NodeChoice, Setting};
+use crate::wording::{compact, millis};
 
 /// A fault that is injected at a fixed time or on an event. Every fault accepts `kind`, `at`, `when` and `region`. The
 /// other fields depend on the kind. A run is inconclusive unless each of these faults had an effect.
@@ -42,23 +45,28 @@ pub struct FaultPlan {
     /// The target node, resolved from `named`. `None` means the leader.
     #[serde(skip)]
     pub node: Option<NodeChoice>,
-    /// The target node: `"leader"`, `"follower"`, a node id, or a name that includes the Region, such as
-    /// `"us-east-1/2"` or `"us-east-1/leader"`. Default: `"leader"`.
+    /// The target node: `"leader"`, `"follower"`, `"follower2"` for the next follower, a node id, or a name that
+    /// includes the Region, such as `"us-east-1/2"` or `"us-east-1/leader"`. Default: `"leader"`.
     #[serde(default, rename = "node")]
     pub(super) named: Option<Named>,
-    /// The Region at the other end of the partitioned links. `cut-courier` requires this field. Default: all other
-    /// Regions.
+    /// The Region at the other end of the affected links, or another node of the same Region, such as `"us-east-1/3"`.
+    /// `cut-courier` requires this field. Default: all others.
     #[serde(default)]
     pub to: Option<String>,
+    /// The node that `to` names.
+    #[serde(skip)]
+    pub peer: Option<NodeChoice>,
+    /// Where the fault comes from.
+    #[serde(skip)]
+    pub origin: Origin,
     /// The direction of the traffic that is blocked. `one-way` requires `"in"` or `"out"`. Default: `"both"`.
     #[serde(default)]
     pub direction: Option<Direction>,
-    /// If `true`, the partition also affects clients. In a simulation, it cuts off half of the clients. With
-    /// `keyrum lab run`, it cuts off all clients of the partitioned nodes. Default: `false`.
+    /// If `true`, the partition also separates the nodes from the endpoint and from all clients. Default: `false`.
     #[serde(default)]
     pub clients: Option<bool>,
-    /// The simulated client host that is cut off, from 1 to 3. With `keyrum lab run`, the fault affects all clients.
-    /// Default: `1`.
+    /// The one simulated client host that is cut off, from 1 to 3. With `keyrum lab run`, the fault affects all
+    /// clients. Default: all hosts.
     #[serde(default)]
     pub client: Option<usize>,
     /// The fate of the node's disk writes that were not yet synced. With `keyrum lab run`, `"lost"` and `"torn"`
@@ -97,6 +105,24 @@ pub struct FaultPlan {
     /// combined with `node`. Default: `false`.
     #[serde(default)]
     pub between_regions: Option<bool>,
+    /// The number of requests that receive the injected response. Default: no limit.
+    #[serde(default)]
+    pub times: Option<u64>,
+    /// The rate of a monotonic clock, from 0.05 to 20. For example, `0.5` is half as fast as true time.
+    #[serde(default)]
+    pub speed: Option<f64>,
+}
+
+/// Where a fault comes from.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Origin {
+    /// A `[[fault]]` table.
+    #[default]
+    Listed,
+    /// A line of the script.
+    Script,
+    /// The seed. Such a fault may have no effect.
+    Random,
 }
 
 impl FaultPlan {
@@ -127,19 +153,183 @@ impl FaultPlan {
             operations: None,
             after_change: None,
             between_regions: None,
+            times: None,
+            speed: None,
+            peer: None,
+            origin: Origin::default(),
         }
+    }
+
+    /// Returns the settings that it has, with their values as a script writes them.
+    fn given(&self) -> Vec<(Setting, String)> {
+        fn text(value: Option<impl ToString>) -> Option<String> {
+            value.map(|value| value.to_string())
+        }
+        fn word(value: Option<impl fmt::Debug>) -> Option<String> {
+            value.map(|value| format!("{value:?}").to_lowercase())
+        }
+        let time = |value: Option<Duration>| value.map(compact);
+        let all = [
+            (Setting::Node, text(self.node)),
+            (Setting::To, self.to.clone().or(text(self.peer))),
+            (
+                Setting::Rate,
+                text(self.rate).map(|rate| rate.replace(' ', "")),
+            ),
+            (Setting::Direction, word(self.direction)),
+            (Setting::Clients, text(self.clients)),
+            (Setting::Client, text(self.client)),
+            (Setting::Unsynced, word(self.unsynced)),
+            (Setting::AfterSyncs, text(self.after_syncs)),
+            (Setting::Latency, time(self.latency)),
+            (Setting::By, text(self.by)),
+            (Setting::Percent, text(self.percent)),
+            (Setting::Days, text(self.days)),
+            (Setting::Answer, self.answer.clone()),
+            (
+                Setting::Operations,
+                self.operations.as_ref().map(|all| all.join(",")),
+            ),
+            (Setting::AfterChange, text(self.after_change)),
+            (Setting::BetweenRegions, text(self.between_regions)),
+            (Setting::Times, text(self.times)),
+            (Setting::Speed, text(self.speed)),
+            (Setting::For, time(self.lasts)),
+        ];
+        all.into_iter()
+            .filter_map(|(setting, value)| Some((setting, value?)))
+            .collect()
+    }
+
+    /// Checks that its settings are those of its kind.
+    pub(super) fn check_settings(&self) -> Result<(), String> {
+        use Setting as S;
+        let (kind, accepted) = (self.kind, self.kind.settings());
+        let given: Vec<Setting> = self
+            .given()
+            .into_iter()
+            .map(|(setting, _)| setting)
+            .collect();
+        if let Some(wrong) = given.iter().find(|setting| !accepted.contains(setting)) {
+            let common = match self.origin {
+                Origin::Script => "",
+                _ => "kind, at, region, ",
+            };
+            let names: String = accepted
+                .iter()
+                .map(|setting| format!("{setting}, "))
+                .collect();
+            return Err(format!(
+                "this fault does not accept `{wrong}`; its settings are {common}{names}when"
+            ));
+        }
+        let is_required = |setting: &&Setting| match (setting, kind) {
+            // A script can heal its faults, unless their effect depends on their length.
+            (S::For, _) => {
+                self.origin != Origin::Script
+                    || matches!(kind, FaultKind::ClockDrift | FaultKind::Away)
+            }
+            (S::Percent, FaultKind::Answer) | (S::By, FaultKind::TimePasses) => false,
+            (S::Days, FaultKind::TimePasses) => self.by.is_none(),
+            _ => [
+                S::Latency,
+                S::Rate,
+                S::By,
+                S::Percent,
+                S::Days,
+                S::Answer,
+                S::Speed,
+            ]
+            .contains(setting),
+        };
+        if let Some(missing) = accepted
+            .iter()
+            .filter(is_required)
+            .find(|setting| !given.contains(setting))
+        {
+            return Err(format!("this fault requires `{missing}`"));
+        }
+        let is_outside =
+            |value: Option<u64>, most| value.is_some_and(|value| !(1..=most).contains(&value));
+        let problem = match kind {
+            _ if is_outside(self.percent, 100) => "`percent` must be from 1 to 100",
+            _ if is_outside(self.times, u64::MAX) => "`times` must be at least 1",
+            _ if is_outside(self.client.map(|client| client as u64), 3) => {
+                "`client` must be from 1 to 3, the number of a client host"
+            }
+            _ if self
+                .speed
+                .is_some_and(|speed| !(0.05..=20.0).contains(&speed) || speed == 1.0) =>
+            {
+                "`speed` must be from 0.05 to 20, and not 1"
+            }
+            _ if self.between_regions == Some(true) && self.node.is_some() => {
+                "`node` selects a node's links inside its Region, and `between_regions` selects the links between Regions; set only one of them"
+            }
+            _ if self.peer.is_some() && self.peer == self.node => {
+                "both ends of the link are the same node; name two nodes"
+            }
+            FaultKind::OneWay if self.direction.unwrap_or_default() == Direction::Both => {
+                "this fault requires `direction` to be \"in\" or \"out\""
+            }
+            FaultKind::CutPair if self.to.is_some() => {
+                "`to` must name a node of the same Region, such as \"us-east-1/3\""
+            }
+            FaultKind::Sever | FaultKind::Distant | FaultKind::CutCourier
+                if self.peer.is_some() =>
+            {
+                "`to` must name a Region"
+            }
+            FaultKind::TimePasses if self.days.is_some() && self.by.is_some() => {
+                "set only one of `days` and `by`"
+            }
+            FaultKind::TimePasses if self.by.is_some_and(|by| by.0 < 0) => {
+                "a Region's clock cannot go back"
+            }
+            FaultKind::TimePasses | FaultKind::Away
+                if self.advance_ms() > 36_500 * UnixMillis::DAY_MS =>
+            {
+                "a clock can advance by at most 100 years"
+            }
+            _ => return Ok(()),
+        };
+        Err(problem.to_owned())
+    }
+
+    /// Returns how far it advances a Region's clock.
+    pub fn advance_ms(&self) -> u64 {
+        let days_ms = self.days.unwrap_or(0).saturating_mul(UnixMillis::DAY_MS);
+        self.by.map_or(days_ms, |by| by.0.unsigned_abs())
+    }
+
+    /// Returns its latency in milliseconds, which is at least 1.
+    pub fn latency_ms(&self) -> u64 {
+        self.latency.map_or(1, millis).max(1)
     }
 }
 
-/// A node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NodeChoice {
-    /// The leader at that time.
-    Leader,
-    /// The next one after the leader.
-    Follower,
-    /// This one.
-    Number(NodeId),
+/// Formats it as a script's `fault` line does, such as `isolate us-east-1/2 for=3s`.
+impl fmt::Display for FaultPlan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.kind)?;
+        let node = |node: NodeChoice| match &self.region {
+            Some(region) => format!("{region}/{node}"),
+            None => node.to_string(),
+        };
+        let targets = [
+            self.node.map(node).or(self.region.clone()),
+            self.peer.map(node).or(self.to.clone()),
+        ];
+        for target in targets.into_iter().flatten() {
+            write!(f, " {target}")?;
+        }
+        for (setting, value) in self.given() {
+            if !matches!(setting, Setting::Node | Setting::To) && value != "false" {
+                write!(f, " {setting}={value}")?;
+            }
+        }
+        self.when.map_or(Ok(()), |event| write!(f, " when={event}"))
+    }
 }
 
 /// The `unsynced` setting determines what a crash does to disk writes that were not yet synced.
@@ -157,6 +347,17 @@ pub enum Unsynced {
 /// How far off a clock is, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Offset(pub i64);
+
+impl fmt::Display for Offset {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let sign = if self.0 < 0 { "-" } else { "" };
+        write!(
+            f,
+            "{sign}{}",
+            compact(Duration::from_millis(self.0.unsigned_abs()))
+        )
+    }
+}
 
 impl<'de> Deserialize<'de> for Offset {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {

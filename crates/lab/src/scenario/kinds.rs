@@ -2,9 +2,7 @@
 
 use std::fmt;
 
-use keyrum_peers::faults::{Fault, With};
-
-use super::{FaultPlan, NamedFault, Stage, StoreFault, Topology};
+use super::{Stage, StoreFault, Topology};
 
 /// A setting of a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,6 +41,10 @@ pub enum Setting {
     AfterChange,
     /// Which links.
     BetweenRegions,
+    /// How many requests are affected.
+    Times,
+    /// How fast a monotonic clock runs.
+    Speed,
 }
 
 impl fmt::Display for Setting {
@@ -65,6 +67,8 @@ impl fmt::Display for Setting {
             Self::Operations => "operations",
             Self::AfterChange => "after_change",
             Self::BetweenRegions => "between_regions",
+            Self::Times => "times",
+            Self::Speed => "speed",
         })
     }
 }
@@ -106,7 +110,7 @@ pub enum FaultKind {
     Isolate,
     /// The node is partitioned from the other nodes in one direction only. Needs 2 nodes.
     OneWay,
-    /// The Region is partitioned into two halves, each with half of the nodes and half of the clients. Needs 2 nodes.
+    /// The Region's nodes are partitioned into two halves. Needs 2 nodes.
     Halves,
     /// A minority of the Region's nodes, including the target node, is partitioned from the majority. Needs 3 nodes.
     Minority,
@@ -114,9 +118,9 @@ pub enum FaultKind {
     Bridge,
     /// The Region's nodes form a ring in which each node can reach only its two neighbors. Needs 4 nodes.
     Ring,
-    /// The link between the target node and the next node of the Region is partitioned. Needs 2 nodes.
+    /// The link between the target node and the node `to`, or else the next node, is partitioned. Needs 2 nodes.
     CutPair,
-    /// One client host cannot reach the target node.
+    /// Clients and the endpoint cannot reach the target node.
     CutClient,
     /// All traffic to and from the node is held back, and delivered when the fault ends.
     Stall,
@@ -151,13 +155,33 @@ pub enum FaultKind {
     SnapshotNow,
     /// The node deletes the log entries that its snapshot covers. Simulation only.
     PurgeNow,
-    /// The Region's clock advances by `days`, so that key rotations and deletions become due.
+    /// The Region's clock advances by `days` or `by`, so that key rotations and deletions become due.
     TimePasses,
     /// The Region's domain key, which encrypts all stored key material, is rotated, or an old version of it is
     /// destroyed. Simulation only.
     DomainKeyTurns,
-    /// A fault that is never drawn at random.
-    Named(NamedFault),
+    /// A percentage of KMS requests receives an error, a late response or no response. Requires a `[[fault]]` table.
+    Answer,
+    /// The node's clock gradually drifts ahead until it is off by `by`, and the next node's clock drifts behind. Needs
+    /// 2 nodes. Simulation only. Requires a `[[fault]]` table.
+    ClockDrift,
+    /// The node's existing connections to other nodes stay open but no longer carry data. Needs 2 nodes. Simulation
+    /// only. Requires a `[[fault]]` table.
+    HalfOpen,
+    /// A second process is started on the running node's data directory. Simulation only. Requires a `[[fault]]` table.
+    SecondStart,
+    /// The Region is partitioned from all other Regions while every Region's clock advances by `days`. Needs 2 Regions.
+    /// Simulation only. Requires a `[[fault]]` table.
+    Away,
+    /// The TLS certificates of all nodes in the Region expire, and are renewed when the fault ends. Needs 2 nodes.
+    /// Simulation only. Requires a `[[fault]]` table.
+    CertificatesEnd,
+    /// Every KMS request to the Region fails with status 503, and the Region is partitioned from all others. Requires a
+    /// `[[fault]]` table.
+    Outage,
+    /// The node's monotonic clock, which measures leases and timeouts, runs at `speed` times the true rate. Needs 2
+    /// nodes. Simulation only. Requires a `[[fault]]` table.
+    ClockRate,
     /// A fault of the mock XKS proxy or the mock HSM.
     Store(StoreFault),
 }
@@ -165,9 +189,8 @@ pub enum FaultKind {
 /// A kind, its name, and the settings that it takes beside `kind`, `at`, `when` and `region`.
 type Row = (FaultKind, &'static str, &'static [Setting]);
 
-const TABLE: [Row; 52] = {
+const TABLE: [Row; 54] = {
     use FaultKind as K;
-    use NamedFault as N;
     use Setting as S;
     use StoreFault as F;
     [
@@ -205,14 +228,18 @@ const TABLE: [Row; 52] = {
         (K::Minority, "minority", &[S::For, S::Node, S::Clients]),
         (K::Bridge, "bridge", &[S::For, S::Node]),
         (K::Ring, "ring", &[S::For]),
-        (K::CutPair, "cut-pair", &[S::For, S::Node, S::Direction]),
+        (
+            K::CutPair,
+            "cut-pair",
+            &[S::For, S::Node, S::To, S::Direction],
+        ),
         (K::CutClient, "cut-client", &[S::For, S::Node, S::Client]),
         (K::Stall, "stall", &[S::For, S::Node]),
-        (K::Slow, "slow", &[S::For, S::Node, S::Latency]),
+        (K::Slow, "slow", &[S::For, S::Node, S::To, S::Latency]),
         (
             K::Lose,
             "lose",
-            &[S::For, S::Node, S::Percent, S::BetweenRegions],
+            &[S::For, S::Node, S::To, S::Percent, S::BetweenRegions],
         ),
         (
             K::Repeat,
@@ -227,7 +254,7 @@ const TABLE: [Row; 52] = {
         (
             K::Bandwidth,
             "bandwidth",
-            &[S::For, S::Node, S::Rate, S::BetweenRegions],
+            &[S::For, S::Node, S::To, S::Rate, S::BetweenRegions],
         ),
         (K::Sever, "sever", &[S::For, S::To, S::Direction]),
         (
@@ -236,33 +263,34 @@ const TABLE: [Row; 52] = {
             &[S::For, S::Node, S::To, S::Direction],
         ),
         (K::Delay, "delay", &[S::For]),
-        (K::Distant, "distant", &[S::For, S::Latency]),
+        (K::Distant, "distant", &[S::For, S::To, S::Latency]),
         (K::ClockOff, "clock-off", &[S::For, S::Node, S::By]),
         (K::ClockJump, "clock-jump", &[S::For, S::Node, S::By]),
         (K::MemberAdded, "member-added", &[]),
         (K::MemberRemoved, "member-removed", &[S::Node]),
         (K::SnapshotNow, "snapshot-now", &[S::Node]),
         (K::PurgeNow, "purge-now", &[S::Node]),
-        (K::TimePasses, "time-passes", &[S::Days]),
+        (K::TimePasses, "time-passes", &[S::Days, S::By]),
         (K::DomainKeyTurns, "domain-key-turns", &[]),
-        (K::Named(N::Answer), "answer", N::Answer.settings()),
         (
-            K::Named(N::ClockDrift),
-            "clock-drift",
-            N::ClockDrift.settings(),
+            K::Answer,
+            "answer",
+            &[
+                S::For,
+                S::Answer,
+                S::Operations,
+                S::AfterChange,
+                S::Percent,
+                S::Times,
+            ],
         ),
-        (K::Named(N::HalfOpen), "half-open", N::HalfOpen.settings()),
-        (
-            K::Named(N::SecondStart),
-            "second-start",
-            N::SecondStart.settings(),
-        ),
-        (K::Named(N::Away), "away", N::Away.settings()),
-        (
-            K::Named(N::CertificatesEnd),
-            "certificates-end",
-            N::CertificatesEnd.settings(),
-        ),
+        (K::Outage, "outage", &[S::For]),
+        (K::ClockDrift, "clock-drift", &[S::For, S::Node, S::By]),
+        (K::ClockRate, "clock-rate", &[S::For, S::Node, S::Speed]),
+        (K::HalfOpen, "half-open", &[S::Node]),
+        (K::SecondStart, "second-start", &[S::Node]),
+        (K::Away, "away", &[S::For, S::Days]),
+        (K::CertificatesEnd, "certificates-end", &[S::For]),
         (K::Store(F::Slow), "store-slow", &[S::For, S::Latency]),
         (K::Store(F::Refuses), "store-refuses", &[S::For]),
         (K::Store(F::Garbage), "store-garbage", &[S::For]),
@@ -305,39 +333,77 @@ impl FaultKind {
         self.row().2
     }
 
-    /// The part of Keyrum that it strikes.
+    /// Returns the part of Keyrum that it affects.
     pub fn component(self) -> &'static str {
+        use FaultKind as K;
         match self {
-            Self::Crash | Self::Blackout | Self::Pause | Self::Stall => "node",
-            Self::LostWrites
-            | Self::TornWrites
-            | Self::SyncFails
-            | Self::DiskFull
-            | Self::SlowDisk
-            | Self::BitFlip
-            | Self::Tear
-            | Self::OldDisk
-            | Self::LostDisk => "store",
-            Self::Isolate
-            | Self::OneWay
-            | Self::Halves
-            | Self::Minority
-            | Self::Bridge
-            | Self::Ring
-            | Self::CutPair
-            | Self::Slow
-            | Self::Lose
-            | Self::Bandwidth
-            | Self::Repeat
-            | Self::Reorder => "consensus",
-            Self::MemberAdded | Self::MemberRemoved => "members",
-            Self::SnapshotNow | Self::PurgeNow => "snapshots",
-            Self::Sever | Self::CutCourier | Self::Delay | Self::Distant => "courier",
-            Self::CutClient => "API",
-            Self::ClockOff | Self::ClockJump | Self::TimePasses => "clock",
-            Self::DomainKeyTurns => "domain key",
-            Self::Named(named) => named.component(),
-            Self::Store(_) => "key stores",
+            K::Crash | K::Blackout | K::Pause | K::Stall => "node",
+            K::LostWrites | K::TornWrites | K::SyncFails | K::DiskFull | K::SlowDisk => "store",
+            K::BitFlip | K::Tear | K::OldDisk | K::LostDisk | K::SecondStart => "store",
+            K::Isolate | K::OneWay | K::Halves | K::Minority | K::Bridge | K::Ring => "consensus",
+            K::CutPair | K::Slow | K::Lose | K::Bandwidth | K::Repeat | K::Reorder => "consensus",
+            K::HalfOpen | K::CertificatesEnd => "consensus",
+            K::MemberAdded | K::MemberRemoved => "members",
+            K::SnapshotNow | K::PurgeNow => "snapshots",
+            K::Sever | K::CutCourier | K::Delay | K::Distant | K::Away => "courier",
+            K::CutClient | K::Answer | K::Outage => "API",
+            K::ClockOff | K::ClockJump | K::ClockDrift | K::ClockRate | K::TimePasses => "clock",
+            K::DomainKeyTurns => "domain key",
+            K::Store(_) => "key stores",
+        }
+    }
+
+    /// Returns the kind with this name.
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.name() == name)
+    }
+
+    /// Returns whether `[random]` may list it.
+    pub(super) fn can_be_random(self) -> bool {
+        use FaultKind as K;
+        !matches!(
+            self,
+            K::Answer
+                | K::Outage
+                | K::ClockDrift
+                | K::ClockRate
+                | K::HalfOpen
+                | K::SecondStart
+                | K::Away
+                | K::CertificatesEnd
+        )
+    }
+
+    /// Returns why a fault of this kind that was injected has had no effect.
+    pub fn why_no_effect(self) -> &'static str {
+        use FaultKind as K;
+        match self {
+            K::Crash | K::Blackout | K::Pause => "another fault had already stopped its nodes",
+            K::LostWrites | K::TornWrites => {
+                "the node had no unsynced write to lose; add writes, or lower `after_syncs`"
+            }
+            K::SyncFails | K::DiskFull | K::SlowDisk => {
+                "the node did not write to its disk meanwhile; add writes, or make the fault last longer"
+            }
+            K::BitFlip | K::Tear | K::OldDisk | K::LostDisk => {
+                "the lab damages only one disk of a Region at a time, and only that of a running node"
+            }
+            K::MemberAdded | K::MemberRemoved => {
+                "the membership change did not complete; a Region's last node cannot be removed"
+            }
+            K::SnapshotNow | K::PurgeNow | K::SecondStart => "the node was not running",
+            K::TimePasses | K::DomainKeyTurns => {
+                "the Region had no leader that could commit the change"
+            }
+            K::ClockOff | K::ClockJump | K::ClockDrift | K::ClockRate => {
+                "the node did not read its clock meanwhile"
+            }
+            K::Answer | K::Outage => "no request matched it meanwhile",
+            K::CutClient => "no client used the node meanwhile",
+            K::Store(_) => "no request reached a custom key store meanwhile",
+            _ => {
+                "no message used the affected links meanwhile; make the fault last longer, or add traffic"
+            }
         }
     }
 
@@ -345,6 +411,27 @@ impl FaultKind {
     /// acknowledged may do harm together with another fault: so those come only where they are named.
     pub fn is_outlived(self) -> bool {
         !matches!(self, Self::OldDisk | Self::LostDisk | Self::Tear)
+    }
+
+    /// Returns the fewest nodes of a Region in which it can be injected.
+    pub(super) fn nodes_required(self) -> u64 {
+        match self {
+            Self::Isolate | Self::OneWay | Self::Halves | Self::CutPair | Self::Slow => 2,
+            Self::Bridge
+            | Self::Minority
+            | Self::BitFlip
+            | Self::Tear
+            | Self::OldDisk
+            | Self::LostDisk => 3,
+            Self::Ring => 4,
+            Self::ClockDrift | Self::ClockRate | Self::HalfOpen | Self::CertificatesEnd => 2,
+            _ => 1,
+        }
+    }
+
+    /// Returns whether it may add a node. One with a damaged disk is replaced by a new one.
+    pub(crate) fn adds_node(self) -> bool {
+        matches!(self, Self::MemberAdded | Self::BitFlip) || !self.is_outlived()
     }
 
     /// Whether it lasts, and is not done at once.
@@ -362,7 +449,10 @@ impl FaultKind {
             (Stage::Simulation, Self::Tear) => {
                 "the simulator does not model this fault; use `keyrum lab run`, or `torn-writes` in a simulation"
             }
-            (Stage::Processes { .. }, Self::ClockOff | Self::ClockJump) => {
+            (
+                Stage::Processes { .. },
+                Self::ClockOff | Self::ClockJump | Self::ClockDrift | Self::ClockRate,
+            ) => {
                 "real processes use the system clock, which the lab cannot change; use `keyrum \
                  lab sim`"
             }
@@ -385,7 +475,23 @@ impl FaultKind {
                 "only a simulation rotates domain keys as a fault; use `keyrum lab sim`, or run \
                  `keyrum domain-key rotate` manually"
             }
-            (stage, Self::Named(named)) => named.refused(stage),
+            (Stage::Processes { .. }, Self::HalfOpen) => {
+                "between real processes, TCP retransmits the data that a partition drops; use \
+                 `keyrum lab sim`, which injects this fault below TCP"
+            }
+            (Stage::Processes { .. }, Self::SecondStart) => {
+                "the lab cannot start a second node on the data directory of a real process; use \
+                 `keyrum lab sim`"
+            }
+            (Stage::Processes { .. }, Self::Away) => {
+                "only `keyrum lab sim` supports this fault; with real processes, combine the \
+                 faults `sever` and `time-passes` instead"
+            }
+            (Stage::Processes { .. }, Self::CertificatesEnd) => {
+                "the certificates of real processes are valid for days; use `keyrum lab sim`, \
+                 whose certificates can expire during a run"
+            }
+
             _ => "",
         };
         if !refused.is_empty() {
@@ -399,18 +505,7 @@ impl FaultKind {
                     .to_owned(),
             );
         }
-        let needs_nodes = match self {
-            Self::Isolate | Self::OneWay | Self::Halves | Self::CutPair | Self::Slow => 2,
-            Self::Bridge
-            | Self::Minority
-            | Self::BitFlip
-            | Self::Tear
-            | Self::OldDisk
-            | Self::LostDisk => 3,
-            Self::Ring => 4,
-            Self::Named(named) => named.needs_nodes(),
-            _ => 1,
-        };
+        let needs_nodes = self.nodes_required();
         if nodes < needs_nodes {
             return Err(format!(
                 "this fault requires {needs_nodes} nodes per Region, but the topology has {nodes}"
@@ -418,121 +513,11 @@ impl FaultKind {
         }
         let between = matches!(
             self,
-            Self::Sever
-                | Self::CutCourier
-                | Self::Delay
-                | Self::Distant
-                | Self::Named(NamedFault::Away)
+            Self::Sever | Self::CutCourier | Self::Delay | Self::Distant | Self::Away
         );
         if between && regions < 2 {
             return Err(
                 "this fault requires two Regions, but the topology has only one".to_owned(),
-            );
-        }
-        Ok(())
-    }
-}
-
-impl FaultPlan {
-    /// Returns the fault that a real node applies to itself, for the kinds that need nothing else. `with` selects the
-    /// connections of a network fault.
-    pub fn node_fault(&self, with: With) -> Option<Fault> {
-        let direction = self.direction.unwrap_or_default();
-        let by_ms = u64::try_from(self.latency.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
-        Some(match self.kind {
-            FaultKind::SyncFails => Fault::SyncFails {
-                after: self.after_syncs.unwrap_or(0),
-            },
-            FaultKind::DiskFull => Fault::DiskFull { after: 0 },
-            FaultKind::SlowDisk => Fault::SlowDisk { by_ms },
-            FaultKind::Slow | FaultKind::Distant => Fault::Delay {
-                with,
-                direction,
-                by_ms,
-                jitter_ms: 0,
-            },
-            FaultKind::Lose => Fault::Lose {
-                with,
-                direction,
-                share: self.percent? as f64 / 100.0,
-            },
-            FaultKind::Bandwidth => Fault::Bandwidth {
-                with,
-                direction,
-                bits_per_second: self.rate?,
-            },
-            _ => return None,
-        })
-    }
-
-    fn given(&self) -> Vec<Setting> {
-        let given = [
-            (Setting::For, self.lasts.is_some()),
-            (Setting::Rate, self.rate.is_some()),
-            (Setting::Node, self.node.is_some()),
-            (Setting::To, self.to.is_some()),
-            (Setting::Direction, self.direction.is_some()),
-            (Setting::Clients, self.clients.is_some()),
-            (Setting::Client, self.client.is_some()),
-            (Setting::Unsynced, self.unsynced.is_some()),
-            (Setting::AfterSyncs, self.after_syncs.is_some()),
-            (Setting::Latency, self.latency.is_some()),
-            (Setting::By, self.by.is_some()),
-            (Setting::Percent, self.percent.is_some()),
-            (Setting::Days, self.days.is_some()),
-            (Setting::Answer, self.answer.is_some()),
-            (Setting::Operations, self.operations.is_some()),
-            (Setting::AfterChange, self.after_change.is_some()),
-            (Setting::BetweenRegions, self.between_regions.is_some()),
-        ];
-        let given = given.into_iter().filter(|(_, is)| *is);
-        given.map(|(setting, _)| setting).collect()
-    }
-
-    /// Whether its settings are those of its kind.
-    pub(super) fn check_settings(&self) -> Result<(), String> {
-        let (kind, takes) = (self.kind, self.kind.settings());
-        let given = self.given();
-        if let Some(wrong) = given.iter().find(|setting| !takes.contains(setting)) {
-            let names = ["kind", "at", "region"].map(str::to_owned).into_iter();
-            let names = names.chain(takes.iter().map(Setting::to_string));
-            return Err(format!(
-                "this fault does not accept `{wrong}`; its settings are {}, when",
-                names.collect::<Vec<_>>().join(", ")
-            ));
-        }
-        let needed = [
-            Setting::For,
-            Setting::Latency,
-            Setting::Rate,
-            Setting::By,
-            Setting::Percent,
-            Setting::Days,
-            Setting::Answer,
-        ];
-        let needed = needed.into_iter().filter(|setting| takes.contains(setting));
-        if let Some(missing) = { needed }.find(|setting| !given.contains(setting)) {
-            return Err(format!("this fault requires `{missing}`"));
-        }
-        if self
-            .percent
-            .is_some_and(|percent| !(1..=100).contains(&percent))
-        {
-            return Err("`percent` must be from 1 to 100".to_owned());
-        }
-        if kind == FaultKind::OneWay
-            && !matches!(self.direction, Some(d) if d != super::Direction::Both)
-        {
-            return Err("this fault requires `direction` to be \"in\" or \"out\"".to_owned());
-        }
-        if self.client.is_some_and(|client| !(1..=3).contains(&client)) {
-            return Err("`client` must be from 1 to 3, the number of a client host".to_owned());
-        }
-        if self.between_regions == Some(true) && self.node.is_some() {
-            return Err(
-                "`node` selects a node's links inside its Region, and `between_regions` selects \
-                 the links between Regions; set only one of them"
-                    .to_owned(),
             );
         }
         Ok(())

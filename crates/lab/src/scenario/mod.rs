@@ -6,10 +6,11 @@
 mod clients;
 mod events;
 mod fault_plan;
+mod injection;
 mod kinds;
-mod named;
 mod names;
 mod overrides;
+mod planner;
 mod spelling;
 mod stores;
 #[cfg(test)]
@@ -17,7 +18,9 @@ mod tests;
 mod topology;
 mod whole;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::Duration;
 
 use keyrum_node::topology::link::LinkPlan;
@@ -27,18 +30,20 @@ use serde::de::{self, Deserializer};
 use toml::Spanned;
 use toml::de::DeTable;
 
+use crate::script::Script;
 use crate::wording::list;
 use crate::workload::Kind;
-pub use crate::workload::api::REGIONS;
-pub use clients::{FAMILIES, SESSIONS};
+pub use crate::workload::directory::REGIONS;
+
 pub use clients::{Readers, Workload};
 pub use events::Event;
 use fault_plan::some_time;
-pub use fault_plan::{FaultPlan, NodeChoice, Offset, Unsynced};
+pub use fault_plan::{FaultPlan, Offset, Origin, Unsynced};
 pub use keyrum_peers::faults::{Direction, Rate};
 pub use kinds::{FaultKind, Setting};
-pub use named::NamedFault;
+pub use names::{NodeChoice, next_node};
 pub use overrides::Override;
+pub use planner::{RANDOM_FROM_MS, standard_plan};
 pub use stores::StoreFault;
 pub use topology::{NODES_MAX, REGIONS_MAX, Topology};
 
@@ -58,7 +63,7 @@ pub struct Scenario {
     #[serde(default)]
     pub about: String,
     /// The length of the period in which faults are injected, in minutes from 0.05 to 1440. `keyrum lab sim` counts
-    /// simulated minutes.
+    /// simulated minutes. A run with a script lasts as long as the script, and this field limits only its random faults.
     #[serde(default = "one")]
     minutes: Spanned<f64>,
     /// How long the command in `keyrum lab run FILE -- COMMAND` may keep running after the faults have ended. Default:
@@ -77,15 +82,40 @@ pub struct Scenario {
     /// Faults that are injected at fixed times, each in a `[[fault]]` table.
     #[serde(default, rename = "fault")]
     faults: Vec<Spanned<FaultPlan>>,
-    /// Groups of clients, each in a `[[workload]]` table. Default: the lab's standard clients.
+    /// Groups of clients, each in a `[[workload]]` table. Default: the lab's standard clients, or none with a script.
     #[serde(default, rename = "workload")]
     workloads: Vec<Spanned<Workload>>,
     /// The expected verdicts of checkers, each in an `[[expect]]` table.
     #[serde(default, rename = "expect")]
     expectations: Vec<Spanned<Expectation>>,
+    /// The requests, faults and waits of the experiment, in the language of the script reference. Write the script between
+    /// lines of `'''`, above the first table.
+    #[serde(default)]
+    script: Option<Spanned<String>>,
+    /// Values that the script uses as `$NAME`, and that `--set values.NAME=VALUE` and `--vary` can replace.
+    #[serde(default)]
+    values: BTreeMap<String, ScriptValue>,
+    /// The parsed script.
+    #[serde(skip)]
+    parsed: Option<Rc<Script>>,
     /// The settings from the command line that replaced those in the file.
     #[serde(skip)]
     pub overrides: Vec<Override>,
+}
+
+/// The text that a script's `$NAME` stands for.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(
+    untagged,
+    expecting = "a value must be a string, a number or a Boolean"
+)]
+enum ScriptValue {
+    /// A string.
+    Text(String),
+    /// A number.
+    Number(f64),
+    /// A Boolean.
+    Flag(bool),
 }
 
 /// Faults whose kinds, targets and times are drawn from the run's random seed.
@@ -278,7 +308,11 @@ impl Scenario {
         };
         let malformed = |error: toml::de::Error| {
             let at = error.span().map(|span| span.start);
-            invalid(at, error.message().replace('\n', ", "))
+            let mut what = error.message().replace('\n', ", ");
+            if what.starts_with("unknown field `script`") {
+                what = "`script` must come before the first [table] of the file".to_owned();
+            }
+            invalid(at, what)
         };
         let mut table = DeTable::parse(text).map_err(malformed)?;
         for setting in overrides {
@@ -291,22 +325,87 @@ impl Scenario {
         for fault in &mut scenario.faults {
             let at = fault.span().start;
             let fault = fault.get_mut();
-            fault.node = names::settle(fault.named.take(), &mut fault.region)
-                .map_err(|what| invalid(Some(at), format!("fault {}: {what}", fault.name)))?;
-            let resolved = fault.resolve_kind(stage);
+            let resolved = fault.resolve();
             resolved.map_err(|what| invalid(Some(at), format!("fault {}: {what}", fault.name)))?;
         }
         for workload in &mut scenario.workloads {
             let at = workload.span().start;
             let workload = workload.get_mut();
             let kind = workload.kind.clone();
-            let settled = workload.settle_names();
+            let settled = workload.resolve();
             settled.map_err(|what| invalid(Some(at), format!("workload {kind}: {what}")))?;
         }
         scenario
             .check(stage)
             .map_err(|(at, what)| invalid(Some(at), what))?;
+        let parsed = scenario.parse_script(text, stage);
+        scenario.parsed = parsed
+            .map_err(|(at, what)| invalid(Some(at), what))?
+            .map(Rc::new);
         Ok(scenario)
+    }
+
+    /// Parses the script of a file with this text.
+    fn parse_script(&self, text: &str, stage: Stage) -> Result<Option<Script>, Wrong> {
+        let Some(source) = &self.script else {
+            return Ok(None);
+        };
+        let (before, literal) = text.split_at(source.span().start.min(text.len()));
+        // TOML drops a line break that follows the opening quotes.
+        let skipped = usize::from(
+            literal
+                .trim_start_matches(['"', '\''])
+                .starts_with(['\r', '\n']),
+        );
+        let first_line = before.matches('\n').count() + 1 + skipped;
+        let values = self.values.iter().map(|(name, value)| {
+            let text = match value {
+                ScriptValue::Text(text) => text.clone(),
+                ScriptValue::Number(number) => number.to_string(),
+                ScriptValue::Flag(flag) => flag.to_string(),
+            };
+            (name.clone(), text)
+        });
+        let parsed = Script::parse(source.get_ref(), first_line, values.collect(), self, stage);
+        parsed.map(Some).map_err(|(line, what)| {
+            let lines = text.split_inclusive('\n').take(line - 1);
+            (lines.map(str::len).sum(), what)
+        })
+    }
+
+    /// Returns its script.
+    pub fn script(&self) -> Option<&Rc<Script>> {
+        self.parsed.as_ref()
+    }
+
+    /// Returns a script's fault with these settings, or why it is invalid.
+    pub(crate) fn script_fault(
+        &self,
+        settings: serde_json::Value,
+        stage: Stage,
+    ) -> Result<FaultPlan, String> {
+        let mut fault = FaultPlan::deserialize(settings).map_err(|error| error.to_string())?;
+        fault.origin = Origin::Script;
+        fault.resolve()?;
+        if fault.kind.settings().contains(&Setting::BetweenRegions)
+            && fault.node.is_none()
+            && fault.region.is_some()
+        {
+            fault.between_regions = Some(true);
+        }
+        if fault.kind == FaultKind::CertificatesEnd {
+            return Err(
+                "certificates expire at a fixed time, so this fault needs a [[fault]] table"
+                    .to_owned(),
+            );
+        }
+        self.check_fault(&fault, stage)?;
+        if fault.when.is_none() || fault.kind == FaultKind::Answer {
+            fault
+                .region
+                .get_or_insert_with(|| self.topology.regions().swap_remove(0));
+        }
+        Ok(fault)
     }
 
     /// How long faults may come, in minutes.
@@ -355,7 +454,7 @@ impl Scenario {
             let Workload { kind, region, .. } = workload.get_ref();
             let checked = self.check_region(region.as_deref());
             checked.map_err(|what| (at, format!("workload {kind}: {what}")))?;
-            let checked = workload.get_ref().check(stage, &self.topology);
+            let checked = workload.get_ref().plan(&self.topology);
             checked.map_err(|what| (at, format!("workload {kind}: {what}")))?;
         }
         self.check_whole()
@@ -365,6 +464,7 @@ impl Scenario {
         fault.kind.check(stage, &self.topology)?;
         fault.check_settings()?;
         let has_stores = self.workloads().next().is_none()
+            || self.script.is_some()
             || self
                 .workloads()
                 .any(|workload| workload.kind == Kind::KeyStores.name());
@@ -373,7 +473,7 @@ impl Scenario {
         }
         let whole = Duration::from_secs_f64(self.minutes() * 60.0);
         let ends = fault.at + fault.lasts.unwrap_or_default();
-        if ends >= whole {
+        if ends >= whole && self.script.is_none() {
             return Err(format!(
                 "this fault ends {} s after the clients start, but the run lasts only {} s; make \
                  the fault end earlier or increase `minutes`",
@@ -399,9 +499,7 @@ impl Scenario {
         self.check_region(fault.to.as_deref())?;
         let regions = self.topology.regions();
         let hit = fault.region.as_deref().unwrap_or(&regions[0]);
-        if fault.kind == FaultKind::Named(NamedFault::Answer) {
-            fault.answers(hit, 0)?;
-        }
+        fault.api_fault(0, 0)?;
         let follows_event = fault.when.is_some() && fault.region.is_none() && regions.len() > 1;
         if fault.to.as_deref() == Some(hit) && !follows_event {
             return Err(format!(
@@ -413,7 +511,7 @@ impl Scenario {
         }
         if let Some(event) = fault.when {
             event.check(stage, &self.topology)?;
-            if fault.kind == FaultKind::Named(NamedFault::CertificatesEnd) {
+            if fault.kind == FaultKind::CertificatesEnd {
                 return Err(
                     "certificates expire at a fixed time, so this fault does not accept `when`"
                         .to_owned(),
@@ -430,7 +528,7 @@ impl Scenario {
         self.check_target(fault)
     }
 
-    fn check_region(&self, name: Option<&str>) -> Result<(), String> {
+    pub(crate) fn check_region(&self, name: Option<&str>) -> Result<(), String> {
         let regions = self.topology.regions();
         match name.filter(|name| !regions.iter().any(|region| region == name)) {
             None => Ok(()),
@@ -449,7 +547,7 @@ impl Random {
             RandomKinds::All(AllKinds::All) => {
                 // Most clients have no custom key stores.
                 let fits = |kind: &FaultKind| {
-                    let asked_for = matches!(kind, FaultKind::Named(_) | FaultKind::Store(_));
+                    let asked_for = !kind.can_be_random() || matches!(kind, FaultKind::Store(_));
                     !asked_for && kind.is_outlived() && kind.check(stage, topology).is_ok()
                 };
                 FaultKind::ALL.into_iter().filter(fits).collect()
@@ -523,7 +621,7 @@ impl Random {
                 return Err((at, what.to_owned()));
             }
             for kind in kinds {
-                if let FaultKind::Named(_) = kind {
+                if !kind.can_be_random() {
                     let what = format!(
                         "fault {kind}: this fault cannot be injected at random; schedule it in a \
                          [[fault]] table"

@@ -1,50 +1,105 @@
-//! How a scenario names a node: `"leader"`, `"follower"` or a number in the Region that is meant anyway, or as
-//! everywhere else with its Region, such as `"us-east-1/leader"` and `"us-east-1/2"`.
+//! How a scenario names a node: by its role or ID, optionally with its Region, such as `"us-east-1/leader"`.
 
 use std::fmt;
+use std::str::FromStr;
 
 use keyrum_types::NodeId;
 use serde::Deserialize;
 use serde::de::{self, Deserializer, Visitor};
 
-use super::NodeChoice;
-
-/// A node as it stands in the file.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Named {
-    region: Option<String>,
-    choice: NodeChoice,
+/// A node of a Region.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NodeChoice {
+    /// The current leader.
+    Leader,
+    /// The node that comes this many places after the leader, in the circular order of IDs.
+    Follower(u8),
+    /// The node with this ID.
+    Number(NodeId),
 }
 
-/// The node that is named; its Region becomes the one that is meant.
-pub(super) fn settle(
-    named: Option<Named>,
-    region: &mut Option<String>,
-) -> Result<Option<NodeChoice>, String> {
-    let Some(Named {
-        region: its,
-        choice,
-    }) = named
-    else {
-        return Ok(None);
-    };
-    match (&*region, its) {
-        (Some(said), Some(its)) if *said != its => Err(format!(
-            "`node` names a node in {its}, but `region` is {said}; name the Region in only one of \
-             the two settings"
-        )),
-        (_, its) => {
-            *region = its.or_else(|| region.take());
-            Ok(Some(choice))
+impl NodeChoice {
+    /// The first node after the leader.
+    pub const FOLLOWER: Self = Self::Follower(1);
+
+    /// Returns the chosen one of a Region's `nodes`, or why there is none.
+    pub fn among(self, nodes: &[NodeId], leader: Option<NodeId>) -> Result<NodeId, String> {
+        let offset = match self {
+            Self::Number(node) if nodes.contains(&node) => return Ok(node),
+            Self::Number(node) => return Err(format!("node {node} is not a member")),
+            Self::Leader => 0,
+            Self::Follower(nth) => usize::from(nth),
+        };
+        let at = nodes.iter().position(|node| Some(*node) == leader);
+        Ok(nodes[(at.ok_or("the Region has no leader")? + offset) % nodes.len()])
+    }
+
+    /// Checks that a Region of so many initial nodes has a node with this role.
+    pub(crate) fn check_role(self, nodes: NodeId) -> Result<(), String> {
+        match self {
+            Self::Follower(nth @ 2..) if NodeId::from(nth) >= nodes => {
+                Err(format!("a Region of {nodes} nodes has no {self}"))
+            }
+            _ => Ok(()),
         }
     }
 }
 
-fn choice(text: &str) -> Option<NodeChoice> {
-    match text {
-        "leader" => Some(NodeChoice::Leader),
-        "follower" => Some(NodeChoice::Follower),
-        _ => None,
+/// Returns the first of `nodes` with a higher ID than `node`, or else the first of all.
+pub fn next_node(nodes: &[NodeId], node: NodeId) -> NodeId {
+    *nodes
+        .iter()
+        .find(|other| **other > node)
+        .unwrap_or(&nodes[0])
+}
+
+impl FromStr for NodeChoice {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let choice = match (text, text.strip_prefix("follower")) {
+            ("leader", _) => Some(Self::Leader),
+            (_, Some("")) => Some(Self::FOLLOWER),
+            (_, Some(nth)) => nth.parse().ok().filter(|nth| *nth > 0).map(Self::Follower),
+            (_, None) => text.parse().ok().map(Self::Number),
+        };
+        choice.ok_or_else(|| {
+            format!("{text:?} is not a node; use leader, follower, follower2 or a node ID")
+        })
+    }
+}
+
+impl fmt::Display for NodeChoice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Leader => f.write_str("leader"),
+            Self::Follower(1) => f.write_str("follower"),
+            Self::Follower(nth) => write!(f, "follower{nth}"),
+            Self::Number(node) => write!(f, "{node}"),
+        }
+    }
+}
+
+/// A `node` setting as the file has it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Named {
+    region: Option<String>,
+    /// `None` for `"random"`, which only a workload accepts.
+    choice: Option<NodeChoice>,
+}
+
+impl Named {
+    /// Returns the node, and sets `region` to its Region if the name includes one.
+    pub(super) fn resolve(self, region: &mut Option<String>) -> Result<Option<NodeChoice>, String> {
+        if let (Some(stated), Some(own)) = (&*region, &self.region)
+            && stated != own
+        {
+            return Err(format!(
+                "`node` names a node in {own}, but `region` is {stated}; name the Region in only one of the two settings"
+            ));
+        }
+        *region = self.region.or(region.take());
+        Ok(self.choice)
     }
 }
 
@@ -55,10 +110,7 @@ impl<'de> Deserialize<'de> for Named {
             type Value = Named;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(
-                    "\"leader\", \"follower\" or a node number, optionally with a Region, such \
-                     as \"us-east-1/leader\"",
-                )
+                f.write_str("\"leader\", \"follower\" or a node number, optionally with a Region, such as \"us-east-1/leader\"")
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<Named, E> {
@@ -66,23 +118,18 @@ impl<'de> Deserialize<'de> for Named {
                     Some((region, node)) => (Some(region.to_owned()), node),
                     None => (None, text),
                 };
-                let number = || node.parse().ok().map(NodeChoice::Number);
-                // Alone, a number is written as one.
-                let number = region.as_ref().and_then(|_| number());
-                let choice = choice(node).or(number);
-                let wrong = || E::invalid_value(de::Unexpected::Str(text), &self);
-                choice
-                    .map(|choice| Named { region, choice })
-                    .ok_or_else(wrong)
+                let choice = (node != "random").then(|| node.parse()).transpose();
+                let choice =
+                    choice.map_err(|_| E::invalid_value(de::Unexpected::Str(text), &self))?;
+                Ok(Named { region, choice })
             }
 
             fn visit_i64<E: de::Error>(self, number: i64) -> Result<Named, E> {
                 let id = NodeId::try_from(number);
-                let wrong = |_| E::invalid_value(de::Unexpected::Signed(number), &self);
-                let choice = id.map(NodeChoice::Number).map_err(wrong)?;
+                let id = id.map_err(|_| E::invalid_value(de::Unexpected::Signed(number), &self))?;
                 Ok(Named {
                     region: None,
-                    choice,
+                    choice: Some(NodeChoice::Number(id)),
                 })
             }
         }

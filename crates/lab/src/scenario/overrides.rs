@@ -9,7 +9,7 @@ use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
 use crate::wording::list;
-use crate::workload::api::REGIONS;
+use crate::workload::directory::REGIONS;
 
 /// The table in which each short name is set. Other settings need their full path.
 const SHORT_NAMES: [(&str, &[&str]); 5] = [
@@ -99,6 +99,15 @@ impl Override {
                 insert(root, "link", links);
             }
             _ => {}
+        }
+        if let ["values", name] = path[..]
+            && root
+                .get("values")
+                .is_none_or(|values| values.get_ref().get(name).is_none())
+        {
+            return Err(format!(
+                "the scenario's [values] table has no `{name}`; add it to the file"
+            ));
         }
         set(root, &path, &value)?;
         if self.name == "reads" {

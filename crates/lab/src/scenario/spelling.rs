@@ -7,7 +7,7 @@ use keyrum_peers::faults::Shape;
 use serde::Deserialize;
 use serde::de::{self, Deserializer};
 
-use super::{Direction, FaultKind, FaultPlan, Stage};
+use super::{Direction, FaultKind, FaultPlan};
 
 const CUT: &str = "cut";
 
@@ -19,10 +19,16 @@ const COMMON_NAMES: [(&str, FaultKind); 3] = [
 ];
 
 fn kind_named(text: &str) -> Result<FaultKind, String> {
-    if text == "read-fails" {
-        return Err("scenarios do not support `read-fails`, because a running node seldom reads its disk; inject it \
-                    with `keyrum fault read-fails`"
-            .to_owned());
+    let advice = match text {
+        "read-fails" => Some("a running node seldom reads its disk"),
+        "lag" => Some("set `propagation_delay` in [topology] instead"),
+        "hold" => Some("set `hold_transient` in [topology], or use `cut` with `when`, instead"),
+        _ => None,
+    };
+    if let Some(advice) = advice {
+        return Err(format!(
+            "only `keyrum fault {text}` injects this fault, and scenarios do not support it; {advice}"
+        ));
     }
     let own = FaultKind::ALL.map(|kind| (kind.name(), kind));
     let mut all = COMMON_NAMES.iter().chain(&own);
@@ -50,11 +56,29 @@ pub(super) fn known_name<'de, D: Deserializer<'de>>(from: D) -> Result<String, D
 }
 
 impl FaultPlan {
-    /// Sets `kind` from the name, and removes the settings that only select the kind. As on the command line, `cut` and
+    /// Resolves its nodes, sets `kind` from the name, and removes the settings that only select the kind. As on the command line, `cut` and
     /// `delay` apply to a whole Region unless they name a node.
-    pub(super) fn resolve_kind(&mut self, stage: Stage) -> Result<(), String> {
+    pub(super) fn resolve(&mut self) -> Result<(), String> {
+        if let Some(named) = self.named.take() {
+            self.node = Some(
+                named
+                    .resolve(&mut self.region)?
+                    .ok_or("a fault needs one particular node, not \"random\"")?,
+            );
+        }
+        if let Some(to) = self.to.take_if(|to| to.contains('/')) {
+            let (region, peer) = to.split_once('/').unwrap_or_default();
+            if self.region.get_or_insert_with(|| region.to_owned()) != region || self.node.is_none()
+            {
+                return Err(
+                    "a link to a node must start at another node of the same Region".to_owned(),
+                );
+            }
+            self.peer = Some(peer.parse()?);
+        }
+
         self.kind = match kind_named(&self.name)? {
-            _ if self.name == CUT => self.partition(stage)?,
+            _ if self.name == CUT => self.partition()?,
             FaultKind::Delay => match (self.latency, self.node) {
                 (Some(_), Some(_)) => FaultKind::Slow,
                 (Some(_), None) => FaultKind::Distant,
@@ -70,17 +94,13 @@ impl FaultPlan {
         }
     }
 
-    fn partition(&mut self, stage: Stage) -> Result<FaultKind, String> {
+    fn partition(&mut self) -> Result<FaultKind, String> {
         self.direction.take_if(|way| *way == Direction::Both);
         let shape = self.shape.take();
         if self.clients.take() == Some(true) {
-            return match (shape, self.node, stage) {
-                (Some(_), ..) => Err("`shape` cannot be combined with `clients`"),
-                (_, None, _) => Err("`clients` requires `node`; list one fault for each node"),
-                (.., Stage::Simulation) => Err(
-                    "the simulator partitions one client host at a time; use the fault kind \
-                     `cut-client`",
-                ),
+            return match (shape, self.node) {
+                (Some(_), _) => Err("`shape` cannot be combined with `clients`"),
+                (_, None) => Err("`clients` requires `node`; list one fault for each node"),
                 _ => Ok(FaultKind::CutClient),
             }
             .map_err(str::to_owned);
@@ -91,6 +111,7 @@ impl FaultPlan {
             Some(Shape::Bridge) => FaultKind::Bridge,
             Some(Shape::Ring) => FaultKind::Ring,
             None if self.node.is_none() => FaultKind::Sever,
+            None if self.peer.is_some() => FaultKind::CutPair,
             None if self.to.is_some() => FaultKind::CutCourier,
             None if self.direction.is_some() => FaultKind::OneWay,
             None => FaultKind::Isolate,
@@ -124,6 +145,7 @@ mod tests {
             ("kind = 'cut'; node = 1; direction = 'in'", "one-way"),
             ("kind = 'cut'; node = 1; clients = true", "cut-client"),
             ("kind = 'cut'; shape = 'ring'", "ring"),
+            ("kind = 'cut'; node = 1; to = 'us-east-1/3'", "cut-pair"),
             ("kind = 'cut'; region = 'eu-west-1'", "sever"),
             ("kind = 'cut'; to = 'eu-west-1'; direction = 'out'", "sever"),
             ("kind = 'cut'; to = 'eu-west-1'; node = 2", "cut-courier"),

@@ -4,9 +4,6 @@ use std::time::Duration;
 
 use keyrum_xks::KeyStoreFault;
 
-use super::{FaultKind, Scenario};
-use crate::workload::Workload;
-
 /// A fault of the mock XKS proxy or the mock HSM behind custom key stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StoreFault {
@@ -55,15 +52,5 @@ impl StoreFault {
             Self::LocksOut => KeyStoreFault::StoreLocksOut,
             Self::Dies => KeyStoreFault::StoreDies,
         }
-    }
-}
-
-impl Scenario {
-    /// The client with custom key stores that its faults need, where it leaves clients to whoever plays it.
-    pub fn client_for_stores(&self) -> Option<Workload> {
-        let about_stores = |kind: &FaultKind| matches!(kind, FaultKind::Store(_));
-        let needs =
-            self.workloads().next().is_none() && self.fault_kinds().iter().any(about_stores);
-        needs.then(Workload::of_stores)
     }
 }

@@ -93,7 +93,7 @@ fn a_scenario_is_what_its_file_says() {
         times,
         (Duration::from_secs(5), Some(Duration::from_millis(1_500)))
     );
-    assert_eq!(one_way.node, Some(NodeChoice::Follower));
+    assert_eq!(one_way.node, Some(NodeChoice::FOLLOWER));
     assert_eq!(one_way.direction, Some(Direction::Out));
     assert_eq!(
         (one_way.clients, one_way.region.as_deref()),
@@ -109,10 +109,10 @@ fn a_scenario_is_what_its_file_says() {
         (sessions.clients, sessions.reads),
         (Some(4), Some(ReadMode::Lease))
     );
-    assert_eq!(sessions.plan(topology), None);
+
     let plan = keys.plan(topology).unwrap();
     assert_eq!((plan.objects, plan.region), (7, Some(1)));
-    assert_eq!(plan.node, crate::workload::NodeChoice::Leader);
+    assert_eq!(plan.route, crate::workload::Route::Node(NodeChoice::Leader));
     assert_eq!(plan.readers.unwrap().clients, 2);
     assert_eq!(
         scenario.expectations[0].get_ref().verdict,

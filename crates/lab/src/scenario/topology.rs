@@ -3,12 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use keyrum_consensus::ReadMode;
 use keyrum_consensus::{Timing, TimingError};
 use keyrum_node::topology::{link, wait};
 use keyrum_types::{NodeId, Region};
 use serde::Deserialize;
 use toml::Spanned;
 
+use super::NodeChoice;
 use super::{REGIONS, Stage, Wrong, time};
 
 /// Most Regions and nodes of a Region.
@@ -116,6 +118,22 @@ impl Topology {
         (timeout_ms < 4 * u128::from(round_trip_ms)).then(|| {
             format!("an election timeout of {timeout_ms} ms is less than four round trips of {round_trip_ms} ms, so a stable leader is not guaranteed")
         })
+    }
+
+    /// Returns the read mode of clients that name none, if it is not the usual one. As under `keyrum dev`, a propagation
+    /// delay makes `eventual` the default.
+    pub fn default_reads(&self) -> Option<ReadMode> {
+        (!self.propagation_delay.is_zero()).then_some(ReadMode::Eventual)
+    }
+
+    /// Checks that every Region begins with this node.
+    pub(crate) fn check_node(&self, node: NodeChoice) -> Result<(), String> {
+        match (node, self.nodes()) {
+            (NodeChoice::Number(node), nodes) if !(1..=nodes).contains(&node) => Err(format!(
+                "there is no node {node}; each Region has nodes 1 to {nodes}"
+            )),
+            (role, nodes) => role.check_role(nodes),
+        }
     }
 
     /// Returns the identity file.

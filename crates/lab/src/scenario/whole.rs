@@ -8,10 +8,11 @@ use keyrum_peers::SimulatedLink;
 use keyrum_types::{NodeId, Region};
 use toml::Spanned;
 
-use super::{Expectation, ExpectedVerdict, FaultKind, FaultPlan, NodeChoice, Scenario, Wrong};
+use super::Origin;
+use super::{ExpectedVerdict, FaultKind, FaultPlan, NodeChoice, Scenario, Wrong};
 use crate::checks::Finding;
 use crate::experiment::{Holds, Judgement};
-use crate::judge::{CHECKERS, LEFT_BEHIND, LIVE_CHECKS, by_name};
+use crate::judge::{CHECKERS, LIVE_CHECKS};
 use crate::wording::list;
 use crate::workload::OPERATIONS;
 
@@ -22,22 +23,11 @@ const SETTLING_ROUND_TRIPS: u32 = 60;
 const SETTLING_WITH_LOSS: Duration = Duration::from_secs(1_200);
 
 impl Scenario {
-    /// Returns the verdict that the scenario expects of each checker that it names. What a read mode gives up depends on
-    /// the settings, so with overrides only the expectations about guarantees and leaked keys remain.
+    /// Returns the verdict that the scenario expects of each checker that it names.
     pub fn expected(&self) -> BTreeMap<String, Holds> {
-        let is_as_written = self
-            .overrides
+        self.expectations
             .iter()
-            .all(|setting| setting.path()[0] == "expect");
-        let applies = |expectation: &&Expectation| {
-            let name = expectation.checker.as_str();
-            is_as_written
-                || name == LEFT_BEHIND
-                || by_name(name).is_none_or(|checker| checker.promised)
-        };
-        let expectations = self.expectations.iter().map(Spanned::get_ref);
-        expectations
-            .filter(applies)
+            .map(Spanned::get_ref)
             .map(|expectation| {
                 let holds = match expectation.verdict {
                     ExpectedVerdict::True => Holds::True,
@@ -84,7 +74,7 @@ impl Scenario {
             );
             Some(Finding::new("scenario", what))
         });
-        let findings: Vec<Finding> = findings.collect();
+        let findings: Vec<Finding> = findings.filter(|_| self.script().is_none()).collect();
         (!findings.is_empty()).then(|| Judgement::of("scenario", findings))
     }
 
@@ -122,7 +112,14 @@ impl Scenario {
 
     /// Checks that the node which a fault names can exist when the fault begins.
     pub(super) fn check_target(&self, fault: &FaultPlan) -> Result<(), String> {
-        let Some(NodeChoice::Number(node)) = fault.node else {
+        for node in fault.node.into_iter().chain(fault.peer) {
+            node.check_role(self.topology.nodes())?;
+        }
+        if let Some(peer) = fault.peer {
+            self.topology.check_node(peer)?;
+        }
+
+        let (Some(NodeChoice::Number(node)), Origin::Listed) = (fault.node, fault.origin) else {
             return Ok(());
         };
         let first = self.topology.regions().swap_remove(0);
@@ -133,12 +130,7 @@ impl Scenario {
                 in_region(other) && (other.at < fault.at || fault.when.is_some())
             })
         };
-        // A node with a damaged disk is replaced by a new one.
-        let adds = |other: &&FaultPlan| {
-            other.kind == FaultKind::MemberAdded
-                || other.kind == FaultKind::BitFlip
-                || !other.kind.is_outlived()
-        };
+        let adds = |other: &&FaultPlan| other.kind.adds_node();
         let highest = self.topology.nodes() + earlier().filter(adds).count() as NodeId;
         if node > highest {
             return Err(format!(

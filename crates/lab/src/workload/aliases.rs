@@ -35,7 +35,7 @@ pub(super) async fn read(client: &mut Client, name: &str) {
 }
 
 pub(super) async fn look(client: &mut Client, shared: &Shared, name: &str) {
-    let home = client.home();
+    let home = client.home;
     for number in 0..ALIASES {
         let input = json!({ "KeyId": alias(name, number) });
         client.insist(home, "DescribeKey", input).await;

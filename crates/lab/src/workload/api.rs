@@ -1,280 +1,304 @@
-//! A client of the KMS API over real HTTP, on any network.
+//! A KMS client that retries as an AWS SDK does, and records every attempt.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::fmt;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
-use http_body_util::{BodyExt as _, Full};
-use hyper::Request;
+use hyper::Response;
 use hyper::body::Bytes;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
 use keyrum_consensus::ReadMode;
-use keyrum_runtime::{Network, spawn};
-use keyrum_server::answers::Answers;
 use keyrum_types::NodeId;
 use serde_json::Value;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use super::directory::{Directory, Place};
 use super::recorder::{Asked, Recorder};
-use crate::experiment::Outcome;
+use super::transport::{ClientHost, Connection, RESPONSE_TIMEOUT};
+use crate::dice::Dice;
+use crate::experiment::{DEFAULT_ACCOUNT, Outcome};
 
-/// How long a client tries to connect.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The attempts of one call. Source: AWS SDKs and Tools Reference Guide, "Retry behavior", standard mode.
+pub const SDK_ATTEMPTS: u32 = 3;
 
-/// How long a client waits for an answer: a node answers within 5 s, whatever happens.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(7);
+/// The longest pause before the first retry, in milliseconds. It doubles with each further one.
+const BACKOFF_MS: u64 = 100;
 
-/// What signatures that nobody checks say.
+/// The date and signature of requests. The lab's nodes accept any credentials, and check neither.
 const DAY: &str = "20270115";
 const UNCHECKED: &str = "0000000000000000000000000000000000000000000000000000000000000000";
 
-/// A node: in which Region, counted from 0, and which one there.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+/// One KMS call.
+#[derive(Clone, Copy)]
+pub struct Request<'r> {
     /// The Region's number.
     pub region: usize,
-    /// The node's id.
-    pub node: NodeId,
+    /// The node to call directly, or `None` for the endpoint.
+    pub node: Option<NodeId>,
+    /// The operation's name.
+    pub operation: &'r str,
+    /// Its parameters.
+    pub input: &'r Value,
+    /// The read mode.
+    pub reads: ReadMode,
 }
 
-/// The Regions of scenarios that only say how many.
-pub const REGIONS: [&str; 3] = ["us-east-1", "eu-west-1", "us-west-2"];
-
-impl Place {
-    /// Returns the name of the node's host in a simulation.
-    pub fn host(self) -> String {
-        match self.region {
-            0 => format!("node-{}", self.node),
-            other => format!("{}-{}", REGIONS[other], self.node),
-        }
-    }
+/// The identity that a client calls as. The default is the root of the default account.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Caller {
+    /// Another account.
+    pub account: Option<String>,
+    /// A role of the account, which the client assumes before each request.
+    pub role: Option<String>,
 }
 
-impl fmt::Display for Place {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", REGIONS[self.region], self.node)
-    }
-}
-
-/// Where the nodes of the Regions take calls.
-#[derive(Default)]
-pub struct Directory {
-    /// The Regions' names, by number.
-    pub regions: Vec<String>,
-    /// The `HOST:PORT` of each current member. The run updates it when a node joins or leaves.
-    pub nodes: RefCell<BTreeMap<Place, String>>,
-    /// Faults of what their clients are answered.
-    pub answers: Arc<Answers>,
-}
-
-/// A client with one connection at a time.
+/// A client that makes one call at a time.
 pub struct Api {
-    network: Arc<dyn Network>,
-    directory: Rc<Directory>,
+    host: Rc<ClientHost>,
     recorder: Recorder,
     client: usize,
-    /// The account it calls as, if not the one that unsigned callers have.
-    account: Option<String>,
-    connection: Option<(Place, SendRequest<Full<Bytes>>)>,
+    connection: Connection,
+    /// The identity of its next calls.
+    pub caller: Caller,
+    /// The number of its last attempt in the history.
+    pub last_call: usize,
+    /// Whether any attempt of its last call had an unknown outcome.
+    pub had_unknown_attempt: bool,
 }
 
+/// An attempt's outcome, and whether an SDK would retry it.
+type Attempt = (Outcome, bool);
+
 impl Api {
-    /// A client that calls the nodes of a directory; the recorder notes its calls as those of
-    /// `client`, a number that [`Recorder::client`] gave.
-    pub fn new(
-        network: Arc<dyn Network>,
-        directory: Rc<Directory>,
-        recorder: Recorder,
-        client: usize,
-    ) -> Self {
+    /// Returns a client whose calls are recorded as those of `client`, a number from [`Recorder::client`].
+    pub fn new(host: Rc<ClientHost>, recorder: Recorder, client: usize) -> Self {
         Self {
-            network,
-            directory,
+            host,
             recorder,
             client,
-            account: None,
-            connection: None,
+            connection: Connection::default(),
+            caller: Caller::default(),
+            last_call: 0,
+            had_unknown_attempt: false,
         }
     }
 
-    /// Calls as the root of an account from now on, which nodes believe that accept any credentials.
-    pub fn call_as(&mut self, account: impl Into<String>) {
-        self.account = Some(account.into());
-    }
-
-    /// Returns the addresses that it calls.
+    /// Returns the cluster's members.
     pub fn directory(&self) -> &Directory {
-        &self.directory
+        &self.host.directory
     }
 
-    /// The nodes of a Region.
-    pub fn nodes(&self, region: usize) -> Vec<NodeId> {
-        self.directory.nodes_of(region)
-    }
-
-    /// Returns the number of Regions.
-    pub(crate) fn regions(&self) -> usize {
-        self.directory.regions.len()
-    }
-
-    /// A Region's name.
-    pub(crate) fn region_name(&self, region: usize) -> &str {
-        &self.directory.regions[region]
-    }
-
-    /// Makes one call to one node, which reads in a certain way.
-    pub async fn call(
-        &mut self,
-        place: Place,
-        operation: &str,
-        input: &Value,
-        reads: ReadMode,
-    ) -> Outcome {
-        let number = self.recorder.begins(Asked {
-            client: self.client,
-            region: &self.directory.regions[place.region],
-            node: Some(place.node),
-            operation,
-            caller: self.account.as_deref(),
-            reads: Some(reads.name().into()),
-            input,
-        });
-        let outcome = self.answered(place, operation, input, reads).await;
-        self.recorder.ended(number, &outcome);
+    /// Makes a call, and retries it after a transient error. The outcome stays unknown if an earlier attempt may have
+    /// been applied and no later one got a definite response.
+    pub async fn call(&mut self, request: Request<'_>, attempts: u32, dice: &mut Dice) -> Outcome {
+        let (mut outcome, mut is_transient) = self.record(request, false).await;
+        for retry in 1..attempts {
+            if !is_transient {
+                break;
+            }
+            sleep(Duration::from_millis(
+                dice.between(1, BACKOFF_MS << (retry - 1).min(7)),
+            ))
+            .await;
+            let next;
+            (next, is_transient) = self.record(request, true).await;
+            if !matches!(
+                (&outcome, &next),
+                (Outcome::Unknown(_), Outcome::NotDone(_))
+            ) {
+                outcome = next;
+            }
+        }
         outcome
     }
 
-    /// Makes a call, unless a fault answers it.
-    async fn answered(
+    /// Makes one attempt on one node.
+    pub async fn call_node(
         &mut self,
         place: Place,
         operation: &str,
         input: &Value,
         reads: ReadMode,
     ) -> Outcome {
-        let directory = self.directory.clone();
-        let answers = &directory.answers;
-        let region = directory.regions[place.region].parse();
-        let Some(region) = region.ok().filter(|_| answers.any()) else {
-            return self.attempt(place, operation, input, reads).await;
+        let request = Request {
+            region: place.region,
+            node: Some(place.node),
+            operation,
+            input,
+            reads,
         };
-        let before = answers.do_to_call(operation, &region, false);
-        match timeout(ANSWER_TIMEOUT, before).await {
-            Ok(None) => {}
-            Ok(Some(answered)) => return Outcome::NotDone(answered.error.code.to_owned()),
-            Err(_) => {
-                return Outcome::NotDone(
-                    "no response in time, because of an injected fault".to_owned(),
-                );
-            }
+        self.record(request, false).await.0
+    }
+
+    async fn record(&mut self, request: Request<'_>, is_retry: bool) -> Attempt {
+        self.last_call = self.recorder.begins(Asked {
+            client: self.client,
+            region: &self.host.directory.regions[request.region],
+            node: request.node,
+            operation: request.operation,
+            caller: self.caller.account.as_deref(),
+            reads: Some(request.reads.name().into()),
+            input: request.input,
+            is_retry,
+        });
+        let attempt = self.attempt(request).await;
+        self.recorder.ended(self.last_call, &attempt.0);
+        self.had_unknown_attempt =
+            is_retry && self.had_unknown_attempt || matches!(attempt.0, Outcome::Unknown(_));
+        attempt
+    }
+
+    async fn attempt(&mut self, request: Request<'_>) -> Attempt {
+        if let Some((reason, is_transient)) = self.injected(request, false).await {
+            return (Outcome::NotDone(reason), is_transient);
         }
-        let outcome = self.attempt(place, operation, input, reads).await;
-        if !matches!(outcome, Outcome::Done(_)) {
-            return outcome;
+        let outcome = self
+            .execute(request)
+            .await
+            .unwrap_or_else(|outcome| outcome);
+        if outcome.response().is_some()
+            && let Some((reason, is_transient)) = self.injected(request, true).await
+        {
+            return (Outcome::Unknown(reason), is_transient);
         }
-        let after = answers.do_to_call(operation, &region, true);
-        match timeout(ANSWER_TIMEOUT, after).await {
-            Ok(None) => outcome,
-            Ok(Some(answered)) => Outcome::Unknown(answered.error.code.to_owned()),
-            Err(_) => {
-                Outcome::Unknown("no response in time, because of an injected fault".to_owned())
-            }
+        let is_transient = !outcome.is_definite() || outcome.error() == Some("ThrottlingException");
+        (outcome, is_transient)
+    }
+
+    /// Returns the error that an API fault puts before or after a request, and whether an SDK would retry it.
+    async fn injected(&self, request: Request<'_>, is_done: bool) -> Option<(String, bool)> {
+        let Directory {
+            answers, regions, ..
+        } = self.directory();
+        let region = answers
+            .any()
+            .then(|| regions[request.region].parse().ok())??;
+        match timeout(
+            RESPONSE_TIMEOUT,
+            answers.do_to_call(request.operation, &region, is_done),
+        )
+        .await
+        {
+            Ok(injected) => injected.map(|injected| {
+                let error = injected.error;
+                (
+                    error.code.to_owned(),
+                    error.status >= 500 || error.code == "ThrottlingException",
+                )
+            }),
+            Err(_) => Some((
+                "no response in time, because of an injected fault".to_owned(),
+                true,
+            )),
         }
     }
 
-    async fn attempt(
-        &mut self,
-        place: Place,
-        operation: &str,
-        input: &Value,
-        reads: ReadMode,
-    ) -> Outcome {
-        let kept = self
-            .connection
-            .take()
-            .filter(|(to, sender)| *to == place && !sender.is_closed());
-        let addr = self.directory.nodes.borrow().get(&place).cloned();
-        let Some(addr) = &addr else {
-            return Outcome::NotDone("there is no such node".to_owned());
+    async fn execute(&mut self, request: Request<'_>) -> Result<Outcome, Outcome> {
+        let account = self
+            .caller
+            .account
+            .clone()
+            .unwrap_or_else(|| DEFAULT_ACCOUNT.to_owned());
+        let http = match self.caller.role.clone() {
+            None => self.signed(request, &account, "kms"),
+            Some(role) => {
+                let (key, token) = self.assume_role(request, &account, &role).await?;
+                self.signed(request, &key, "kms")
+                    .header("x-amz-security-token", token)
+            }
         };
-        let mut sender = match kept {
-            Some((_, sender)) => sender,
-            None => match timeout(CONNECT_TIMEOUT, connect(&*self.network, addr)).await {
-                Ok(Ok(sender)) => sender,
-                Ok(Err(error)) => return Outcome::NotDone(format!("cannot connect: {error}")),
-                Err(_) => return Outcome::NotDone("the connection attempt timed out".to_owned()),
-            },
-        };
-        let host = addr.split(':').next().unwrap_or(addr);
-        let mut request = Request::post("/");
-        if let Some(account) = &self.account {
-            let region = self.region_name(place.region);
-            let scope = format!("{account}/{DAY}/{region}/kms/aws4_request");
-            let credentials = format!(
-                "AWS4-HMAC-SHA256 Credential={scope}, SignedHeaders=host, Signature={UNCHECKED}"
-            );
-            request = request.header("authorization", credentials);
-        }
-        let request = request
-            .header("host", host)
+        let http = http
             .header("content-type", "application/x-amz-json-1.1")
-            .header("x-amz-target", format!("TrentService.{operation}"))
-            .header("x-keyrum-consistency", reads.name())
-            .body(Full::new(Bytes::from(input.to_string())))
-            .expect("every part is plain ASCII");
-        match timeout(ANSWER_TIMEOUT, exchange(&mut sender, request)).await {
-            Ok(Ok(outcome)) => {
-                self.connection = Some((place, sender));
-                outcome
+            .header(
+                "x-amz-target",
+                format!("TrentService.{}", request.operation),
+            )
+            .header("x-keyrum-consistency", request.reads.name());
+        let response = self.send(request, http, request.input.to_string()).await?;
+        let is_unknown = response
+            .headers()
+            .get("x-keyrum-outcome")
+            .is_some_and(|value| value == "unknown");
+        let body = match response.body().is_empty() {
+            true => Value::Null,
+            false => serde_json::from_slice(response.body())
+                .map_err(|error| Outcome::Unknown(error.to_string()))?,
+        };
+        Ok(outcome_of(response.status().as_u16(), is_unknown, body))
+    }
+
+    /// Returns the access key ID and the token of a new session. STS is always called through the endpoint.
+    async fn assume_role(
+        &mut self,
+        request: Request<'_>,
+        account: &str,
+        role: &str,
+    ) -> Result<(String, String), Outcome> {
+        let request = Request {
+            node: None,
+            ..request
+        };
+        let http = self
+            .signed(request, account, "sts")
+            .header("content-type", "application/x-www-form-urlencoded");
+        let form = format!(
+            "Action=AssumeRole&Version=2011-06-15&RoleSessionName=lab&RoleArn=arn:aws:iam::{account}:role/{role}"
+        );
+        let response = self.send(request, http, form).await?;
+        let xml = String::from_utf8_lossy(response.body());
+        let element = |tag: &str| Some(xml.split_once(tag)?.1.split('<').next()?.to_owned());
+        let cause = || {
+            format!(
+                "cannot assume the role {role}: {}",
+                element("<Message>").unwrap_or_default()
+            )
+        };
+        element("<AccessKeyId>")
+            .zip(element("<SessionToken>"))
+            .ok_or_else(|| Outcome::NotDone(cause()))
+    }
+
+    fn signed(
+        &self,
+        request: Request<'_>,
+        key: &str,
+        service: &str,
+    ) -> hyper::http::request::Builder {
+        let scope = format!(
+            "{key}/{DAY}/{}/{service}/aws4_request",
+            self.directory().regions[request.region]
+        );
+        let authorization = format!(
+            "AWS4-HMAC-SHA256 Credential={scope}, SignedHeaders=host, Signature={UNCHECKED}"
+        );
+        hyper::Request::post("/")
+            .header("host", "localhost")
+            .header("authorization", authorization)
+    }
+
+    async fn send(
+        &mut self,
+        request: Request<'_>,
+        http: hyper::http::request::Builder,
+        body: String,
+    ) -> Result<Response<Bytes>, Outcome> {
+        let http = http
+            .body(Bytes::from(body))
+            .map_err(|error| Outcome::NotDone(error.to_string()))?;
+        match request.node {
+            None => Ok(self.host.route(http).await),
+            Some(node) => {
+                self.connection
+                    .send(
+                        &self.host,
+                        Place {
+                            region: request.region,
+                            node,
+                        },
+                        http,
+                    )
+                    .await
             }
-            Ok(Err(error)) => Outcome::Unknown(error),
-            Err(_) => Outcome::Unknown("no response in time".to_owned()),
         }
     }
-}
-
-async fn connect(network: &dyn Network, addr: &str) -> Result<SendRequest<Full<Bytes>>, String> {
-    let stream = network
-        .connect(addr)
-        .await
-        .map_err(|error| error.to_string())?;
-    let (sender, connection) = http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| error.to_string())?;
-    // How the connection ended shows in the call that was under way.
-    spawn(async move { drop(connection.await) });
-    Ok(sender)
-}
-
-async fn exchange(
-    sender: &mut SendRequest<Full<Bytes>>,
-    request: Request<Full<Bytes>>,
-) -> Result<Outcome, String> {
-    let response = sender
-        .send_request(request)
-        .await
-        .map_err(|error| error.to_string())?;
-    let status = response.status().as_u16();
-    let unknown = response
-        .headers()
-        .get("x-keyrum-outcome")
-        .is_some_and(|value| value == "unknown");
-    let body = response
-        .into_body()
-        .collect()
-        .await
-        .map_err(|error| error.to_string())?;
-    let body = body.to_bytes();
-    let body: Value = if body.is_empty() {
-        Value::Null
-    } else {
-        serde_json::from_slice(&body).map_err(|error| error.to_string())?
-    };
-    Ok(outcome_of(status, unknown, body))
 }
 
 /// What an answer says of its call. `unknown`: it has the header `x-keyrum-outcome: unknown`.

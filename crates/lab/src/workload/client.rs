@@ -1,4 +1,4 @@
-//! One client of a workload: where it calls and how, and what it was told.
+//! One client of a workload, which decides where each of its requests goes.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -7,220 +7,155 @@ use std::time::Duration;
 use keyrum_consensus::ReadMode;
 use keyrum_types::NodeId;
 use serde_json::Value;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use super::Progress;
-use super::api::{Api, Place};
+use super::api::{Api, Request, SDK_ATTEMPTS};
+use super::{Phase, Stage};
 use crate::dice::Dice;
-use crate::experiment::{Outcome, is_write};
+use crate::experiment::Outcome;
+use crate::scenario::{NodeChoice, next_node};
 
-/// How long a client tries a call whose answer it needs.
+/// How often and at what interval a client repeats a call whose response it needs.
 const TRIES: u32 = 200;
 const TRY_EVERY: Duration = Duration::from_millis(100);
 
-/// Which node of a Region a client calls.
+/// Where a client sends its requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum NodeChoice {
-    /// Now one, now another, and the next one if one fails.
+pub enum Route {
+    /// To the cluster's endpoint, as an application does.
     #[default]
-    Any,
-    /// This one, for as long as it is a member.
-    Node(NodeId),
-    /// The one that leads when the client begins, also when it leads no more.
-    Leader,
-    /// The one after it.
-    Follower,
+    Endpoint,
+    /// To any node, even an unhealthy one, and without retries. Such a client finds bugs that routing would hide.
+    Random,
+    /// Always to the node that has this role when the client begins.
+    Node(NodeChoice),
 }
 
-/// Tells which node leads a Region, if one does.
+/// Returns the leader of a Region, if it has one.
 pub type LeaderOf = Rc<dyn Fn(usize) -> Option<NodeId>>;
 
-/// A client.
 pub(crate) struct Client {
     pub(crate) dice: Dice,
-    api: Api,
-    /// Where it calls, unless it is told.
-    home: usize,
-    choice: NodeChoice,
-    /// Which node of each Region it calls now.
-    at: Vec<NodeId>,
+    pub(crate) api: Api,
     pub(crate) reads: ReadMode,
-    leader_of: LeaderOf,
-    progress: Rc<Progress>,
+    /// The Region of its calls, unless a workload names another.
+    pub(crate) home: usize,
+    /// Whether the scenario confines it to that Region.
+    pub(crate) stays_home: bool,
+    pub(crate) route: Route,
+    /// The node that it calls in each Region, or `None` for the endpoint.
+    pub(crate) nodes: Vec<Option<NodeId>>,
+    /// When its last call ended of which an attempt had an unknown outcome.
+    pub(crate) last_unknown: Option<Instant>,
+    /// The errors that its calls were rejected with since this was last emptied, each with its operation.
+    pub(crate) rejections: Vec<(String, Outcome)>,
+    pub(crate) phase: Rc<Cell<Phase>>,
 }
 
 impl Client {
-    pub(crate) fn new(
-        api: Api,
-        dice: Dice,
-        home: usize,
-        (choice, reads): (NodeChoice, ReadMode),
-        leader_of: LeaderOf,
-        progress: Rc<Progress>,
-    ) -> Self {
-        let at = (0..api.regions())
-            .map(|region| api.nodes(region)[0])
-            .collect();
-        Self {
-            dice,
-            api,
-            home,
-            choice,
-            at,
-            reads,
-            leader_of,
-            progress,
-        }
-    }
-
-    /// Chooses its nodes. A client that wants a leader waits until there is one.
-    pub(crate) async fn settle(&mut self) {
-        for region in 0..self.api.regions() {
-            self.at[region] = match self.choice {
-                NodeChoice::Any => self.dice.pick(&self.api.nodes(region)),
-                NodeChoice::Node(node) => node,
-                NodeChoice::Leader => self.leader(region).await,
-                NodeChoice::Follower => {
-                    let leader = self.leader(region).await;
-                    self.after(region, leader)
+    /// Chooses its nodes. A client that names a role waits until there is a leader.
+    pub(crate) async fn choose_nodes(&mut self, stage: &Stage) {
+        for region in (0..self.regions())
+            .filter(|region| !self.stays_home || *region == self.home)
+            .collect::<Vec<_>>()
+        {
+            self.nodes[region] = loop {
+                let members = self.api.directory().nodes_of(region);
+                match self.route {
+                    Route::Endpoint => break None,
+                    Route::Random => break Some(self.dice.pick(&members)),
+                    Route::Node(NodeChoice::Number(node)) => break Some(node),
+                    Route::Node(role) => match role.among(&members, (stage.leader_of)(region)) {
+                        Ok(node) => break Some(node),
+                        Err(_) => sleep(TRY_EVERY).await,
+                    },
                 }
             };
         }
     }
 
-    async fn leader(&self, region: usize) -> NodeId {
-        loop {
-            if let Some(leader) = (self.leader_of)(region) {
-                return leader;
-            }
-            sleep(TRY_EVERY).await;
-        }
+    /// Returns whether it should make further calls: the load continues, and the one node that it calls is a member.
+    pub(crate) fn is_working(&self) -> bool {
+        let is_member = |node| self.api.directory().nodes_of(self.home).contains(&node);
+        self.phase.get() == Phase::Work
+            && (self.route == Route::Random || self.nodes[self.home].is_none_or(is_member))
     }
 
-    fn after(&self, region: usize, node: NodeId) -> NodeId {
-        let nodes = self.api.nodes(region);
-        let next = nodes.iter().find(|other| **other > node);
-        *next.unwrap_or(&nodes[0])
-    }
-
-    /// How many Regions there are.
     pub(crate) fn regions(&self) -> usize {
-        self.api.regions()
+        self.nodes.len()
     }
 
-    /// Where it calls, unless it is told.
-    pub(crate) fn home(&self) -> usize {
-        self.home
+    /// Returns a random one of the Regions that it may call.
+    pub(crate) fn any_region(&mut self) -> usize {
+        if self.stays_home {
+            self.home
+        } else {
+            self.dice.index(self.nodes.len())
+        }
     }
 
-    /// A Region's name.
     pub(crate) fn region_name(&self, region: usize) -> String {
-        self.api.region_name(region).to_owned()
+        self.api.directory().regions[region].clone()
     }
 
-    /// Now and then, a client that may goes to another node.
-    pub(crate) fn wander(&mut self) {
-        if self.choice == NodeChoice::Any && self.dice.percent(15) {
-            for region in 0..self.api.regions() {
-                self.at[region] = self.dice.pick(&self.api.nodes(region));
-            }
-        }
-    }
-
-    /// A client that may goes to the next node.
+    /// Makes a client of random nodes choose new ones.
     pub(crate) fn move_on(&mut self) {
-        if self.choice == NodeChoice::Any {
-            for region in 0..self.api.regions() {
-                self.at[region] = self.after(region, self.at[region]);
-            }
+        for region in (0..self.regions()).filter(|_| self.route == Route::Random) {
+            self.nodes[region] = Some(self.dice.pick(&self.api.directory().nodes_of(region)));
         }
     }
 
-    /// A call in the client's own Region.
+    /// Makes a call in the client's own Region.
     pub(crate) async fn call(&mut self, operation: &str, input: Value) -> Outcome {
         self.call_in(self.home, operation, input).await
     }
 
-    /// A call in a Region.
     pub(crate) async fn call_in(
         &mut self,
         region: usize,
         operation: &str,
         input: Value,
     ) -> Outcome {
-        let reads = self.reads;
-        self.call_reading(reads, region, operation, &input).await
-    }
-
-    async fn call_reading(
-        &mut self,
-        reads: ReadMode,
-        region: usize,
-        operation: &str,
-        input: &Value,
-    ) -> Outcome {
-        if !self.api.nodes(region).contains(&self.at[region]) {
-            self.at[region] = self.after(region, self.at[region]);
-        }
-        let node = self.at[region];
-        let place = Place { region, node };
-        let outcome = self.api.call(place, operation, input, reads).await;
-        let count = |counter: &Cell<u64>| counter.set(counter.get() + 1);
-        count(&self.progress.calls);
-        let failed = match &outcome {
-            Outcome::Done(_) => {
-                count(match is_write(operation) {
-                    true => &self.progress.acknowledged,
-                    false => &self.progress.answered,
-                });
-                false
-            }
-            Outcome::Refused { .. } => false,
-            Outcome::NotDone(_) => {
-                count(&self.progress.not_done);
-                true
-            }
-            Outcome::Unknown(_) => {
-                count(&self.progress.unknown);
-                true
-            }
+        let request = Request {
+            region,
+            node: self.nodes[region],
+            operation,
+            input: &input,
+            reads: self.reads,
         };
-        if failed && self.choice == NodeChoice::Any {
-            self.at[region] = self.after(region, node);
+        let attempts = if self.route == Route::Random {
+            1
+        } else {
+            SDK_ATTEMPTS
+        };
+        let outcome = self.api.call(request, attempts, &mut self.dice).await;
+        if self.api.had_unknown_attempt {
+            self.last_unknown = Some(Instant::now());
+        }
+        if matches!(outcome, Outcome::Refused { .. }) {
+            self.rejections
+                .push((operation.to_owned(), outcome.clone()));
+        }
+        if let (Route::Random, Some(node), false) =
+            (self.route, self.nodes[region], outcome.is_definite())
+        {
+            self.nodes[region] = Some(next_node(&self.api.directory().nodes_of(region), node));
         }
         outcome
     }
 
-    /// A linearizable call, again and again until it is answered, from node to node. `None`: it is
-    /// refused, or never answered.
+    /// Repeats a call until KMS responds. Returns `None` if it is rejected, or never gets a response.
     pub(crate) async fn insist(
         &mut self,
         region: usize,
         operation: &str,
         input: Value,
     ) -> Option<Value> {
-        self.insist_on(region, operation, || input.clone()).await
-    }
-
-    /// Makes a call until it succeeds, with a new input for every try.
-    pub(crate) async fn insist_on(
-        &mut self,
-        region: usize,
-        operation: &str,
-        input: impl Fn() -> Value,
-    ) -> Option<Value> {
         for _ in 0..TRIES {
-            let (reads, input) = (ReadMode::Linearizable, input());
-            match self.call_reading(reads, region, operation, &input).await {
-                Outcome::Done(answer) => return Some(answer),
+            match self.call_in(region, operation, input.clone()).await {
+                Outcome::Done(response) => return Some(response),
                 Outcome::Refused { .. } => return None,
-                Outcome::NotDone(_) | Outcome::Unknown(_) => {
-                    // A client of any node has moved on already. A second step would skip every other node.
-                    if self.choice != NodeChoice::Any {
-                        self.at[region] = self.after(region, self.at[region]);
-                    }
-                    sleep(TRY_EVERY).await;
-                }
+                Outcome::NotDone(_) | Outcome::Unknown(_) => sleep(TRY_EVERY).await,
             }
         }
         None

@@ -4,8 +4,11 @@
 use serde_json::{Value, json};
 
 use super::client::Client;
-use crate::checks::never_twice::COUNT;
+
 use crate::experiment::Outcome;
+
+/// The tag that holds the counter.
+const COUNT: &str = "count";
 
 /// Counts one more, unless the number cannot be read.
 pub(super) async fn work(client: &mut Client, key: &str) {

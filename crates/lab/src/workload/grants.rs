@@ -17,7 +17,7 @@ pub(super) async fn work(client: &mut Client, shared: &Shared, is_guest: bool) {
         client.call("Encrypt", input).await;
         return;
     }
-    let home = client.home();
+    let home = client.home;
     let given = shared.put.borrow().len();
     match client.dice.below(100) {
         0..40 if given < GRANTS_MAX => {

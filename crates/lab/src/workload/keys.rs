@@ -9,7 +9,8 @@ use crate::experiment::Outcome;
 /// The tag that is written.
 const TAG: &str = "lab";
 
-pub(super) async fn work(client: &mut Client, shared: &Shared, name: &str) {
+/// Makes one call, and returns the key that it chose.
+pub(super) async fn work(client: &mut Client, shared: &Shared, name: &str) -> String {
     let key = client.dice.index(shared.keys());
     let id = json!({ "KeyId": shared.key(key) });
     let with = |member: &str, value: Value| {
@@ -52,7 +53,7 @@ pub(super) async fn work(client: &mut Client, shared: &Shared, name: &str) {
                 let input = json!({ "CiphertextBlob": put.text });
                 client.call("Decrypt", input).await
             }
-            None => return,
+            None => return shared.key(key),
         },
         _ => client.call("DescribeKey", id).await,
     };
@@ -61,10 +62,11 @@ pub(super) async fn work(client: &mut Client, shared: &Shared, name: &str) {
     {
         shared.leave(key, blob);
     }
+    shared.key(key)
 }
 
 pub(super) async fn look(client: &mut Client, id: Value) {
-    let home = client.home();
+    let home = client.home;
     for operation in ["DescribeKey", "ListResourceTags"] {
         client.insist(home, operation, id.clone()).await;
     }

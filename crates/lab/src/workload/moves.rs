@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use keyrum_consensus::ReadMode;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -17,7 +16,7 @@ const LOOKS: u32 = 400;
 
 /// Replicates a new key to all other Regions, and waits until it can be used there.
 pub(super) async fn spread(client: &mut Client, key: &str, phase: &Cell<Phase>) {
-    let home = client.home();
+    let home = client.home;
     for region in (0..client.regions()).filter(|region| *region != home) {
         let to = client.region_name(region);
         let input = json!({ "KeyId": key, "ReplicaRegion": to });
@@ -37,7 +36,7 @@ pub(super) async fn spread(client: &mut Client, key: &str, phase: &Cell<Phase>) 
 pub(super) async fn work(client: &mut Client, shared: &Shared) {
     let key = client.dice.index(shared.keys());
     let id = shared.key(key);
-    let region = client.dice.index(client.regions());
+    let region = client.any_region();
     match client.dice.below(100) {
         0..20 => {
             let to = client.dice.index(client.regions());
@@ -72,16 +71,26 @@ pub(super) async fn work(client: &mut Client, shared: &Shared) {
     }
 }
 
-/// Shows every member of a family.
-pub(super) async fn look(client: &mut Client, id: Value) {
+/// Reads the shared properties of a key in every Region, and returns the Regions in which it is enabled.
+pub(super) async fn look(client: &mut Client, id: Value) -> Vec<usize> {
+    let mut enabled = Vec::new();
+    let all =
+        json!({ "KeyId": id["KeyId"], "IncludeKeyMaterial": "ALL_KEY_MATERIAL", "Limit": 1000 });
     for region in 0..client.regions() {
-        client.insist(region, "DescribeKey", id.clone()).await;
+        let Some(key) = client.insist(region, "DescribeKey", id.clone()).await else {
+            continue;
+        };
+        client
+            .insist(region, "GetKeyRotationStatus", id.clone())
+            .await;
+        client.insist(region, "ListKeyRotations", all.clone()).await;
+        enabled.extend((key["KeyMetadata"]["KeyState"] == "Enabled").then_some(region));
     }
+    enabled
 }
 
 /// Decrypts what is left everywhere.
 pub(super) async fn decrypt_all(client: &mut Client, shared: &Shared) {
-    client.reads = ReadMode::Linearizable;
     let left = shared.put.borrow().clone();
     for put in left {
         for region in 0..client.regions() {

@@ -1,6 +1,7 @@
 //! Notes every call of a run, for the checkers and the report.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use keyrum_runtime::lock;
@@ -56,6 +57,7 @@ struct Inner {
 struct Notes {
     clients: Vec<String>,
     calls: Vec<Call>,
+    unmeasured: BTreeSet<usize>,
     last_us: u64,
 }
 
@@ -76,6 +78,8 @@ pub struct Asked<'a> {
     pub reads: Option<Cow<'static, str>>,
     /// The call's input.
     pub input: &'a Value,
+    /// Whether it repeats the client's previous call.
+    pub is_retry: bool,
 }
 
 impl Recorder {
@@ -117,6 +121,21 @@ impl Recorder {
         notes.clients.len() - 1
     }
 
+    /// Excludes a client's calls from the run's measurements.
+    pub fn exclude_from_metrics(&self, client: usize) {
+        if let Some(inner) = &self.0 {
+            inner.notes().unmeasured.insert(client);
+        }
+    }
+
+    /// Returns the clients that are not measured.
+    pub fn unmeasured(&self) -> BTreeSet<usize> {
+        self.0
+            .as_ref()
+            .map(|inner| inner.notes().unmeasured.clone())
+            .unwrap_or_default()
+    }
+
     /// The time. No two moments that are asked for are alike, so that what happened first is
     /// always earlier.
     pub fn now_us(&self) -> u64 {
@@ -141,11 +160,23 @@ impl Recorder {
             reads: asked.reads,
             input: inner.without_secrets(asked.input),
             outcome: Outcome::Unknown("the run ended before the call completed".to_owned()),
+            is_retry: asked.is_retry,
         };
         let mut notes = inner.notes();
         if notes.calls.len() >= CALLS_MAX {
             return CALLS_MAX;
         }
+        tracing::info!(
+            "#{} {} to {}/{}, {}: {} {}",
+            notes.calls.len(),
+            notes.clients[call.client],
+            call.region,
+            call.node
+                .map_or("endpoint".to_owned(), |node| node.to_string()),
+            call.reads.as_deref().unwrap_or("default"),
+            call.operation,
+            call.input
+        );
         notes.calls.push(call);
         notes.calls.len() - 1
     }
@@ -158,6 +189,10 @@ impl Recorder {
             Outcome::Done(answer) => Outcome::Done(inner.without_secrets(answer)),
             other => other.clone(),
         };
+        match &outcome {
+            Outcome::Done(response) => tracing::info!("#{number} succeeded: {response}"),
+            other => tracing::info!("#{number} {other}"),
+        }
         let mut notes = inner.notes();
         // A call that outlasts the run or a full history keeps its unknown outcome: it may have seen unrecorded calls.
         if notes.calls.len() < CALLS_MAX
@@ -165,6 +200,12 @@ impl Recorder {
         {
             (call.end_us, call.outcome) = (Some(end_us), outcome);
         }
+    }
+
+    /// Calls a function with the history so far, unless that is incomplete.
+    pub fn with_calls<T>(&self, read: impl FnOnce(&[Call]) -> T) -> Option<T> {
+        let notes = self.0.as_ref()?.notes();
+        (notes.calls.len() < CALLS_MAX).then(|| read(&notes.calls))
     }
 
     /// How many calls have begun.
@@ -300,6 +341,7 @@ mod tests {
                 caller: None,
                 reads: None,
                 input: &input,
+                is_retry: false,
             });
             recorder.ended(number, &Outcome::Done(json!({ "Mac": text })));
         };

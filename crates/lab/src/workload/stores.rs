@@ -17,15 +17,13 @@ use keyrum_xks::{
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use super::Member;
 use super::client::Client;
-use super::{One, Phase};
+use super::member::LATE;
 use crate::checks::Finding;
 use crate::experiment::Outcome;
 
 const CHECK: &str = "key-stores";
-
-/// How long after it ended for its client a call may still be carried out: no node tries longer.
-const LATE: Duration = Duration::from_secs(5);
 
 /// How long a store may take to come back in the end, and a ciphertext to decrypt.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -71,7 +69,7 @@ struct Sealed {
 }
 
 struct Owner<'o> {
-    one: &'o One,
+    one: &'o Member,
     client: Client,
     /// The last has no keys: it comes and goes.
     stores: Vec<Store>,
@@ -80,7 +78,7 @@ struct Owner<'o> {
 }
 
 /// A client's work, from its first call to its last look.
-pub(super) async fn run(one: &One, client: Client) {
+pub(super) async fn run(one: &Member, client: Client) {
     let name = format!("{}-{}", one.name, one.nth + 1);
     let store = |what: &str, path: Option<String>| Store {
         name: format!("{name}-{what}"),
@@ -101,21 +99,17 @@ pub(super) async fn run(one: &One, client: Client) {
         keys: Vec::new(),
         sealed: Vec::new(),
     };
-    while one.stage.phase.get() == Phase::Work {
+    while owner.client.is_working() {
         owner.work().await;
-        owner.client.wander();
         one.pause(&mut owner.client).await;
     }
-    one.rest().await;
+    one.rest(&mut owner.client).await;
     owner.look().await;
 }
 
 impl Owner<'_> {
     async fn call(&mut self, operation: &str, input: Value) -> Outcome {
-        tracing::info!(client = self.one.nth, %input, "calls {operation}");
-        let outcome = self.client.call(operation, input).await;
-        tracing::info!(client = self.one.nth, ?outcome, "was told");
-        outcome
+        self.client.call(operation, input).await
     }
 
     fn find(&self, what: impl Display) {
@@ -188,9 +182,9 @@ impl Owner<'_> {
     async fn connect(&mut self, which: usize) {
         self.stores[which].off = false;
         let id = self.id(which);
-        if let Outcome::Unknown(_) = self.call("ConnectCustomKeyStore", id).await {
-            self.stores[which].late_until = Some(Instant::now() + LATE);
-        }
+        self.call("ConnectCustomKeyStore", id).await;
+        // Even a call that succeeded may have had an attempt with an unknown outcome.
+        self.stores[which].late_until = self.client.last_unknown.map(|ended| ended + LATE);
     }
 
     async fn disconnect(&mut self, which: usize) {
@@ -222,7 +216,7 @@ impl Owner<'_> {
             Some("CONNECTED") if self.client.dice.percent(back) => {
                 self.disconnect(which).await;
                 // At once, and often from another node.
-                self.client.wander();
+                self.client.move_on();
                 let mut keys = (0..self.keys.len()).filter(|key| self.keys[*key].store == which);
                 if let Some(key) = keys.next() {
                     self.encrypt(key).await;
@@ -422,7 +416,6 @@ impl Owner<'_> {
 
     /// Connects all stores, and decrypts everything.
     async fn look(&mut self) {
-        self.client.reads = ReadMode::Linearizable;
         for which in 0..self.stores.len() {
             if self.keys.iter().any(|key| key.store == which) && !self.bring_back(which).await {
                 return;

@@ -9,13 +9,13 @@ use keyrum_lab::checks::log_size::LogSize;
 use keyrum_lab::checks::replicas::Replicas;
 use keyrum_lab::checks::served::Served;
 use keyrum_lab::checks::{Finding, channels, families};
-use keyrum_lab::scenario::Event;
+use keyrum_lab::scenario::{Event, FaultKind, Origin};
 use keyrum_state::{Command, KeyRef, State, Transit};
 use keyrum_types::{LogIndex, MaterialId, NodeId, Region};
 
 use super::Run;
 use super::triggers::Occurrence;
-use crate::faults::Fault;
+
 use crate::node::Order;
 use crate::place::{self, account};
 use crate::plant::Plant;
@@ -60,7 +60,7 @@ impl Watched {
                     "the Region's clock went backward at log index {index}: from {} ms to {} ms",
                     before.0, now.0
                 );
-                self.clock_back = Some(Finding::new(CLOCK, back));
+                self.clock_back = Some(Finding::new(CLOCK, back).within(state.region()));
             }
             self.front = Some((index, state));
         }
@@ -113,7 +113,12 @@ impl Run {
         families::at_an_instant(&self.members())?;
         self.figures.cuts += 1;
         self.note_members();
-        if !self.armed.is_empty() {
+        if !self.armed.is_empty()
+            || self
+                .script
+                .as_ref()
+                .is_some_and(|script| !script.awaiting.is_empty())
+        {
             self.fire(&self.family_events());
         }
         self.sow();
@@ -219,13 +224,13 @@ impl Run {
             still.partition(|(_, held)| matches!(held.what, What::Move(_)));
         self.figures.moves_held += moves.len() as u64;
         self.figures.rotations_held += rotations.len() as u64;
-        let planned = self.plan[fault];
-        let in_vain = match planned.trigger.map(|trigger| trigger.event) {
+        let planned = &self.plan[fault];
+        let in_vain = match planned.when {
             Some(Event::PrimaryMoves) => moves.is_empty(),
             Some(Event::FamilyRotates) => rotations.is_empty(),
             _ => false,
         };
-        if in_vain && matches!(planned.fault, Fault::Sever { .. }) {
+        if in_vain && planned.kind == FaultKind::Sever && planned.origin != Origin::Script {
             self.armed.push(fault);
         }
     }

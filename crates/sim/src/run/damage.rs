@@ -9,7 +9,7 @@ use keyrum_store::SimDisk;
 
 use super::members::Wanted;
 use super::{RUN, Run};
-use crate::faults::Loss;
+
 use crate::links::LinkFault;
 use crate::node::End;
 use crate::place::Place;
@@ -90,7 +90,7 @@ impl Run {
         if !self.may_lose_one(place) || self.down.contains_key(&place) {
             return;
         }
-        self.crash(place, fault, Loss::None, true);
+        self.crash(place, fault);
         self.trace
             .line(&place.host(), format_args!("gets a disk that {says}"));
         let machine = self.machine(place);
@@ -110,6 +110,9 @@ impl Run {
         };
         let has_forgotten = self.damaged.get(&place).is_some_and(Damaged::is_exchanged);
         if has_forgotten && !self.leader_of(place.region).is_some_and(is_reachable) {
+            self.recording
+                .regions_beyond_fault_model
+                .insert(crate::place::region(place.region).to_string());
             self.recording.beyond_fault_model = Some(format!(
                 "node {place} restarted with lost data while it could not reach a leader, so its vote may have undone acknowledged writes; Raft does not tolerate this combination of faults"
             ));

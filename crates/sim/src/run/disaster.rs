@@ -4,30 +4,30 @@
 //! runbook's promises: the members of every key agree, surviving material is kept, and ciphertexts still decrypt.
 
 mod load;
-mod operator;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::rc::Rc;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use keyrum_consensus::begin_alone;
+use keyrum_control::Failure;
+use keyrum_control::reconcile::Reconciler;
 use keyrum_lab::checks::{Finding, families};
 use keyrum_lab::dice::Dice;
-use keyrum_runtime::{Blocking, Network, Tasks, World};
+use keyrum_lab::workload::ClientHost;
+use keyrum_operator::{region_removal, reunion};
 use keyrum_state::State;
 use keyrum_store::{Fate, Store, StoreConfig};
 use keyrum_types::{KeyId, MaterialId};
 
-use super::setup::network_of;
 use super::{Run, STEP_MS};
 use crate::Disaster;
+use crate::operator::admin;
 use crate::place::{self, Place, account};
-use crate::seed::{SeededEntropy, SimClock};
 use load::Load;
-use operator::Operator;
 
 const CHECK: &str = "disaster";
 
@@ -63,9 +63,9 @@ impl Run {
     pub(crate) fn survive(&mut self, disaster: Disaster, seed: u64) -> Result<(), Finding> {
         let mut dice = Dice::new(seed, CHECK);
         let victim = dice.index(self.roster.regions());
-        let load = Load::new(seed, self.roster.clone(), victim);
-        let network = self.network("load");
-        self.sim.client("load", load.clone().run(network));
+        let host = ClientHost::new(self.operator.world.clone(), self.directory.clone());
+        let load = Load::new(seed, self.roster.clone(), victim, host);
+        drop(self.operator.start(&mut self.sim, load.clone().run()));
         self.pass(dice.between(1_000, 2_000))?;
         match disaster {
             Disaster::LogLoss => self.lose_log(victim, &mut dice)?,
@@ -85,24 +85,10 @@ impl Run {
         let survived = materials(&before);
 
         // The first attempt runs under load and is interrupted; the second has to finish it.
-        let operator = Operator {
-            disaster,
-            victim,
-            nodes: remaining
-                .iter()
-                .map(|region| self.roster.of(*region)[0])
-                .collect(),
-        };
-        let (first, patience) = (
-            operator.clone(),
-            Duration::from_millis(dice.between(20, 1_500)),
-        );
-        let world = self.world("operator-1", seed);
-        let attempt = self.perform("operator-1", async move {
-            tokio::time::timeout(patience, first.recover(&world))
-                .await
-                .is_ok()
-        })?;
+        let patience = Duration::from_millis(dice.between(20, 1_500));
+        let first = self.recovery(disaster, victim, &remaining);
+        let attempt =
+            self.perform(async move { tokio::time::timeout(patience, first).await.is_ok() })?;
         self.trace.line(
             "operator",
             format_args!("the first attempt ended on its own: {attempt}"),
@@ -113,16 +99,8 @@ impl Run {
                 .then_some(())
                 .ok_or_else(|| failure("a request did not complete"))
         })?;
-        let world = self.world("operator-2", seed);
-        let recovered =
-            self.perform("operator-2", async move { operator.recover(&world).await })?;
-        let repaired =
-            recovered.map_err(|cause| failure(format_args!("the recovery failed: {cause}")))?;
-        self.trace.line(
-            "operator",
-            format_args!("the second attempt reconciled {repaired} keys"),
-        );
-
+        let recovered = self.perform(self.recovery(disaster, victim, &remaining))?;
+        recovered.map_err(|cause| failure(format_args!("the recovery failed: {cause}")))?;
         self.trace_keys(
             "after the recovery",
             &self.states(&remaining).unwrap_or_default(),
@@ -141,9 +119,9 @@ impl Run {
                 "the recovery discarded material {material} of key {key}"
             )));
         }
-        let network = self.network("reader");
+
         let decrypted = self
-            .perform("reader", load.decrypt_all(network, remaining))?
+            .perform(load.decrypt_all(remaining))?
             .map_err(failure)?;
         self.figures.decrypted += decrypted;
         self.trace.line(
@@ -238,36 +216,51 @@ impl Run {
         }
     }
 
-    fn network(&self, host: &str) -> Arc<dyn Network> {
-        network_of(host, &self.wires, &self.time)
-    }
-
-    fn world(&self, host: &str, seed: u64) -> World {
-        World {
-            clock: Arc::new(SimClock::new(self.time.clone())),
-            entropy: Arc::new(SeededEntropy::new(seed, host)),
-            network: self.network(host),
-            blocking: Blocking::Inline,
-            tasks: Tasks::together(),
+    /// Returns the work of `keyrum cluster reunite` or `keyrum cluster remove-region --lost`.
+    fn recovery(
+        &self,
+        disaster: Disaster,
+        victim: usize,
+        remaining: &[usize],
+    ) -> impl Future<Output = Result<(), Failure>> + use<> {
+        let node = |region: &usize| {
+            (
+                place::region(*region),
+                admin(&self.operator.world, self.roster.of(*region)[0]),
+            )
+        };
+        let mut reconciler = Reconciler {
+            regions: remaining.iter().map(node).collect(),
+            is_quiet: true,
+            ..Reconciler::default()
+        };
+        let (order, victim) = (
+            Vec::from_iter(remaining.iter().copied().map(place::region)),
+            place::region(victim),
+        );
+        async move {
+            if disaster == Disaster::LogLoss {
+                return reunion::reunite(reconciler, &victim, &order)
+                    .await?
+                    .pop()
+                    .map_or(Ok(()), Err);
+            }
+            reconciler.removed.insert(victim.clone());
+            region_removal::remove(reconciler, &[victim].into(), &order[0]).await
         }
     }
 
-    /// Runs a task on a new host until it ends.
+    /// Runs a task on the operator's machine until it ends.
     fn perform<T: 'static>(
         &mut self,
-        host: &str,
         task: impl Future<Output = T> + 'static,
     ) -> Result<T, Finding> {
-        let result = Rc::new(RefCell::new(None));
-        let written = result.clone();
-        self.sim.client(host, async move {
-            written.replace(Some(task.await));
-            Ok(())
-        });
+        let result = RefCell::new(self.operator.start(&mut self.sim, task));
         self.wait_for(STEP_LIMIT_MS, |_| {
             result
-                .take()
-                .ok_or_else(|| failure(format_args!("{host} did not finish in time")))
+                .borrow_mut()
+                .try_recv()
+                .map_err(|_| failure("the operator did not finish in time"))
         })
     }
 

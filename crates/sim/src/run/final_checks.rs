@@ -7,19 +7,20 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 
 use keyrum_consensus::HistoryEntry;
-use keyrum_lab::checks::acknowledged::{Final, Held};
+
 use keyrum_lab::checks::exercised::Figures;
 use keyrum_lab::checks::history::NodeHistory;
-use keyrum_lab::checks::{Finding, acknowledged, channels, exercised, history, never_twice, waits};
-use keyrum_lab::experiment::Experiment;
+use keyrum_lab::checks::{Finding, channels, exercised, history, never_twice, waits};
+use keyrum_lab::experiment::{Call, Experiment, is_write};
+use keyrum_lab::judge::untested_settings;
+use keyrum_lab::scenario::Origin;
 use keyrum_state::{Event, FamilyChange, State};
 use keyrum_types::{LogIndex, NodeId, RotationKind};
 
-use super::{RUN, Run, in_region};
+use super::{RUN, Run, describe, in_region};
 use crate::Verdict;
 use crate::node::Live;
 use crate::place::{self, Place, account};
-use crate::session::TAG;
 
 type History = BTreeMap<LogIndex, HistoryEntry>;
 
@@ -37,17 +38,16 @@ impl Run {
             let Some(state) = self.state_of(region) else {
                 continue;
             };
-            // Sessions call the first Region only.
-            let held = match region {
-                0 => own_keys(&state, &self.workloads),
-                _ => Final::default(),
-            };
-            if region == 0 {
-                self.check_acknowledged(&held);
-            }
             if whole {
-                let found = never_twice::check(&held, merged.values());
-                self.find_in(region, found);
+                let found = self.recording.recorder.with_calls(|calls| {
+                    never_twice::check(
+                        calls
+                            .iter()
+                            .filter(|call| call.region == place::REGIONS[region]),
+                        merged.values(),
+                    )
+                });
+                self.find_in(region, found.unwrap_or_default());
             } else {
                 all_whole = false;
                 self.figures.histories_cut += 1;
@@ -98,8 +98,12 @@ impl Run {
                 self.findings.push(Finding::new("audit", what));
             }
         }
-        let mut books = self.books.iter();
-        if total == 0 && books.any(|book| book.borrow().calls > 0) {
+        let has_writes = |calls: &[Call]| {
+            calls
+                .iter()
+                .any(|call| call.outcome.response().is_some() && is_write(&call.operation))
+        };
+        if total == 0 && self.recording.recorder.with_calls(has_writes) == Some(true) {
             let what = "clients sent requests, but no node wrote an audit record";
             self.findings.push(Finding::new("audit", what));
         }
@@ -174,14 +178,19 @@ impl Run {
             return found;
         };
         let in_vain = |number: &usize| self.effects.of(*number) == 0;
-        let certain = |number: &usize| self.plan[*number].certain;
+        let certain = |number: &usize| self.plan[*number].origin != Origin::Random;
         let (certain, by_chance): (Vec<usize>, Vec<usize>) =
             (0..self.plan.len()).partition(certain);
-        let words = |number: usize| format!("#{number} {}", self.plan[number]);
+        let words = |number: usize| {
+            format!(
+                "#{number} {}: the run ended before its time",
+                describe(&self.plan[number])
+            )
+        };
         let listed: Vec<String> = certain
             .into_iter()
             // The checker `exercised` finds those that began.
-            .filter(|number| !self.begun.contains(number) && !self.is_unfired(*number))
+            .filter(|number| !self.recording.has(*number) && !self.is_unfired(*number))
             .map(words)
             .collect();
         let random = scenario.random.is_some() && by_chance.iter().all(in_vain);
@@ -190,49 +199,17 @@ impl Run {
             .as_ref()
             .map(|random| random.events(&scenario.topology));
         let mut found = self.unfired_triggers(events.is_some_and(|events| !events.is_empty()));
-        found.extend(exercised::check_scenario(
-            &self.figures,
-            nodes,
-            &listed,
-            random,
-        ));
-        found
-    }
-
-    fn check_acknowledged(&mut self, held: &Final) {
-        let (mut creations, mut keys, mut aliases) = (Vec::new(), Vec::new(), Vec::new());
-        for book in &self.books {
-            let book = book.borrow();
-            creations.extend(book.creations.iter().cloned());
-            keys.extend(book.keys.iter().cloned());
-            let registers = book.aliases.iter();
-            aliases.extend(registers.map(|(name, r)| (name.clone(), r.clone())));
+        found.extend(exercised::check_faults(&listed, random));
+        if self.script.is_none() {
+            found.extend(exercised::check_load(&self.figures, nodes));
         }
-        self.findings
-            .extend(acknowledged::check(&creations, &keys, &aliases, held));
+        found
     }
 
     /// Puts everything that was found and counted into the verdict.
     pub(crate) fn sum_up(mut self, verdict: &mut Verdict, experiment: &mut Experiment) {
-        for book in &self.books {
-            let mut book = book.borrow_mut();
-            self.findings.append(&mut book.findings);
-            let figures = &mut self.figures;
-            figures.calls += book.calls;
-            figures.acknowledged += book.acknowledged;
-            figures.answered += book.answered;
-            figures.not_done += book.not_done;
-            figures.unknown += book.unknown;
-            figures.decrypted += book.decrypted;
-            figures.crossed += book.crossed;
-            figures.forbidden += book.forbidden;
-        }
+        self.figures.count_calls(&experiment.calls);
         for worker in &self.workers {
-            self.figures.calls += worker.calls.get();
-            self.figures.acknowledged += worker.acknowledged.get();
-            self.figures.answered += worker.answered.get();
-            self.figures.not_done += worker.not_done.get();
-            self.figures.unknown += worker.unknown.get();
             self.findings.append(&mut worker.findings.borrow_mut());
         }
         let counts = self.wires.counts();
@@ -244,11 +221,8 @@ impl Run {
             .iter()
             .map(|watched| watched.replicas.compared());
         self.figures.digests_compared = compared.sum();
-        for number in &self.begun {
-            let (kind, effects) = (
-                self.plan[*number].fault.kind().name(),
-                self.effects.of(*number),
-            );
+        for (number, injected) in &self.begun {
+            let (kind, effects) = (injected.fault.kind.name(), self.effects.of(*number));
             let figures = &mut self.figures;
             *figures.took_effect.entry(kind.into()).or_default() += u64::from(effects > 0);
             *figures.effects.entry(kind.into()).or_default() += effects;
@@ -262,7 +236,16 @@ impl Run {
                 .extend(unhealed.map(|finding| format!("{instability}: {}", finding.what)));
         }
         // A run that failed otherwise may have ended before its faults came.
-        if self.findings.is_empty() && verdict.faults.is_none() {
+        let has_stopped = self
+            .script
+            .as_ref()
+            .is_some_and(|script| script.run.has_stopped());
+        if self.findings.is_empty() && verdict.faults.is_none() && !has_stopped {
+            let untested = self
+                .scenario
+                .as_ref()
+                .map(|scenario| untested_settings(scenario, experiment));
+            experiment.gaps.extend(untested.unwrap_or_default());
             experiment.gaps.extend(
                 self.not_exercised(verdict.nodes)
                     .into_iter()
@@ -289,28 +272,6 @@ fn told(node: NodeId, live: &Live) -> Result<NodeHistory, String> {
         through,
         entries: entries.map_err(|reason| reason.to_string())?,
     })
-}
-
-/// The single-Region keys and the aliases that are not made by workloads: what sessions own.
-fn own_keys(state: &State, workloads: &[String]) -> Final {
-    let theirs = |name: &str| workloads.iter().any(|workload| name.starts_with(workload));
-    Final {
-        keys: state
-            .keys(account(), None)
-            .filter(|key| key.multi_region.is_none() && !theirs(&key.description))
-            .map(|key| Held {
-                id: key.id,
-                description: key.description.to_string(),
-                state: key.state,
-                tag: key.tags.get(TAG).cloned(),
-            })
-            .collect(),
-        aliases: state
-            .aliases(account(), None)
-            .map(|(name, alias)| (name.to_string(), alias.target.id))
-            .filter(|(name, _)| !theirs(name.trim_start_matches("alias/")))
-            .collect(),
-    }
 }
 
 /// What a Region's history tells of its families.

@@ -1,24 +1,28 @@
-//! Nodes that join and leave in the middle of everything, as `keyrum cluster add` and `remove` have
-//! them do: one change of a Region's nodes at a time, and each is asked for again until it is done.
+//! Adds and removes nodes with the procedures of `keyrum cluster add` and `remove`. Each Region has one change in
+//! progress at a time, which is repeated until it succeeds.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::time::Duration;
 
+use keyrum_control::membership::GroupStatus;
 use keyrum_crypto::{DomainKeys as _, FIRST_DOMAIN_KEY_VERSION, MemoryDomainKeys};
 use keyrum_lab::checks::Finding;
 use keyrum_types::NodeId;
 use tokio::sync::oneshot::{self, error::TryRecvError};
+use tokio::time::timeout;
 
 use super::Run;
 use super::damage::Damaged;
-use crate::node::{DOMAIN_KEY_VERSIONS_MAX, Machine, MemberChange, Order};
-use crate::place::Place;
+use crate::node::{DOMAIN_KEY_VERSIONS_MAX, Machine};
+use crate::operator::admin;
+use crate::place::{self, Place};
 
 /// How often the run looks what became of a change.
 const LOOK_EVERY_MS: u64 = 20;
 
 /// How long it waits for an answer before it asks again, and after one that was no.
-const ANSWER_MS_MAX: u64 = 8_000;
+const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
 const ASK_AGAIN_MS: u64 = 500;
 
 /// What is to become of a Region's nodes.
@@ -37,9 +41,9 @@ pub(crate) struct Change {
     wanted: Wanted,
     /// The new node, once it is chosen.
     new: Option<Place>,
-    learns: bool,
+
     answer: Option<oneshot::Receiver<Result<(), String>>>,
-    asked_ms: u64,
+
     ask_from_ms: u64,
 }
 
@@ -57,9 +61,9 @@ impl Run {
             fault,
             wanted,
             new: None,
-            learns: false,
+
             answer: None,
-            asked_ms: 0,
+
             ask_from_ms: 0,
         });
     }
@@ -101,9 +105,7 @@ impl Run {
         if let Some(answer) = &mut change.answer {
             let answered = match answer.try_recv() {
                 Ok(answered) => answered,
-                Err(TryRecvError::Empty) if now_ms < change.asked_ms + ANSWER_MS_MAX => {
-                    return false;
-                }
+                Err(TryRecvError::Empty) => return false,
                 Err(_) => Err("no response".to_owned()),
             };
             change.answer = None;
@@ -112,12 +114,7 @@ impl Run {
                 format_args!("{:?} {:?}: {answered:?}", change.wanted, change.new),
             );
             match (answered, change.wanted) {
-                (Err(_), _) => {
-                    // Also of what the former leader took nobody may know.
-                    change.learns = false;
-                    change.ask_from_ms = now_ms + ASK_AGAIN_MS;
-                }
-                (Ok(()), Wanted::Added) if !change.learns => change.learns = true,
+                (Err(_), _) => change.ask_from_ms = now_ms + ASK_AGAIN_MS,
                 (Ok(()), Wanted::Added) => {
                     self.changed(change.fault);
                     self.tell_clients();
@@ -133,34 +130,28 @@ impl Run {
         if now_ms < change.ask_from_ms {
             return false;
         }
-        let asks = match change.wanted {
+        let node = match change.wanted {
             Wanted::Added => {
                 let new = *change.new.get_or_insert_with(|| self.set_up(region));
                 if self.damaged.get(&new).is_some_and(Damaged::is_replaced) {
                     // Another one comes in its place.
                     return true;
                 }
-                match change.learns {
-                    // Nobody adds a node that does not run.
-                    false if !self.machine(new).runs() => return false,
-                    false => MemberChange::AddLearner(new.node, crate::place::peer_addr(new)),
-                    true => MemberChange::Promote(new.node),
+                // Nobody adds a node that does not run.
+                if !self.machine(new).runs() {
+                    return false;
                 }
+                new
             }
             Wanted::Removed(place) => {
                 let there = self.roster.of(region);
                 if !there.contains(&place) || there.len() == 1 {
                     return true;
                 }
-                MemberChange::Remove(place.node)
+                place
             }
         };
-        let beside = match change.wanted {
-            Wanted::Added => change.new,
-            Wanted::Removed(place) => Some(place),
-        };
-        change.answer = self.ask(region, beside, asks);
-        change.asked_ms = now_ms;
+        change.answer = Some(self.ask(node, change.wanted));
         false
     }
 
@@ -170,22 +161,37 @@ impl Run {
         }
     }
 
-    /// Asks the leader or any other node but one.
-    fn ask(
-        &self,
-        region: usize,
-        beside: Option<Place>,
-        change: MemberChange,
-    ) -> Option<oneshot::Receiver<Result<(), String>>> {
-        let there = self.roster.of(region).into_iter();
-        let runs = |place: &Place| Some(*place) != beside && self.machine(*place).runs();
-        let leader = self.leader_of(region).filter(runs);
-        let whom = leader.or_else(|| there.into_iter().find(runs))?;
-        let life = self.machine(whom).life.borrow();
-        let (told, answer) = oneshot::channel();
-        let live = life.running.as_ref()?;
-        live.orders.send((None, Order::Member(change, told))).ok()?;
-        Some(answer)
+    /// Starts one attempt at a change on the operator's machine.
+    fn ask(&mut self, node: Place, wanted: Wanted) -> oneshot::Receiver<Result<(), String>> {
+        let (world, members) = (self.operator.world.clone(), self.roster.of(node.region));
+        let attempt = async move {
+            let (name, admins) = (place::name(node), || {
+                members
+                    .iter()
+                    .map(|member| admin(&world, *member))
+                    .collect()
+            });
+            match wanted {
+                Wanted::Added => {
+                    let group = GroupStatus::with_quorum(&name.region, admins, None).await?;
+                    group
+                        .join(&name, place::peer_addr(node), std::future::pending())
+                        .await
+                }
+                Wanted::Removed(_) => {
+                    GroupStatus::with_quorum(&name.region, admins, Some(&name))
+                        .await?
+                        .remove(&name)
+                        .await
+                }
+            }
+        };
+        self.operator.start(&mut self.sim, async move {
+            let result = timeout(ATTEMPT_LIMIT, attempt)
+                .await
+                .map_err(|_| "no response")?;
+            result.map_err(|error| error.to_string())
+        })
     }
 
     /// A new machine with a new node on it.
@@ -213,9 +219,8 @@ impl Run {
         self.forget(place);
         self.recording.falls(place);
         self.damaged.remove(&place);
-        if self.down.remove(&place).is_none() {
-            self.sim.crash(place.host());
-        }
+        self.down.remove(&place);
+        self.sim.crash(place.host());
         self.roster.remove(place);
         self.machines.retain(|machine| machine.place != place);
         *self.fleet.borrow_mut() = self.machines.clone();
@@ -224,8 +229,7 @@ impl Run {
 
     /// Makes the workloads call the current members.
     fn tell_clients(&self) {
-        let current = crate::place::directory(self.roster.all(), self.roster.regions());
-        self.directory.nodes.swap(&current.nodes);
+        self.directory.set(place::addresses(self.roster.all()));
     }
 
     /// Files with the domain key are the Region's: what only the node that goes has is copied to another.
@@ -265,8 +269,10 @@ pub(crate) fn host(sim: &mut turmoil::Sim<'static>, machine: &Rc<Machine>) {
     sim.host(machine.place.host(), move || {
         let machine = machine.clone();
         async move {
-            machine.live().await;
             // The machine stays on without a node until it is started again.
+            if !machine.is_killed.get() {
+                tokio::join!(machine.clone().live(), machine.hasten());
+            }
             std::future::pending::<()>().await;
             Ok(())
         }

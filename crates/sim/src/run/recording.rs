@@ -1,6 +1,8 @@
 //! What a run notes of itself for checkers and the report: the experiment as data.
 
-use std::collections::BTreeMap;
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use keyrum_lab::experiment::{Experiment, FaultWindow, LeaderSeen, MemberSeen, RegionOfNodes};
 use keyrum_lab::workload::recorder::Recorder;
@@ -9,7 +11,7 @@ use keyrum_types::{KeyState, MultiRegionRole, NodeId};
 
 use super::Run;
 use super::cross_region::Watched;
-use crate::faults::Planned;
+
 use crate::place::{self, Place};
 
 /// What has been noted.
@@ -17,7 +19,11 @@ use crate::place::{self, Place};
 pub(crate) struct Recording {
     pub(crate) recorder: Recorder,
     pub(crate) beyond_fault_model: Option<String>,
-    policies_from_us: Option<u64>,
+    pub(crate) regions_beyond_fault_model: BTreeSet<String>,
+    /// When all Regions became ready. A script waits for this.
+    pub(crate) policies_from_us: Rc<Cell<Option<u64>>>,
+    /// When the cluster had come to rest after the faults.
+    pub(crate) final_reads_from_us: Option<u64>,
     faults: Vec<FaultWindow>,
     /// Where each fault of the plan stands in that list.
     fault_at: BTreeMap<usize, usize>,
@@ -62,6 +68,23 @@ impl Recording {
         self.faults.push(fault);
     }
 
+    /// Records a fault that could not be injected.
+    pub(crate) fn skips(&mut self, number: usize, fault: FaultWindow, why: &str) {
+        self.begins(
+            number,
+            FaultWindow {
+                until_us: Some(fault.from_us),
+                skipped: Some(why.to_owned()),
+                ..fault
+            },
+        );
+    }
+
+    /// Returns whether a fault has begun or was skipped.
+    pub(crate) fn has(&self, number: usize) -> bool {
+        self.fault_at.contains_key(&number)
+    }
+
     /// A fault is over.
     pub(crate) fn is_over(&mut self, number: usize) {
         if let Some(at) = self.fault_at.get(&number) {
@@ -77,7 +100,10 @@ impl Recording {
         Experiment {
             simulated: true,
             gaps,
-            policies_from_us: self.policies_from_us.unwrap_or(ended_us),
+            policies_from_us: self.policies_from_us.get().unwrap_or(ended_us),
+            regions_beyond_fault_model: self.regions_beyond_fault_model,
+            final_reads_from_us: self.final_reads_from_us,
+            unmeasured: self.recorder.unmeasured(),
             beyond_fault_model: self.beyond_fault_model,
             clients,
             calls,
@@ -98,29 +124,11 @@ impl Run {
                 .state()
                 .is_some_and(|state| state.feature_level() >= AUTHORIZATION_LEVEL)
         };
-        if self.recording.policies_from_us.is_none() && self.watched.iter().all(enforces) {
-            self.recording.policies_from_us = Some(self.time.ms() * 1_000);
+        if self.recording.policies_from_us.get().is_none() && self.watched.iter().all(enforces) {
+            self.recording
+                .policies_from_us
+                .set(Some(self.time.ms() * 1_000));
         }
-    }
-
-    /// Notes a fault that begins.
-    pub(crate) fn record_fault(&mut self, number: usize, planned: &Planned) {
-        let from_us = self.recording.recorder.now_us();
-        let node = planned.fault.node();
-        let hit = node.map(|node| self.who(planned.region, node).node);
-        let window = FaultWindow {
-            kind: planned.fault.kind().name().into(),
-            what: match planned.trigger {
-                Some(trigger) => format!("{}, triggered by {}", planned.fault, trigger.event),
-                None => planned.fault.to_string(),
-            },
-            region: Some(place::region(planned.region).to_string()),
-            nodes: hit.into_iter().collect(),
-            from_us,
-            until_us: None,
-            effects: None,
-        };
-        self.recording.begins(number, window);
     }
 
     /// Notes what became of the members of families since the last look.
@@ -167,9 +175,11 @@ impl Run {
             // One that chance put where it met nothing is no fault of the run: `checks::exercised` asks for enough
             // of them all. What a scenario names has to take effect.
             let effects = Some(self.effects.of(*number));
-            let is_listed = self.is_listed(*number);
-            recording.faults[*at].effects = effects.filter(|count| *count > 0 || is_listed);
+            let window = &mut recording.faults[*at];
+            window.effects = effects.filter(|count| *count > 0 || window.scheduled);
         }
+        // The run's summary still asks which faults began.
+        self.recording.fault_at.clone_from(&recording.fault_at);
         let mut experiment = recording.into_experiment();
         experiment.motion = self.wires.flights.take();
         experiment.regions = (0..self.watched.len())
@@ -178,13 +188,16 @@ impl Run {
                 nodes: (1..=self.founders).collect(),
             })
             .collect();
-        experiment.load_until_us = self.faults_until_ms * 1_000;
+        experiment.load_until_us = self.faults_until_ms.min(self.time.ms()) * 1_000;
         experiment.faults_until_us = self.recovery.cleared_us.unwrap_or(0);
         let recovered_us = self
             .recovery
             .recovered_us
             .unwrap_or(experiment.faults_until_us);
-        experiment.healed_at_us = self.has_healed.then_some(recovered_us);
+        experiment.healed_at_us = experiment.final_reads_from_us.map(|_| recovered_us);
+        if let Some(script) = &self.script {
+            script.run.record(&mut experiment);
+        }
         experiment
     }
 }

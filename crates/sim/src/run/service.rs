@@ -7,12 +7,13 @@ use keyrum_consensus::{NodeStatus, Role};
 use keyrum_lab::checks::Finding;
 use keyrum_lab::checks::log_size::{Followers, Log};
 use keyrum_lab::checks::served::Standing;
+use keyrum_lab::scenario::FaultKind;
+use keyrum_lab::wording::millis;
 use keyrum_types::NodeId;
 
 use super::{Run, in_region};
 use crate::links::{LATENCY_MS_MAX, LinkFault};
 use crate::place::Place;
-use crate::scenario_plan::millis;
 
 /// The statuses of a Region's running nodes.
 type Statuses = BTreeMap<Place, NodeStatus>;
@@ -25,7 +26,11 @@ impl Run {
         for region in 0..self.watched.len() {
             let statuses = self.statuses(region);
             let logs = self.logs(region, &statuses);
-            let standing = match is_stable && !self.members_change(region) {
+            // A node whose timeouts run fast may keep deposing its leader.
+            let has_drift = self.active().any(|(_, injected)| {
+                injected.fault.kind == FaultKind::ClockRate && injected.node.region == region
+            });
+            let standing = match is_stable && !has_drift && !self.members_change(region) {
                 true => self.standing(region, &statuses),
                 false => BTreeMap::new(),
             };

@@ -10,41 +10,44 @@ use std::time::{Duration, SystemTime};
 use keyrum_lab::checks::exercised::Figures;
 use keyrum_lab::checks::healed::Recovery;
 use keyrum_lab::dice::Dice;
-use keyrum_lab::scenario::Scenario;
-use keyrum_lab::workload::api::{Api, Directory};
+use keyrum_lab::scenario::{
+    FaultKind, Origin, RANDOM_FROM_MS, Scenario, Stage as On, standard_plan,
+};
+use keyrum_lab::script::ScriptRun;
+use keyrum_lab::wording::millis;
+use keyrum_lab::workload::directory::Directory;
 use keyrum_lab::workload::recorder::Recorder;
-use keyrum_lab::workload::{self, Phase, Stage, Workload};
-use keyrum_runtime::Network;
+use keyrum_lab::workload::{ClientHost, Kind, Phase, Session, Stage, Workload};
+use keyrum_runtime::{Blocking, Tasks, World};
 use keyrum_store::SimDisk;
 use keyrum_types::NodeId;
+use tokio::time::sleep;
 
 use super::cross_region::Watched;
 use super::inject::leading;
 use super::members::{self, Changes};
-use super::named;
 use super::recording::Recording;
-use super::{FAULTS_FROM_MS, Run, STEP_MS, Turn};
+use super::script::Scripted;
+use super::{Run, STEP_MS, Turn};
 use crate::certificates::Certificates;
 use crate::effects::Effects;
-use crate::family::FamilySession;
-use crate::faults::{self, Fault, Planned};
+use crate::harness::Inspection;
 use crate::links::{LATENCY_MS_MAX, LATENCY_MS_MIN, Links};
 use crate::network::{SimNetwork, Wires};
 use crate::node::{Machine, Shape};
-use crate::place::{self, Roster};
+use crate::operator::{self, Operator};
+use crate::place::{self, REGIONS, Roster};
 use crate::plant::Plant;
-use crate::rights::RightsSession;
-use crate::scenario_plan;
-use crate::seed::{SeededEntropy, Time};
-use crate::session::{Scene, Session};
-use crate::stores::{self, Outside};
+use crate::seed::{SeededEntropy, SimClock, Time};
+use crate::stores::Outside;
 use crate::trace::Trace;
 use crate::{CLIENT_HOSTS, client_host};
 
-/// Family sessions pause no longer than this many times as usual: a move takes several calls.
-const FAMILY_PACE_MAX: u64 = 3;
+/// Multi-Region clients pause at most this many times as long as usual, because a move takes several calls.
+const FAMILY_PACE_MAX: u32 = 3;
 
-type BoxedSession = workload::Session;
+/// When a script begins, unless the Regions are not ready by then. The times of its scenario's faults count from here.
+const SCRIPT_BEGINS: Duration = Duration::from_secs(3);
 
 /// What a run is made from.
 #[derive(Clone, Copy)]
@@ -62,6 +65,7 @@ pub(crate) struct Cast<'r> {
     pub(crate) workloads: &'r [Workload],
     /// Whether the messages in flight are recorded too.
     pub(crate) animated: bool,
+    pub(crate) inspections: &'r BTreeMap<String, Inspection>,
 }
 
 impl Run {
@@ -79,6 +83,7 @@ impl Run {
             faults: faults_that_come,
             workloads,
             animated,
+            inspections,
         } = *cast;
         let mut dice = Dice::new(seed, "run");
         let lasts = Duration::try_from_secs_f64(minutes * 60.0).unwrap_or(Duration::MAX);
@@ -87,7 +92,7 @@ impl Run {
             .unwrap_or(u64::MAX)
             .min(1 << 35);
         // A scenario's times count from the start of the clients.
-        let mut faults_until_ms = lasts_ms + scenario.map_or(FAULTS_FROM_MS, |_| 0);
+        let mut faults_until_ms = lasts_ms + scenario.map_or(RANDOM_FROM_MS, |_| 0);
         let mut builder = turmoil::Builder::new();
         builder
             .rng_seed(dice.number())
@@ -106,28 +111,49 @@ impl Run {
         let effects = Effects::default();
         let wires = Arc::new(Wires::new(seed, effects.clone()));
         let roster = Roster::new(regions, nodes);
-        let outside = Outside::of(seed, workloads, time, &wires);
-        let span = (FAULTS_FROM_MS, faults_until_ms);
-        let mut plan = match scenario {
-            Some(scenario) => scenario_plan::plan(seed, scenario, span.0, span.1),
-            None => faults::plan(seed, (regions, nodes), span.0, span.1),
+        let world = |host: &str| World {
+            clock: Arc::new(SimClock::new(time.clone())),
+            entropy: Arc::new(SeededEntropy::new(seed, host)),
+            network: Arc::new(SimNetwork {
+                host: host.into(),
+                wires: wires.clone(),
+                time: time.clone(),
+            }),
+            blocking: Blocking::Inline,
+            tasks: Tasks::together(),
         };
-        if scenario.is_none() && outside.is_some() {
-            plan.extend(stores::plan(seed, span.0, span.1));
-            plan.sort_by_key(|planned| planned.at_ms);
-        }
+        let script = scenario.and_then(Scenario::script);
+        let has_stores = workloads
+            .iter()
+            .any(|workload| workload.kind == Kind::KeyStores)
+            || script.is_some_and(|script| script.uses_key_stores());
+        let outside = has_stores.then(|| Outside::new(&world("outside")));
+        let names: Vec<String> = REGIONS[..regions]
+            .iter()
+            .map(|name| (*name).to_owned())
+            .collect();
+        let mut plan = match scenario {
+            Some(scenario) => scenario.plan(seed, On::Simulation, Duration::from_millis(lasts_ms)),
+            None => standard_plan(seed, names.clone(), nodes, faults_until_ms, has_stores),
+        };
         let comes = |number: &usize| faults_that_come.is_none_or(|come| come.contains(number));
-        if scenario.is_none() {
-            for planned in faults::slow_failover(seed, nodes, span.1) {
-                if comes(&plan.len()) {
-                    faults_until_ms = faults_until_ms.max(planned.at_ms + planned.lasts_ms);
-                }
-                plan.push(planned);
+        for (number, fault) in plan.iter_mut().enumerate() {
+            if script.is_some() {
+                fault.at += SCRIPT_BEGINS;
+            } else if fault.origin == Origin::Random && comes(&number) {
+                faults_until_ms =
+                    faults_until_ms.max(millis(fault.at + fault.lasts.unwrap_or_default()));
             }
         }
+        faults_until_ms = script.map_or(faults_until_ms, |_| u64::MAX);
         let coming = plan.iter().enumerate();
         let coming = coming.filter(|(number, _)| comes(number));
-        let certificates = Certificates::of(coming.map(|(_, planned)| planned), &roster);
+        let certificates = Certificates::of(
+            coming
+                .map(|(_, fault)| fault)
+                .filter(|fault| fault.kind == FaultKind::CertificatesEnd),
+            &roster,
+        );
         wires
             .sealed
             .store(certificates.is_some(), Ordering::Relaxed);
@@ -166,9 +192,6 @@ impl Run {
             machines.push(machine.clone());
             members::host(&mut sim, &machine);
         }
-        // Where nobody moves the clock, keys that wait to be deleted stay.
-        let moved = |planned: &Planned| matches!(planned.fault, Fault::TimePasses { .. });
-        let deletes = regions == 1 && !plan.iter().any(moved);
         // What little traffic hides, much does not, and the reverse.
         let pace = dice.pick(&[1, 1, 3, 8]);
         trace.line(
@@ -177,125 +200,89 @@ impl Run {
         );
         let families_pace = pace.min(FAMILY_PACE_MAX);
         let phase = Rc::new(Cell::new(Phase::Work));
-        let mut books = Vec::new();
-        let clients = scenario.and_then(scenario_plan::clients);
-        let is_usual = clients.is_none();
-        let clients = clients.unwrap_or_else(|| scenario_plan::usual_clients(regions));
-        let recorder = recorder(cast);
-        let directory = Rc::new(place::directory(roster.all(), regions));
-        // Sessions also call nodes that join.
-        let everybody = Rc::new(Directory {
-            answers: directory.answers.clone(),
-            ..place::directory(place::whoever(regions), regions)
-        });
+        let recording = Recording::new(recorder(cast));
+        let directory = Rc::new(Directory::new(names));
+        directory.set(place::addresses(roster.all()));
         let fleet = Rc::new(RefCell::new(machines.clone()));
         let stage = Stage {
             seed,
-            directory: directory.clone(),
-            recorder: recorder.clone(),
+            hosts: (0..CLIENT_HOSTS)
+                .map(|host| ClientHost::new(world(&client_host(host)), directory.clone()))
+                .collect(),
+            recorder: recording.recorder.clone(),
             phase: phase.clone(),
             leader_of: {
                 let fleet = fleet.clone();
                 Rc::new(move |region| leading(&fleet.borrow(), region).map(|place| place.node))
             },
         };
-        let (mut workers, mut names) = (Vec::new(), Vec::new());
-        let mut at_work: Vec<Vec<BoxedSession>> = (0..CLIENT_HOSTS).map(|_| Vec::new()).collect();
+        let (mut workers, mut hosted) = (Vec::new(), BTreeMap::<usize, Vec<Session>>::new());
         for (number, workload) in (1..).zip(workloads) {
-            let on = |nth: usize| network_of(&client_host(nth % CLIENT_HOSTS), &wires, time);
-            names.push(workload.name(number));
-            let sessions = workload.sessions(number, &stage, on);
-            for (nth, (session, progress)) in sessions.into_iter().enumerate() {
-                at_work[nth % CLIENT_HOSTS].push(session);
+            let pace = match workload.kind {
+                Kind::Sessions => pace,
+                Kind::Families => families_pace,
+                _ => 1,
+            };
+            let pause = (workload.pause.0 * pace, workload.pause.1 * pace);
+            for (host, session, progress) in (Workload {
+                pause,
+                ..workload.clone()
+            })
+            .sessions(number, &stage)
+            {
+                hosted.entry(host).or_default().push(session);
                 workers.push(progress);
             }
         }
-        for (client, working) in at_work.into_iter().enumerate() {
-            let host = client_host(client);
-            let network = network_of(&host, &wires, time);
-            let call = |name: &str| {
-                let number = recorder.client(name);
-                Api::new(network.clone(), everybody.clone(), recorder.clone(), number)
-            };
-            let mut sessions: Vec<BoxedSession> = working;
-            let mut nth_of = [0; 2];
-            for group in &clients {
-                let more = usize::from(client < group.count % CLIENT_HOSTS);
-                for _ in 0..group.count / CLIENT_HOSTS + more {
-                    let nth = &mut nth_of[usize::from(group.families)];
-                    *nth += 1;
-                    let letter = if group.families { 'f' } else { 's' };
-                    let name = format!("c{}{letter}{nth}", client + 1);
-                    let dice = Dice::new(seed, &name);
-                    let mut scene = Scene {
-                        phase: phase.clone(),
-                        trace: trace.clone(),
-                        roster: roster.clone(),
-                        lease_percent: group.lease_percent,
-                        pace,
-                    };
-                    if group.families {
-                        scene.pace = families_pace;
-                        let apis = [call(&name), call(&format!("{name}, racing"))];
-                        let (session, book) = FamilySession::new(name, dice, apis, scene);
-                        sessions.push(Box::pin(session.run()));
-                        books.push(book);
-                    } else {
-                        let api = call(&name);
-                        let (session, book) = Session::new(name, dice, api, scene, deletes);
-                        sessions.push(Box::pin(session.run()));
-                        books.push(book);
+        let script = scenario
+            .and_then(|scenario| ScriptRun::new(scenario, &stage))
+            .map(|(run, orders)| {
+                let (script, ready_us) = (run.clone(), recording.policies_from_us.clone());
+                hosted.entry(0).or_default().push(Box::pin(async move {
+                    sleep(SCRIPT_BEGINS).await;
+                    while ready_us.get().is_none() {
+                        sleep(Duration::from_millis(STEP_MS)).await;
                     }
+                    script.execute().await;
+                }));
+                Scripted {
+                    run,
+                    orders,
+                    inspections: inspections.clone(),
+                    awaiting: Vec::new(),
+                    completing: Vec::new(),
                 }
-            }
-            if is_usual {
-                let name = format!("c{}r1", client + 1);
-                let dice = Dice::new(seed, &name);
-                let api = call(&name);
-                let scene = Scene {
-                    phase: phase.clone(),
-                    trace: trace.clone(),
-                    roster: roster.clone(),
-                    lease_percent: 0,
-                    pace,
-                };
-                let (session, book) = RightsSession::new(name, dice, api, scene);
-                sessions.push(Box::pin(session.run()));
-                books.push(book);
-            }
-            sim.client(host, async move {
+            });
+        for host in 0..CLIENT_HOSTS {
+            let sessions = hosted.remove(&host).unwrap_or_default();
+            sim.client(client_host(host), async move {
                 futures_util::future::join_all(sessions).await;
                 Ok(())
             });
         }
-
-        let mut agenda = BTreeSet::new();
-        for (number, planned) in plan.iter().enumerate().filter(|(number, _)| comes(number)) {
-            agenda.insert((planned.at_ms, number, Turn::Begin));
-            // What waits for something ends when it has begun.
-            if planned.trigger.is_none() {
-                agenda.insert((planned.at_ms + planned.lasts_ms, number, Turn::End));
-            }
-        }
-        let election_allowance_ms = scenario.map_or(0, |scenario| {
-            scenario_plan::millis(scenario.topology.election_allowance())
-        });
+        let coming = plan.iter().enumerate().filter(|(number, _)| comes(number));
+        let agenda = coming
+            .map(|(number, fault)| (millis(fault.at), number, Turn::Begin))
+            .collect();
+        let election_allowance_ms =
+            scenario.map_or(0, |scenario| millis(scenario.topology.election_allowance()));
         Self {
             sim,
-            settling_allowance_ms: scenario.map_or(0, |scenario| {
-                scenario_plan::millis(scenario.settling_allowance())
-            }),
+            seed,
+            script,
+            operator: Operator::new(world(operator::HOST)),
+            settling_allowance_ms: scenario
+                .map_or(0, |scenario| millis(scenario.settling_allowance())),
             directory,
             time: time.clone(),
             trace: trace.clone(),
             wires,
             machines,
-            books,
-            families_pace,
+            families_pace: families_pace.into(),
             phase,
             plan,
             agenda,
-            begun: BTreeSet::new(),
+            begun: BTreeMap::new(),
             armed: Vec::new(),
             faults_until_ms,
             founders: nodes,
@@ -307,15 +294,11 @@ impl Run {
             fleet,
             archive: vec![Vec::new(); regions],
             damaged: BTreeMap::new(),
-            slow: BTreeMap::new(),
-            copies: BTreeMap::new(),
-            jumping: BTreeMap::new(),
-            named: named::InForce::answering(everybody.answers.clone()),
             outside,
             certificates,
             dice,
             plant,
-            sow_from_ms: FAULTS_FROM_MS,
+            sow_from_ms: RANDOM_FROM_MS,
             down: BTreeMap::new(),
             failing: BTreeMap::new(),
             watched: (0..regions)
@@ -325,9 +308,7 @@ impl Run {
             figures: Figures::default(),
             findings: Vec::new(),
             recovery: Recovery::default(),
-            has_healed: false,
-            recording: Recording::new(recorder),
-            workloads: names,
+            recording,
             workers,
         }
     }
@@ -338,12 +319,4 @@ fn recorder(cast: &Cast<'_>) -> Recorder {
     let time = cast.time.clone();
     let entropy = SeededEntropy::new(cast.seed, "history");
     Recorder::new(move || time.ms() * 1_000, &entropy)
-}
-
-pub(super) fn network_of(host: &str, wires: &Arc<Wires>, time: &Time) -> Arc<dyn Network> {
-    Arc::new(SimNetwork {
-        host: host.into(),
-        wires: wires.clone(),
-        time: time.clone(),
-    })
 }

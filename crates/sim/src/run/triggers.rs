@@ -4,12 +4,12 @@
 use std::fmt;
 
 use keyrum_lab::checks::{Finding, exercised};
-use keyrum_lab::scenario::{Event, NodeChoice};
+use keyrum_lab::scenario::{Event, FaultPlan, NodeChoice, Origin};
+use keyrum_lab::wording::millis;
 use keyrum_types::NodeId;
 
-use super::{Run, Turn};
-use crate::faults::{Fault, Planned};
-use crate::place::{self, Place};
+use super::Run;
+use crate::place::{self, Place, REGIONS};
 
 /// An event and where it happened.
 #[derive(Debug, Clone, Copy)]
@@ -21,18 +21,12 @@ pub(crate) struct Occurrence {
 }
 
 impl Occurrence {
-    fn triggers(&self, planned: &Planned) -> bool {
-        let cuts_from_itself = match planned.fault {
-            Fault::Sever {
-                from: Some(other), ..
-            }
-            | Fault::CutCourier { to: other, .. } => other == self.region,
-            _ => false,
-        };
-        !cuts_from_itself
-            && planned.trigger.is_some_and(|trigger| {
-                trigger.event == self.event && (trigger.any_region || planned.region == self.region)
-            })
+    /// Returns whether it triggers a fault. A Region cannot be partitioned from itself.
+    fn triggers(&self, fault: &FaultPlan) -> bool {
+        let is_here = |name: &String| name == REGIONS[self.region];
+        fault.when == Some(self.event)
+            && fault.region.as_ref().is_none_or(is_here)
+            && !fault.to.as_ref().is_some_and(is_here)
     }
 }
 
@@ -89,9 +83,22 @@ impl Run {
 
     /// Begins the armed faults that these events trigger, if they can end before the cluster must heal.
     pub(crate) fn fire(&mut self, occurred: &[Occurrence]) {
+        if let Some(script) = &mut self.script {
+            let has_occurred = |event, region: Option<usize>| {
+                occurred.iter().any(|one| {
+                    one.event == event && region.is_none_or(|region| region == one.region)
+                })
+            };
+            for (.., reply) in script
+                .awaiting
+                .extract_if(.., |(event, region, _)| has_occurred(*event, *region))
+            {
+                let _ = reply.send(Ok(0));
+            }
+        }
         for number in std::mem::take(&mut self.armed) {
-            let planned = &mut self.plan[number];
-            let until_ms = self.time.ms() + planned.lasts_ms;
+            let planned = &self.plan[number];
+            let until_ms = self.time.ms() + planned.lasts.map_or(1, millis);
             if until_ms >= self.faults_until_ms {
                 self.trace
                     .line("fault", format_args!("#{number} has no time left to fire"));
@@ -104,31 +111,28 @@ impl Run {
                 self.armed.push(number);
                 continue;
             };
-            planned.region = cause.region;
-            if planned
-                .trigger
-                .is_some_and(|trigger| trigger.hits_event_node)
-                && let Some(node) = planned.fault.node_mut()
-            {
-                *node = cause.node.map_or(NodeChoice::Leader, NodeChoice::Number);
+            let mut fault = planned.clone();
+            fault.region = Some(REGIONS[cause.region].to_owned());
+            if fault.has_node() {
+                fault.node = fault.node.or(cause.node.map(NodeChoice::Number));
             }
             self.trace
                 .line("fault", format_args!("#{number} is triggered by {cause}"));
-            if !self.begun.contains(&number) {
+            if !self.recording.has(number) {
                 *self
                     .figures
                     .triggers_fired
                     .entry(cause.event.name().into())
                     .or_default() += 1;
             }
-            self.agenda.insert((until_ms, number, Turn::End));
-            self.begin(number);
+            // The fault's record says why it was skipped.
+            drop(self.begin(number, &fault));
         }
     }
 
     /// Returns whether a fault has a trigger that has not fired.
     pub(crate) fn is_unfired(&self, number: usize) -> bool {
-        self.plan[number].trigger.is_some() && !self.begun.contains(&number)
+        self.plan[number].when.is_some() && !self.recording.has(number)
     }
 
     /// Reports each listed trigger that never fired, and random triggers of which none fired.
@@ -137,8 +141,8 @@ impl Run {
         let mut random_fired = false;
         for (number, planned) in self.plan.iter().enumerate() {
             if !self.is_unfired(number) {
-                random_fired |= planned.trigger.is_some() && !planned.certain;
-            } else if planned.certain {
+                random_fired |= planned.when.is_some() && planned.origin == Origin::Random;
+            } else if planned.origin != Origin::Random {
                 let what = format!(
                     "this trigger never fired: #{number} {planned}; add a fault or workload that \
                      causes the trigger's event early enough for the triggered fault to end \

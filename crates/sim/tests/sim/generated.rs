@@ -72,7 +72,7 @@ fn topology(dice: &mut Dice) -> String {
 }
 
 fn workload(dice: &mut Dice) -> String {
-    let kinds = [&Kind::ALL.map(Kind::name)[..], &["sessions", "families"]].concat();
+    let kinds = Kind::ALL.map(Kind::name);
     let mut text = format!(
         "[[workload]]\nkind = \"{}\"\nclients = {}\n",
         dice.pick(&kinds),
@@ -85,7 +85,7 @@ fn workload(dice: &mut Dice) -> String {
         dice,
         25,
         "node",
-        &["leader", "follower", "1", "2"],
+        &["leader", "follower", "1", "2", "random", "random"],
     );
     sometimes(&mut text, dice, 20, "region", &REGIONS);
     if dice.percent(25) {
@@ -119,6 +119,9 @@ fn fault(dice: &mut Dice) -> String {
     for setting in kind.settings() {
         let (percent, values): (u64, &[&str]) = match setting {
             Setting::For => (100, &["20ms", "500ms", "2s", "4s", "9s"]),
+            Setting::Times => (30, &["1", "20"]),
+            // A greater difference breaks leases, as it should.
+            Setting::Speed => (100, &["0.9", "1.1"]),
             Setting::Rate => (100, &["50kbit", "1Mbit"]),
             Setting::Node => (60, &["leader", "follower", "1", "2", "3", "4"]),
             Setting::To => (70, &REGIONS),

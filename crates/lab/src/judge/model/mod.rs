@@ -269,6 +269,10 @@ impl Noter<'_> {
             // What a ciphertext names is looked up anew where a late view lacks it.
             return;
         }
+        if call.input["PrimaryRegion"] == call.region {
+            // A move to the present primary's Region succeeds in any state, and changes nothing.
+            return;
+        }
         let Some(key) = key_of(call) else { return };
         let traits = self.facts.traits(&call.region, &key);
         let Some(does) = life::done(operation, answer, traits) else {

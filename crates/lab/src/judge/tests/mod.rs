@@ -3,6 +3,7 @@
 mod accounts;
 mod generated;
 mod linear;
+mod multi_region;
 mod rights;
 mod searches;
 mod sessions;
@@ -48,6 +49,7 @@ pub(super) fn done(span: (u64, u64), operation: &str, input: Value, answer: Valu
         reads: Some("linearizable".into()),
         input,
         outcome: Outcome::Done(answer),
+        is_retry: false,
     }
 }
 

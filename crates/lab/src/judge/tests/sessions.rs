@@ -49,6 +49,7 @@ fn a_restart_ends_a_session() {
             from_us: 12,
             until_us: Some(13),
             effects: None,
+            ..FaultWindow::default()
         });
         by_name("monotonic-reads").unwrap().judge(&experiment).holds
     };

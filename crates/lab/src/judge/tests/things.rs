@@ -171,6 +171,7 @@ fn faults_must_take_effect() {
                 from_us: 1,
                 until_us: None,
                 effects: *effects,
+                ..FaultWindow::default()
             });
         }
         by_name("exercised").unwrap().judge(&experiment)

@@ -32,7 +32,7 @@ use crate::exploration::Fault;
 use crate::judge;
 use crate::runner::endpoint::RecordingEndpoint;
 use crate::runner::{contents, left_behind, processes, program};
-use crate::workload::api::Directory;
+use crate::workload::directory::Directory;
 use crate::workload::recorder::Recorder;
 
 /// How one run went.
@@ -262,15 +262,13 @@ impl Session {
 
     /// Adds to the history what the calls with an unknown outcome may have created.
     async fn look_for_orphans(&self, recorder: &Recorder) -> Result<(), Failure> {
-        let directory = Directory {
-            regions: self
-                .cluster
+        let directory = Directory::new(
+            self.cluster
                 .regions()?
                 .iter()
                 .map(ToString::to_string)
                 .collect(),
-            ..Directory::default()
-        };
+        );
         processes::update(&directory, &self.cluster.data);
         left_behind::look(&self.world, &Rc::new(directory), recorder, &self.start.keys).await;
         Ok(())

@@ -3,16 +3,16 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::Arc;
+
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use keyrum_consensus::ReadMode;
 use keyrum_lab::dice::Dice;
 use keyrum_lab::experiment::Outcome;
+use keyrum_lab::workload::ClientHost;
 use keyrum_lab::workload::api::Api;
 use keyrum_lab::workload::recorder::Recorder;
-use keyrum_runtime::Network;
 use serde_json::{Value, json};
 
 use crate::place::{self, Place, Roster};
@@ -26,6 +26,7 @@ const RECENT_KEYS: usize = 10;
 pub(super) struct Load {
     seed: u64,
     roster: Roster,
+    host: Rc<ClientHost>,
     /// The Regions whose material will survive, so that their ciphertexts must still decrypt.
     durable: RefCell<BTreeSet<usize>>,
     keys: RefCell<Vec<String>>,
@@ -36,9 +37,10 @@ pub(super) struct Load {
 }
 
 impl Load {
-    pub(super) fn new(seed: u64, roster: Roster, victim: usize) -> Rc<Self> {
+    pub(super) fn new(seed: u64, roster: Roster, victim: usize, host: Rc<ClientHost>) -> Rc<Self> {
         Rc::new(Self {
             seed,
+            host,
             durable: RefCell::new(
                 (0..roster.regions())
                     .filter(|region| *region != victim)
@@ -65,14 +67,8 @@ impl Load {
         self.has_stopped.get()
     }
 
-    fn api(&self, network: Arc<dyn Network>) -> Api {
-        let regions = self.roster.regions();
-        Api::new(
-            network,
-            Rc::new(place::directory(place::whoever(regions), regions)),
-            Recorder::off(),
-            0,
-        )
+    fn api(&self) -> Api {
+        Api::new(self.host.clone(), Recorder::off(), 0)
     }
 
     /// Returns the response, if the Region has a node and the request succeeds.
@@ -85,7 +81,7 @@ impl Load {
     ) -> Option<Value> {
         let node: Place = *self.roster.of(region).first()?;
         match api
-            .call(node, operation, &input, ReadMode::Linearizable)
+            .call_node(node, operation, &input, ReadMode::Linearizable)
             .await
         {
             Outcome::Done(response) => Some(response),
@@ -94,12 +90,9 @@ impl Load {
     }
 
     /// Runs the clients until they are stopped.
-    pub(super) async fn run(self: Rc<Self>, network: Arc<dyn Network>) -> turmoil::Result {
+    pub(super) async fn run(self: Rc<Self>) {
         let client = async |number: usize| {
-            let (mut api, mut dice) = (
-                self.api(network.clone()),
-                Dice::new(self.seed, &format!("load {number}")),
-            );
+            let (mut api, mut dice) = (self.api(), Dice::new(self.seed, &format!("load {number}")));
             while !self.should_stop.get() {
                 // A client that waited for every response would soon only wait for the failed Region.
                 let patience = Duration::from_millis(400);
@@ -107,7 +100,7 @@ impl Load {
                     .await
                     .is_err()
                 {
-                    api = self.api(network.clone());
+                    api = self.api();
                 }
                 tokio::time::sleep(Duration::from_millis(dice.between(2, 30))).await;
             }
@@ -116,7 +109,6 @@ impl Load {
         // Requests that were abandoned have taken effect by now, or never will.
         tokio::time::sleep(Duration::from_secs(6)).await;
         self.has_stopped.set(true);
-        Ok(())
     }
 
     async fn change(&self, api: &mut Api, dice: &mut Dice) -> Option<()> {
@@ -170,18 +162,14 @@ impl Load {
     }
 
     /// Decrypts every ciphertext in every Region that has its key, and returns the number of decryptions.
-    pub(super) async fn decrypt_all(
-        self: Rc<Self>,
-        network: Arc<dyn Network>,
-        regions: Vec<usize>,
-    ) -> Result<u64, String> {
-        let (mut api, mut total) = (self.api(network), 0);
+    pub(super) async fn decrypt_all(self: Rc<Self>, regions: Vec<usize>) -> Result<u64, String> {
+        let (mut api, mut total) = (self.api(), 0);
         for ((key, material), ciphertext) in self.ciphertexts.take() {
             let (input, before) = (json!({ "KeyId": key, "CiphertextBlob": ciphertext }), total);
             for region in &regions {
                 let node = self.roster.of(*region)[0];
                 let described = api
-                    .call(
+                    .call_node(
                         node,
                         "DescribeKey",
                         &json!({ "KeyId": key }),
@@ -193,7 +181,7 @@ impl Load {
                     continue;
                 }
                 match api
-                    .call(node, "Decrypt", &input, ReadMode::Linearizable)
+                    .call_node(node, "Decrypt", &input, ReadMode::Linearizable)
                     .await
                 {
                     Outcome::Done(_) => total += 1,

@@ -1,0 +1,172 @@
+//! What each fault did to the clients of each Region. A mean over a whole run would hide it.
+
+use keyrum_node::output::columns;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    FAILOVER_GRACE_US, Period, availability, elections, episodes, failovers, has_primary, outages,
+    rounded, whole_calls,
+};
+use crate::experiment::Experiment;
+
+/// The most rows of the terminal's table.
+const ROWS_MAX: usize = 15;
+
+/// The effect of one fault in one Region. An outage that overlaps several faults counts for each of them.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Impact {
+    /// The fault.
+    pub fault: String,
+    /// When it began.
+    pub at_ms: u64,
+    /// The Region whose clients were measured.
+    pub region: String,
+    /// The calls that overlapped the fault.
+    pub calls: usize,
+    /// Those of them that KMS neither executed nor rejected.
+    pub failed: usize,
+    /// The availability of those calls.
+    pub availability_percent: Option<f64>,
+    /// The longest time without a served write.
+    pub write_outage_ms: f64,
+    /// The longest time without a served read.
+    pub read_outage_ms: f64,
+    /// The time until the Region had a new leader.
+    pub failover_ms: Option<f64>,
+    /// The longest time for which a multi-Region key had no primary.
+    pub no_primary_ms: Option<f64>,
+}
+
+impl Impact {
+    /// The headers of [`Self::cells`].
+    pub const COLUMNS: [&str; 10] = [
+        "fault",
+        "at",
+        "Region",
+        "calls",
+        "failed",
+        "availability",
+        "write outage",
+        "read outage",
+        "failover",
+        "no primary",
+    ];
+
+    /// Returns its row of a table.
+    pub fn cells(&self) -> [String; 10] {
+        let with = |value: Option<f64>, unit| {
+            value.map_or("-".to_owned(), |value| format!("{} {unit}", rounded(value)))
+        };
+        [
+            self.fault.clone(),
+            with(Some(self.at_ms as f64 / 1e3), "s"),
+            self.region.clone(),
+            self.calls.to_string(),
+            self.failed.to_string(),
+            with(self.availability_percent, "%"),
+            with(Some(self.write_outage_ms), "ms"),
+            with(Some(self.read_outage_ms), "ms"),
+            with(self.failover_ms, "ms"),
+            with(self.no_primary_ms, "ms"),
+        ]
+    }
+
+    fn severity(&self) -> f64 {
+        self.write_outage_ms
+            .max(self.read_outage_ms)
+            .max(self.no_primary_ms.unwrap_or(0.0))
+    }
+}
+
+/// Returns the impact of each fault in its own Region, and in every other Region that clients called meanwhile.
+pub fn impacts(experiment: &Experiment) -> Vec<Impact> {
+    let (calls, gaps) = (whole_calls(experiment), episodes(experiment, has_primary));
+    let failovers = failovers(experiment, &elections(experiment));
+    let mut regions: Vec<&str> = calls.iter().map(|call| call.region).collect();
+    regions.extend(
+        experiment
+            .faults
+            .iter()
+            .filter_map(|fault| fault.region.as_deref()),
+    );
+    regions.sort_unstable();
+    regions.dedup();
+    let outages: Vec<_> = regions
+        .iter()
+        .map(|region| [true, false].map(|is_write| outages(&calls, region, is_write)))
+        .collect();
+    let mut impacts = Vec::new();
+    for (number, fault) in experiment
+        .faults
+        .iter()
+        .enumerate()
+        .filter(|(_, fault)| fault.skipped.is_none())
+    {
+        // A short fault, such as a restart, has its effects after its end.
+        let (from_us, until_us) = (fault.from_us, fault.until_us.unwrap_or(experiment.ended_us));
+        let until_us = if until_us < from_us + 100_000 {
+            from_us + FAILOVER_GRACE_US
+        } else {
+            until_us
+        };
+        let longest_ms = |periods: &[Period]| {
+            let overlapping = periods
+                .iter()
+                .filter(|period| period.overlaps(from_us, until_us));
+            overlapping
+                .map(Period::length_us)
+                .max()
+                .map(|us| us as f64 / 1e3)
+        };
+        for (region, [writes, reads]) in regions.iter().zip(&outages) {
+            let during = calls.iter().filter(|call| {
+                call.region == *region && call.start_us <= until_us && from_us <= call.end_us
+            });
+            let during: Vec<_> = during.copied().collect();
+            if during.is_empty() && fault.region.as_deref() != Some(region) {
+                continue;
+            }
+            impacts.push(Impact {
+                fault: fault.what.clone(),
+                at_ms: from_us / 1_000,
+                region: (*region).to_owned(),
+                calls: during.len(),
+                failed: during.iter().filter(|call| !call.is_served).count(),
+                availability_percent: availability(&during),
+                write_outage_ms: longest_ms(writes).unwrap_or(0.0),
+                read_outage_ms: longest_ms(reads).unwrap_or(0.0),
+                failover_ms: failovers
+                    .get(&number)
+                    .filter(|(there, _)| there == region)
+                    .map(|(_, us)| *us as f64 / 1e3),
+                no_primary_ms: longest_ms(&gaps),
+            });
+        }
+    }
+    impacts
+}
+
+/// Returns the worst impacts as an indented table, in order of time.
+pub fn impact_table(impacts: &[Impact]) -> String {
+    if impacts.is_empty() {
+        return String::new();
+    }
+    let mut worst: Vec<&Impact> = impacts.iter().collect();
+    worst.sort_by(|one, other| other.severity().total_cmp(&one.severity()));
+    worst.truncate(ROWS_MAX);
+    worst.sort_by_key(|impact| (impact.at_ms, &impact.region));
+    let rows = [Impact::COLUMNS.map(str::to_owned)]
+        .into_iter()
+        .chain(worst.iter().map(|impact| impact.cells()));
+    let mut table: String = columns(&rows.collect::<Vec<_>>())
+        .lines()
+        .map(|line| format!("    {line}\n"))
+        .collect();
+    if impacts.len() > ROWS_MAX {
+        table += &format!(
+            "    These are the worst {ROWS_MAX} of {} rows; --report shows more.\n",
+            impacts.len()
+        );
+    }
+    table
+}

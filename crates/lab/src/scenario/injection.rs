@@ -1,0 +1,210 @@
+//! Translates a scenario's fault into the faults of `keyrum fault`, for real and simulated nodes alike.
+
+use keyrum_control::faults::{self, FaultSpec, OutageMode};
+use keyrum_control::leader::OrLeader;
+use keyrum_peers::NodeName;
+use keyrum_peers::faults::{Fault, Party, Shape};
+use keyrum_server::answers::{Answer, AnswerFault, AnswerOrder};
+use keyrum_types::{NodeId, Region};
+
+use super::{FaultKind, FaultPlan, NodeChoice, Origin, REGIONS, Setting, next_node};
+use crate::experiment::FaultWindow;
+use crate::wording::millis;
+
+impl FaultPlan {
+    /// Returns its Region. The planner sets one for every fault that does not wait for an event.
+    pub fn region(&self) -> Region {
+        let name = self.region.as_deref().unwrap_or(REGIONS[0]);
+        name.parse().expect("the scenario was checked")
+    }
+
+    /// Returns the ID of its node, once it has been [aimed](Self::aim).
+    pub fn node_id(&self) -> Option<NodeId> {
+        match self.node? {
+            NodeChoice::Number(node) => Some(node),
+            NodeChoice::Leader | NodeChoice::Follower(_) => None,
+        }
+    }
+
+    /// Returns whether it affects one particular node.
+    pub fn has_node(&self) -> bool {
+        self.kind.settings().contains(&Setting::Node) && self.between_regions != Some(true)
+    }
+
+    /// Returns it with node IDs in place of roles, given the members and the leader of its Region.
+    pub fn aim(&self, nodes: &[NodeId], leader: Option<NodeId>) -> Result<Self, String> {
+        let mut aimed = self.clone();
+        if !self.has_node() {
+            return Ok(aimed);
+        }
+        let node = match self.node.unwrap_or(NodeChoice::Leader) {
+            NodeChoice::Number(gone) if self.origin == Origin::Random && !nodes.contains(&gone) => {
+                next_node(nodes, gone)
+            }
+            choice => choice.among(nodes, leader)?,
+        };
+        let peer = match self.peer {
+            Some(peer) => Some(peer.among(nodes, leader)?),
+            None => (self.kind == FaultKind::CutPair).then(|| next_node(nodes, node)),
+        };
+        (aimed.node, aimed.peer) = (Some(NodeChoice::Number(node)), peer.map(NodeChoice::Number));
+        Ok(aimed)
+    }
+
+    /// Returns the record of an aimed fault that begins now.
+    pub fn window(&self, from_us: u64) -> FaultWindow {
+        FaultWindow {
+            kind: self.kind.name().into(),
+            what: self.to_string(),
+            region: Some(self.region().to_string()),
+            nodes: Vec::from_iter(self.node_id()),
+            from_us,
+            scheduled: self.origin != Origin::Random,
+            ..FaultWindow::default()
+        }
+    }
+
+    /// Returns each node's part of an aimed network or disk fault, and nothing for other kinds. `nodes` are the members
+    /// of all Regions. The part of `repeat` or `reorder` is a loss on the same links, with the same share.
+    pub fn node_faults(&self, nodes: &[NodeName]) -> Result<Vec<(NodeName, Fault)>, String> {
+        use FaultKind as K;
+        let region = self.region();
+        let party = |node| {
+            OrLeader::Named(Party {
+                region: region.clone(),
+                node,
+            })
+        };
+        let other = match (self.peer, &self.to) {
+            (Some(NodeChoice::Number(peer)), _) => Some(party(Some(peer))),
+            (_, Some(to)) => to.parse().ok().map(OrLeader::Named),
+            _ => None,
+        };
+        let targets: Vec<_> = [party(self.node_id())].into_iter().chain(other).collect();
+        let (direction, clients) = (self.direction.unwrap_or_default(), false);
+        let cut = |targets, clients, shape| FaultSpec::Cut {
+            targets,
+            direction,
+            clients,
+            shape,
+        };
+        let node = OrLeader::Named(NodeName {
+            region: region.clone(),
+            id: self.node_id().unwrap_or_default(),
+        });
+
+        // A shape puts the first nodes into its minority, and makes the middle node its bridge.
+        let mut order: Vec<NodeName> = nodes
+            .iter()
+            .filter(|node| node.region == region)
+            .cloned()
+            .collect();
+        let at = order
+            .iter()
+            .position(|node| Some(node.id) == self.node_id())
+            .unwrap_or(0);
+        order.rotate_left(at);
+        let (size, middle) = (order.len(), order.len() / 2);
+        if self.kind == K::Bridge {
+            order.rotate_right(middle);
+        }
+        let shaped = |shape| vec![cut(vec![party(None)], false, Some(shape))];
+        let mut specs = match self.kind {
+            K::Stall if nodes.len() == 1 => Vec::new(),
+            K::Outage if nodes.len() == size => Vec::new(),
+            K::Isolate | K::OneWay | K::Stall | K::CutPair | K::CutCourier => {
+                vec![cut(targets, false, None)]
+            }
+            K::Sever | K::Delay | K::Away | K::Outage => vec![cut(targets, false, None)],
+            K::Halves => shaped(Shape::Halves),
+            K::Minority => shaped(Shape::Minority),
+            K::Bridge => shaped(Shape::Bridge),
+            K::Ring => shaped(Shape::Ring),
+            K::Slow | K::Distant => vec![FaultSpec::Delay {
+                targets,
+                direction,
+                clients,
+                by_ms: self.latency_ms(),
+                jitter_ms: 0,
+            }],
+            K::Lose | K::Repeat | K::Reorder => vec![FaultSpec::Lose {
+                targets,
+                direction,
+                clients,
+                share: self.share(),
+            }],
+            K::Bandwidth => {
+                let bits_per_second = self.rate.ok_or("this fault requires `rate`")?;
+                vec![FaultSpec::Bandwidth {
+                    targets,
+                    direction,
+                    clients,
+                    bits_per_second,
+                }]
+            }
+            K::SyncFails => vec![FaultSpec::SyncFails {
+                node,
+                after: self.after_syncs.unwrap_or(0),
+            }],
+            K::DiskFull => vec![FaultSpec::DiskFull { node, after: 0 }],
+            K::SlowDisk => vec![FaultSpec::SlowDisk {
+                node,
+                by_ms: self.latency_ms(),
+            }],
+            _ => Vec::new(),
+        };
+        if self.clients == Some(true) || matches!(self.kind, K::Stall | K::CutClient) {
+            let count = if self.kind == K::Minority {
+                (size - 1) / 2
+            } else {
+                1
+            };
+            let hidden = order.iter().take(count);
+            specs.extend(hidden.map(|node| cut(vec![party(Some(node.id))], true, None)));
+        }
+        order.extend(nodes.iter().filter(|node| node.region != region).cloned());
+        let parts = specs
+            .into_iter()
+            .map(|spec| faults::node_faults(spec, &order));
+        Ok(parts
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|error| error.to_string())?
+            .concat())
+    }
+
+    fn share(&self) -> f64 {
+        self.percent.unwrap_or(100) as f64 / 100.0
+    }
+
+    /// Returns what the endpoint does to requests during an `answer` or `outage` fault.
+    pub fn api_fault(&self, number: u64, seed: u64) -> Result<Option<AnswerOrder>, String> {
+        let answer = match (self.kind, self.answer.as_deref()) {
+            (FaultKind::Outage, _) => OutageMode::Unavailable.answer(),
+            (_, None) => return Ok(None),
+            (_, Some("silence")) => Answer::Silence,
+            (_, Some(answer)) => {
+                match answer.strip_prefix("slow=").map(humantime::parse_duration) {
+                    Some(Ok(by)) => Answer::SlowMs(millis(by)),
+                    Some(Err(error)) => {
+                        return Err(format!("invalid duration in `answer` {answer:?}: {error}"));
+                    }
+                    None => Answer::Error(answer.to_owned()),
+                }
+            }
+        };
+        let fault = AnswerFault {
+            after_change: self.after_change.unwrap_or(false),
+            operations: self.operations.clone().unwrap_or_default(),
+            share: self.share(),
+            seed,
+            ..AnswerFault::for_region(answer, Some(self.region()))
+        };
+        fault.check().map_err(|error| error.to_string())?;
+        Ok(Some(AnswerOrder {
+            number,
+            fault,
+            times: self.times,
+            for_ms: None,
+        }))
+    }
+}

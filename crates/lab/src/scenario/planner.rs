@@ -1,0 +1,440 @@
+//! Plans the faults of a run before it starts, for simulations and real processes alike.
+//!
+//! A seed fixes the plan. Each stream of faults has its own random numbers, so that omitting one fault, as shrinking
+//! does, changes no other.
+
+use std::time::Duration;
+
+use keyrum_peers::faults::{Direction, Rate};
+use keyrum_types::NodeId;
+
+use super::{
+    Event, FaultKind as K, FaultPlan, NodeChoice, Offset, Origin, Scenario, Setting, Stage,
+    StoreFault, Unsynced,
+};
+use crate::checks::served;
+use crate::dice::Dice;
+use crate::wording::millis;
+
+/// When random faults may begin, so that clients first meet a healthy cluster.
+pub const RANDOM_FROM_MS: u64 = 3_000;
+
+/// How soon after the start of a script each Region's first random fault begins. Many scripts take less than a second.
+const SCRIPT_FIRST_FAULT_MS: u64 = 250;
+
+/// The kinds of a standard run's faults within a Region, with their weights.
+const WITHIN: [(K, usize); 11] = [
+    (K::Crash, 11),
+    (K::Blackout, 3),
+    (K::SyncFails, 4),
+    (K::DiskFull, 2),
+    (K::Isolate, 5),
+    (K::OneWay, 4),
+    (K::CutPair, 5),
+    (K::Stall, 4),
+    (K::Slow, 4),
+    (K::CutClient, 4),
+    (K::ClockOff, 4),
+];
+
+/// The kinds of a standard run's faults between Regions, with their weights.
+const BETWEEN: [(K, usize); 4] = [
+    (K::Sever, 8),
+    (K::CutCourier, 5),
+    (K::Delay, 3),
+    (K::Distant, 4),
+];
+
+impl Scenario {
+    /// Returns its listed faults and the random ones that end within `lasts`, ordered by time.
+    pub fn plan(&self, seed: u64, stage: Stage, lasts: Duration) -> Vec<FaultPlan> {
+        let regions = self.topology.regions();
+        let mut planner = Planner::new(
+            seed,
+            stage,
+            regions.clone(),
+            self.topology.nodes(),
+            millis(lasts),
+        );
+        planner.election_ms = millis(self.topology.timing().election_timeout());
+        planner.is_scripted = self.script().is_some();
+        planner.plan.extend(self.faults().cloned());
+        for fault in &mut planner.plan {
+            if fault.when.is_none() || fault.kind == K::Answer {
+                fault.region.get_or_insert_with(|| regions[0].clone());
+            }
+        }
+        if let Some(random) = &self.random {
+            let kinds = random.kinds(stage, &self.topology);
+            let lasting: Vec<K> = kinds.iter().copied().filter(|kind| kind.lasts()).collect();
+            let events = random.events(&self.topology);
+            for region in 0..regions.len() {
+                planner.stream("random", region, &kinds, random.per_minute(), &[]);
+                if stage == Stage::Simulation && !events.is_empty() {
+                    planner.stream(
+                        "triggered",
+                        region,
+                        &lasting,
+                        random.events_per_minute(),
+                        &events,
+                    );
+                }
+            }
+        }
+        planner.finish()
+    }
+}
+
+/// Returns the plan of a simulation without a scenario.
+///
+/// For every seed, each Region's leader crashes, the first Region's leader is isolated, a domain key is rotated, and the
+/// Regions are partitioned during a move and during a rotation. So no run passes for lack of faults.
+pub fn standard_plan(
+    seed: u64,
+    regions: Vec<String>,
+    nodes: NodeId,
+    until_ms: u64,
+    has_stores: bool,
+) -> Vec<FaultPlan> {
+    let count = regions.len();
+    let mut planner = Planner::new(seed, Stage::Simulation, regions, nodes, until_ms);
+    let weighted = |kinds: &[(K, usize)]| -> Vec<K> {
+        let fits = |(kind, _): &&(K, usize)| kind.nodes_required() <= nodes;
+        kinds
+            .iter()
+            .filter(fits)
+            .flat_map(|(kind, weight)| [*kind].repeat(*weight))
+            .collect()
+    };
+    let dice = &mut Dice::new(seed, "certain faults");
+    for region in 0..count {
+        // Regions that all had faults at all times would never exchange messages.
+        planner.stream(
+            "random",
+            region,
+            &weighted(&WITHIN),
+            if count == 1 { 13.0 } else { 7.0 },
+            &[],
+        );
+        planner.stream("domain key", region, &[K::DomainKeyTurns], 6.0, &[]);
+        if count > 1 {
+            planner.stream("cross-Region", region, &weighted(&BETWEEN), 5.0, &[]);
+            planner.stream("clock", region, &[K::TimePasses], 6.0, &[]);
+        }
+        planner.add(RANDOM_FROM_MS, planner.fault(K::DomainKeyTurns, region, 0));
+        for kind in [K::Crash, K::Isolate]
+            .into_iter()
+            .filter(|kind| *kind == K::Crash || region == 0 && nodes > 1)
+        {
+            let mut fault = planner.fault(kind, region, dice.between(3_000, 5_000));
+            fault.unsynced =
+                (kind == K::Crash).then(|| dice.pick(&[Unsynced::Kept, Unsynced::Torn]));
+            planner.add(dice.between(RANDOM_FROM_MS + 500, until_ms - 5_001), fault);
+        }
+    }
+    for event in [Event::PrimaryMoves, Event::FamilyRotates]
+        .into_iter()
+        .filter(|_| count > 1)
+    {
+        let mut fault = planner.fault(K::Sever, 0, dice.between(2_500, 4_000));
+        (fault.region, fault.when) = (None, Some(event));
+        planner.add(RANDOM_FROM_MS + dice.below(3_000), fault);
+    }
+    if has_stores {
+        planner.stream("key store", 0, &StoreFault::ALL.map(K::Store), 10.0, &[]);
+    }
+    if seed % 4 == 3 && nodes >= 3 {
+        planner.slow_failover(dice);
+    }
+    planner.finish()
+}
+
+struct Planner {
+    seed: u64,
+    stage: Stage,
+    regions: Vec<String>,
+    nodes: NodeId,
+    /// Random faults end before this time.
+    until_ms: u64,
+    election_ms: u64,
+    is_scripted: bool,
+    plan: Vec<FaultPlan>,
+}
+
+impl Planner {
+    fn new(seed: u64, stage: Stage, regions: Vec<String>, nodes: NodeId, until_ms: u64) -> Self {
+        Self {
+            seed,
+            stage,
+            regions,
+            nodes,
+            until_ms,
+            election_ms: 0,
+            is_scripted: false,
+            plan: Vec::new(),
+        }
+    }
+
+    fn finish(mut self) -> Vec<FaultPlan> {
+        self.plan.sort_by_key(|fault| fault.at);
+        self.plan
+    }
+
+    /// Returns a random fault with default settings, which makes the leader its node.
+    fn fault(&self, kind: K, region: usize, lasts_ms: u64) -> FaultPlan {
+        FaultPlan {
+            origin: Origin::Random,
+            region: Some(self.regions[region].clone()),
+            lasts: kind.lasts().then(|| Duration::from_millis(lasts_ms)),
+            ..FaultPlan::new(kind, Duration::ZERO)
+        }
+    }
+
+    /// Adds a fault, unless it would outlast the plan.
+    fn add(&mut self, at_ms: u64, mut fault: FaultPlan) {
+        fault.at = Duration::from_millis(at_ms);
+        if millis(fault.at + fault.lasts.unwrap_or_default()) < self.until_ms {
+            self.plan.push(fault);
+        }
+    }
+
+    /// Adds faults of these kinds at random times. With `events`, each one waits for one of them.
+    fn stream(
+        &mut self,
+        name: &str,
+        region: usize,
+        kinds: &[K],
+        per_minute: f64,
+        events: &[Event],
+    ) {
+        let dice = &mut Dice::new(
+            self.seed,
+            &format!("{name} faults of {}", self.regions[region]),
+        );
+        let mean_ms = (60_000.0 / per_minute) as u64;
+        let gap_ms = |dice: &mut Dice| (mean_ms.saturating_mul(dice.between(10, 190)) / 100).max(1);
+        let mut at_ms = match self.is_scripted {
+            true => dice.below(mean_ms.clamp(1, SCRIPT_FIRST_FAULT_MS)),
+            false => RANDOM_FROM_MS + gap_ms(dice),
+        };
+        while at_ms < self.until_ms {
+            let kind = dice.pick(kinds);
+            let mut fault = self.draw(dice, kind, region);
+            if !events.is_empty() {
+                let event = dice.pick(events);
+                self.provoke(dice, event, region, at_ms);
+                // Without these settings, the fault follows its event.
+                fault.region.take_if(|_| !event.is_raft());
+                fault.node.take_if(|_| dice.percent(70));
+                fault.when = Some(event);
+            }
+            match kind {
+                K::MemberAdded | K::MemberRemoved => self.replace_member(dice, region, at_ms),
+                _ => self.add(at_ms, fault),
+            }
+            at_ms = at_ms.saturating_add(gap_ms(dice));
+        }
+    }
+
+    /// Adds a node and removes one later, so that the Region keeps its size.
+    fn replace_member(&mut self, dice: &mut Dice, region: usize, at_ms: u64) {
+        self.add(at_ms, self.fault(K::MemberAdded, region, 0));
+        let removal = self.draw(dice, K::MemberRemoved, region);
+        self.add(at_ms + dice.between(2_000, 6_000), removal);
+    }
+
+    /// Adds the faults that cause a Raft event. Clients cause the other events.
+    fn provoke(&mut self, dice: &mut Dice, event: Event, region: usize, at_ms: u64) {
+        let election_ms = self.election_ms;
+        match event {
+            // The old leader misses the election and returns as a candidate, so it can compete for the winner's term.
+            Event::VoteWon => {
+                self.add(
+                    at_ms,
+                    self.fault(
+                        K::Isolate,
+                        region,
+                        dice.between(2 * election_ms, 4 * election_ms),
+                    ),
+                );
+                self.add(at_ms + election_ms, self.fault(K::Crash, region, 10));
+            }
+            Event::LearnerAdded | Event::MembershipChange => {
+                self.replace_member(dice, region, at_ms)
+            }
+            // A follower needs a snapshot only if it misses enough entries; a node that joins after a purge always does.
+            Event::SnapshotInstall if dice.percent(50) => {
+                let node = Some(NodeChoice::FOLLOWER);
+                self.add(
+                    at_ms,
+                    FaultPlan {
+                        node,
+                        ..self.fault(K::Crash, region, 4_000)
+                    },
+                );
+                self.add(at_ms + 3_500, self.fault(K::SnapshotNow, region, 0));
+            }
+            Event::SnapshotInstall => {
+                self.add(at_ms, self.fault(K::PurgeNow, region, 0));
+                self.replace_member(dice, region, at_ms + 300);
+            }
+            _ => {}
+        }
+    }
+
+    /// Crashes the first Region's leader after all other faults, while a follower is slow, and for longer than the
+    /// `served` check allows. Random faults are too short and too frequent to leave one quorum connected for that long.
+    fn slow_failover(&mut self, dice: &mut Dice) {
+        let delay_ms = dice.pick(&[200, 400, 600]);
+        let (kind, latency_ms) = if dice.percent(70) {
+            (K::SlowDisk, delay_ms)
+        } else {
+            (K::Slow, delay_ms / 2)
+        };
+        let (slow_at_ms, lead_ms) = (self.until_ms + 2_000, dice.between(500, 1_500));
+        let down_ms = served::limit_ms(delay_ms) + 500;
+        let slow = FaultPlan {
+            node: Some(NodeChoice::FOLLOWER),
+            latency: Some(Duration::from_millis(latency_ms)),
+            ..self.fault(kind, 0, lead_ms + down_ms)
+        };
+        let unsynced = Some(dice.pick(&[Unsynced::Kept, Unsynced::Torn]));
+        self.until_ms = u64::MAX;
+        self.add(slow_at_ms, slow);
+        self.add(
+            slow_at_ms + lead_ms,
+            FaultPlan {
+                unsynced,
+                ..self.fault(K::Crash, 0, down_ms)
+            },
+        );
+    }
+
+    /// Returns a fault of one kind, with random settings.
+    fn draw(&self, dice: &mut Dice, kind: K, region: usize) -> FaultPlan {
+        let lasts_ms = match kind {
+            K::Crash => dice.pick(&[10, 10, 50, 300, 1_000, 3_000, 6_000]),
+            K::Blackout | K::BitFlip | K::LostDisk | K::Tear => dice.between(50, 2_000),
+            K::LostWrites | K::TornWrites | K::SyncFails | K::DiskFull => dice.between(500, 4_000),
+            K::Pause | K::Stall | K::Delay | K::OldDisk | K::Store(_) => dice.between(200, 5_000),
+            _ => dice.between(500, 7_000),
+        };
+        let mut fault = self.fault(kind, region, lasts_ms);
+        let (regions, has) = (self.regions.len(), |setting| {
+            kind.settings().contains(&setting)
+        });
+        if has(Setting::BetweenRegions) && (self.nodes == 1 || regions > 1 && dice.percent(50)) {
+            fault.between_regions = Some(true);
+        } else if has(Setting::Node) {
+            let any = NodeChoice::Number(dice.between(1, self.nodes));
+            fault.node = Some(dice.pick(&[
+                NodeChoice::Leader,
+                NodeChoice::Leader,
+                NodeChoice::FOLLOWER,
+                any,
+            ]));
+        }
+        if kind == K::CutCourier || kind == K::Sever && dice.percent(50) {
+            fault.to = Some(self.regions[(region + 1 + dice.index(regions - 1)) % regions].clone());
+        }
+        if has(Setting::Direction) && (kind == K::OneWay || dice.percent(50)) {
+            fault.direction = Some(dice.pick(&[Direction::In, Direction::Out]));
+        }
+        if has(Setting::Unsynced) && self.stage.keeps_unsynced().is_none() {
+            fault.unsynced = Some(dice.pick(&[
+                Unsynced::Kept,
+                Unsynced::Kept,
+                Unsynced::Lost,
+                Unsynced::Torn,
+                Unsynced::Torn,
+            ]));
+        }
+        let latencies_ms: &[u64] = match kind {
+            K::SlowDisk => &[5, 20, 100, 400],
+            K::Distant => &[50, 150, 300],
+            // A node waits 250 ms for a proxy, and 2 s for an HSM.
+            K::Store(_) => &[100, 300, 2_500],
+            _ => &[30, 80, 200, 500],
+        };
+        let percentages = if kind == K::Lose {
+            [2, 10, 30]
+        } else {
+            [10, 30, 60]
+        };
+        fault.clients = (has(Setting::Clients) && dice.percent(50)).then_some(true);
+        fault.client =
+            (has(Setting::Client) && self.stage == Stage::Simulation).then(|| 1 + dice.index(3));
+        fault.after_syncs = has(Setting::AfterSyncs).then(|| dice.below(12));
+        fault.latency =
+            has(Setting::Latency).then(|| Duration::from_millis(dice.pick(latencies_ms)));
+        fault.percent = has(Setting::Percent).then(|| dice.pick(&percentages));
+        fault.rate = has(Setting::Rate).then(|| dice.pick(&Rate::TYPICAL));
+        fault.days = has(Setting::Days).then(|| dice.pick(&[1, 8, 8, 31, 91, 91, 200]));
+        fault.by = match kind {
+            K::ClockOff => Some(dice.pick(&[-3_600_000, -5_000, 500, 20_000, 90_000, 86_400_000])),
+            K::ClockJump => Some(dice.pick(&[300, 5_000, 60_000, 3_600_000])),
+            _ => None,
+        }
+        .map(Offset);
+        fault
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::scenario::REGIONS;
+
+    fn standard(seed: u64, regions: usize) -> Vec<FaultPlan> {
+        let names = REGIONS[..regions].iter().map(|name| (*name).to_owned());
+        standard_plan(seed, names.collect(), 3, 30_000, false)
+    }
+
+    /// Catches a plan that its seed does not fix, that lacks a certain fault or a kind, or whose faults outlast it.
+    #[test]
+    fn a_standard_plan_has_its_certain_faults() {
+        for (regions, kinds) in [(1, 12), (3, 17)] {
+            let mut seen = BTreeSet::new();
+            for seed in (0..200).step_by(2) {
+                let plan = standard(seed, regions);
+                assert_eq!(plan, standard(seed, regions));
+                let of_leaders = |kind| {
+                    plan.iter()
+                        .filter(|fault| fault.kind == kind && fault.node.is_none())
+                        .count()
+                };
+                assert_eq!(
+                    [K::Crash, K::Isolate].map(of_leaders),
+                    [regions, 1],
+                    "{seed}"
+                );
+                assert_eq!(
+                    plan.iter().filter(|fault| fault.when.is_some()).count(),
+                    regions - 1
+                );
+                assert!(
+                    plan.iter()
+                        .all(|fault| millis(fault.at + fault.lasts.unwrap_or_default()) < 30_000)
+                );
+                seen.extend(plan.iter().map(|fault| fault.kind));
+            }
+            assert_eq!(seen.len(), kinds, "{seen:?}");
+        }
+    }
+
+    /// Catches a random fault that a scenario file could not list, because its settings or its stage are wrong.
+    #[test]
+    fn every_random_fault_is_valid_on_its_stage() {
+        let text = "title = 't'\n[topology]\nnodes = 5\n[random]\nkinds = 'all'\nper_minute = 600\nevents = 'all'";
+        for stage in [Stage::Simulation, Stage::Processes { power_loss: false }] {
+            let scenario = Scenario::parse("t".as_ref(), text, stage).unwrap();
+            let plan = scenario.plan(1, stage, Duration::from_secs(60));
+            assert!(plan.len() > 1_000);
+            for fault in plan {
+                assert_eq!(scenario.check_fault(&fault, stage), Ok(()), "{fault}");
+            }
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Splits a script into lines and words.
+
+/// A statement's text, which spans several lines if a JSON value does.
+pub(super) struct Line {
+    /// The number of its first line in the scenario file.
+    pub(super) number: usize,
+    /// Its words, with their quotes.
+    pub(super) words: Vec<String>,
+}
+
+/// Returns the lines that have words, or the number of a line and its mistake.
+pub(super) fn lines(source: &str, first_number: usize) -> Result<Vec<Line>, (usize, String)> {
+    let mut lines = Vec::new();
+    let (mut number, mut word) = (first_number, String::new());
+    let mut line = Line {
+        number,
+        words: Vec::new(),
+    };
+    let (mut quote, mut depth) = (None, 0_usize);
+    let mut chars = source.chars().chain(['\n']).peekable();
+    while let Some(c) = chars.next() {
+        let begins_value = word.is_empty() || word.ends_with(['=', '~']);
+        match (quote, c) {
+            (Some(quote), '\n') => return Err((number, format!("the closing {quote} is missing"))),
+            (Some('"'), '\\') => {
+                word.push(c);
+                word.extend(chars.next_if(|next| *next != '\n'));
+                continue;
+            }
+            (Some(_), _) => quote = quote.filter(|quote| *quote != c),
+            (None, '"') => quote = Some(c),
+            (None, '\'') if begins_value => quote = Some(c),
+            (None, '“' | '”' | '‘' | '’') if begins_value => {
+                return Err((
+                    number,
+                    format!("{c} is a typographic quotation mark; use \" instead"),
+                ));
+            }
+            (None, '{' | '[') if begins_value || depth > 0 => depth += 1,
+            (None, '}' | ']') if depth > 0 => depth -= 1,
+            (None, '#') if word.is_empty() => {
+                while chars.next_if(|next| *next != '\n').is_some() {}
+                continue;
+            }
+            (None, _) if c.is_whitespace() => {
+                number += usize::from(c == '\n');
+                if depth > 0 {
+                    word.extend((!word.ends_with(' ')).then_some(' '));
+                    continue;
+                }
+                line.words
+                    .extend((!word.is_empty()).then(|| std::mem::take(&mut word)));
+                if c == '\n' {
+                    let next = Line {
+                        number,
+                        words: Vec::new(),
+                    };
+                    lines.extend(
+                        Some(std::mem::replace(&mut line, next))
+                            .filter(|line| !line.words.is_empty()),
+                    );
+                }
+                continue;
+            }
+            (None, _) => {}
+        }
+        word.push(c);
+    }
+    match depth {
+        0 => Ok(lines),
+        _ => Err((
+            line.number,
+            "a JSON value has no closing bracket".to_owned(),
+        )),
+    }
+}
+
+/// Returns a value without its quotes. Double quotes allow the escapes of JSON.
+pub(super) fn unquote(word: &str) -> Result<String, String> {
+    match word.chars().next() {
+        Some('"') => {
+            serde_json::from_str(word).map_err(|_| format!("{word} is not one quoted string"))
+        }
+        Some('\'') => word[1..]
+            .strip_suffix('\'')
+            .map(str::to_owned)
+            .ok_or_else(|| format!("{word} is not one quoted string")),
+        _ => Ok(word.to_owned()),
+    }
+}

@@ -1,0 +1,198 @@
+//! The parser's messages. The simulator's tests execute scripts.
+
+use keyrum_server::model::Model;
+use serde_json::json;
+
+use super::expectation::Comparison;
+use super::values::{Member, Scope, Template, Type, Variables};
+use crate::scenario::{Scenario, Stage};
+
+fn parse(script: &str, stage: Stage) -> Result<Scenario, String> {
+    let text = format!(
+        "title = 't'\nscript = '''\nkey = us-east-1 CreateKey\n{script}\n'''\n[topology]\nregions = 2\n[values]\nmode = 'local'"
+    );
+    Scenario::parse("s.toml".as_ref(), &text, stage).map_err(|error| error.to_string())
+}
+
+/// Catches a mistake that is found only during the run, or reported without its line or its remedy.
+#[test]
+fn mistakes_are_rejected_with_their_line() {
+    for (script, line, part) in [
+        ("us-east-1 CreatKey", 4, "did you mean `CreateKey`?"),
+        ("\n# comment\nCreateKey", 6, "begins with its Region"),
+        ("us-west-2 CreateKey", 4, "there is no Region us-west-2"),
+        ("us-east-1/4 ListKeys", 4, "there is no node 4"),
+        ("us-east-1/follower3 ListKeys", 4, "has no follower3"),
+        (
+            "us-east-1 Encrypt KeyId=$key",
+            4,
+            "requires the parameter Plaintext",
+        ),
+        (
+            "us-east-1 DescribeKey KeyID=$key",
+            4,
+            "did you mean `KeyId`?",
+        ),
+        ("us-east-1 DescribeKey KeyId=$kye", 4, "no variable `kye`"),
+        ("us-east-1 DescribeKey KeyId=$key.Arm", 4, "member `Arm`"),
+        ("us-east-1 DescribeKey KeyId=a KeyId=b", 4, "set twice"),
+        (
+            "us-east-1 DescribeKey KeyId=$key => KeyState=Disabeld",
+            4,
+            "`Disabled`",
+        ),
+        (
+            "us-east-1 DescribeKey KeyId=$key => NotFound",
+            4,
+            "`NotFoundException`",
+        ),
+        (
+            "us-east-1 DescribeKey KeyId=$key => ok or",
+            4,
+            "result is missing",
+        ),
+        (
+            "us-east-1 DisableKey KeyId=$key => KeyState=Disabled",
+            4,
+            "has no members",
+        ),
+        (
+            "us-east-1 Decrypt CiphertextBlob=$key",
+            4,
+            "has no CiphertextBlob",
+        ),
+        ("us-east-1 CreateKey MultiRegion=yes", 4, "true or false"),
+        ("us-east-1 CreateKey KeySpec=RSA2048", 4, "`RSA_2048`"),
+        ("us-east-1 CreateKey Description=two words", 4, "in quotes"),
+        ("us-east-1 CreateKey Description=\"open", 4, "closing \""),
+        ("us-east-1 CreateKey Description=“a b”", 4, "typographic"),
+        ("us-east-1 CreateKey Tags=[{\n", 4, "closing bracket"),
+        ("us-east-1 CreateKey Policy={\n}\nsetle", 6, "`settle`"),
+        ("us-east-1 reads=stale ListKeys", 4, "read mode"),
+        ("us-east-1 as=alice ListKeys", 4, "not a caller"),
+        ("k=us-east-1 CreateKey", 4, "spaces around"),
+        ("$k = us-east-1 CreateKey", 4, "without the $"),
+        ("fault cutt us-east-1", 4, "unknown fault kind"),
+        ("fault kill", 4, "needs a node"),
+        ("fault delay us-east-1/1 --by 1s", 4, "name=value"),
+        ("fault slow-disk us-east-1/1", 4, "requires `latency`"),
+        ("fault cut us-east-1/1 eu-west-1/1", 4, "same Region"),
+        ("fault heal $key", 4, "name = fault"),
+        ("fault hold", 4, "hold_transient"),
+        ("wait 8d", 4, "clock advance 8d"),
+        ("wait for vote-wun", 4, "`vote-won`"),
+        ("repeat 3\nsettle", 4, "no `end`"),
+        ("end", 4, "no `repeat`"),
+        ("repeat\nend", 4, "inside `clients`"),
+        (
+            "clients 2\nk = us-east-1 CreateKey\nend\nprint $k",
+            7,
+            "no variable `k`",
+        ),
+        ("within 1s: settle", 4, "only to a call"),
+        ("expect count other ok = 1", 4, "no saved call"),
+        ("w = wrap $key secret", 4, "GetParametersForImport"),
+    ] {
+        let error = parse(script, Stage::Simulation).map(drop).unwrap_err();
+        assert!(
+            error.contains(&format!("line {line}: ")) && error.contains(part),
+            "{script}: {error}"
+        );
+    }
+    let processes = Stage::Processes { power_loss: false };
+    for script in [
+        "wait for vote-won",
+        "fault clock-rate us-east-1/1 speed=2",
+        "inspect nodes",
+    ] {
+        assert!(parse(script, Stage::Simulation).is_ok(), "{script}");
+        assert!(parse(script, processes).is_err(), "{script}");
+    }
+}
+
+/// Catches an operation of the service model that a script cannot call.
+#[test]
+fn every_operation_can_be_called() {
+    for operation in Model::get().operations() {
+        let script = format!(
+            "us-east-1 reads=$mode {} => ValidationException",
+            operation.name
+        );
+        assert_eq!(parse(&script, Stage::Simulation).map(drop), Ok(()));
+    }
+}
+
+/// Catches a value that gets the wrong JSON type or member, and a dollar sign that is mistaken for a variable.
+#[test]
+fn values_take_the_type_of_their_parameter() {
+    let scope = Scope::from([
+        ("key".to_owned(), Type::Response("CreateKey")),
+        ("i".to_owned(), Type::Number),
+    ]);
+    let saved = json!({ "KeyMetadata": { "KeyId": "k1", "Arn": "arn:k1" } });
+    let variables = Variables::from([("key".to_owned(), saved), ("i".to_owned(), json!(7))]);
+    for (operation, path, word, expected) in [
+        ("CreateAlias", "TargetKeyId", "$key", json!("k1")),
+        (
+            "CreateAlias",
+            "AliasName",
+            "alias/${i}x-$i.",
+            json!("alias/7x-7."),
+        ),
+        ("Encrypt", "KeyId", "$key.Arn", json!("arn:k1")),
+        ("Encrypt", "Plaintext", "hello", json!("aGVsbG8=")),
+        ("Encrypt", "Plaintext", "hex:00ff", json!("AP8=")),
+        ("Encrypt", "EncryptionContext.a.b", "$i", json!("7")),
+        (
+            "CreateKey",
+            "Description",
+            "\"$$i \\\"${aws:username}\\\" $5\"",
+            json!("$i \"${aws:username}\" $5"),
+        ),
+        (
+            "CreateGrant",
+            "Operations",
+            "Encrypt,Decrypt",
+            json!(["Encrypt", "Decrypt"]),
+        ),
+        (
+            "CreateKey",
+            "Tags",
+            r#"[{"TagKey": "$i"}]"#,
+            json!([{ "TagKey": "7" }]),
+        ),
+        ("ImportKeyMaterial", "ValidTo", "+1h", json!(4_600)),
+    ] {
+        let member = Member::of(
+            Model::get().operation(operation).unwrap().input,
+            path,
+            false,
+        )
+        .unwrap();
+        let value = Template::parse(word, &member, &scope)
+            .unwrap()
+            .evaluate(&variables, 1_000);
+        assert_eq!(value.unwrap().0, expected, "{word}");
+    }
+}
+
+/// Catches a condition on a list that holds for the wrong items.
+#[test]
+fn a_condition_on_a_list_is_about_any_item() {
+    let response = json!({ "Aliases": [{ "AliasName": "alias/a" }, { "AliasName": "alias/b" }] });
+    let holds = |text: &str, expected| {
+        let (path, comparison, _) = Comparison::split(text).unwrap();
+        comparison.holds(
+            &Member::of_response("ListAliases", path)
+                .unwrap()
+                .select(&response),
+            &expected,
+        )
+    };
+    assert!(holds("AliasName=", json!("alias/b")) && !holds("AliasName!=", json!("alias/b")));
+    assert!(
+        holds("AliasName!=", json!("alias/c")) && !holds("Aliases.0.AliasName=", json!("alias/b"))
+    );
+    assert!(holds("Aliases.length>=", json!(2)) && !holds("Aliases.length<", json!(2)));
+    assert!(holds("NextMarker=", json!(null)) && holds("AliasName~", json!("/a")));
+}

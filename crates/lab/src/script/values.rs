@@ -1,0 +1,468 @@
+//! Values and variables, typed by the KMS service model.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use keyrum_server::model::{Kind, Model, ShapeId};
+use serde_json::{Value, json};
+
+use super::lexer::unquote;
+use crate::wording::list;
+
+/// The path segment that stands for every item of a list.
+const EVERY: &str = "*";
+
+/// What a variable holds.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Type {
+    /// The response of this operation.
+    Response(&'static str),
+    /// A node of this Region, as `REGION/ID`.
+    Node(usize),
+    Blob,
+    Number,
+    Fault,
+}
+
+/// The types of the variables that a line can use.
+pub(super) type Scope = BTreeMap<String, Type>;
+
+/// The values of a client's variables.
+pub(super) type Variables = BTreeMap<String, Value>;
+
+/// Returns the error for a name that is none of the `known` ones, with the closest one or else all of them.
+pub(super) fn unknown<'k>(
+    what: &str,
+    name: &str,
+    known: impl IntoIterator<Item = &'k str>,
+) -> String {
+    let mut known: Vec<&str> = known.into_iter().collect();
+    known.sort_unstable();
+    known.dedup();
+    let similarity = |other: &str| strsim::jaro(&name.to_lowercase(), &other.to_lowercase());
+    let closest = known
+        .iter()
+        .max_by(|one, other| similarity(one).total_cmp(&similarity(other)));
+    match closest.filter(|closest| similarity(closest) > 0.8) {
+        Some(closest) => format!("there is no {what} `{name}`; did you mean `{closest}`?"),
+        None if known.len() > 24 => format!("there is no {what} `{name}`"),
+        None => format!(
+            "there is no {what} `{name}`; the choices are: {}",
+            list(known)
+        ),
+    }
+}
+
+/// A member of a request or response.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Member {
+    pub(super) path: Vec<String>,
+    /// `None` for the length of a list.
+    pub(super) shape: Option<ShapeId>,
+}
+
+impl Member {
+    /// Returns the member of an operation's response that a dotted path names. The path may omit leading structures, so
+    /// that `KeyState` means `KeyMetadata.KeyState`.
+    pub(super) fn of_response(operation: &str, path: &str) -> Result<Self, String> {
+        let model = Model::get();
+        let output = model
+            .operation(operation)
+            .and_then(|operation| operation.output);
+        let output = output.ok_or_else(|| format!("the response of {operation} has no members"))?;
+        let first = path.split('.').next().unwrap_or_default();
+        let mut levels = vec![(String::new(), output)];
+        let (mut next, mut names) = (0, Vec::new());
+        while let Some((prefix, shape)) = levels.get(next).cloned() {
+            next += 1;
+            for member in model.members(shape) {
+                if member.name == first {
+                    return Self::of(output, &format!("{prefix}{path}"), true);
+                }
+                names.push(member.name);
+                let inner = if let Kind::List(item) = model.shape(member.shape).kind {
+                    item
+                } else {
+                    member.shape
+                };
+                levels.push((format!("{prefix}{}.", member.name), inner));
+            }
+        }
+        Err(unknown(
+            &format!("{operation} response member"),
+            first,
+            names,
+        ))
+    }
+
+    /// Returns the member of a structure that a complete dotted path names.
+    pub(super) fn of(structure: ShapeId, path: &str, is_response: bool) -> Result<Self, String> {
+        let model = Model::get();
+        let mut found = Self {
+            path: Vec::new(),
+            shape: Some(structure),
+        };
+        let mut rest = Some(path);
+        while let Some(text) = rest {
+            let (mut name, mut after) = text
+                .split_once('.')
+                .map_or((text, None), |(name, after)| (name, Some(after)));
+            found.shape = match found.shape.map(|shape| &model.shape(shape).kind) {
+                Some(Kind::Structure(members)) => {
+                    let member = members.iter().find(|member| member.name == name);
+                    let what = if is_response { "member" } else { "parameter" };
+                    Some(
+                        member
+                            .ok_or_else(|| {
+                                unknown(what, name, members.iter().map(|member| member.name))
+                            })?
+                            .shape,
+                    )
+                }
+                Some(Kind::Map(value)) => {
+                    (name, after) = (text, None);
+                    Some(*value)
+                }
+                Some(Kind::List(_)) if is_response && name == "length" => None,
+                Some(Kind::List(item)) if name.parse::<u8>().is_ok() => Some(*item),
+                Some(Kind::List(item)) if is_response => {
+                    (name, after) = (EVERY, Some(text));
+                    Some(*item)
+                }
+                Some(Kind::List(_)) => {
+                    return Err(format!(
+                        "{} is a list; follow it with an index, such as .0",
+                        found.path.join(".")
+                    ));
+                }
+                _ => return Err(format!("{} has no member `{name}`", found.path.join("."))),
+            };
+            found.path.push(name.to_owned());
+            rest = after;
+        }
+        Ok(found)
+    }
+
+    /// Returns the name by which the recorder decides whether its value is a secret.
+    pub(super) fn name(&self) -> &str {
+        self.path.last().map_or("", String::as_str)
+    }
+
+    /// Returns its value in a response. A path through a list gives a list.
+    pub(super) fn select(&self, response: &Value) -> Value {
+        select(response, &self.path)
+    }
+}
+
+fn select(value: &Value, path: &[String]) -> Value {
+    let Some((name, rest)) = path.split_first() else {
+        return value.clone();
+    };
+    match (value, name.as_str()) {
+        (Value::Array(items), EVERY) => {
+            let values = items.iter().map(|item| select(item, rest));
+            values
+                .flat_map(|value| {
+                    if let Value::Array(items) = value {
+                        items
+                    } else {
+                        vec![value]
+                    }
+                })
+                .collect()
+        }
+        (Value::Array(items), "length") => json!(items.len()),
+        (Value::Null, "length") => json!(0),
+        (Value::Array(_), index) => select(&value[index.parse().unwrap_or(usize::MAX)], rest),
+        _ => select(&value[name], rest),
+    }
+}
+
+/// Sets a member of a request. A number in the path is an index, unless it is the last segment of a map.
+pub(super) fn insert(request: &mut Value, structure: ShapeId, path: &[String], value: Value) {
+    let Some((name, rest)) = path.split_first() else {
+        return *request = value;
+    };
+    let model = Model::get();
+    match &model.shape(structure).kind {
+        Kind::List(item) => {
+            let (index, mut items) = (
+                name.parse().unwrap_or(0),
+                request.as_array().cloned().unwrap_or_default(),
+            );
+            items.resize(items.len().max(index + 1), Value::Null);
+            insert(&mut items[index], *item, rest, value);
+            *request = Value::Array(items);
+        }
+        _ => {
+            let inner = model
+                .members(structure)
+                .iter()
+                .find(|member| member.name == name);
+            insert(
+                &mut request[name],
+                inner.map_or(structure, |member| member.shape),
+                rest,
+                value,
+            );
+        }
+    }
+}
+
+/// A value as a script writes it, which may contain variables.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Template {
+    parts: Vec<Part>,
+    /// The type that the value must have, if the model has one for it.
+    shape: Option<ShapeId>,
+    /// Whether it is the unquoted word `null`.
+    is_null: bool,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+enum Part {
+    Text(String),
+    Variable {
+        name: String,
+        member: Member,
+        is_blob: bool,
+    },
+}
+
+/// Splits a text at its first `$name.path` or `${name.path}`. `$$` is a dollar sign, and so is one that no name follows,
+/// as in a policy's `${aws:username}`.
+pub(super) fn next_variable(text: &str) -> Option<(&str, &str, &str)> {
+    let is_path = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '.';
+    let mut from = 0;
+    loop {
+        let at = from + text[from..].find('$')?;
+        let after = &text[at + 1..];
+        let (reference, rest) = match after
+            .strip_prefix('{')
+            .and_then(|braced| braced.split_once('}'))
+        {
+            Some(braced) => braced,
+            None => after.split_at(
+                after[..after.find(|c| !is_path(c)).unwrap_or(after.len())]
+                    .trim_end_matches('.')
+                    .len(),
+            ),
+        };
+        if reference.starts_with(|c: char| c.is_ascii_alphabetic())
+            && reference.chars().all(is_path)
+        {
+            return Some((&text[..at], reference, rest));
+        }
+        from = at + if after.starts_with('$') { 2 } else { 1 };
+    }
+}
+
+impl Template {
+    /// Parses the value of a member. A variable that holds a whole response stands for its member of the same name.
+    pub(super) fn parse(word: &str, target: &Member, scope: &Scope) -> Result<Self, String> {
+        let (text, mut parts) = (unquote(word)?, Vec::new());
+        let literal = |text: &str| (!text.is_empty()).then(|| Part::Text(text.replace("$$", "$")));
+        let mut rest = text.as_str();
+        while let Some((before, reference, after)) = next_variable(rest) {
+            parts.extend(literal(before));
+            parts.push(Part::variable(reference, target, scope)?);
+            rest = after;
+        }
+        parts.extend(literal(rest));
+        let template = Self {
+            parts,
+            shape: target.shape,
+            is_null: word == "null",
+        };
+        if let Some(text) = template.literal() {
+            convert(&text, template.shape, 0)?;
+        }
+        Ok(template)
+    }
+
+    /// Returns its text if it has no variables.
+    pub(super) fn literal(&self) -> Option<String> {
+        let text = |part: &Part| {
+            if let Part::Text(text) = part {
+                Some(text.clone())
+            } else {
+                None
+            }
+        };
+        self.parts
+            .iter()
+            .map(text)
+            .collect::<Option<String>>()
+            .filter(|_| !self.is_null)
+    }
+
+    /// Fails if it is a constant that its enumeration does not have.
+    pub(super) fn check_enumeration(&self) -> Result<(), String> {
+        let (model, Some(shape), Some(text)) = (Model::get(), self.shape, self.literal()) else {
+            return Ok(());
+        };
+        let (shape, values) = match model.shape(shape).kind {
+            Kind::List(item) if !text.starts_with('[') => (item, text.split(',').collect()),
+            _ => (shape, vec![text.as_str()]),
+        };
+        let accepted = model.shape(shape).accepted_values();
+        match values
+            .into_iter()
+            .find(|value| !accepted.is_empty() && !accepted.contains(value))
+        {
+            Some(value) => Err(unknown("value", value, accepted.iter().copied())),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the member that it stands for, if it is one variable.
+    pub(super) fn member(&self) -> Option<&Member> {
+        if let [Part::Variable { member, .. }] = &self.parts[..] {
+            Some(member)
+        } else {
+            None
+        }
+    }
+
+    /// Returns its value, and its text if that was written in the script. `now_s` is the time that `+1h` counts from.
+    pub(super) fn evaluate(
+        &self,
+        variables: &Variables,
+        now_s: u64,
+    ) -> Result<(Value, Option<String>), String> {
+        let value = |name: &String, member: &Member| match variables.get(name) {
+            Some(Value::Null) | None => Err(format!(
+                "${name} has no value, because the call that sets it did not succeed"
+            )),
+            Some(saved) => Ok(member.select(saved)),
+        };
+        let kind = self.shape.map(|shape| &Model::get().shape(shape).kind);
+        let mut text = String::new();
+        for part in &self.parts {
+            let (value, is_blob) = match part {
+                Part::Text(part) => (json!(part), false),
+                Part::Variable {
+                    name,
+                    member,
+                    is_blob,
+                } => (value(name, member)?, *is_blob),
+            };
+            match (self.member().is_some(), kind, value) {
+                (true, Some(Kind::Text | Kind::Blob), value @ Value::Number(_)) => {
+                    text += &value.to_string()
+                }
+                (true, Some(Kind::Blob), Value::String(part)) if !is_blob => text += &part,
+                (true, Some(Kind::List(_)), value @ Value::String(_)) => {
+                    return Ok((json!([value]), None));
+                }
+                (true, _, value) => return Ok((value, None)),
+                // The result would be the text of a secret's base64 form.
+                (false, ..) if is_blob => {
+                    return Err("a blob cannot be part of a longer value".to_owned());
+                }
+                (false, _, Value::String(part)) => text += &part,
+                (false, _, value) => text += &value.to_string(),
+            }
+        }
+        match self.is_null {
+            true => Ok((Value::Null, None)),
+            false => Ok((convert(&text, self.shape, now_s)?, Some(text))),
+        }
+    }
+}
+
+impl Part {
+    fn variable(reference: &str, target: &Member, scope: &Scope) -> Result<Self, String> {
+        let (name, path) = reference
+            .split_once('.')
+            .map_or((reference, None), |(name, path)| (name, Some(path)));
+        let whole = Member {
+            path: Vec::new(),
+            shape: None,
+        };
+        let member = match (scope.get(name), path) {
+            (None, _) => return Err(unknown("variable", name, scope.keys().map(String::as_str))),
+            (Some(Type::Response(operation)), Some(path)) => Member::of_response(operation, path)?,
+            (Some(Type::Response(_)), None) if target.path.is_empty() => whole,
+            (Some(Type::Response(operation)), None) => {
+                let wanted = match target.name() {
+                    "Marker" => "NextMarker",
+                    "GrantTokens" => "GrantToken",
+                    name if name.ends_with("KeyId") => "KeyId",
+                    name => name,
+                };
+                let advice = |_| {
+                    format!(
+                        "${name} holds a {operation} response, which has no {wanted}; name its member, as in ${name}.Member"
+                    )
+                };
+                Member::of_response(operation, wanted).map_err(advice)?
+            }
+            (Some(Type::Fault), _) => {
+                return Err(format!(
+                    "${name} is a fault, which only `fault heal` accepts"
+                ));
+            }
+            (Some(_), Some(path)) => {
+                return Err(format!(
+                    "${name} has no member `{path}`; to append text, write ${{{name}}}.{path}"
+                ));
+            }
+            (Some(_), None) => whole,
+        };
+        let is_blob = scope[name] == Type::Blob
+            || member
+                .shape
+                .is_some_and(|shape| matches!(Model::get().shape(shape).kind, Kind::Blob));
+        Ok(Self::Variable {
+            name: name.to_owned(),
+            member,
+            is_blob,
+        })
+    }
+}
+
+/// Converts a text to the JSON of a type.
+fn convert(text: &str, shape: Option<ShapeId>, now_s: u64) -> Result<Value, String> {
+    let expected = |what: &str| format!("{text:?} is not {what}");
+    let Some(shape) = shape else {
+        return Ok(serde_json::from_str(text).unwrap_or_else(|_| json!(text)));
+    };
+    let parsed = |is_right: fn(&Value) -> bool, what| {
+        serde_json::from_str(text)
+            .ok()
+            .filter(is_right)
+            .ok_or_else(|| expected(what))
+    };
+    match Model::get().shape(shape).kind {
+        Kind::Text => Ok(json!(text)),
+        Kind::Blob => {
+            let bytes = match text.split_once(':') {
+                Some(("base64", data)) => STANDARD
+                    .decode(data)
+                    .map_err(|_| expected("valid base64"))?,
+                Some(("hex", data)) => {
+                    base16ct::mixed::decode_vec(data).map_err(|_| expected("valid hexadecimal"))?
+                }
+                _ => text.as_bytes().to_vec(),
+            };
+            Ok(json!(STANDARD.encode(bytes)))
+        }
+        Kind::Boolean => parsed(Value::is_boolean, "true or false"),
+        Kind::Integer => parsed(Value::is_i64, "a whole number"),
+        Kind::Timestamp => match text.strip_prefix('+').map(humantime::parse_duration) {
+            Some(Ok(later)) => Ok(json!(now_s.saturating_add(later.as_secs()))),
+            _ => parsed(
+                Value::is_number,
+                "a time; use seconds since 1970, or an offset from now such as +1h",
+            ),
+        },
+        Kind::List(item) if !text.starts_with('[') && Model::get().members(item).is_empty() => text
+            .split(',')
+            .map(|text| convert(text, Some(item), now_s))
+            .collect(),
+        Kind::List(_) => parsed(Value::is_array, "a JSON array"),
+        Kind::Map(_) | Kind::Structure(_) => parsed(Value::is_object, "a JSON object"),
+    }
+}

@@ -1,0 +1,155 @@
+//! Carries one HTTP request to a node, either directly or through the routing of the cluster's endpoint.
+
+use std::cell::{Cell, OnceCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::Bytes;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use keyrum_runtime::{World, spawn};
+use keyrum_server::http::{Handler as _, Incoming};
+use keyrum_server::{NodeAt, Nodes, Proxy, ProxyWaits};
+use tokio::time::timeout;
+
+use super::directory::{Directory, Place};
+use crate::experiment::Outcome;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a client waits for a response. A node responds within 5 s, unless it is generating an RSA key pair.
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// A machine on which clients run. It has its own instance of the endpoint's router, so that a client's request takes
+/// the path of an SDK's request without a further network hop.
+pub struct ClientHost {
+    pub(crate) world: World,
+    /// The cluster's members.
+    pub directory: Rc<Directory>,
+    /// Created on first use, because it starts a task on the host's runtime.
+    router: OnceCell<(Nodes, Proxy)>,
+    /// The version of the directory that the router has.
+    routed: Cell<u64>,
+}
+
+impl ClientHost {
+    /// Returns a host that reaches the directory's nodes through this world's network.
+    pub fn new(world: World, directory: Rc<Directory>) -> Rc<Self> {
+        Rc::new(Self {
+            world,
+            directory,
+            router: OnceCell::new(),
+            routed: Cell::new(0),
+        })
+    }
+
+    /// Sends a request through the endpoint's router.
+    pub(super) async fn route(&self, request: Request<Bytes>) -> Response<Bytes> {
+        let (nodes, proxy) = self.router.get_or_init(|| {
+            let nodes = Nodes::new(&self.world);
+            (
+                nodes.clone(),
+                Proxy::new(nodes, ProxyWaits::default(), None),
+            )
+        });
+        let directory = &self.directory;
+        if self.routed.replace(directory.version()) != directory.version() {
+            let members = |(region, name): (usize, &String)| {
+                let places = directory
+                    .nodes_of(region)
+                    .into_iter()
+                    .map(|node| Place { region, node });
+                let addresses = places.filter_map(|place| directory.address(place));
+                let nodes = addresses.map(|addr| NodeAt {
+                    addr,
+                    token: None,
+                    protected: None,
+                });
+                Some((name.parse().ok()?, nodes.collect()))
+            };
+            nodes.set(
+                directory
+                    .regions
+                    .iter()
+                    .enumerate()
+                    .filter_map(members)
+                    .collect(),
+            );
+        }
+        let (parts, body) = request.into_parts();
+        let request = Incoming {
+            parts,
+            body,
+            id: Default::default(),
+            at: self.world.clock.now(),
+            from: Default::default(),
+        };
+        let (parts, body) = proxy.handle(request).await.into_parts();
+        let Ok(body) = body.collect().await;
+        Response::from_parts(parts, body.to_bytes())
+    }
+}
+
+/// A client's connection to the node that it called last.
+#[derive(Default)]
+pub(super) struct Connection(Option<(Place, SendRequest<Full<Bytes>>)>);
+
+impl Connection {
+    /// Sends a request to one node. Without a response, it returns what is known of the request's outcome.
+    pub(super) async fn send(
+        &mut self,
+        host: &ClientHost,
+        place: Place,
+        request: Request<Bytes>,
+    ) -> Result<Response<Bytes>, Outcome> {
+        let kept = self
+            .0
+            .take()
+            .filter(|(to, sender)| *to == place && !sender.is_closed());
+        let Some(address) = host.directory.address(place) else {
+            return Err(Outcome::NotDone("there is no such node".to_owned()));
+        };
+        let mut sender = match kept {
+            Some((_, sender)) => sender,
+            None => match timeout(CONNECT_TIMEOUT, connect(&host.world, &address)).await {
+                Ok(Ok(sender)) => sender,
+                Ok(Err(error)) => return Err(Outcome::NotDone(format!("cannot connect: {error}"))),
+                Err(_) => {
+                    return Err(Outcome::NotDone(
+                        "the connection attempt timed out".to_owned(),
+                    ));
+                }
+            },
+        };
+        let exchange = async {
+            let (parts, body) = sender
+                .send_request(request.map(Full::new))
+                .await?
+                .into_parts();
+            Ok::<_, hyper::Error>(Response::from_parts(
+                parts,
+                body.collect().await?.to_bytes(),
+            ))
+        };
+        match timeout(RESPONSE_TIMEOUT, exchange).await {
+            Ok(Ok(response)) => {
+                self.0 = Some((place, sender));
+                Ok(response)
+            }
+            Ok(Err(error)) => Err(Outcome::Unknown(error.to_string())),
+            Err(_) => Err(Outcome::Unknown("no response in time".to_owned())),
+        }
+    }
+}
+
+async fn connect(world: &World, address: &str) -> std::io::Result<SendRequest<Full<Bytes>>> {
+    let stream = world.network.connect(address).await?;
+    let (sender, connection) = http1::handshake(TokioIo::new(stream))
+        .await
+        .map_err(std::io::Error::other)?;
+    // The request in flight reports how the connection ended.
+    spawn(async move { drop(connection.await) });
+    Ok(sender)
+}

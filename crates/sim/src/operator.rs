@@ -1,0 +1,54 @@
+//! The operator's machine, on which the procedures of `keyrum-control` and `keyrum-operator` run. It reaches the nodes'
+//! admin APIs over the simulated network, and no fault affects its links.
+
+use futures_util::StreamExt as _;
+use futures_util::future::LocalBoxFuture;
+use keyrum_control::admin::Admin;
+use keyrum_runtime::World;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::ADMIN_PORT;
+use crate::place::{CLUSTER, Place};
+
+pub(crate) const HOST: &str = "operator";
+
+pub(crate) struct Operator {
+    pub(crate) world: World,
+    /// `None` until the first task, because even an idle host slows a simulation.
+    tasks: Option<mpsc::UnboundedSender<LocalBoxFuture<'static, ()>>>,
+}
+
+/// Returns a client of a node's admin API.
+pub(crate) fn admin(world: &World, node: Place) -> Admin {
+    Admin::with_token(
+        world,
+        format!("{}:{ADMIN_PORT}", node.host()),
+        CLUSTER.to_owned(),
+    )
+}
+
+impl Operator {
+    pub(crate) fn new(world: World) -> Self {
+        Self { world, tasks: None }
+    }
+
+    /// Starts a task, and returns the channel of its result.
+    pub(crate) fn start<T: 'static>(
+        &mut self,
+        sim: &mut turmoil::Sim<'static>,
+        task: impl Future<Output = T> + 'static,
+    ) -> oneshot::Receiver<T> {
+        let tasks = self.tasks.get_or_insert_with(|| {
+            let (tasks, mut received) = mpsc::unbounded_channel();
+            sim.client(HOST, async move {
+                let received = futures_util::stream::poll_fn(|cx| received.poll_recv(cx));
+                received.for_each_concurrent(None, |task| task).await;
+                Ok(())
+            });
+            tasks
+        });
+        let (done, result) = oneshot::channel();
+        let _ = tasks.send(Box::pin(async move { drop(done.send(task.await)) }));
+        result
+    }
+}

@@ -1,0 +1,153 @@
+//! Carries out the orders of a scenario's script between two steps.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::rc::Rc;
+use std::time::Duration;
+
+use keyrum_control::propagation::settle_nodes;
+use keyrum_lab::scenario::{Event, FaultKind, FaultPlan, Origin};
+use keyrum_lab::script::{Order, Orders, Reply, ScriptRun};
+
+use super::{Run, panic_message};
+use crate::harness::{Inspection, NodeView, Nodes};
+use crate::operator::admin;
+use crate::place;
+
+/// A script that is running.
+pub(crate) struct Scripted {
+    pub(crate) run: Rc<ScriptRun>,
+    pub(crate) orders: Orders,
+    pub(crate) inspections: BTreeMap<String, Inspection>,
+    /// The lines that wait for an event, in one Region or in any.
+    pub(crate) awaiting: Vec<(Event, Option<usize>, Reply)>,
+    /// The lines that wait for a fault, such as a membership change, to be complete.
+    pub(crate) completing: Vec<(usize, Reply)>,
+}
+
+impl Run {
+    /// Returns whether the script and the listed faults are over, or `None` without a script.
+    pub(crate) fn is_script_over(&self) -> Option<bool> {
+        let script = &self.script.as_ref()?.run;
+        let has_listed = || {
+            self.agenda
+                .iter()
+                .any(|(_, number, _)| self.plan[*number].origin == Origin::Listed)
+        };
+        Some(script.is_over() && (script.has_stopped() || !has_listed()))
+    }
+
+    pub(crate) fn serve_script(&mut self) {
+        let Some(mut script) = self.script.take() else {
+            return;
+        };
+        for (number, reply) in script
+            .completing
+            .extract_if(.., |(number, _)| self.effects.of(*number) > 0)
+        {
+            let _ = reply.send(Ok(number));
+        }
+        while let Ok((order, reply)) = script.orders.try_recv() {
+            let result = match order {
+                Order::Inject(fault) => {
+                    let takes_time = fault.when.is_none()
+                        && !fault.kind.lasts()
+                        && fault.kind != FaultKind::HalfOpen;
+                    match self.inject(*fault) {
+                        Ok(number) if takes_time => {
+                            script.completing.push((number, reply));
+                            continue;
+                        }
+                        result => result,
+                    }
+                }
+                Order::Heal(only) => {
+                    let is_healed = |number: &usize| {
+                        self.plan[*number].origin == Origin::Script
+                            && only.is_none_or(|only| only == *number)
+                    };
+                    let healed: Vec<usize> = (0..self.plan.len()).filter(is_healed).collect();
+                    self.armed.retain(|number| !healed.contains(number));
+                    healed.into_iter().for_each(|number| self.end(number));
+                    Ok(0)
+                }
+                Order::Settle => {
+                    self.settle(reply);
+                    continue;
+                }
+                Order::Await(event, region) => {
+                    script.awaiting.push((event, region, reply));
+                    continue;
+                }
+                Order::Inspect(name) => match script.inspections.get(&name) {
+                    Some(inspect) => catch_unwind(AssertUnwindSafe(|| inspect(&self.nodes())))
+                        .map(|()| 0)
+                        .map_err(panic_message),
+                    None => Err(format!(
+                        "the test supplies no function for `inspect {name}`"
+                    )),
+                },
+            };
+            let _ = reply.send(result);
+        }
+        self.script = Some(script);
+    }
+
+    fn inject(&mut self, mut fault: FaultPlan) -> Result<usize, String> {
+        let number = self.plan.len();
+        fault.at = Duration::from_millis(self.time.ms());
+        self.plan.push(fault.clone());
+        match fault.when {
+            Some(event) => self.arm(number, event),
+            None => self.begin(number, &fault)?,
+        }
+        Ok(number)
+    }
+
+    /// Runs `keyrum settle` on the operator's machine. Without active faults, every node must catch up.
+    fn settle(&mut self, reply: Reply) {
+        let (world, all) = (&self.operator.world, self.roster.all());
+        let admins: BTreeMap<_, _> = all
+            .iter()
+            .map(|node| (place::name(*node), admin(world, *node)))
+            .collect();
+        let running = all
+            .iter()
+            .filter(|node| self.machine(**node).runs())
+            .map(|node| place::name(*node))
+            .collect();
+        let parts = self.active().flat_map(|(number, injected)| {
+            injected
+                .parts
+                .iter()
+                .map(move |(node, part)| (node.clone(), number as u64, part.clone()))
+        });
+        let (faults, is_healthy) = (parts.collect(), self.active().next().is_none());
+        drop(self.operator.start(&mut self.sim, async move {
+            let settled = settle_nodes(&admins, running, faults)
+                .await
+                .map_err(|error| error.to_string());
+            reply.send(settled.and_then(|settled| {
+                match admins
+                    .keys()
+                    .find(|node| is_healthy && !settled.contains(node))
+                {
+                    Some(node) => Err(format!("{node} has not caught up")),
+                    None => Ok(0),
+                }
+            }))
+        }));
+    }
+
+    fn nodes(&self) -> Nodes {
+        let view = |machine: &Rc<crate::node::Machine>| {
+            let life = machine.life.borrow();
+            let group = &life.running.as_ref()?.group;
+            Some(NodeView {
+                status: group.status(),
+                state: group.state(),
+            })
+        };
+        Nodes(self.machines.iter().filter_map(view).collect())
+    }
+}

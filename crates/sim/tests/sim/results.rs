@@ -1,0 +1,97 @@
+//! A run's result and measurements describe what a user would see.
+
+use keyrum_lab::experiment::Status;
+use keyrum_lab::measure::{Measurements, impacts};
+use keyrum_sim::{SimOptions, record};
+
+use crate::scripts::scripted;
+
+fn scenario(tables: &str) -> SimOptions {
+    SimOptions::scenario(1, &format!("title = 't'\nminutes = 0.2\n{tables}"))
+}
+
+/// Catches default clients that bypass the endpoint's routing, and clients that leave their node.
+#[test]
+fn a_dead_follower_affects_only_its_own_clients() {
+    let availability = |node: &str| {
+        let fault = "fault = [{ kind = 'kill', node = 3, at = '3s', for = '8s' }]";
+        let experiment = scenario(&format!(
+            "{fault}\n[topology]\nregions = 1\n[[workload]]\nkind = 'counters'\n{node}"
+        ))
+        .pass();
+        let mut measured = experiment
+            .calls
+            .iter()
+            .filter(|call| !experiment.unmeasured.contains(&call.client));
+        assert!(measured.all(|call| call.node == (!node.is_empty()).then_some(3)));
+        Measurements::of(&experiment).0["availability_percent"]
+    };
+    assert!(availability("") > 95.0);
+    assert!(availability("node = 3") < 40.0);
+}
+
+/// Catches a pass although no client called the only Region with a fault, and clients that are not spread.
+#[test]
+fn a_fault_must_meet_clients() {
+    let tables = "fault = [{ kind = 'blackout', region = 'eu-west-1', at = '3s', for = '2s' }]\n\
+                  [topology]\nregions = 2\nnodes = 1\n[[workload]]\nkind = 'key-lifecycle'\n";
+    let experiment = scenario(tables).pass();
+    let failed: Vec<_> = impacts(&experiment)
+        .into_iter()
+        .map(|impact| (impact.region, impact.write_outage_ms > 1_000.0))
+        .collect();
+    assert_eq!(
+        failed,
+        [
+            ("eu-west-1".to_owned(), true),
+            ("us-east-1".to_owned(), false)
+        ]
+    );
+    let verdict = record(scenario(&format!("{tables}region = 'us-east-1'"))).0;
+    assert_eq!(verdict.status, Status::Inconclusive);
+    assert!(
+        verdict.findings[0]
+            .what
+            .starts_with("no client called eu-west-1"),
+        "{verdict}"
+    );
+}
+
+/// Catches a propagation delay that default clients never meet.
+#[test]
+fn a_propagation_delay_applies_to_default_reads() {
+    let script = "key = us-east-1 CreateKey\nus-east-1 DescribeKey KeyId=$key => NotFoundException\nsettle\nus-east-1 DescribeKey KeyId=$key";
+    scripted(1, script, "propagation_delay = '1m'").pass();
+}
+
+/// Catches a mean that hides the one long time without a primary.
+#[test]
+fn the_longest_time_without_a_primary_is_reported() {
+    let tables = "fault = [{ kind = 'cut', when = 'primary-stepped-down', at = '3s', for = '5s' }]\n\
+                  [topology]\nregions = 2\nnodes = 1\n[[workload]]\nkind = 'primary-moves'\nobjects = 1";
+    let experiment = scenario(tables).pass();
+    let measured = Measurements::of(&experiment).0;
+    assert!(
+        measured["no_primary_max_ms"] >= 5_000.0 && measured["no_primary_ms"] < 2_500.0,
+        "{measured:?}"
+    );
+    assert_eq!(
+        impacts(&experiment)[0].no_primary_ms,
+        Some(measured["no_primary_max_ms"])
+    );
+}
+
+/// Catches a fault without an effect that passes, or whose reason is missing.
+#[test]
+fn a_fault_without_an_effect_says_why() {
+    let script =
+        "us-east-1 CreateKey\nsettle\nfault slow-disk us-east-1/2 latency=1s\nus-east-1 ListKeys";
+    let verdict = record(scripted(1, script, "")).0;
+    assert_eq!(verdict.status, Status::Inconclusive);
+    assert!(
+        verdict.findings[0]
+            .what
+            .contains("did not write to its disk"),
+        "{verdict}"
+    );
+}

@@ -1,0 +1,233 @@
+//! Scripts: each statement does what the reference says, and a wrong expectation fails.
+
+use keyrum_lab::experiment::{Experiment, Status};
+use keyrum_sim::{SimOptions, record};
+
+/// Returns the options for a script in two Regions. Its first line is line 3.
+pub(crate) fn scripted(seed: u64, script: &str, tables: &str) -> SimOptions {
+    let script = script.trim_start_matches('\n');
+    SimOptions::scenario(
+        seed,
+        &format!("title = 't'\nscript = '''\n{script}\n'''\n[topology]\nregions = 2\n{tables}"),
+    )
+}
+
+fn results(experiment: &Experiment, text: &str) -> Vec<(String, u64)> {
+    let step = experiment
+        .script
+        .iter()
+        .find(|step| step.text.contains(text))
+        .unwrap();
+    step.results.clone().into_iter().collect()
+}
+
+/// Catches a target, read mode, saved value, fault or inspection that has no effect.
+#[test]
+fn a_partitioned_follower_serves_a_disabled_key() {
+    let script = "
+        key = us-east-1 CreateKey MultiRegion=true
+        us-east-1 ReplicateKey KeyId=$key ReplicaRegion=eu-west-1
+        settle
+        blob = eu-west-1 Encrypt KeyId=$key Plaintext=hello EncryptionContext.a=b
+        stale = node us-east-1/follower2
+        cut = fault cut $stale
+        us-east-1 DisableKey KeyId=$key
+        inspect lag
+        $stale reads=local Decrypt CiphertextBlob=$blob EncryptionContext.a=b => Plaintext=hello
+        $stale attempts=1 DescribeKey KeyId=$key => not-executed
+        fault heal $cut
+        within 5s: $stale reads=local Decrypt CiphertextBlob=$blob EncryptionContext.a=b => DisabledException";
+    let options = scripted(1, script, "").inspect("lag", |nodes| {
+        let leader = nodes.leader("us-east-1");
+        assert!(
+            nodes
+                .of("us-east-1")
+                .any(|node| node.state.digest() != leader.state.digest())
+        );
+    });
+    let experiment = options.pass();
+    assert_eq!(experiment.script.len(), 12);
+    assert!(
+        !serde_json::to_string(&experiment.calls)
+            .unwrap()
+            .contains("aGVsbG8"),
+        "the history has a plaintext"
+    );
+}
+
+/// Catches an expectation that cannot fail, and a failure that lacks its line, responses, timeline or replay command.
+#[test]
+fn a_wrong_expectation_fails_with_its_line() {
+    let start = "key = us-east-1 CreateKey\nblob = us-east-1 Encrypt KeyId=$key Plaintext=hello";
+    for (line, part) in [
+        (
+            "us-east-1 Decrypt CiphertextBlob=$blob => Plaintext=bye",
+            "expected Plaintext=bye, but got Plaintext=hello",
+        ),
+        (
+            "eu-west-1 DescribeKey KeyId=$key",
+            "expected ok, but got NotFoundException: Key",
+        ),
+        (
+            "us-east-1 DisableKey KeyId=$key => unavailable or rejected",
+            "but got ok",
+        ),
+        (
+            "within 1s: us-east-1 DescribeKey KeyId=$key => Enabled=false",
+            "after 1s, expected Enabled=false, but got Enabled=true",
+        ),
+        (
+            "expect count key ok > 1",
+            "the comparison of 1 with 1 is false",
+        ),
+        ("inspect nodes", "6 nodes run"),
+    ] {
+        let options = scripted(1, &format!("{start}\n{line}\nus-east-1 ListKeys"), "");
+        let verdict =
+            record(options.inspect("nodes", |nodes| panic!("{} nodes run", nodes.0.len()))).0;
+        let printed = verdict.to_string();
+        assert_eq!(verdict.status, Status::Failed, "{printed}");
+        for part in [
+            part,
+            "script: line 5: ",
+            "line 3   key = us-east-1 CreateKey  => ok",
+            "replay: keyrum lab sim --seed 1",
+        ] {
+            assert!(printed.contains(part), "{part:?} is not in {printed}");
+        }
+        assert!(!printed.contains("ListKeys"), "{printed}");
+    }
+}
+
+/// Catches clients that do not run concurrently or never stop, and a failure in one that the script overlooks.
+#[test]
+fn concurrent_clients_race_and_repeat() {
+    let script = "
+        key = us-east-1 CreateKey
+        clients 4
+          repeat 3
+            alias = us-east-1 CreateAlias AliasName=alias/a-$i TargetKeyId=$key => ok or AlreadyExistsException
+          end
+          repeat
+            us-east-1 TagResource KeyId=$key Tags.0.TagKey=c$client Tags.0.TagValue=$i
+          end
+        end
+        wait 1s
+        join
+        expect count alias ok = 3
+        us-east-1 ListResourceTags KeyId=$key => Tags.length=4 TagKey=c4";
+    let experiment = scripted(1, script, "").pass();
+    assert_eq!(
+        results(&experiment, "CreateAlias"),
+        [
+            ("AlreadyExistsException".to_owned(), 9),
+            ("ok".to_owned(), 3)
+        ]
+    );
+    assert!(results(&experiment, "TagResource")[0].1 > 20);
+    let verdict = record(scripted(
+        1,
+        &script.replace(" or AlreadyExistsException", ""),
+        "",
+    ))
+    .0;
+    assert!(
+        verdict.findings[0].what.starts_with("line 6: expected ok"),
+        "{verdict}"
+    );
+}
+
+/// Catches a caller, an import, a clock or a membership change that a script cannot use.
+#[test]
+fn callers_imports_clocks_and_members() {
+    let script = "
+        key = us-east-1 CreateKey Origin=EXTERNAL
+        p = us-east-1 GetParametersForImport KeyId=$key WrappingAlgorithm=RSA_AES_KEY_WRAP_SHA_256 WrappingKeySpec=RSA_2048
+        wrapped = wrap $p 0123456789abcdef0123456789abcdef
+        clock advance 2h
+        us-east-1 ImportKeyMaterial KeyId=$key ImportToken=$p EncryptedKeyMaterial=$wrapped ValidTo=+1h
+        us-east-1 as=arn:aws:iam::111122223333:role/app Encrypt KeyId=$key.Arn Plaintext=x => AccessDeniedException
+        us-east-1 CreateGrant KeyId=$key GranteePrincipal=arn:aws:iam::111122223333:role/app Operations=Encrypt
+        us-east-1 as=arn:aws:iam::111122223333:role/app Encrypt KeyId=$key.Arn Plaintext=x
+        us-east-1 as=111122223333 Encrypt KeyId=$key.Arn Plaintext=x => AccessDeniedException
+        fault member-added us-east-1
+        clock advance 61m us-east-1
+        us-east-1/4 DescribeKey KeyId=$key => KeyState=PendingImport";
+    scripted(1, script, "").pass();
+}
+
+/// Catches a wait for an event that ends too soon or never, and a retry that the history does not show.
+#[test]
+fn events_and_retries() {
+    let script = "
+        old = node us-east-1/leader
+        fault kill $old
+        wait for vote-won us-east-1
+        expect us-east-1/leader != $old
+        $old attempts=1 ListKeys => not-executed
+        fault answer eu-west-1 answer=KMSInternalException after_change=true times=1
+        eu-west-1 CreateKey
+        eu-west-1 ListKeys => Keys.length=2
+        fault outage eu-west-1
+        eu-west-1 ListKeys => ServiceUnavailable";
+    let experiment = scripted(1, script, "").pass();
+    let refused = &experiment.calls[0];
+    assert!(
+        refused.end_us < Some(refused.start_us + 100_000),
+        "a killed node's machine refuses connections: {refused:?}"
+    );
+    assert_eq!(
+        experiment.calls.iter().filter(|call| call.is_retry).count(),
+        3
+    );
+}
+
+/// Catches a correct script that random faults fail.
+#[test]
+fn a_script_outlasts_random_faults() {
+    let script = "
+        key = us-east-1 CreateKey
+        repeat 20
+          us-east-1 UpdateKeyDescription KeyId=$key Description=v$i
+          us-east-1 DescribeKey KeyId=$key => Description=v$i
+        end";
+    for seed in 1..=3 {
+        let experiment = scripted(
+            seed,
+            script,
+            "[random]\nkinds = ['crash', 'blackout', 'isolate']\nper_minute = 30",
+        )
+        .pass();
+        assert!(
+            experiment
+                .faults
+                .iter()
+                .any(|fault| fault.effects > Some(0))
+        );
+    }
+}
+
+/// Catches a monotonic clock that does not drift, with which no lease could ever be wrong.
+#[test]
+fn a_slow_monotonic_clock_makes_lease_reads_stale() {
+    let script = "
+        key = us-east-1 CreateKey
+        old = node us-east-1/leader
+        fault clock-rate $old speed=0.1
+        fault cut $old
+        within 5s: expect us-east-1/leader != $old
+        us-east-1/leader DisableKey KeyId=$key
+        $old reads=lease attempts=1 DescribeKey KeyId=$key => any";
+    let verdict = record(scripted(1, script, "")).0;
+    assert_eq!(
+        verdict.findings.first().map(|finding| &*finding.check),
+        Some("linearizable"),
+        "{verdict}"
+    );
+    scripted(
+        1,
+        &script.replace("fault clock-rate $old speed=0.1", ""),
+        "",
+    )
+    .pass();
+}

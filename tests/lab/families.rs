@@ -1,0 +1,69 @@
+//! Multi-Region keys change in every way while real nodes of all Regions are killed and paused.
+
+use keyrum_lab::experiment::Holds;
+
+use crate::lab::run::{run, words};
+
+/// The script decides when enough has happened, and the workload does everything else to its own keys.
+const SCENARIO: &str = "
+title = 'families'
+minutes = 60
+script = '''
+key = us-east-1 CreateKey MultiRegion=true
+us-east-1 ReplicateKey KeyId=$key ReplicaRegion=eu-west-1
+repeat $rounds
+  within 2m: us-east-1 UpdatePrimaryRegion KeyId=$key PrimaryRegion=eu-west-1 => ok or UnsupportedOperationException
+  within 2m: eu-west-1 DescribeKey KeyId=$key => MultiRegionKeyType=PRIMARY KeyState=Enabled
+  within 2m: eu-west-1 UpdatePrimaryRegion KeyId=$key PrimaryRegion=us-east-1 => ok or UnsupportedOperationException
+  within 2m: us-east-1 DescribeKey KeyId=$key => MultiRegionKeyType=PRIMARY KeyState=Enabled
+  wait 2s
+end
+'''
+values = { rounds = 5 }
+topology = { snapshot_every = 500 }
+random = { kinds = ['crash', 'pause', 'time-passes'], per_minute = 10 }
+workload = [{ kind = 'families', clients = 4 }]
+";
+
+fn survive(flags: &[&str]) {
+    let (output, experiment, _) = run(SCENARIO, flags);
+    assert!(output.status.success(), "{}", words(&output.stdout));
+    for checker in [
+        "one-primary",
+        "moves-complete",
+        "families-agree",
+        "channels",
+        "decryptable",
+    ] {
+        let judgement = experiment
+            .judgements
+            .iter()
+            .find(|judgement| judgement.checker == checker);
+        assert_eq!(
+            judgement.map(|judgement| judgement.holds),
+            Some(Holds::True),
+            "{checker}"
+        );
+    }
+}
+
+/// Catches a key with two primaries or none, members that disagree, a ciphertext that a usable member cannot decrypt,
+/// and a message that is lost or applied twice.
+#[test]
+fn families_survive_kills_and_pauses() {
+    survive(&[]);
+}
+
+/// Catches the same where it is rare.
+#[test]
+#[ignore = "about five minutes: part of make test-long"]
+fn families_survive_many_kills_and_pauses() {
+    survive(&[
+        "--seed",
+        "7",
+        "--set",
+        "values.rounds=80",
+        "--set",
+        "clients=20",
+    ]);
+}

@@ -1,0 +1,101 @@
+//! Compares simulated and real runs of each kind of fault that both support.
+
+use std::process::Command;
+
+use keyrum_lab::experiment::Experiment;
+use keyrum_lab::measure::Measurements;
+use keyrum_lab::scenario::{FaultKind, Scenario, Setting, Stage};
+use keyrum_tests::keyrum;
+
+use crate::lab::run::run;
+
+/// The greatest accepted differences in availability and in the longest outage. Elections are random, and the
+/// endpoint's polls are a second apart.
+const AVAILABILITY_POINTS: f64 = 25.0;
+const OUTAGE_MS: f64 = 2_500.0;
+
+/// Returns a scenario with one fault of this kind on the first Region's leader, for 5 of 12 seconds.
+fn scenario(kind: FaultKind) -> String {
+    let (regions, workload) = match kind.component() {
+        "courier" => (2, "primary-moves"),
+        "key stores" => (1, "key-stores"),
+        _ => (1, "counters"),
+    };
+    let nodes = if kind == FaultKind::Ring { 5 } else { 3 };
+    let settings = kind.settings().iter().filter_map(|setting| {
+        let value = match setting {
+            Setting::For => "'5s'",
+            Setting::Latency => "'100ms'",
+            Setting::Percent => "20",
+            Setting::Rate => "'1Mbit'",
+            Setting::Days => "1",
+            Setting::Answer => "'KMSInternalException'",
+            Setting::Direction if kind == FaultKind::OneWay => "'in'",
+            Setting::To if kind == FaultKind::CutCourier => "'eu-west-1'",
+            _ => return None,
+        };
+        Some(format!("{setting} = {value}\n"))
+    });
+    format!(
+        "title = 't'\nminutes = 0.2\n[topology]\nregions = {regions}\nnodes = {nodes}\n\
+         [[workload]]\nkind = '{workload}'\nclients = 4\n[[fault]]\nkind = '{kind}'\nat = '3s'\n{}",
+        settings.collect::<String>()
+    )
+}
+
+fn simulate(text: &str) -> Experiment {
+    let directory = tempfile::tempdir().unwrap();
+    let [file, history] = ["scenario.toml", "history.json"].map(|name| directory.path().join(name));
+    std::fs::write(&file, text).unwrap();
+    let mut command = Command::new(keyrum());
+    command
+        .args(["lab", "sim", "--seed", "1", "--scenario"])
+        .arg(file)
+        .arg("--history")
+        .arg(&history);
+    let output = command.output().unwrap();
+    serde_json::from_slice(&std::fs::read(history).unwrap_or_else(|_| panic!("{output:?}")))
+        .unwrap()
+}
+
+/// Catches a simulated fault whose effect on clients is unlike the real one's. Prints the table of
+/// `docs/guides/sweeps.md`.
+#[test]
+#[ignore = "about eight minutes, on an idle machine: part of make test-long"]
+fn a_simulation_predicts_real_processes() {
+    let stages = [Stage::Simulation, Stage::Processes { power_loss: false }];
+    let (mut compared, mut unlike) = (0, Vec::new());
+    for kind in FaultKind::ALL {
+        let text = scenario(kind);
+        if stages
+            .iter()
+            .any(|stage| Scenario::parse("t".as_ref(), &text, *stage).is_err())
+        {
+            continue;
+        }
+        let [simulated, real] = [simulate(&text), run(&text, &[]).1].map(|experiment| {
+            let measured = Measurements::of(&experiment).0;
+            (
+                measured["availability_percent"],
+                measured["longest_outage_ms"],
+            )
+        });
+        println!(
+            "| `{kind}` | {:.0} % | {:.0} % | {:.1} s | {:.1} s |",
+            simulated.0,
+            real.0,
+            simulated.1 / 1e3,
+            real.1 / 1e3
+        );
+        compared += 1;
+        if (simulated.0 - real.0).abs() > AVAILABILITY_POINTS
+            || (simulated.1 - real.1).abs() > OUTAGE_MS
+        {
+            unlike.push(kind);
+        }
+    }
+    assert!(
+        compared > 30 && unlike.is_empty(),
+        "{compared} kinds; these differ: {unlike:?}"
+    );
+}
