@@ -17,6 +17,14 @@ pub struct Conclusion {
     pub reasons: Vec<Finding>,
 }
 
+/// The name under which each checker reports a violation that a client of the `sessions` workload observed.
+const SESSION_CHECKS: [(&str, &str); 4] = [
+    ("linearizable", "session-order"),
+    ("durable", "acknowledged"),
+    ("decryptable", "decrypts"),
+    ("authorization-order", "authorization"),
+];
+
 /// The most reasons that the terminal output and a report's summary list.
 pub(crate) const REASONS_SHOWN_MAX: usize = 12;
 
@@ -117,6 +125,24 @@ impl Experiment {
             .any(|judgement| judgement.checker == EXERCISED && judgement.holds == Holds::False)
     }
 
+    /// Returns a violation's finding, under the name that is released for it in the `sessions` workload.
+    fn named(&self, violation: &Violation) -> Finding {
+        let calls = violation
+            .calls
+            .iter()
+            .filter_map(|call| self.calls.get(*call));
+        let mut clients = calls.filter_map(|call| self.clients.get(call.client));
+        let mut finding = violation.finding.clone();
+        if clients.any(|client| client.starts_with("sessions"))
+            && let Some((_, name)) = SESSION_CHECKS
+                .iter()
+                .find(|(checker, _)| *checker == finding.check)
+        {
+            finding.check = (*name).into();
+        }
+        finding
+    }
+
     fn reasons(&self, judgement: &Judgement) -> Vec<Finding> {
         let Judgement {
             checker,
@@ -124,7 +150,7 @@ impl Experiment {
             about,
             findings,
         } = judgement;
-        let mut findings = findings.iter().map(|violation| violation.finding.clone());
+        let mut findings = findings.iter().map(|violation| self.named(violation));
         match self.expected.get(checker.as_ref()) {
             Some(wanted) => {
                 let why = findings.next().map_or(about.clone(), |first| first.what);

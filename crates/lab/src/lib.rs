@@ -14,6 +14,7 @@ pub mod exploration;
 pub mod judge;
 pub mod measure;
 pub mod motion;
+mod node_choice;
 pub mod outputs;
 pub mod report;
 pub mod rolling;

@@ -325,7 +325,9 @@ fn whole_calls(experiment: &Experiment) -> Vec<WholeCall<'_>> {
         let at = match latest.get(&attempt.client).copied() {
             Some(at) if attempt.is_retry => at,
             previous => {
-                if let Some(previous) = previous.map(|at: usize| &mut calls[at]) {
+                if let Some(previous) = previous.map(|at: usize| &mut calls[at])
+                    && start_us < experiment.load_until_us
+                {
                     previous.weight_us +=
                         start_us.saturating_sub(previous.end_us).min(PAUSE_US_MAX);
                 }

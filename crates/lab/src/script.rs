@@ -5,12 +5,12 @@
 //! simulator and the runner of real processes each carry out. `docs/reference/script.md` describes the language.
 
 mod expectation;
-mod interpreter;
+pub mod interpreter;
 mod lexer;
 mod parser;
 #[cfg(test)]
 mod tests;
-mod timeline;
+pub mod timeline;
 mod values;
 
 use std::collections::BTreeSet;
@@ -19,9 +19,6 @@ use std::time::Duration;
 use keyrum_consensus::ReadMode;
 use keyrum_types::WrappingAlgorithm;
 use tokio::sync::{mpsc, oneshot};
-
-pub use interpreter::ScriptRun;
-pub use timeline::timeline;
 
 use crate::scenario::{Event, FaultKind, FaultPlan, NodeChoice};
 use crate::workload::api::Caller;

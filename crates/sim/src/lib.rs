@@ -132,3 +132,6 @@ impl SimOptions {
         }
     }
 }
+
+/// The simulated time of one step. Messages arrive at the beginning of a step.
+const STEP_MS: u64 = 2;

@@ -20,12 +20,12 @@ use keyrum_store::SimDisk;
 use keyrum_types::{Clock as _, LogIndex, NodeId};
 use tokio::sync::{Notify, mpsc, watch};
 
+use crate::STEP_MS;
 use crate::certificates::Certificates;
 use crate::effects::Effects;
 use crate::network::Wires;
 use crate::place::{self, Place, Roster};
 use crate::raft_events::RaftEvents;
-use crate::run::STEP_MS;
 use crate::seed::{SeededEntropy, SimClock, Time};
 use crate::stores::Outside;
 use crate::trace::Trace;

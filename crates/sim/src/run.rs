@@ -31,12 +31,13 @@ use keyrum_lab::experiment::{Experiment, Holds, Judgement, Status};
 use keyrum_lab::judge;
 use keyrum_lab::measure::{Measurements, impacts};
 use keyrum_lab::scenario::{FaultPlan, Scenario, Stage};
-use keyrum_lab::script::timeline;
+use keyrum_lab::script::timeline::timeline;
 use keyrum_lab::workload::directory::Directory;
 use keyrum_lab::workload::{Phase, Progress, Workload};
 use keyrum_types::{LogIndex, NodeId, planted};
 use turmoil::Sim;
 
+use crate::STEP_MS;
 use crate::certificates::Certificates;
 use crate::effects::Effects;
 use crate::links::Links;
@@ -56,9 +57,6 @@ use members::Changes;
 use recording::Recording;
 use script::Scripted;
 use setup::Cast;
-
-/// Simulated time a step, in milliseconds. Messages arrive at the beginning of one.
-pub(crate) const STEP_MS: u64 = 2;
 
 /// How long the groups may take to heal once every fault is lifted: a client's call under way ends
 /// within 9 s, and another 5 s later it is carried out or not; an election, catching up, and what

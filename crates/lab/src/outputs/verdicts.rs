@@ -9,7 +9,7 @@ use crate::experiment::{Experiment, Judgement, Status};
 use crate::judge::export;
 use crate::measure::{Measurements, impact_table, impacts};
 use crate::report;
-use crate::script::timeline;
+use crate::script::timeline::timeline;
 use crate::wording::count;
 
 /// Most findings of a checker that are shown.

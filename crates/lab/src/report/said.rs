@@ -38,7 +38,7 @@ pub(super) fn printed(experiment: &Experiment) -> String {
 
 /// Returns the timeline of the run's script, if it has one.
 pub(super) fn script(experiment: &Experiment) -> String {
-    let rows = crate::script::timeline(experiment);
+    let rows = crate::script::timeline::timeline(experiment);
     if rows.is_empty() {
         return String::new();
     }

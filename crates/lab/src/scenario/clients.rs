@@ -3,7 +3,7 @@
 use keyrum_consensus::ReadMode;
 use serde::Deserialize;
 
-use super::names::Named;
+use crate::node_choice::Named;
 use super::{FaultKind, Scenario, Stage, Topology};
 use crate::wording::list;
 use crate::workload::{self, Kind, Route};

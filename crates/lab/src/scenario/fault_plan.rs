@@ -8,7 +8,7 @@ use keyrum_types::UnixMillis;
 use serde::Deserialize;
 use serde::de::{self, Deserializer};
 
-use super::names::Named;
+use crate::node_choice::Named;
 use super::{Direction, Event, FaultKind, Rate, spelling, time};
 use super::{NodeChoice, Setting};
 use crate::wording::{compact, millis};

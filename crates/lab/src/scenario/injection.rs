@@ -7,8 +7,9 @@ use keyrum_peers::faults::{Fault, Party, Shape};
 use keyrum_server::answers::{Answer, AnswerFault, AnswerOrder};
 use keyrum_types::{NodeId, Region};
 
-use super::{FaultKind, FaultPlan, NodeChoice, Origin, REGIONS, Setting, next_node};
+use super::{FaultKind, FaultPlan, NodeChoice, Origin, REGIONS, Setting};
 use crate::experiment::FaultWindow;
+use crate::node_choice::next_node;
 use crate::wording::millis;
 
 impl FaultPlan {

@@ -8,7 +8,7 @@ mod events;
 mod fault_plan;
 mod injection;
 mod kinds;
-mod names;
+
 mod overrides;
 mod planner;
 mod spelling;
@@ -35,13 +35,13 @@ use crate::wording::list;
 use crate::workload::Kind;
 pub use crate::workload::directory::REGIONS;
 
+pub use crate::node_choice::NodeChoice;
 pub use clients::{Readers, Workload};
 pub use events::Event;
 use fault_plan::some_time;
 pub use fault_plan::{FaultPlan, Offset, Origin, Unsynced};
 pub use keyrum_peers::faults::{Direction, Rate};
 pub use kinds::{FaultKind, Setting};
-pub use names::{NodeChoice, next_node};
 pub use overrides::Override;
 pub use planner::{RANDOM_FROM_MS, standard_plan};
 pub use stores::StoreFault;

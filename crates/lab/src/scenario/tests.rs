@@ -206,14 +206,9 @@ fn mistakes_are_told_with_their_line() {
             "`objects` must be from 1 to 1000",
         ),
         (
-            "[[workload]]\nkind = \"sessions\"\nreads = \"local\"",
+            "[[workload]]\nkind = \"sessions\"\nobjects = 1",
             3,
-            "`reads` must be \"linearizable\" or \"lease\"",
-        ),
-        (
-            "[[workload]]\nkind = \"sessions\"\nnode = 1",
-            3,
-            "accepts only `kind`, `clients` and `reads`",
+            "accepts neither `objects` nor `readers`",
         ),
         (
             "[[workload]]\nkind = \"lists\"\nnode = 4",
@@ -399,7 +394,7 @@ fn each_stage_takes_what_it_can_play() {
             false,
         ),
         ("[topology]\nregions = [\"ap-south-1\"]", false, true),
-        ("[[workload]]\nkind = \"sessions\"", true, false),
+        ("[[workload]]\nkind = \"sessions\"", true, true),
         (
             "[[workload]]\nkind = \"grants\"\nreads = \"local\"\nnode = \"leader\"",
             true,

@@ -13,7 +13,7 @@ use super::api::{Api, Request, SDK_ATTEMPTS};
 use super::{Phase, Stage};
 use crate::dice::Dice;
 use crate::experiment::Outcome;
-use crate::scenario::{NodeChoice, next_node};
+use crate::node_choice::{NodeChoice, next_node};
 
 /// How often and at what interval a client repeats a call whose response it needs.
 const TRIES: u32 = 200;

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use keyrum_control::propagation::settle_nodes;
 use keyrum_lab::scenario::{Event, FaultKind, FaultPlan, Origin};
-use keyrum_lab::script::{Order, Orders, Reply, ScriptRun};
+use keyrum_lab::script::interpreter::ScriptRun;
+use keyrum_lab::script::{Order, Orders, Reply};
 
 use super::{Run, panic_message};
 use crate::harness::{Inspection, NodeView, Nodes};

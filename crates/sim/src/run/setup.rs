@@ -13,7 +13,7 @@ use keyrum_lab::dice::Dice;
 use keyrum_lab::scenario::{
     FaultKind, Origin, RANDOM_FROM_MS, Scenario, Stage as On, standard_plan,
 };
-use keyrum_lab::script::ScriptRun;
+use keyrum_lab::script::interpreter::ScriptRun;
 use keyrum_lab::wording::millis;
 use keyrum_lab::workload::directory::Directory;
 use keyrum_lab::workload::recorder::Recorder;

@@ -61,8 +61,8 @@ fn an_acknowledged_move_must_take_effect() {
     assert_eq!(check(vec![unknown(there())], &[]), Holds::Unknown);
     assert_eq!(
         check(vec![there(), elsewhere(moved((3, 4), REGION))], &[]),
-        Holds::False,
-        "the move back"
+        Holds::True,
+        "a move back proves that the Region was the primary"
     );
     let onward = [
         (4, "us-west-2", true),

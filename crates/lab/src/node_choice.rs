@@ -46,7 +46,7 @@ impl NodeChoice {
 }
 
 /// Returns the first of `nodes` with a higher ID than `node`, or else the first of all.
-pub fn next_node(nodes: &[NodeId], node: NodeId) -> NodeId {
+pub(crate) fn next_node(nodes: &[NodeId], node: NodeId) -> NodeId {
     *nodes
         .iter()
         .find(|other| **other > node)
@@ -82,7 +82,7 @@ impl fmt::Display for NodeChoice {
 
 /// A `node` setting as the file has it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Named {
+pub(crate) struct Named {
     region: Option<String>,
     /// `None` for `"random"`, which only a workload accepts.
     choice: Option<NodeChoice>,
@@ -90,7 +90,7 @@ pub(super) struct Named {
 
 impl Named {
     /// Returns the node, and sets `region` to its Region if the name includes one.
-    pub(super) fn resolve(self, region: &mut Option<String>) -> Result<Option<NodeChoice>, String> {
+    pub(crate) fn resolve(self, region: &mut Option<String>) -> Result<Option<NodeChoice>, String> {
         if let (Some(stated), Some(own)) = (&*region, &self.region)
             && stated != own
         {
