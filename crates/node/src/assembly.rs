@@ -208,6 +208,7 @@ impl Running {
         let mut admin = Admin::new(service.clone(), node.admin_token)
             .with_faults(faults.clone())
             .with_calls(calls.clone())
+            .with_process(node.process)
             .with_audit(served.audit.clone());
         if let Some(host) = node.host {
             admin = admin.without_token().of_machine(host);

@@ -86,6 +86,7 @@ pub struct Admin {
     audit: Option<Arc<dyn Auditor>>,
     machine: Option<Machine>,
     calls: Option<Feed>,
+    process: Option<u32>,
 }
 
 /// Answers an operator for the node's machine.
@@ -152,12 +153,19 @@ impl Admin {
             audit: None,
             machine: None,
             calls: None,
+            process: None,
         }
     }
 
     /// What is asked of the node's machine; without it, the cluster has one machine.
     pub fn of_machine(mut self, machine: Machine) -> Self {
         self.machine = Some(machine);
+        self
+    }
+
+    /// Sets the process ID that `GET /status` reports.
+    pub fn with_process(mut self, process: Option<u32>) -> Self {
+        self.process = process;
         self
     }
 
@@ -200,7 +208,7 @@ impl Admin {
         let body = &request.body;
         match (&request.parts.method, request.parts.uri.path()) {
             (&Method::GET, "/status") => Ok(json!(NodeStatus {
-                process: Some(std::process::id()),
+                process: self.process,
                 machine_clock: Some(request.at),
                 ..self
                     .service

@@ -23,6 +23,8 @@ use super::{StartRecord, Storage};
 pub struct Blueprint {
     /// The node's name.
     pub name: NodeName,
+    /// The ID of its process. A simulated node has none.
+    pub process: Option<u32>,
     /// Its clock, randomness, network and tasks.
     pub world: World,
     /// The same, with the network from which it connects to peers.

@@ -121,6 +121,7 @@ pub(super) fn read(
     let audit = topology.audit.as_ref();
     Ok(Blueprint {
         name: name.clone(),
+        process: Some(std::process::id()),
         world: world.clone(),
         peers_world: peers_world(world, &record),
         storage,

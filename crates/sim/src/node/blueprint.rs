@@ -124,6 +124,7 @@ impl Machine {
                 region,
                 id: self.place.node,
             },
+            process: None,
             storage: Storage::simulated(disk, host.into(), world.blocking),
             peers_world: world.clone(),
             world,
