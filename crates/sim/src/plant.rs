@@ -1,5 +1,5 @@
-//! Bugs that are planted on purpose: a check earns trust by finding them. `docs/development/planted-bugs.md` says
-//! which seed finds each.
+//! Bugs that are planted on purpose: a check earns trust by finding them. `docs/development/planted-bugs.md` lists
+//! them.
 
 use keyrum_types::planted::Bug;
 

@@ -7,7 +7,6 @@ mod opinion;
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use keyrum_lab::experiment::{Experiment, Status};
 use keyrum_lab::judge::export;
@@ -15,51 +14,68 @@ use keyrum_lab::scenario::{Scenario, Stage};
 use keyrum_sim::plant::Plant;
 use keyrum_sim::{Disaster, SimOptions, Verdict, record, run};
 use keyrum_types::planted::Bug;
-use tokio::time::Instant;
 
 /// What the child process reads instead of arguments, which belong to the test harness.
 const SEED: &str = "KEYRUM_LAB_SEED";
 const PLANT: &str = "KEYRUM_LAB_PLANT";
 const WITHOUT_BUG: &str = "KEYRUM_LAB_WITHOUT_BUG";
 const WITHOUT_ITS_FAULT: &str = "KEYRUM_LAB_WITHOUT_ITS_FAULT";
+const AT_RANDOM: &str = "KEYRUM_LAB_AT_RANDOM";
 const JSON: &str = "KEYRUM_LAB_JSON";
 const HISTORY: &str = "KEYRUM_LAB_HISTORY";
 
 /// How many seeds may be needed.
 const SEEDS_MAX: u64 = 200;
 
-/// A seed that finds each bug, and what says so. As in `docs/development/planted-bugs.md`, which `sweep` prints.
-const FOUND: [(&str, u64, &str); 30] = [
-    ("acknowledge-before-sync", 2, "run"),
-    ("vote-not-synced", 1, "ballots"),
-    ("read-without-read-index", 5, "session-order"),
-    ("leader-restored", 1, "session-order"),
-    ("requests-forgotten", 2, "replicas-agree"),
-    ("authorize-before-decide", 1, "authorization"),
-    ("digest-skipped", 15, "replicas-agree"),
-    ("lying-disks", 1, "run"),
-    ("forgetful-node", 1, "ballots"),
-    ("hash-map-in-state", 1, "replicas-agree"),
-    ("message-taken-twice", 1, "channels"),
-    ("epoch-ignored", 1, "families"),
-    ("step-up-before-step-down", 1, "families"),
-    ("rotate-unconfirmed", 2, "families"),
-    ("claimed-delivery", 1, "channels"),
-    ("candidate-at-once", 10, "linearizable"),
-    ("leader-stays", 1, "served"),
-    ("integrity-unchecked", 1, "key-stores"),
-    ("leaving-store-serves", 1, "key-stores"),
-    ("external-key-shared", 1, "key-stores"),
-    ("clock-goes-back", 1, "clock"),
-    ("loss-ignored", 1, "replicas-agree"),
-    ("silence-trusted", 1, "healed"),
-    ("folder-shared", 1, "run"),
-    ("old-messages-dropped", 2, "channels"),
-    ("renewal-unseen", 1, "healed"),
-    ("terms-compared", 15, "no-self-stop"),
-    ("reunion-only-resends", 1, "families"),
-    ("late-votes-dropped", 1, "served"),
-    ("snapshots-stop", 1, "log-size"),
+/// The check that reports each bug in its scenario, `tests/planted/BUG.toml`.
+const FOUND: [(&str, &str); 30] = [
+    ("acknowledge-before-sync", "replicas-agree"),
+    ("vote-not-synced", "ballots"),
+    ("read-without-read-index", "linearizable"),
+    ("leader-restored", "linearizable"),
+    ("requests-forgotten", "replicas-agree"),
+    ("authorize-before-decide", "authorization-order"),
+    ("digest-skipped", "replicas-agree"),
+    ("lying-disks", "run"),
+    ("forgetful-node", "ballots"),
+    ("hash-map-in-state", "replicas-agree"),
+    ("message-taken-twice", "channels"),
+    ("epoch-ignored", "families"),
+    ("step-up-before-step-down", "families"),
+    ("rotate-unconfirmed", "families"),
+    ("claimed-delivery", "channels"),
+    ("candidate-at-once", "linearizable"),
+    ("leader-stays", "served"),
+    ("integrity-unchecked", "key-stores"),
+    ("leaving-store-serves", "key-stores"),
+    ("external-key-shared", "key-stores"),
+    ("clock-goes-back", "clock"),
+    ("loss-ignored", "replicas-agree"),
+    ("silence-trusted", "healed"),
+    ("folder-shared", "run"),
+    ("old-messages-dropped", "channels"),
+    ("renewal-unseen", "healed"),
+    ("terms-compared", "no-self-stop"),
+    ("reunion-only-resends", "families"),
+    ("late-votes-dropped", "served"),
+    ("snapshots-stop", "log-size"),
+];
+
+/// The bugs that a search without a scenario must find too.
+const FOUND_AT_RANDOM: [&str; 13] = [
+    "acknowledge-before-sync",
+    "vote-not-synced",
+    "read-without-read-index",
+    "authorize-before-decide",
+    "digest-skipped",
+    "lying-disks",
+    "forgetful-node",
+    "hash-map-in-state",
+    "message-taken-twice",
+    "step-up-before-step-down",
+    "rotate-unconfirmed",
+    "claimed-delivery",
+    "snapshots-stop",
 ];
 
 /// Bugs that clients meet, and not only those who look at the nodes' states.
@@ -80,32 +96,19 @@ const NEEDS_ITS_FAULT: [(&str, &[&str]); 5] = [
 /// How many seeds of all other faults say so.
 const OTHERS_SEEDS: u64 = 10;
 
-/// The scenario for a bug that the faults which a seed chooses would seldom meet.
-fn scenario(plant: Plant) -> Option<(String, Scenario)> {
+/// Returns the scenario that is written to provoke a bug.
+fn scenario(plant: Plant) -> (String, Scenario) {
     let name = match plant {
-        Plant::Inside(Bug::RequestsForgotten) => "repeated-requests.toml",
-        Plant::Inside(Bug::LeaderRestored) => "quick-restarts.toml",
-        Plant::Inside(Bug::EpochIgnored) => "late-records.toml",
-        Plant::Inside(Bug::CandidateAtOnce) => "restarted-voter.toml",
-        Plant::Inside(Bug::LeaderStays) => "connected-majority.toml",
-        Plant::Inside(Bug::LateVotesDropped) => "slow-voter.toml",
-        Plant::Inside(Bug::ClockGoesBack) => "clocks-apart.toml",
-        Plant::Inside(Bug::LossIgnored) => "old-backup.toml",
-        Plant::Inside(Bug::SilenceTrusted) => "half-open.toml",
-        Plant::Inside(Bug::FolderShared) => "second-start.toml",
-        Plant::Inside(Bug::OldMessagesDropped) => "back-after-months.toml",
-        Plant::Inside(Bug::TermsCompared) => "two-leaders-in-one-term.toml",
-        Plant::Inside(Bug::RenewalUnseen) => "certificates-end.toml",
         Plant::Inside(
             Bug::IntegrityUnchecked | Bug::LeavingStoreServes | Bug::ExternalKeyShared,
-        ) => "broken-stores.toml",
-        _ => return None,
+        ) => "broken-stores",
+        _ => plant.name(),
     };
-    let file = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/planted")
-        .join(name);
-    let scenario = Scenario::load(&file, Stage::Simulation);
-    Some((name.to_owned(), scenario.unwrap()))
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/planted/{name}.toml"));
+    (
+        name.to_owned(),
+        Scenario::load(&file, Stage::Simulation).unwrap(),
+    )
 }
 
 /// All faults that come by chance, but none that is about a bug of [`NEEDS_ITS_FAULT`].
@@ -143,12 +146,12 @@ fn one_run() {
     let mut options = SimOptions::new(seed.parse().unwrap());
     options.regions = plant.regions();
     if plant == Plant::Inside(Bug::ReunionOnlyResends) {
-        (options.disaster, options.minutes) = (Some(Disaster::LogLoss), 0.25);
-        options.faults = Some([].into());
+        options.disaster = Some(Disaster::LogLoss);
     }
-    options.scenario = match variable(WITHOUT_ITS_FAULT) {
-        None => scenario(plant),
-        Some(_) => Some(other_faults(plant)),
+    options.scenario = match (variable(WITHOUT_ITS_FAULT), variable(AT_RANDOM)) {
+        (Some(_), _) => Some(other_faults(plant)),
+        (_, Some(_)) => None,
+        _ => Some(scenario(plant)),
     };
     if let Some((_, scenario)) = &options.scenario {
         options.minutes = scenario.minutes();
@@ -177,7 +180,6 @@ struct Running {
     file: tempfile::NamedTempFile,
     /// What clients saw, where that is asked for.
     history: Option<tempfile::NamedTempFile>,
-    began: Instant,
 }
 
 impl Running {
@@ -203,16 +205,10 @@ impl Running {
             child: command.spawn().unwrap(),
             file,
             history,
-            began: Instant::now(),
         }
     }
 
-    fn end(self) -> (Verdict, Duration) {
-        let (verdict, _, took) = self.end_with_history();
-        (verdict, took)
-    }
-
-    fn end_with_history(self) -> (Verdict, Option<Experiment>, Duration) {
+    fn end(self) -> (Verdict, Option<Experiment>) {
         let output = self.child.wait_with_output().unwrap();
         let bytes = std::fs::read(self.file.path()).unwrap();
         let verdict = serde_json::from_slice(&bytes);
@@ -221,7 +217,7 @@ impl Running {
             let bytes = std::fs::read(file.path()).unwrap();
             export::read_json(&bytes[..]).unwrap()
         });
-        (verdict, history, self.began.elapsed())
+        (verdict, history)
     }
 }
 
@@ -257,12 +253,12 @@ fn find_every_third(first: usize) {
             continue;
         }
         let found = FOUND.iter().find(|(known, ..)| *known == name);
-        let &(_, seed, check) = found.unwrap_or_else(|| panic!("no seed for {name}"));
+        let &(_, check) = found.unwrap_or_else(|| panic!("no check for {name}"));
         let noted = SEEN_BY_CLIENTS.contains(&name);
-        let with = Running::start(plant, seed, None, noted);
-        let without = Running::start(plant, seed, Some(WITHOUT_BUG), noted);
-        let (with, seen, _) = with.end_with_history();
-        let (without, seen_without, _) = without.end_with_history();
+        let with = Running::start(plant, 1, None, noted);
+        let without = Running::start(plant, 1, Some(WITHOUT_BUG), noted);
+        let (with, seen) = with.end();
+        let (without, seen_without) = without.end();
         let says = with.findings.first().map(|finding| &*finding.check);
         if says != Some(check) || with.status != Status::Failed || !without.passed() {
             missed.push(format!(
@@ -276,39 +272,27 @@ fn find_every_third(first: usize) {
             }
         }
     }
-    // A change of timing usually moves several seeds, so all are reported at once.
+
     assert!(missed.is_empty(), "{}", missed.join("\n"));
 }
 
-/// Catches a bug that no seed of many finds. Prints the table of `docs/development/planted-bugs.md`; with
-/// `KEYRUM_LAB_PLANT` its line for one bug.
+/// Catches default faults and workloads that have become too weak to find a bug. Prints the first seed that finds each.
 #[test]
-#[ignore = "up to 3,000 runs: some minutes"]
+#[ignore = "up to 200 runs for each bug: about ten minutes"]
 fn sweep() {
     let only = std::env::var(PLANT).ok();
     let mut missed = Vec::new();
-    for plant in Plant::all() {
-        let name = plant.name();
+    for name in FOUND_AT_RANDOM {
         if only.as_ref().is_some_and(|only| only != name) {
             continue;
         }
-        let began = Instant::now();
-        let regions = plant.regions();
-        let run = |seed| Running::start(plant, seed, None, false).end();
-        let mut runs = (1..=SEEDS_MAX).map(run);
-        match runs.find(|(verdict, _)| verdict.status == Status::Failed) {
-            Some((verdict, wall)) => {
-                let first = &verdict.findings[0];
-                println!(
-                    "| `{name}` | {regions} | {} | {} | {:.1} s | {:.1} s | {:.0} s |",
-                    verdict.seed,
-                    first.check,
-                    verdict.simulated_ms as f64 / 1000.0,
-                    wall.as_secs_f64(),
-                    began.elapsed().as_secs_f64(),
-                );
-                eprintln!("{name}: {first}");
-            }
+        let plant = Plant::named(name).unwrap();
+        let run = |seed| Running::start(plant, seed, Some(AT_RANDOM), false).end().0;
+        match (1..=SEEDS_MAX)
+            .map(run)
+            .find(|verdict| verdict.status == Status::Failed)
+        {
+            Some(verdict) => println!("{name}: seed {}: {}", verdict.seed, verdict.findings[0]),
             None => missed.push(name),
         }
     }
