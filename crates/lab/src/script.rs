@@ -35,6 +35,7 @@ pub struct Script {
     inspections: BTreeSet<String>,
     uses_key_stores: bool,
     fault_kinds: BTreeSet<FaultKind>,
+    observed: BTreeSet<String>,
 }
 
 impl Script {
@@ -46,6 +47,11 @@ impl Script {
     /// Returns the kinds of its faults.
     pub fn fault_kinds(&self) -> impl Iterator<Item = FaultKind> {
         self.fault_kinds.iter().copied()
+    }
+
+    /// Returns whether it tests a Region's nodes without calling them, as `expect us-east-1/leader != $old` does.
+    pub fn observes(&self, region: &str) -> bool {
+        self.observed.contains(region)
     }
 
     /// Returns whether it creates a custom key store.
@@ -140,6 +146,8 @@ enum NodeRef {
     Choice(NodeChoice),
     /// The node that a variable holds.
     Saved(String),
+    /// The node whose ID is `$i` or `$client`.
+    Numbered(String),
 }
 
 /// One side of an `expect` line.

@@ -133,7 +133,12 @@ impl fmt::Display for Verdict {
                 }
             }
         }
-        tell(&self.figures, self.regions, f)?;
+        if self.timeline.is_empty() {
+            tell(&self.figures, self.regions, f)?;
+        } else {
+            // The timeline already shows what the script did.
+            tell_of_faults(&self.figures, f)?;
+        }
         let healed = match self.healed_after_ms {
             Some(ms) => format!("recovered after {ms} ms"),
             None => "not recovered".to_owned(),
@@ -166,30 +171,7 @@ impl fmt::Display for Verdict {
 
 /// What one run, or several together, went through.
 pub(crate) fn tell(figures: &Figures, regions: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let in_vain = |kind: &str, count: &u64| {
-        let effective = figures.took_effect.get(kind).copied().unwrap_or(0);
-        match *count - effective.min(*count) {
-            0 => String::new(),
-            vain => format!(" ({vain} without effect)"),
-        }
-    };
-    let faults: Vec<_> = figures
-        .faults
-        .iter()
-        .map(|(kind, count)| format!("{count} {kind}{}", in_vain(kind, count)))
-        .collect();
-    writeln!(f, "  faults: {}", keyrum_lab::wording::list(faults))?;
-    if !figures.triggers_armed.is_empty() {
-        let triggers = figures.triggers_armed.iter().map(|(event, armed)| {
-            let fired = figures.triggers_fired.get(event).unwrap_or(&0);
-            format!("{fired} of {armed} {event}")
-        });
-        writeln!(
-            f,
-            "  triggers fired: {}",
-            triggers.collect::<Vec<_>>().join(", ")
-        )?;
-    }
+    tell_of_faults(figures, f)?;
     writeln!(
         f,
         "  effect: {} crashes, {} restarts, {} leader changes; {} segments sent, {} lost, {} held; \
@@ -223,6 +205,34 @@ pub(crate) fn tell(figures: &Figures, regions: usize, f: &mut fmt::Formatter<'_>
         "  domain keys: {} versions retired by rotation, {} of them destroyed",
         figures.domain_keys_rotated, figures.domain_keys_destroyed
     )
+}
+
+fn tell_of_faults(figures: &Figures, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    let in_vain = |kind: &str, count: &u64| {
+        let effective = figures.took_effect.get(kind).copied().unwrap_or(0);
+        match *count - effective.min(*count) {
+            0 => String::new(),
+            vain => format!(" ({vain} without effect)"),
+        }
+    };
+    let faults: Vec<_> = figures
+        .faults
+        .iter()
+        .map(|(kind, count)| format!("{count} {kind}{}", in_vain(kind, count)))
+        .collect();
+    writeln!(f, "  faults: {}", keyrum_lab::wording::list(faults))?;
+    if !figures.triggers_armed.is_empty() {
+        let triggers = figures.triggers_armed.iter().map(|(event, armed)| {
+            let fired = figures.triggers_fired.get(event).unwrap_or(&0);
+            format!("{fired} of {armed} {event}")
+        });
+        writeln!(
+            f,
+            "  triggers fired: {}",
+            triggers.collect::<Vec<_>>().join(", ")
+        )?;
+    }
+    Ok(())
 }
 
 fn tell_of_families(figures: &Figures, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -225,7 +225,7 @@ pub fn check(figures: &Figures, nodes: NodeId) -> Vec<Finding> {
 pub fn check_load(figures: &Figures, nodes: NodeId) -> Vec<Finding> {
     let mut found = missing(&[
         (figures.acknowledged, "no mutation was acknowledged"),
-        (figures.answered, "no read received a response"),
+        (figures.answered, "no read succeeded"),
     ]);
     if nodes >= 2 {
         let compared = (

@@ -82,12 +82,16 @@ pub fn untested_settings(scenario: &Scenario, experiment: &Experiment) -> Vec<St
     };
     // A fault also tests something in a Region that only has a member of a key that clients use elsewhere.
     let is_involved = |region: &str, fault: &FaultWindow| {
-        load().any(|call| {
-            let is_member = call.input["ReplicaRegion"] == region
-                || call.region == region && call.input["MultiRegion"] == true;
-            is_member
-                || call.region == region && call.end_us.is_none_or(|end_us| end_us >= fault.from_us)
-        })
+        scenario
+            .script()
+            .is_some_and(|script| script.observes(region))
+            || load().any(|call| {
+                let is_member = call.input["ReplicaRegion"] == region
+                    || call.region == region && call.input["MultiRegion"] == true;
+                is_member
+                    || call.region == region
+                        && call.end_us.is_none_or(|end_us| end_us >= fault.from_us)
+            })
     };
     let is_unmet = |fault: &FaultWindow| {
         let is_shared = FaultKind::named(&fault.kind)

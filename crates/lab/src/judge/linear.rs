@@ -57,7 +57,9 @@ pub(super) fn durable(experiment: &Experiment) -> Judgement {
         let reads = history
             .ops
             .iter()
-            .filter(|op| op.does.only_reads() && !op.weak && calls[op.call].start_us > last);
+            .filter(|op| op.does.only_reads() && !op.weak && calls[op.call].start_us > last)
+            // A slow clock can make a lease read stale although no write is lost.
+            .filter(|op| calls[op.call].reads.as_deref() != Some("lease"));
         let reads: Vec<&Op> = reads.collect();
         if reads.is_empty() {
             never_read += 1;

@@ -3,8 +3,8 @@
 use keyrum_consensus::ReadMode;
 use serde::Deserialize;
 
-use crate::node_choice::Named;
 use super::{FaultKind, Scenario, Stage, Topology};
+use crate::node_choice::Named;
 use crate::wording::list;
 use crate::workload::{self, Kind, Route};
 

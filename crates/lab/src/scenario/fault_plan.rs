@@ -8,9 +8,9 @@ use keyrum_types::UnixMillis;
 use serde::Deserialize;
 use serde::de::{self, Deserializer};
 
-use crate::node_choice::Named;
 use super::{Direction, Event, FaultKind, Rate, spelling, time};
 use super::{NodeChoice, Setting};
+use crate::node_choice::Named;
 use crate::wording::{compact, millis};
 
 /// A fault that is injected at a fixed time or on an event. Every fault accepts `kind`, `at`, `when` and `region`. The

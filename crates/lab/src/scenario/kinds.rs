@@ -385,7 +385,10 @@ impl FaultKind {
             K::SyncFails | K::DiskFull | K::SlowDisk => {
                 "the node did not write to its disk meanwhile; add writes, or make the fault last longer"
             }
-            K::BitFlip | K::Tear | K::OldDisk | K::LostDisk => {
+            K::BitFlip => {
+                "the node never read the damaged bytes, or it was down, or another disk of its Region was already damaged; try another seed"
+            }
+            K::Tear | K::OldDisk | K::LostDisk => {
                 "the lab damages only one disk of a Region at a time, and only that of a running node"
             }
             K::MemberAdded | K::MemberRemoved => {

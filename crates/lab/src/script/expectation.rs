@@ -159,6 +159,13 @@ impl Comparison {
         Some((left.trim(), *comparison, rest[sign.len()..].trim()))
     }
 
+    pub(super) fn sign(self) -> &'static str {
+        let found = COMPARISONS
+            .iter()
+            .rfind(|(_, comparison)| *comparison == self);
+        found.expect("every comparison has a sign").0
+    }
+
     /// Parses the value that a member is compared with.
     pub(super) fn operand(
         self,

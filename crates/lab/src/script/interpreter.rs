@@ -413,7 +413,7 @@ impl<'s> Client<'s> {
                 return match comparison.holds(&actual, &expected) {
                     true => Ok((Value::Null, shown)),
                     false => Err(Problem::Mismatch(
-                        format!("the comparison of {shown} with {wanted} is false"),
+                        format!("{shown} {} {wanted} is false", comparison.sign()),
                         Vec::new(),
                     )),
                 };
@@ -534,6 +534,16 @@ impl<'s> Client<'s> {
                 .variables
                 .get(name)
                 .and_then(|node| node.as_str()?.rsplit('/').next()?.parse().ok()),
+            Some(NodeRef::Numbered(name)) => {
+                let node = self
+                    .variables
+                    .get(name)
+                    .and_then(Value::as_u64)
+                    .unwrap_or_default();
+                let found =
+                    NodeChoice::Number(node).among(&directory.nodes_of(target.region), None);
+                Some(found.map_err(|why| Problem::Mismatch(why, Vec::new()))?)
+            }
             Some(NodeRef::Choice(role)) => {
                 let find = async || {
                     role.among(
@@ -656,6 +666,9 @@ impl<'s> Client<'s> {
                 return Ok((response.unwrap_or_default(), actual));
             }
             let detail = match &outcome {
+                Outcome::Done(response) if actual == "ok" && !response.is_null() => {
+                    format!("ok: {}", run.stage.recorder.redact(response))
+                }
                 Outcome::Done(_) => actual,
                 Outcome::Refused { error, message } => format!("{error}: {message}"),
                 other => other.to_string(),

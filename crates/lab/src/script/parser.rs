@@ -44,6 +44,7 @@ struct Parser<'s> {
     blocks: Vec<String>,
     fault_kinds: BTreeSet<FaultKind>,
     inspections: BTreeSet<String>,
+    observed: BTreeSet<String>,
     uses_key_stores: bool,
 }
 
@@ -68,6 +69,7 @@ impl Script {
             blocks: Vec::new(),
             fault_kinds: BTreeSet::new(),
             inspections: BTreeSet::new(),
+            observed: BTreeSet::new(),
             uses_key_stores: false,
         };
         let statements = parser.block(None)?;
@@ -80,6 +82,7 @@ impl Script {
         Ok(Self {
             statements,
             inspections: parser.inspections,
+            observed: parser.observed,
             uses_key_stores: parser.uses_key_stores,
             fault_kinds: parser.fault_kinds,
         })
@@ -184,6 +187,17 @@ impl Parser<'_> {
         if within.is_some() && !matches!(action, Action::Call(_) | Action::Expect(..)) {
             return Err("`within` applies only to a call or an `expect`".to_owned());
         }
+        let observed = match &action {
+            Action::Expect(Operand::Node(target), ..)
+            | Action::Expect(_, _, Operand::Node(target)) => {
+                &self.regions[target.region..=target.region]
+            }
+            Action::Node(target) if name.is_none() => &self.regions[target.region..=target.region],
+            Action::Await(_, Some(region)) => &self.regions[*region..=*region],
+            Action::Await(_, None) | Action::Inspect(_) => &self.regions,
+            _ => &[],
+        };
+        self.observed.extend(observed.iter().cloned());
         if let Some(name) = &name {
             self.declare(name, &action)?;
         }
@@ -416,7 +430,14 @@ impl Parser<'_> {
                 node: None,
             });
         };
-        let (region, node) = (self.region(region)?, node.parse()?);
+        let region = self.region(region)?;
+        if self.variable(node) == Some(Type::Number) {
+            return Ok(Target {
+                region,
+                node: Some(NodeRef::Numbered(node[1..].to_owned())),
+            });
+        }
+        let node = node.parse()?;
         let mut kinds = self
             .scenario
             .faults()

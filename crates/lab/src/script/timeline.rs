@@ -74,7 +74,7 @@ fn row(step: &ScriptStep) -> String {
     };
     let is_repeated = step.results.values().sum::<u64>() > 1;
     let result = |(result, times): (&String, &u64)| match (is_repeated, result.is_empty()) {
-        (true, true) => format!("{times} times"),
+        (true, true) => crate::wording::count(*times as usize, "time", "times"),
         (true, false) => format!("{times} x {result}"),
         (false, _) => result.clone(),
     };

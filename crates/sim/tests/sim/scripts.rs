@@ -76,10 +76,7 @@ fn a_wrong_expectation_fails_with_its_line() {
             "within 1s: us-east-1 DescribeKey KeyId=$key => Enabled=false",
             "after 1s, expected Enabled=false, but got Enabled=true",
         ),
-        (
-            "expect count key ok > 1",
-            "the comparison of 1 with 1 is false",
-        ),
+        ("expect count key ok > 1", "1 > 1 is false"),
         ("inspect nodes", "6 nodes run"),
     ] {
         let options = scripted(1, &format!("{start}\n{line}\nus-east-1 ListKeys"), "");
@@ -142,7 +139,7 @@ fn concurrent_clients_race_and_repeat() {
 fn callers_imports_clocks_and_members() {
     let script = "
         key = us-east-1 CreateKey Origin=EXTERNAL
-        p = us-east-1 GetParametersForImport KeyId=$key WrappingAlgorithm=RSA_AES_KEY_WRAP_SHA_256 WrappingKeySpec=RSA_2048
+        p = us-east-1 GetParametersForImport KeyId=$key WrappingAlgorithm=RSAES_OAEP_SHA_256 WrappingKeySpec=RSA_2048
         wrapped = wrap $p 0123456789abcdef0123456789abcdef
         clock advance 2h
         us-east-1 ImportKeyMaterial KeyId=$key ImportToken=$p EncryptedKeyMaterial=$wrapped ValidTo=+1h
