@@ -13,10 +13,8 @@ use keyrum_sim::{SimOptions, record};
 fn counts(experiment: &Experiment) -> BTreeMap<(&str, &str), (u64, u64)> {
     let mut counts = BTreeMap::<_, (u64, u64)>::new();
     for call in &experiment.calls {
-        let name = &experiment.clients[call.client];
-        let kind = name
-            .rsplit_once('-')
-            .map_or(name.as_str(), |(kind, _)| kind);
+        let (workload, _) = experiment.clients[call.client].split_once('/').unwrap();
+        let (kind, _) = workload.rsplit_once('-').unwrap();
         let count = counts.entry((kind, call.operation.as_str())).or_default();
         match &call.outcome {
             Outcome::Done(_) => count.0 += 1,

@@ -27,7 +27,18 @@ pub(super) async fn run(member: &Member, mut client: Client) {
     while client.is_working() {
         member.mix_reads(&mut client);
         match (client.dice.below(100), guarded.clone()) {
-            (_, None) => guarded = create(&mut client, &own, &name).await,
+            (_, None) => {
+                guarded = create(&mut client, &own, &name).await;
+                // However short the run is, its final reads then have something to decrypt.
+                let input = guarded
+                    .as_ref()
+                    .map(|key| json!({ "KeyId": key, "Plaintext": "Z3VhcmRlZA==" }));
+                if let Some(input) = input
+                    && let Outcome::Done(response) = client.call("Encrypt", input).await
+                {
+                    own.leave(0, response["CiphertextBlob"].as_str().unwrap_or_default());
+                }
+            }
             (0..30, Some(key)) => {
                 if !rotate(&mut client, &key).await {
                     older.extend(guarded.take());
