@@ -38,6 +38,8 @@ enum Undo {
     Lift {
         /// The numbers that the nodes know it by, as far as they make it themselves.
         held: Vec<u64>,
+        /// Those nodes.
+        holders: Vec<NodeName>,
         /// Whether packets are dropped for it.
         drops: bool,
         /// Nodes to be started again, which may have stopped for it.
@@ -260,6 +262,7 @@ impl ScenarioInjector {
         let (injector, region) = (processes::injector(&self.data)?, fault.region());
         let members: Vec<NodeId> = injector.of(&region).iter().map(|node| node.id).collect();
         let fault = fault.aim(&members, self.seen.leader(region.as_str()))?;
+        self.end_with_processes(&fault).await;
         let mut window = fault.window(self.recorder.now_us());
         match self.inflict(number, &injector, &fault).await? {
             Some(undo) => {
@@ -288,6 +291,49 @@ impl ScenarioInjector {
         }
         self.windows.push(window);
         Ok(())
+    }
+
+    /// Ends the faults that are held only by processes that `kill` is about to stop. They would otherwise vanish with
+    /// their effect counts, while the history still showed them as active.
+    async fn end_with_processes(&mut self, kill: &FaultPlan) {
+        use FaultKind as K;
+        if !matches!(
+            kill.kind,
+            K::Crash | K::Blackout | K::BitFlip | K::Tear | K::LostWrites | K::TornWrites
+        ) {
+            return;
+        }
+        let is_killed = |node: &NodeName| {
+            node.region == kill.region() && kill.node_id().is_none_or(|id| id == node.id)
+        };
+        let mut ended = Vec::new();
+        for (number, (place, undo)) in &self.in_force {
+            if let Undo::Lift {
+                held,
+                holders,
+                drops,
+                restart,
+                api,
+            } = undo
+                && !held.is_empty()
+                && restart.is_empty()
+                && holders.iter().any(is_killed)
+            {
+                let what = &mut self.windows[*place].what;
+                output::remark(&format!(
+                    "killing a node also clears its part of this fault: {what}"
+                ));
+                *what += ", until a kill cleared it";
+                let is_whole = holders.iter().all(is_killed) && !drops && api.is_none();
+                if !is_whole {
+                    *what += " on some nodes";
+                }
+                ended.extend(is_whole.then_some(*number));
+            }
+        }
+        for number in ended {
+            self.end_or_tell(number).await;
+        }
     }
 
     /// `None`: it is done at once, and there is nothing to lift.
@@ -380,6 +426,7 @@ impl ScenarioInjector {
                 .any(|(_, fault)| fault.stops_node())
                 .then_some(node),
         );
+        let holders = faults.iter().map(|(node, _)| node.clone()).collect();
         let (drops, held) = self.put(number, faults, injector).await?;
         let mut api = None;
         if let Some(mut order) = fault.api_fault(0, self.seed)? {
@@ -390,6 +437,7 @@ impl ScenarioInjector {
         }
         Ok(Some(Undo::Lift {
             held,
+            holders,
             drops,
             restart,
             api,
@@ -489,6 +537,7 @@ impl ScenarioInjector {
                 drops,
                 restart,
                 api,
+                ..
             } => {
                 let lifted = api
                     .into_iter()

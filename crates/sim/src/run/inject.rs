@@ -381,10 +381,12 @@ impl Run {
             }
             (K::ClockOff | K::ClockJump | K::ClockDrift, ..) => {
                 // The next step restores the offsets of other faults.
+                let peer = (kind == K::ClockDrift).then(|| self.roster.after(node));
+                let is_affected = |place: Place| place == node || Some(place) == peer;
                 for machine in self
                     .machines
                     .iter()
-                    .filter(|machine| machine.place.region == node.region)
+                    .filter(|machine| is_affected(machine.place))
                 {
                     machine.clock.set_off_by_ms(0);
                     effects += machine.clock.take_reads_off();
