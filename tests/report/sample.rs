@@ -162,6 +162,7 @@ fn calls(draw: &mut Draw, keys: &[String], faults: &[FaultWindow]) -> Vec<Call> 
                 .then_some(["linearizable", "lease", "local"][client % 3].into()),
             input,
             outcome,
+            role: None,
             is_retry: false,
         });
     }

@@ -151,6 +151,9 @@ pub struct Call {
     /// The account that it was made as, if not the one that unsigned callers have.
     #[serde(default)]
     pub caller: Option<String>,
+    /// The role that a script's client assumed in that account.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<String>,
     /// How it reads: `linearizable`, `lease`, `local` or `eventual`; the node's own way if `None`.
     pub reads: Option<Cow<'static, str>>,
     /// What it asked for.

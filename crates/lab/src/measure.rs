@@ -497,6 +497,7 @@ mod tests {
             } else {
                 Outcome::Unknown(String::new())
             },
+            role: None,
             is_retry: false,
         };
         let leads = |(at_ms, node, term): (u64, u64, u64)| LeaderSeen {
@@ -564,7 +565,7 @@ mod tests {
                 impact.write_outage_ms,
                 impact.failover_ms
             ),
-            (2, 1, 900.0, Some(500.0))
+            (1, 1, Some(900.0), Some(500.0))
         );
 
         // An attempt that a retry makes up for is no failure.

@@ -97,6 +97,8 @@ struct Statement {
 enum Action {
     Call(Box<Call>),
     Expect(Operand, Comparison, Operand),
+    /// Compares a metric of the whole run with a number, once the run is over.
+    ExpectMetric(&'static str, Comparison, f64),
     Print(Vec<Operand>),
     /// Finds the node that has a role now.
     Node(Target),

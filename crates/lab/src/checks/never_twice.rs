@@ -113,6 +113,7 @@ mod tests {
             reads: None,
             input,
             outcome,
+            role: None,
             is_retry: false,
         }
     }

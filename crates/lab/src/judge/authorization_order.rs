@@ -3,8 +3,8 @@
 //! Judged are calls that callers of another account make on a key: key policies and grants are all
 //! that lets them in. A call must not be done if, all the while, no policy that may have been in force
 //! lets its account make it, and no grant that may have been there does. Calls of the key's own
-//! account are judged by policies alone that forbid a call to everybody. What is not plain in a policy
-//! counts as allowed, and so does what is not known; reads that a node may show late are left out.
+//! account are judged only by policies that deny a call to everybody or to the caller's role. What is not plain in a
+//! policy counts as allowed, and so does what is not known. Local and eventual reads are left to `stale-reads`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::Sight;
 use super::model::is_weak;
 use super::model::names::{account, items, key_of, metadata, text};
-use super::policy::{denies_all, may_allow};
+use super::policy::{self, may_allow};
 use crate::experiment::{Call, Experiment, Judgement, Outcome};
 use crate::wording::count;
 
@@ -50,25 +50,60 @@ struct Key<'e> {
     nameless: Vec<(u64, &'e Value)>,
 }
 
+/// A call that was decided by a permission, or a denial, that had already ended.
+pub(super) struct Outdated {
+    pub(super) call: usize,
+    pub(super) what: String,
+    /// The calls that ended it.
+    pub(super) changes: Vec<usize>,
+}
+
 /// Judges `authorization-order`.
 pub(super) fn judge(experiment: &Experiment) -> Judgement {
     let mut sight = Sight::new("authorization-order");
+    let (found, done) = find_outdated(&mut sight, experiment, false);
+    for Outdated {
+        call,
+        what,
+        mut changes,
+    } in found
+    {
+        changes.push(call);
+        sight.find(what, changes);
+    }
+    sight.remark(format!(
+        "checked the authorization of {}",
+        count(done, "successful call", "successful calls")
+    ));
+    sight.judgement()
+}
+
+/// Checks either the local and eventual reads or all other calls. Also returns how many successful ones it checked.
+pub(super) fn find_outdated(
+    sight: &mut Sight,
+    experiment: &Experiment,
+    weak: bool,
+) -> (Vec<Outdated>, usize) {
     let keys = keys(experiment);
-    let mut done = 0;
+    let (mut found, mut done) = (Vec::new(), 0);
     for (number, call) in experiment.calls.iter().enumerate() {
         let key = key_of(call).and_then(|key| keys.get(&(call.region.as_str(), key)));
         let Some(key) =
-            key.filter(|_| !is_weak(call) && call.start_us >= experiment.policies_from_us)
+            key.filter(|_| is_weak(call) == weak && call.start_us >= experiment.policies_from_us)
         else {
             continue;
         };
         let stranger = Some(call.account())
             .filter(|caller| key.owner.as_ref().is_some_and(|owner| owner != caller));
+        let role = call
+            .role
+            .as_ref()
+            .map(|role| format!("arn:aws:iam::{}:role/{role}", call.account()));
+        let denies = |policy: &str| policy::denies(policy, role.as_deref(), &call.operation);
         let forbids = |policy: &str| match stranger {
             Some(account) => !may_allow(policy, account, &call.operation),
-            None => denies_all(policy, &call.operation),
+            None => denies(policy),
         };
-        let denies = |policy: &str| denies_all(policy, &call.operation);
         let policies = in_force(key, call);
         let lacks_deny =
             |(policy, _): &(Option<&str>, _)| policy.is_some_and(|policy| !policy.contains("Deny"));
@@ -77,18 +112,14 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
             && call.operation != "ReEncrypt"
             && policies.iter().all(lacks_deny)
         {
-            let what = format_args!(
-                "call #{number} {} was denied by a key policy that had already been replaced",
-                call.operation
-            );
-            sight.find(
-                what,
-                policies
-                    .iter()
-                    .filter_map(|(_, put)| *put)
-                    .chain([number])
-                    .collect(),
-            );
+            found.push(Outdated {
+                call: number,
+                what: format!(
+                    "call #{number} {} was denied by a key policy that had already been replaced",
+                    call.operation
+                ),
+                changes: policies.iter().filter_map(|(_, put)| *put).collect(),
+            });
         }
         if stranger.is_none()
             && !policies
@@ -122,23 +153,20 @@ pub(super) fn judge(experiment: &Experiment) -> Judgement {
             let last = ended
                 .max_by_key(|(end, _)| experiment.calls[*end].end_us)
                 .map(|(end, _)| *end);
-            let evidence = put.chain(last).chain([number]);
-            let who = stranger.map_or("any caller".to_owned(), |account| {
-                format!("account {account}")
-            });
-            let what = format_args!(
-                "call #{number} {} succeeded after its permission was revoked: no policy or grant \
-                 still allowed it for {who}",
-                call.operation
-            );
-            sight.find(what, evidence.collect());
+            let who = role
+                .clone()
+                .or(stranger.map(|account| format!("account {account}")));
+            let who = who.as_deref().unwrap_or("any caller");
+            found.push(Outdated {
+call: number,
+what: format!(
+"call #{number} {} succeeded after its permission was revoked: no policy or grant \
+                     still allowed it for {who}", call.operation),
+changes: put.chain(last).collect(),
+});
         }
     }
-    sight.remark(format!(
-        "checked the authorization of {}",
-        count(done, "successful call", "successful calls")
-    ));
-    sight.judgement()
+    (found, done)
 }
 
 impl Key<'_> {

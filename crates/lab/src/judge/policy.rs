@@ -12,23 +12,25 @@ pub(super) fn may_allow(policy: &str, account: &str, operation: &str) -> bool {
         statement["Effect"] != "Deny"
             && may_be_of(statement, account)
             && may_be_about(statement, operation)
-    }) && !denies_everybody(&policy, operation)
+    }) && !has_deny(&policy, None, operation)
 }
 
-/// Whether a policy forbids everybody a call, whatever rights they have.
-pub(super) fn denies_all(policy: &str, operation: &str) -> bool {
+/// Returns whether a policy denies an operation to everybody, or to the role with this ARN.
+pub(super) fn denies(policy: &str, role: Option<&str>, operation: &str) -> bool {
     let policy = serde_json::from_str::<Value>(policy);
-    policy.is_ok_and(|policy| denies_everybody(&policy, operation))
+    policy.is_ok_and(|policy| has_deny(&policy, role, operation))
 }
 
-fn denies_everybody(policy: &Value, operation: &str) -> bool {
+fn has_deny(policy: &Value, role: Option<&str>, operation: &str) -> bool {
     let mut statements = one_or_many(&policy["Statement"]);
     statements.any(|statement| {
-        let everybody = statement["Principal"] == "*" || statement["Principal"]["AWS"] == "*";
+        let is_named = statement["Principal"] == "*"
+            || one_or_many(&statement["Principal"]["AWS"])
+                .any(|one| one == "*" || role.is_some_and(|role| one == role));
         let certain = statement.get("Condition").is_none() && statement.get("NotAction").is_none();
         let always = one_or_many(&statement["Resource"]).any(|resource| resource == "*");
         statement["Effect"] == "Deny"
-            && everybody
+            && is_named
             && certain
             && always
             && may_be_about(statement, operation)
@@ -105,10 +107,10 @@ mod tests {
         let deny = json!({ "Effect": "Deny", "Principal": { "AWS": "*" }, "Action": "kms:Encrypt",
             "Resource": "*" });
         let denied = policy(json!([owner, guest, deny]));
-        assert!(denies_all(&denied, "Encrypt") && !denies_all(&denied, "Decrypt"));
+        assert!(denies(&denied, None, "Encrypt") && !denies(&denied, None, "Decrypt"));
         assert!(!allows(&denied, "Encrypt"));
         let mut sometimes = deny;
         sometimes["Condition"] = json!({ "Bool": { "kms:GrantIsForAWSResource": "true" } });
-        assert!(!denies_all(&policy(json!([owner, sometimes])), "Encrypt"));
+        assert!(!denies(&policy(json!([owner, sometimes])), None, "Encrypt"));
     }
 }

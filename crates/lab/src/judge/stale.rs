@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Sight;
+use super::authorization_order::{Outdated, find_outdated};
 use super::linear::{calls_of, strict};
 use super::model::{Model, Op};
 use super::search::{Entry, Found};
@@ -107,6 +108,22 @@ fn find_stale(
                 }
             }
         }
+    }
+    for Outdated {
+        call,
+        what,
+        mut changes,
+    } in find_outdated(sight, experiment, true).0
+    {
+        let ends = changes.iter().filter_map(|change| calls[*change].end_us);
+        let changed_us = ends.filter(|end| *end < calls[call].start_us).max();
+        stale
+            .entry(call)
+            .or_insert(changed_us.map_or(0, |us| calls[call].start_us - us));
+        reads.insert(call);
+        changes.push(call);
+        sight.find(what, changes);
+        sight.blame(Some(call));
     }
     if !reads.is_empty() {
         let longest = match stale.values().copied().max().unwrap_or(0) {

@@ -27,10 +27,10 @@ pub struct Impact {
     pub failed: usize,
     /// The availability of those calls.
     pub availability_percent: Option<f64>,
-    /// The longest time without a served write.
-    pub write_outage_ms: f64,
-    /// The longest time without a served read.
-    pub read_outage_ms: f64,
+    /// The longest time without a served write, if any write was sent.
+    pub write_outage_ms: Option<f64>,
+    /// The longest time without a served read, if any read was sent.
+    pub read_outage_ms: Option<f64>,
     /// The time until the Region had a new leader.
     pub failover_ms: Option<f64>,
     /// The longest time for which a multi-Region key had no primary.
@@ -64,17 +64,22 @@ impl Impact {
             self.calls.to_string(),
             self.failed.to_string(),
             with(self.availability_percent, "%"),
-            with(Some(self.write_outage_ms), "ms"),
-            with(Some(self.read_outage_ms), "ms"),
+            with(self.write_outage_ms, "ms"),
+            with(self.read_outage_ms, "ms"),
             with(self.failover_ms, "ms"),
             with(self.no_primary_ms, "ms"),
         ]
     }
 
     fn severity(&self) -> f64 {
-        self.write_outage_ms
-            .max(self.read_outage_ms)
-            .max(self.no_primary_ms.unwrap_or(0.0))
+        [
+            self.write_outage_ms,
+            self.read_outage_ms,
+            self.no_primary_ms,
+        ]
+        .into_iter()
+        .flatten()
+        .fold(0.0, f64::max)
     }
 }
 
@@ -126,6 +131,12 @@ pub fn impacts(experiment: &Experiment) -> Vec<Impact> {
             if during.is_empty() && fault.region.as_deref() != Some(region) {
                 continue;
             }
+            let zero_if_sent = |is_write| {
+                during
+                    .iter()
+                    .any(|call| call.is_write == is_write)
+                    .then_some(0.0)
+            };
             impacts.push(Impact {
                 fault: fault.what.clone(),
                 at_ms: from_us / 1_000,
@@ -133,8 +144,8 @@ pub fn impacts(experiment: &Experiment) -> Vec<Impact> {
                 calls: during.len(),
                 failed: during.iter().filter(|call| !call.is_served).count(),
                 availability_percent: availability(&during),
-                write_outage_ms: longest_ms(writes).unwrap_or(0.0),
-                read_outage_ms: longest_ms(reads).unwrap_or(0.0),
+                write_outage_ms: longest_ms(writes).or(zero_if_sent(true)),
+                read_outage_ms: longest_ms(reads).or(zero_if_sent(false)),
                 failover_ms: failovers
                     .get(&number)
                     .filter(|(there, _)| there == region)

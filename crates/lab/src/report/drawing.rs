@@ -349,6 +349,7 @@ mod tests {
             reads: None,
             input: Value::Null,
             outcome: Outcome::Done(Value::Null),
+            role: None,
             is_retry: false,
         }
     }

@@ -20,6 +20,7 @@ fn call(outcome: Outcome) -> Call {
         reads: Some(HOSTILE.into()),
         input: json!({ HOSTILE: HOSTILE }),
         outcome,
+        role: None,
         is_retry: false,
     }
 }

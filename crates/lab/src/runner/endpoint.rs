@@ -193,6 +193,7 @@ impl Handler for RecordingEndpoint {
                     caller: caller.as_deref(),
                     reads,
                     input: &input,
+                    role: None,
                     is_retry: is_retry(&request.parts),
                 });
                 UnderWay {

@@ -231,7 +231,7 @@ pub enum ScenarioError {
         cause: std::io::Error,
     },
     /// The file says something it must not.
-    #[error("{}{}: {what}; correct the file (cluster-config/experiments/all-faults.toml explains every setting)", file.display(), line.map_or_else(String::new, |line| format!(", line {line}")))]
+    #[error("{}{}: {what} (see docs/reference/scenario.md and script.md)", file.display(), line.map_or_else(String::new, |line| format!(", line {line}")))]
     Invalid {
         /// Which file.
         file: PathBuf,

@@ -237,10 +237,7 @@ fn mistakes_are_told_with_their_line() {
             "{lines}: {words}"
         );
         assert!(words.contains(part), "{lines}: {words}");
-        assert!(
-            words.contains("all-faults.toml explains every setting"),
-            "{words}"
-        );
+        assert!(words.contains("see docs/reference/scenario.md"), "{words}");
     }
     let words = parse("title = \"t\"\nminutes = 0", Stage::Simulation).unwrap_err();
     assert!(words.contains("line 2: "), "{words}");

@@ -192,6 +192,12 @@ impl Comparison {
             (_, Value::Array(items), _) if !expected.is_array() => {
                 items.iter().any(|item| self.holds(item, expected))
             }
+            // Some responses name a key by its ARN, and others by its ID.
+            (Self::Equal, Value::String(one), Value::String(other)) => {
+                let is_arn_of =
+                    |arn: &str, id| arn.rsplit_once(":key/").is_some_and(|(_, own)| own == id);
+                one == other || is_arn_of(one, other) || is_arn_of(other, one)
+            }
             (Self::Equal, ..) => numbers.map_or(actual == expected, |(one, other)| one == other),
             (Self::Contains, ..) => actual
                 .as_str()

@@ -25,6 +25,7 @@ use super::{
 use crate::checks::Finding;
 use crate::dice::Dice;
 use crate::experiment::{Experiment, Holds, Judgement, Outcome, ScriptStep, Violation};
+use crate::measure::{Measurements, rounded};
 use crate::scenario::{FaultPlan, NodeChoice, Scenario};
 use crate::wording::{compact, count};
 use crate::workload::Stage;
@@ -156,6 +157,9 @@ impl ScriptRun {
     /// Adds the script's steps and verdict to the record of its run.
     pub fn record(&self, experiment: &mut Experiment) {
         experiment.script = self.steps.take();
+        if self.is_over() && !self.has_stopped() {
+            self.check_metrics(experiment);
+        }
         let about = |line: usize, what: &str| {
             let step = experiment.script.iter().find(|step| step.line == line);
             format!(
@@ -199,6 +203,31 @@ impl ScriptRun {
             }
         };
         experiment.judgements.push(judgement);
+    }
+
+    /// Evaluates the `expect metric` lines, up to the first that fails.
+    fn check_metrics(&self, experiment: &mut Experiment) {
+        let mut measured = None;
+        for Statement { line, action, .. } in &self.script.statements {
+            let Action::ExpectMetric(name, comparison, limit) = action else {
+                continue;
+            };
+            let measured = measured.get_or_insert_with(|| Measurements::of(experiment));
+            let Some(value) = measured.0.get(*name) else {
+                let what = format!("the run gave no occasion to measure {name}");
+                self.problem.replace(Some((*line, Problem::Untested(what))));
+                return;
+            };
+            if let Some(step) = experiment.script.iter_mut().find(|step| step.line == *line) {
+                step.results = [(rounded(*value), 1)].into();
+            }
+            if !comparison.holds(&json!(value), &json!(limit)) {
+                let what = format!("{name} is {}", rounded(*value));
+                self.problem
+                    .replace(Some((*line, Problem::Mismatch(what, Vec::new()))));
+                return;
+            }
+        }
     }
 
     fn client(&self, name: &str, variables: Variables) -> Client<'_> {
@@ -418,6 +447,7 @@ impl<'s> Client<'s> {
                     )),
                 };
             }
+            Action::ExpectMetric(..) => Value::Null,
             Action::Print(operands) => {
                 let mut words = Vec::new();
                 for operand in operands {
@@ -666,11 +696,11 @@ impl<'s> Client<'s> {
                 return Ok((response.unwrap_or_default(), actual));
             }
             let detail = match &outcome {
-                Outcome::Done(response) if actual == "ok" && !response.is_null() => {
-                    format!("ok: {}", run.stage.recorder.redact(response))
+                Outcome::Done(response) if actual.starts_with("ok") && !response.is_null() => {
+                    format!("{actual}: {}", run.stage.recorder.redact(response))
                 }
                 Outcome::Done(_) => actual,
-                Outcome::Refused { error, message } => format!("{error}: {message}"),
+                Outcome::Refused { message, .. } => format!("{actual}: {message}"),
                 other => other.to_string(),
             };
             let what = format!("expected {}, but got {detail}", call.expected);
@@ -700,7 +730,11 @@ impl<'s> Client<'s> {
                     &self.evaluate(&condition.value, call.target.region)?,
                 );
                 let name = condition.member.name();
-                members.push(format!("{name}={}", self.run.show(name, &actual)));
+                members.push(format!(
+                    "{}={}",
+                    condition.member.label(),
+                    self.run.show(name, &actual)
+                ));
             }
             is_expected |= holds;
         }
@@ -712,6 +746,9 @@ impl<'s> Client<'s> {
             (Outcome::NotDone(_), error) => format!("{error} (not executed)"),
             (Outcome::Unknown(_), error) => format!("{error} (outcome unknown)"),
         };
-        Ok((is_expected, actual))
+        Ok(match self.api.attempts {
+            1 => (is_expected, actual),
+            attempts => (is_expected, format!("{actual} after {attempts} attempts")),
+        })
     }
 }

@@ -12,6 +12,7 @@ use super::expectation::{Comparison, Pattern};
 use super::lexer::{self, Line, unquote};
 use super::values::{Member, Scope, Template, Type, next_variable, unknown};
 use super::{Action, Call, Limit, NodeRef, Operand, Script, Statement, Target};
+use crate::measure::METRICS;
 use crate::scenario::{Event, FaultKind, NodeChoice, Scenario, Stage};
 use crate::workload::api::{Caller, SDK_ATTEMPTS};
 
@@ -336,6 +337,24 @@ impl Parser<'_> {
             }
             ["wrap", parameters, material] => self.wrap(parameters, material)?,
             ["wrap", ..] => return usage("`name = wrap $parameters MATERIAL`"),
+            ["expect", "metric", ..] if !self.blocks.is_empty() => {
+                return Err(
+                    "a metric covers the whole run; move this line out of its block".to_owned(),
+                );
+            }
+            ["expect", "metric", ..] => {
+                let text = plain[2..].join(" ");
+                let parts = Comparison::split(&text)
+                    .and_then(|(name, sign, limit)| Some((name, sign, limit.parse().ok()?)));
+                let (name, comparison, limit) = parts.ok_or("expected a metric, a sign and a number without a unit, such as `expect metric failover_ms < 2000`")?;
+                let names = METRICS.map(|metric| metric.name);
+                let known = names.into_iter().find(|known| *known == name);
+                Action::ExpectMetric(
+                    known.ok_or_else(|| unknown("metric", name, names))?,
+                    comparison,
+                    limit,
+                )
+            }
             ["expect", ..] => {
                 let text = plain[1..].join(" ");
                 let (left, comparison, right) = Comparison::split(&text)

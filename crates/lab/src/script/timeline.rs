@@ -9,6 +9,9 @@ const ROWS_MAX: usize = 80;
 /// The width of the column that has the script's lines.
 const TEXT_CHARS: usize = 84;
 
+/// The most characters of a result. A failure has its full text below the timeline.
+const RESULT_CHARS: usize = 240;
+
 /// Returns the rows of the timeline, or none for a run without a script.
 pub fn timeline(experiment: &Experiment) -> Vec<String> {
     let steps = &experiment.script;
@@ -41,7 +44,10 @@ pub fn timeline(experiment: &Experiment) -> Vec<String> {
         {
             Some(until_us) if fault.kind != "time-passes" => {
                 event(fault.from_us, format!("fault begins: {}", fault.what));
-                event(until_us, format!("fault ends: {}", fault.what));
+                // The end of the run clears what is left, which is not part of the story.
+                if until_us < experiment.load_until_us {
+                    event(until_us, format!("fault ends: {}", fault.what));
+                }
             }
             _ => event(fault.from_us, format!("fault: {}", fault.what)),
         }
@@ -65,18 +71,22 @@ pub fn timeline(experiment: &Experiment) -> Vec<String> {
         .collect()
 }
 
+fn shorten(text: &str, chars: usize) -> String {
+    match text.char_indices().nth(chars) {
+        Some((at, _)) => format!("{}...", &text[..at]),
+        None => text.to_owned(),
+    }
+}
+
 fn row(step: &ScriptStep) -> String {
     // The result follows, so the expectation can go.
     let text = step.text.split(" => ").next().unwrap_or_default();
-    let text = match text.char_indices().nth(TEXT_CHARS) {
-        Some((at, _)) => format!("{}...", &text[..at]),
-        None => text.to_owned(),
-    };
+    let text = shorten(text, TEXT_CHARS);
     let is_repeated = step.results.values().sum::<u64>() > 1;
     let result = |(result, times): (&String, &u64)| match (is_repeated, result.is_empty()) {
         (true, true) => crate::wording::count(*times as usize, "time", "times"),
         (true, false) => format!("{times} x {result}"),
-        (false, _) => result.clone(),
+        (false, _) => shorten(result, RESULT_CHARS),
     };
     let results = step
         .results

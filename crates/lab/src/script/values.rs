@@ -46,6 +46,9 @@ pub(super) fn unknown<'k>(
         .max_by(|one, other| similarity(one).total_cmp(&similarity(other)));
     match closest.filter(|closest| similarity(closest) > 0.8) {
         Some(closest) => format!("there is no {what} `{name}`; did you mean `{closest}`?"),
+        None if what == "variable" => format!(
+            "there is no variable `{name}` here; save a result with `{name} = ...` before this line, and outside any `clients` block that has ended"
+        ),
         None if known.len() > 24 => format!("there is no {what} `{name}`"),
         None => format!(
             "there is no {what} `{name}`; the choices are: {}",
@@ -147,6 +150,15 @@ impl Member {
     /// Returns the name by which the recorder decides whether its value is a secret.
     pub(super) fn name(&self) -> &str {
         self.path.last().map_or("", String::as_str)
+    }
+
+    /// Returns its name, with that of its list if it is an item or the length.
+    pub(super) fn label(&self) -> String {
+        let named = self
+            .path
+            .iter()
+            .rposition(|part| part.starts_with(char::is_uppercase));
+        self.path[named.unwrap_or(0)..].join(".")
     }
 
     /// Returns its value in a response. A path through a list gives a list.

@@ -62,6 +62,8 @@ pub struct Api {
     pub last_call: usize,
     /// Whether any attempt of its last call had an unknown outcome.
     pub had_unknown_attempt: bool,
+    /// The number of attempts that its last call took.
+    pub attempts: u32,
 }
 
 /// An attempt's outcome, and whether an SDK would retry it.
@@ -78,6 +80,7 @@ impl Api {
             caller: Caller::default(),
             last_call: 0,
             had_unknown_attempt: false,
+            attempts: 0,
         }
     }
 
@@ -135,12 +138,14 @@ impl Api {
             node: request.node,
             operation: request.operation,
             caller: self.caller.account.as_deref(),
+            role: self.caller.role.as_deref(),
             reads: Some(request.reads.name().into()),
             input: request.input,
             is_retry,
         });
         let attempt = self.attempt(request).await;
         self.recorder.ended(self.last_call, &attempt.0);
+        self.attempts = if is_retry { self.attempts + 1 } else { 1 };
         self.had_unknown_attempt =
             is_retry && self.had_unknown_attempt || matches!(attempt.0, Outcome::Unknown(_));
         attempt

@@ -74,6 +74,8 @@ pub struct Asked<'a> {
     pub operation: &'a str,
     /// The account it is made as, if not the one that unsigned callers have.
     pub caller: Option<&'a str>,
+    /// The role that the caller assumed in that account.
+    pub role: Option<&'a str>,
     /// How it reads; the node's way if `None`.
     pub reads: Option<Cow<'static, str>>,
     /// The call's input.
@@ -160,6 +162,7 @@ impl Recorder {
             reads: asked.reads,
             input: inner.without_secrets(asked.input),
             outcome: Outcome::Unknown("the run ended before the call completed".to_owned()),
+            role: asked.role.map(str::to_owned),
             is_retry: asked.is_retry,
         };
         let mut notes = inner.notes();
@@ -341,6 +344,7 @@ mod tests {
                 caller: None,
                 reads: None,
                 input: &input,
+                role: None,
                 is_retry: false,
             });
             recorder.ended(number, &Outcome::Done(json!({ "Mac": text })));

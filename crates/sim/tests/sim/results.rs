@@ -38,7 +38,7 @@ fn a_fault_must_meet_clients() {
     let experiment = scenario(tables).pass();
     let failed: Vec<_> = impacts(&experiment)
         .into_iter()
-        .map(|impact| (impact.region, impact.write_outage_ms > 1_000.0))
+        .map(|impact| (impact.region, impact.write_outage_ms > Some(1_000.0)))
         .collect();
     assert_eq!(
         failed,

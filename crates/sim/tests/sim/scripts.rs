@@ -228,3 +228,25 @@ fn a_slow_monotonic_clock_makes_lease_reads_stale() {
     )
     .pass();
 }
+
+/// Catches a metric that is not compared or that passes unmeasured, a hidden retry, and an ARN that differs from its ID.
+#[test]
+fn metrics_and_retries_can_be_asserted() {
+    let start = "key = us-east-1 CreateKey
+        fault answer us-east-1 answer=KMSInternalException times=1
+        us-east-1 Encrypt KeyId=$key Plaintext=a => KeyId=$key";
+    for (line, status) in [
+        ("expect metric availability_percent >= 100", Status::Passed),
+        ("expect metric leader_changes > 0", Status::Failed),
+        ("expect metric failover_ms < 2000", Status::Inconclusive),
+    ] {
+        let (verdict, experiment) = record(scripted(1, &format!("{start}\n{line}"), ""));
+        assert_eq!(verdict.status, status, "{verdict}");
+        assert!(
+            results(&experiment, "Encrypt")[0]
+                .0
+                .ends_with("after 2 attempts"),
+            "{verdict}"
+        );
+    }
+}

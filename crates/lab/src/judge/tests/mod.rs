@@ -49,6 +49,7 @@ pub(super) fn done(span: (u64, u64), operation: &str, input: Value, answer: Valu
         reads: Some("linearizable".into()),
         input,
         outcome: Outcome::Done(answer),
+        role: None,
         is_retry: false,
     }
 }

@@ -147,3 +147,38 @@ fn what_is_forbidden_to_everybody_is_done_by_nobody() {
     holds(CHECKER, calls(5));
     fails(CHECKER, calls(7), &[1, 2]);
 }
+
+/// Catches a denial of one role that is overlooked or applied to others, and a stale authorization that is not counted.
+#[test]
+fn a_role_that_is_denied_is_found_by_the_checker_of_its_read_mode() {
+    let deny = json!({ "Effect": "Deny", "Principal": { "AWS": "arn:aws:iam::000000000000:role/app" }, "Action": "kms:*", "Resource": "*" });
+    let input = json!({ "KeyId": K, "Policy": json!({ "Statement": deny }).to_string() });
+    let history = |role: &str, reads: &'static str| Experiment {
+        calls: vec![
+            created((0, 1), K),
+            done((10, 20), "PutKeyPolicy", input.clone(), Value::Null),
+            Call {
+                caller: None,
+                role: Some(role.to_owned()),
+                reads: Some(reads.into()),
+                ..used((50, 60))
+            },
+        ],
+        ..Experiment::default()
+    };
+    let violations = |role, reads| {
+        crate::judge::authorization_order::judge(&history(role, reads))
+            .findings
+            .len()
+    };
+    assert_eq!(
+        [
+            violations("app", "lease"),
+            violations("other", "lease"),
+            violations("app", "local")
+        ],
+        [1, 0, 0]
+    );
+    let ages = |role| crate::judge::stale_read_ages(&history(role, "local"));
+    assert_eq!([ages("app"), ages("other")], [Some(vec![30]), Some(vec![])]);
+}
