@@ -209,6 +209,13 @@ async fn one(
         () = signals.next() => None,
     };
     let Some(mut experiment) = played else {
+        // Nodes that are still exiting can create files while their directory is being removed.
+        for _ in (0..20).filter(|_| !matches!(folder, Folder::Kept(_))) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            if std::fs::remove_dir_all(&root).is_ok() {
+                break;
+            }
+        }
         output::remark("interrupted: the cluster was stopped, and no checks were run");
         return Ok(None);
     };

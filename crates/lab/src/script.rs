@@ -102,6 +102,7 @@ enum Action {
     Print(Vec<Operand>),
     /// Finds the node that has a role now.
     Node(Target),
+    AwaitLeader(usize),
     /// Wraps key material with a public key.
     Wrap {
         public_key: Template,

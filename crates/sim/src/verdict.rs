@@ -239,7 +239,7 @@ fn tell_of_families(figures: &Figures, f: &mut fmt::Formatter<'_>) -> fmt::Resul
     writeln!(
         f,
         "  multi-Region keys: {} replicas created, {} of them recreated after a deletion; {} \
-         primary moves, {} rejected; {} rotations, {} of them automatic; {} keys deleted; {} \
+         primary moves, {} undone; {} rotations, {} of them automatic; {} keys deleted; {} \
          ciphertexts decrypted in another Region",
         figures.replicas,
         figures.replicas_again,

@@ -597,10 +597,16 @@ impl ScenarioInjector {
         Ok(())
     }
 
-    /// Those of these nodes that no other fault has taken out of their group meanwhile.
+    /// Those of these nodes that no other fault has taken out of their group meanwhile, or still keeps down.
     fn left_of(&self, mut nodes: Vec<NodeName>) -> Result<Vec<NodeName>, Failure> {
         let injector = processes::injector(&self.data)?;
-        nodes.retain(|node| injector.nodes.contains_key(node));
+        let is_kept_down = |node: &NodeName| {
+            self.in_force.values().any(|(_, undo)| match undo {
+                Undo::Restart(nodes) | Undo::Power(PowerCut { nodes, .. }) => nodes.contains(node),
+                _ => false,
+            })
+        };
+        nodes.retain(|node| injector.nodes.contains_key(node) && !is_kept_down(node));
         Ok(nodes)
     }
 

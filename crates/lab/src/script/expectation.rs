@@ -1,6 +1,6 @@
 //! The outcomes that a call may be expected to have, and the comparison of values.
 
-use keyrum_server::model::Model;
+use keyrum_server::model::{Kind, Model};
 use serde_json::Value;
 
 use super::values::{Member, Scope, Template, unknown};
@@ -173,6 +173,28 @@ impl Comparison {
         member: &Member,
         scope: &Scope,
     ) -> Result<Template, String> {
+        if word.starts_with(['!', '<', '>', '=', '~']) {
+            return Err(format!(
+                "`{}{}` is not a sign; use =, !=, <, <=, >, >= or ~",
+                self.sign(),
+                &word[..1]
+            ));
+        }
+        match (
+            self,
+            member.shape.map(|shape| &Model::get().shape(shape).kind),
+        ) {
+            (Self::Equal | Self::Unequal, _)
+            | (_, None | Some(Kind::Integer | Kind::Timestamp | Kind::List(_)))
+            | (Self::Contains, Some(Kind::Text)) => {}
+            _ => {
+                return Err(format!(
+                    "{} cannot be compared with `{}`; use = or !=",
+                    member.name(),
+                    self.sign()
+                ));
+            }
+        }
         let value = Template::parse(word, member, scope)?;
         if self != Self::Contains {
             value.check_enumeration()?;

@@ -30,6 +30,7 @@ use crate::scenario::{FaultPlan, NodeChoice, Scenario};
 use crate::wording::{compact, count};
 use crate::workload::Stage;
 use crate::workload::api::{Api, Request};
+use crate::workload::directory::Place;
 
 /// The pause between two tries of a line.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -37,6 +38,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a line waits for a leader, an event or the cluster to settle, with and without random faults.
 const PATIENCE: Duration = Duration::from_secs(30);
 const RANDOM_PATIENCE: Duration = Duration::from_secs(90);
+
+/// How long `wait for leader` first waits for a read. Each further read gets this much more, for slow links.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The most distinct results that are kept for one line.
 const RESULTS_MAX: usize = 6;
@@ -240,6 +244,13 @@ impl ScriptRun {
             variables,
             last_problem: None,
         }
+    }
+
+    fn probe_api(&self) -> Api {
+        let recorder = &self.stage.recorder;
+        let number = recorder.client("script/wait for leader");
+        recorder.exclude_from_metrics(number);
+        Api::new(self.stage.hosts[0].clone(), recorder.clone(), number)
     }
 
     async fn join(&self) {
@@ -455,6 +466,9 @@ impl<'s> Client<'s> {
                 }
                 return Ok((Value::Null, words.join(" ")));
             }
+            Action::AwaitLeader(region) => {
+                return Ok((Value::Null, self.await_leader(*region).await?));
+            }
             Action::Node(target) => return self.operand(&Operand::Node(target.clone())).await,
             Action::Wrap {
                 public_key,
@@ -530,6 +544,36 @@ impl<'s> Client<'s> {
             Action::Repeat(..) | Action::Clients(..) => unreachable!("`block` executes these"),
         };
         Ok((value, String::new()))
+    }
+
+    /// Waits until a Region's leader confirms its role with a quorum, and returns its name.
+    async fn await_leader(&self, region: usize) -> Result<String, Problem> {
+        let run = self.run;
+        let (mut api, mut limit) = (run.probe_api(), PROBE_TIMEOUT);
+        let confirmed = run
+            .patiently(async || {
+                let node = (run.stage.leader_of)(region).ok_or("the Region has no leader")?;
+                let input = json!({ "Limit": 1 });
+                let read = api.call_node(
+                    Place { region, node },
+                    "ListKeys",
+                    &input,
+                    ReadMode::Linearizable,
+                );
+                match timeout(limit, read).await {
+                    Ok(outcome) if outcome.is_definite() => Ok(node),
+                    _ => {
+                        limit += PROBE_TIMEOUT;
+                        Err(format!("node {node} cannot reach a quorum"))
+                    }
+                }
+            })
+            .await;
+        Ok(format!(
+            "{}/{}",
+            self.api.directory().regions[region],
+            confirmed?
+        ))
     }
 
     async fn inject(&self, fault: FaultPlan) -> Result<usize, Problem> {
@@ -670,8 +714,10 @@ impl<'s> Client<'s> {
                 self.api.had_unknown_attempt && !operation.reads && run.has_random_faults;
             let (is_expected, actual) = self.check(call, &outcome)?;
             let may_be_repetition = is_in_doubt
-                && matches!(outcome, Outcome::Refused { .. })
-                && statement.name.is_none();
+                && statement.name.is_none()
+                && outcome
+                    .error()
+                    .is_some_and(|error| error_of_repetition(call.operation) == Some(error));
             if is_in_doubt {
                 run.doubt.set(run.doubt.get().or(Some(statement.line)));
             }
@@ -750,5 +796,17 @@ impl<'s> Client<'s> {
             1 => (is_expected, actual),
             attempts => (is_expected, format!("{actual} after {attempts} attempts")),
         })
+    }
+}
+
+/// Returns the error with which KMS rejects an operation because the same request has already been applied.
+fn error_of_repetition(operation: &str) -> Option<&'static str> {
+    match operation {
+        "CreateAlias" | "ReplicateKey" => Some("AlreadyExistsException"),
+        "DeleteAlias" | "RetireGrant" | "RevokeGrant" => Some("NotFoundException"),
+        "CancelKeyDeletion" | "ScheduleKeyDeletion" | "UpdatePrimaryRegion" => {
+            Some("KMSInvalidStateException")
+        }
+        _ => None,
     }
 }

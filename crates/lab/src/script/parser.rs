@@ -39,6 +39,8 @@ struct Parser<'s> {
     scope: Scope,
     /// The operation of each name that a call is saved under, by any client.
     counted: BTreeMap<String, &'static str>,
+    /// Those of the names whose clients have not been joined.
+    unjoined: BTreeSet<String>,
     /// The wrapping algorithm of each saved GetParametersForImport response, if the script states it literally.
     algorithms: BTreeMap<String, String>,
     /// The first word of each block that is open.
@@ -58,6 +60,12 @@ impl Script {
         scenario: &Scenario,
         stage: Stage,
     ) -> Result<Self, Mistake> {
+        if let Some(what) = constants
+            .keys()
+            .find_map(|name| check_constant(name, source))
+        {
+            return Err((first_line, what));
+        }
         let mut parser = Parser {
             scenario,
             stage,
@@ -66,6 +74,7 @@ impl Script {
             constants,
             scope: Scope::new(),
             counted: BTreeMap::new(),
+            unjoined: BTreeSet::new(),
             algorithms: BTreeMap::new(),
             blocks: Vec::new(),
             fault_kinds: BTreeSet::new(),
@@ -87,6 +96,21 @@ impl Script {
             uses_key_stores: parser.uses_key_stores,
             fault_kinds: parser.fault_kinds,
         })
+    }
+}
+
+/// Returns what is wrong with a name in `[values]`.
+fn check_constant(name: &str, source: &str) -> Option<String> {
+    let mut references =
+        std::iter::successors(next_variable(source), |(.., rest)| next_variable(rest));
+    match name {
+        "i" | "client" => Some(format!(
+            "[values] cannot define `{name}`, which blocks set; choose another name"
+        )),
+        _ if references.any(|(_, used, _)| used == name) => None,
+        _ => Some(format!(
+            "the script never uses ${name}; use it, or remove it from [values]"
+        )),
     }
 }
 
@@ -188,13 +212,27 @@ impl Parser<'_> {
         if within.is_some() && !matches!(action, Action::Call(_) | Action::Expect(..)) {
             return Err("`within` applies only to a call or an `expect`".to_owned());
         }
+        match &action {
+            Action::Expect(Operand::Count(name, _), ..)
+                if within.is_none() && self.unjoined.contains(name) && !self.is_in_clients() =>
+            {
+                return Err(format!(
+                    "clients may still be making the calls `{name}`; add `join` before this line, or use `within`"
+                ));
+            }
+            Action::Call(_) if self.is_in_clients() => self.unjoined.extend(name.clone()),
+            Action::Join => self.unjoined.clear(),
+            _ => {}
+        }
         let observed = match &action {
             Action::Expect(Operand::Node(target), ..)
             | Action::Expect(_, _, Operand::Node(target)) => {
                 &self.regions[target.region..=target.region]
             }
             Action::Node(target) if name.is_none() => &self.regions[target.region..=target.region],
-            Action::Await(_, Some(region)) => &self.regions[*region..=*region],
+            Action::Await(_, Some(region)) | Action::AwaitLeader(region) => {
+                &self.regions[*region..=*region]
+            }
             Action::Await(_, None) | Action::Inspect(_) => &self.regions,
             _ => &[],
         };
@@ -209,6 +247,10 @@ impl Parser<'_> {
             within,
             action,
         })
+    }
+
+    fn is_in_clients(&self) -> bool {
+        self.blocks.iter().any(|block| block == "clients")
     }
 
     fn declare(&mut self, name: &str, action: &Action) -> Result<(), String> {
@@ -258,7 +300,7 @@ impl Parser<'_> {
         {
             *last = last.trim_end_matches(':');
         }
-        let is_in_clients = self.blocks.iter().any(|block| block == "clients");
+        let is_in_clients = self.is_in_clients();
         let usage = |form: &str| Err(format!("expected {form}"));
         Ok(match plain[..] {
             [] => return usage("a statement after this"),
@@ -283,9 +325,7 @@ impl Parser<'_> {
                 );
             }
             ["wait", "for", "leader"] => return usage("`wait for leader REGION`"),
-            ["wait", "for", "leader", region] => {
-                Action::Node(self.target(&format!("{region}/leader"))?)
-            }
+            ["wait", "for", "leader", region] => Action::AwaitLeader(self.region(region)?),
             ["wait", "for", event, ref region @ ..] if region.len() < 2 => {
                 let known = || Event::all().map(Event::name).chain(["leader"]);
                 let event = Event::all()
@@ -355,22 +395,7 @@ impl Parser<'_> {
                     limit,
                 )
             }
-            ["expect", ..] => {
-                let text = plain[1..].join(" ");
-                let (left, comparison, right) = Comparison::split(&text)
-                    .ok_or("expected a comparison, such as `expect $key.KeyState = Enabled`")?;
-                let left = self.operand(left)?;
-                let right = match &left {
-                    Operand::Value(value) if !self.is_node(right) => {
-                        let member = value.member().ok_or(
-                            "the left side of `expect` must be one variable, a node or a count",
-                        )?;
-                        Operand::Value(comparison.operand(right, member, &self.scope)?)
-                    }
-                    _ => self.operand(right)?,
-                };
-                Action::Expect(left, comparison, right)
-            }
+            ["expect", ..] => self.expectation(&plain[1..])?,
             ["print", "count", ..] => Action::Print(vec![self.operand(&plain[1..].join(" "))?]),
             ["print", _, ..] => Action::Print(
                 plain[1..]
@@ -406,6 +431,43 @@ impl Parser<'_> {
             }
             _ => Action::Call(Box::new(self.call(words)?)),
         })
+    }
+
+    fn expectation(&self, words: &[&str]) -> Result<Action, String> {
+        let text = words.join(" ");
+        let (left, comparison, right) = Comparison::split(&text)
+            .ok_or("expected a comparison, such as `expect $key.KeyState = Enabled`")?;
+        if !right.starts_with("count ") && !words.last().is_some_and(|last| last.ends_with(right)) {
+            return Err(format!(
+                "`{right}` is not one value; write one comparison per line, and put a text with spaces in quotes"
+            ));
+        }
+        let is_node =
+            |word| self.is_node(word) || matches!(self.variable(word), Some(Type::Node(_)));
+        if is_node(left) != is_node(right) {
+            return Err(format!(
+                "a node can be compared only with a node, such as $old or {}/1",
+                self.regions[0]
+            ));
+        }
+        let left = self.operand(left)?;
+        let right = match &left {
+            Operand::Value(value) if !self.is_node(right) => {
+                let member = value
+                    .member()
+                    .ok_or("the left side of `expect` must be one variable, a node or a count")?;
+                Operand::Value(comparison.operand(right, member, &self.scope)?)
+            }
+            Operand::Count(..)
+                if !right.starts_with(['$', 'c']) && right.parse::<u64>().is_err() =>
+            {
+                return Err(format!(
+                    "a count can be compared only with a number, not with `{right}`"
+                ));
+            }
+            _ => self.operand(right)?,
+        };
+        Ok(Action::Expect(left, comparison, right))
     }
 
     fn variable(&self, word: &str) -> Option<Type> {
@@ -525,6 +587,7 @@ impl Parser<'_> {
             [] => {}
         }
         match &targets[..] {
+            [one, other] if one == other => return Err("its two targets are the same".to_owned()),
             [_, other] => settings["to"] = name(other, "follower"),
             [_, _, _, ..] => return Err("a fault has at most two targets".to_owned()),
             _ => {}

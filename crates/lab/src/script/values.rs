@@ -282,6 +282,11 @@ impl Template {
             rest = after;
         }
         parts.extend(literal(rest));
+        // Its text would contain a secret that nothing recognizes as one.
+        let may_be_secret = |part: &Part| matches!(part, Part::Variable { name, member, is_blob } if *is_blob || member.path.is_empty() && matches!(scope[name], Type::Response(_)));
+        if parts.len() > 1 && parts.iter().any(may_be_secret) {
+            return Err("a blob or a whole response cannot be part of a longer value".to_owned());
+        }
         let template = Self {
             parts,
             shape: target.shape,
@@ -369,10 +374,6 @@ impl Template {
                     return Ok((json!([value]), None));
                 }
                 (true, _, value) => return Ok((value, None)),
-                // The result would be the text of a secret's base64 form.
-                (false, ..) if is_blob => {
-                    return Err("a blob cannot be part of a longer value".to_owned());
-                }
                 (false, _, Value::String(part)) => text += &part,
                 (false, _, value) => text += &value.to_string(),
             }

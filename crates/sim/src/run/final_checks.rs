@@ -103,7 +103,11 @@ impl Run {
                 .iter()
                 .any(|call| call.outcome.response().is_some() && is_write(&call.operation))
         };
-        if total == 0 && self.recording.recorder.with_calls(has_writes) == Some(true) {
+        // A short script can end before a restarted node has written its records again.
+        if total == 0
+            && self.script.is_none()
+            && self.recording.recorder.with_calls(has_writes) == Some(true)
+        {
             let what = "clients sent requests, but no node wrote an audit record";
             self.findings.push(Finding::new("audit", what));
         }

@@ -250,3 +250,13 @@ fn metrics_and_retries_can_be_asserted() {
         );
     }
 }
+
+/// Catches a wait that accepts a leader without a quorum.
+#[test]
+fn a_leader_without_a_quorum_is_not_waited_for() {
+    let script = "old = node us-east-1/leader
+        fault cut $old
+        wait for leader us-east-1
+        expect us-east-1/leader != $old";
+    scripted(1, script, "").pass();
+}
