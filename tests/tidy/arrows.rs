@@ -97,7 +97,6 @@ const ASYNCHRONOUS: &[&str] = &[
     "async-trait",
     "hyper",
     "openraft",
-    "turmoil",
 ];
 
 /// Each of our crates with what its manifest names, development dependencies left out.

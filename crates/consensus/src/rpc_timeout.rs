@@ -1,7 +1,8 @@
 //! Lets an RPC extend the timeout that openraft has put around it.
 //!
 //! openraft cancels votes and heartbeats after half the election timeout, and has no setting for that. It gets these
-//! timeouts from its async runtime, so this module provides a runtime that differs from tokio's only in them.
+//! timeouts from its async runtime, so this module provides a runtime that differs from tokio's in them.
+//! It also spawns tasks through `keyrum-runtime`, so that the simulator can kill them with their node.
 
 use std::cell::Cell;
 use std::pin::Pin;
@@ -81,7 +82,7 @@ impl AsyncRuntime for ExtensibleTimeouts {
     where
         F: Future<Output: OptionalSend + 'static> + OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        keyrum_runtime::spawn(future)
     }
 
     fn sleep(duration: Duration) -> Sleep {

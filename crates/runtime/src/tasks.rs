@@ -16,6 +16,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::priority::step_back;
+use crate::task_group::TaskGroup;
 
 /// How far background threads step back behind those that answer callers. Unit: the system's nice value;
 /// with 3, one gets half of what one of those gets when both want all. More would help callers little, and
@@ -154,7 +155,7 @@ fn spawn_on<T: Send + 'static>(
     runtime: Option<&Handle>,
     future: impl Future<Output = T> + Send + 'static,
 ) -> JoinHandle<T> {
-    let future: BoxFuture<'static, T> = Box::pin(future);
+    let future = TaskGroup::adopt(Box::pin(future));
     #[expect(clippy::disallowed_methods, reason = "this is the seam for tasks")]
     match runtime {
         Some(runtime) => runtime.spawn(future),

@@ -22,6 +22,7 @@ mod effects;
 
 mod flights;
 mod harness;
+mod hosts;
 mod inbound;
 mod links;
 
@@ -39,6 +40,7 @@ mod series;
 
 mod shorten;
 mod stores;
+mod tcp;
 mod trace;
 mod verdict;
 

@@ -1,17 +1,11 @@
-//! The state of every link, from the faults in force: turmoil knows one state a link, and faults
-//! overlap.
+//! The state of every link, which follows from the active faults. Faults can overlap.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use keyrum_lab::scenario::Rate;
-use turmoil::Sim;
 
 use crate::network::{Befallen, Wires};
-
-/// Latency of a healthy link, in milliseconds; most messages are near the lower bound.
-pub(crate) const LATENCY_MS_MIN: u64 = 1;
-pub(crate) const LATENCY_MS_MAX: u64 = 10;
+use crate::tcp::Route;
 
 /// What a fault does to one link, seen from its first host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,19 +35,12 @@ impl LinkFault {
     }
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct State {
-    cut_forth: bool,
-    cut_back: bool,
-    hold: bool,
-    slow_ms: Option<u64>,
-}
-
 /// Every link's state now, and the faults that make it.
 #[derive(Default)]
 pub(crate) struct Links {
     faults: BTreeMap<usize, Vec<(String, String, LinkFault)>>,
-    states: BTreeMap<(String, String), State>,
+    /// By sender and receiver.
+    routes: BTreeMap<(String, String), Route>,
 }
 
 impl Links {
@@ -62,17 +49,17 @@ impl Links {
         &mut self,
         fault: usize,
         troubles: Vec<(String, String, LinkFault)>,
-        sim: &Sim<'_>,
+
         wires: &Wires,
     ) {
         self.faults.insert(fault, troubles);
-        self.settle(sim, wires);
+        self.settle(wires);
     }
 
     /// Lifts a fault; nothing happens if it is not in force.
-    pub(crate) fn end(&mut self, fault: usize, sim: &Sim<'_>, wires: &Wires) {
+    pub(crate) fn end(&mut self, fault: usize, wires: &Wires) {
         if self.faults.remove(&fault).is_some() {
-            self.settle(sim, wires);
+            self.settle(wires);
         }
     }
 
@@ -88,57 +75,10 @@ impl Links {
         theirs.map(|(_, _, trouble)| *trouble)
     }
 
-    fn settle(&mut self, sim: &Sim<'_>, wires: &Wires) {
-        let mut wanted: BTreeMap<(String, String), State> = self
-            .states
-            .keys()
-            .map(|pair| (pair.clone(), State::default()))
-            .collect();
-        for (first, second, trouble) in self.faults.values().flatten() {
-            let swapped = first > second;
-            let pair = if swapped {
-                (second, first)
-            } else {
-                (first, second)
-            };
-            let state = wanted.entry((pair.0.clone(), pair.1.clone())).or_default();
-            match trouble {
-                LinkFault::CutForth if swapped => state.cut_back = true,
-                LinkFault::CutBack if swapped => state.cut_forth = true,
-                LinkFault::CutForth => state.cut_forth = true,
-                LinkFault::CutBack => state.cut_back = true,
-                LinkFault::Hold => state.hold = true,
-                LinkFault::Slow(ms) => state.slow_ms = state.slow_ms.max(Some(*ms)),
-                // The receiving end does it.
-                LinkFault::Lose(_)
-                | LinkFault::Repeat(_)
-                | LinkFault::Reorder(_)
-                | LinkFault::Limit(_) => {}
-            }
-        }
-        for (pair, state) in &mut wanted {
-            // turmoil cannot hold one direction and cut the other.
-            state.hold &= !state.cut_forth && !state.cut_back;
-            change(
-                sim,
-                pair,
-                self.states.get(pair).copied().unwrap_or_default(),
-                *state,
-            );
-        }
-        self.states = wanted;
-        wires.set_befalls(self.befalls());
-    }
-
-    fn befalls(&self) -> Vec<(String, String, usize, Befallen)> {
-        let mut all = Vec::new();
+    fn settle(&mut self, wires: &Wires) {
+        let (mut routes, mut effects) = (BTreeMap::<_, Route>::new(), Vec::new());
         for (fault, troubles) in &self.faults {
             for (a, b, trouble) in troubles {
-                let pair = if a > b { (b, a) } else { (a, b) };
-                let state = self.states.get(&(pair.0.clone(), pair.1.clone()));
-                if *trouble == LinkFault::Hold && state.is_some_and(|state| !state.hold) {
-                    continue;
-                }
                 let (forth, back, what) = match trouble {
                     LinkFault::CutForth => (true, false, Befallen::Cut),
                     LinkFault::CutBack => (false, true, Befallen::Cut),
@@ -149,62 +89,28 @@ impl Links {
                     LinkFault::Repeat(percent) => (true, true, Befallen::Repeated(*percent)),
                     LinkFault::Reorder(percent) => (true, true, Befallen::Reordered(*percent)),
                 };
-                if forth {
-                    all.push((a.clone(), b.clone(), *fault, what));
-                }
-                if back {
-                    all.push((b.clone(), a.clone(), *fault, what));
+                for (from, to) in [forth.then_some((a, b)), back.then_some((b, a))]
+                    .into_iter()
+                    .flatten()
+                {
+                    effects.push((from.clone(), to.clone(), *fault, what));
+                    let route = routes.entry((from.clone(), to.clone())).or_default();
+                    route.is_cut |= what == Befallen::Cut;
+                    route.is_held |= what == Befallen::Held;
+                    if let LinkFault::Slow(ms) = trouble {
+                        route.latency_ms = route.latency_ms.max(Some(*ms));
+                    }
                 }
             }
         }
-        all
-    }
-}
-
-fn change(sim: &Sim<'_>, (a, b): &(String, String), from: State, to: State) {
-    let (a, b) = (a.as_str(), b.as_str());
-    if from.slow_ms != to.slow_ms {
-        sim.set_link_latency(
-            a,
-            b,
-            Duration::from_millis(to.slow_ms.unwrap_or(LATENCY_MS_MIN)),
-        );
-        if to.slow_ms.is_none() {
-            sim.set_link_max_message_latency(a, b, Duration::from_millis(LATENCY_MS_MAX));
+        for pair @ (from, to) in self.routes.keys().chain(routes.keys()) {
+            if self.routes.get(pair) != routes.get(pair) {
+                wires
+                    .tcp
+                    .set_route(from, to, routes.get(pair).copied().unwrap_or_default());
+            }
         }
+        self.routes = routes;
+        wires.set_befalls(effects);
     }
-    if (from.cut_forth, from.cut_back, from.hold) == (to.cut_forth, to.cut_back, to.hold) {
-        return;
-    }
-    // Also sends on what was held.
-    sim.release(a, b);
-    if to.cut_forth {
-        sim.partition_oneway(a, b);
-    }
-    if to.cut_back {
-        sim.partition_oneway(b, a);
-    }
-    if to.hold {
-        sim.hold(a, b);
-    }
-}
-
-/// Returns how many messages are in flight on links that a fault is about to partition.
-pub(crate) fn in_flight(sim: &Sim<'_>, faults: &[(String, String, LinkFault)]) -> u64 {
-    let ends =
-        |(a, b, _): &(String, String, LinkFault)| (sim.lookup(a.as_str()), sim.lookup(b.as_str()));
-    let held: Vec<_> = faults
-        .iter()
-        .filter(|(.., fault)| *fault == LinkFault::Hold)
-        .map(ends)
-        .collect();
-    let mut count = 0;
-    sim.links(|links| {
-        let affected = links.filter(|link| {
-            let (a, b) = link.pair();
-            held.contains(&(a, b)) || held.contains(&(b, a))
-        });
-        count = affected.flatten().count() as u64;
-    });
-    count
 }

@@ -16,7 +16,6 @@ use keyrum_peers::faults::{LinkLimit, Rate, Throttle};
 use keyrum_runtime::{BoxFuture, BoxStream, Listener, Network, lock};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
-use turmoil::net::{TcpListener, TcpStream};
 
 use crate::PEER_PORT;
 use crate::effects::Effects;
@@ -24,12 +23,14 @@ use crate::flights::Flights;
 use crate::inbound::{Inbound, Mishaps};
 use crate::place;
 use crate::seed::Time;
+use crate::tcp::{Port, Stream, Tcp};
 
 /// Most bytes taken from a connection at once.
 const SEGMENT_BYTES: usize = 16 << 10;
 
 /// What went over the wires of a run, and what befalls it at the moment.
 pub(crate) struct Wires {
+    pub(crate) tcp: Tcp,
     counts: Mutex<Counts>,
     links: Mutex<Befalls>,
     limits: Mutex<Limits>,
@@ -82,8 +83,9 @@ pub(crate) enum Befallen {
 }
 
 impl Wires {
-    pub(crate) fn new(seed: u64, effects: Effects) -> Self {
+    pub(crate) fn new(seed: u64, time: Time, effects: Effects) -> Self {
         Self {
+            tcp: Tcp::new(seed, time),
             counts: Mutex::default(),
             links: Mutex::default(),
             limits: Mutex::default(),
@@ -210,23 +212,18 @@ pub(crate) struct SimNetwork {
 }
 
 impl SimNetwork {
-    fn watch(&self, stream: TcpStream, peer: &str, port: Option<u16>) -> BoxStream {
-        let ends = (stream.local_addr(), stream.peer_addr());
-        let (Ok(here), Ok(there)) = ends else {
-            unreachable!("a simulated connection has two ends");
-        };
+    fn watch(&self, stream: Stream, port: u16) -> BoxStream {
         Box::new(Watched {
+            here: stream.here,
+            there: stream.there,
+            peer: stream.peer.clone(),
             stream,
-            here,
-            there,
-            inbound: Inbound::new(
-                port == Some(PEER_PORT) && !self.wires.sealed.load(Ordering::Relaxed),
-            ),
+            inbound: Inbound::new(port == PEER_PORT && !self.wires.sealed.load(Ordering::Relaxed)),
             sleep: None,
             due: Vec::new(),
             throttle: Throttle::default(),
             host: self.host.clone(),
-            peer: peer.into(),
+
             wires: self.wires.clone(),
             made_ms: self.time.ms(),
             time: self.time.clone(),
@@ -237,7 +234,7 @@ impl SimNetwork {
 impl Network for SimNetwork {
     fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
-            let listener = TcpListener::bind(addr).await?;
+            let listener = self.wires.tcp.listen(&self.host, host_and_port(addr)?.1)?;
             let network = Self {
                 host: self.host.clone(),
                 wires: self.wires.clone(),
@@ -249,46 +246,48 @@ impl Network for SimNetwork {
 
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<BoxStream>> {
         Box::pin(async move {
-            let peer = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
+            let (peer, port) = host_and_port(addr)?;
             self.wires
                 .note(self.time.ms(), &self.host, peer, b"connect");
-            let stream = TcpStream::connect(addr).await?;
-            let flights = &self.wires.flights;
-            flights.opens((stream.local_addr()?, stream.peer_addr()?));
-            let port = addr
-                .rsplit_once(':')
-                .and_then(|(_, port)| port.parse().ok());
-            Ok(self.watch(stream, peer, port))
+            let stream = self.wires.tcp.connect(&self.host, peer, port).await?;
+            self.wires.flights.opens((stream.here, stream.there));
+            Ok(self.watch(stream, port))
         })
     }
 }
 
+fn host_and_port(addr: &str) -> io::Result<(&str, u16)> {
+    let parts = addr
+        .rsplit_once(':')
+        .and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    parts.ok_or_else(|| io::ErrorKind::InvalidInput.into())
+}
+
 struct SimListener {
-    listener: TcpListener,
+    listener: Port,
     network: SimNetwork,
 }
 
 impl Listener for SimListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxStream, String)>> {
         Box::pin(async move {
-            let (stream, from) = self.listener.accept().await?;
-            let port = self.listener.local_addr().ok().map(|addr| addr.port());
-            let peer = turmoil::reverse_lookup(from.ip()).unwrap_or_else(|| from.ip().to_string());
-            Ok((
-                self.network.watch(stream, &peer, port),
-                format!("{peer}:{}", from.port()),
-            ))
+            let stream = self.listener.accept().await?;
+            let (from, port) = (
+                format!("{}:{}", stream.peer, stream.there.port()),
+                stream.here.port(),
+            );
+            Ok((self.network.watch(stream, port), from))
         })
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
+        Ok(self.listener.address())
     }
 }
 
 /// A stream that notes what is written to it, and to whose reader something may befall what comes.
 struct Watched {
-    stream: TcpStream,
+    stream: Stream,
     here: SocketAddr,
     there: SocketAddr,
     inbound: Inbound,
@@ -330,7 +329,7 @@ impl AsyncRead for Watched {
         let (limited_by, limits) = this.wires.limits(&this.peer, &this.host);
         if quiet && limits.is_empty() && this.due.is_empty() && !this.inbound.between_nodes {
             let before = buf.filled().len();
-            let polled = Pin::new(&mut this.stream).poll_read(cx, buf);
+            let polled = this.stream.poll_read(cx, buf);
             this.note_read(buf.filled().len() - before);
             return polled;
         }
@@ -366,7 +365,7 @@ impl AsyncRead for Watched {
             if !this.inbound.ended {
                 let mut space = [MaybeUninit::uninit(); SEGMENT_BYTES];
                 let mut segment = ReadBuf::uninit(&mut space);
-                match Pin::new(&mut this.stream).poll_read(cx, &mut segment) {
+                match this.stream.poll_read(cx, &mut segment) {
                     Poll::Ready(Ok(())) => {
                         match segment.filled() {
                             [] => this.inbound.end(),
@@ -396,28 +395,25 @@ impl AsyncRead for Watched {
 impl AsyncWrite for Watched {
     fn poll_write(
         mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
+        _: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         if let Some(fault) = self.forgotten() {
             self.wires.effects.add(fault, 1);
-            return Poll::Ready(Ok(bytes.len()));
-        }
-        let polled = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        if let Poll::Ready(Ok(written)) = polled {
-            let (ms, bytes) = (self.time.ms(), &bytes[..written]);
+        } else if !bytes.is_empty() {
+            self.stream.send(bytes)?;
+            let (ms, flights) = (self.time.ms(), &self.wires.flights);
             self.wires.note(ms, &self.host, &self.peer, bytes);
-            let flights = &self.wires.flights;
             flights.sent(ms, [&self.host, &self.peer], (self.here, self.there), bytes);
         }
-        polled
+        Poll::Ready(Ok(bytes.len()))
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+    fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(self.stream.send(&[]))
     }
 }

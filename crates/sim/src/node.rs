@@ -13,7 +13,7 @@ use keyrum_consensus::{Group, Timing};
 use keyrum_crypto::{DomainKeyring, DomainKeys as _, FIRST_DOMAIN_KEY_VERSION, MemoryDomainKeys};
 use keyrum_lab::scenario::Scenario;
 use keyrum_node::assembly::Running;
-use keyrum_runtime::Slowness;
+use keyrum_runtime::{Slowness, TaskGroup};
 use keyrum_service::Service;
 use keyrum_state::Command;
 use keyrum_store::SimDisk;
@@ -38,6 +38,9 @@ pub(crate) struct Machine {
     /// Lives as long as the program: a run is all that one does.
     pub(crate) slowness: &'static Slowness,
     pub(crate) clock: SimClock,
+    pub(crate) tasks: TaskGroup,
+    /// Whether any of those ran in the last step. Otherwise nothing about the node has changed.
+    pub(crate) has_run: Cell<bool>,
     /// Whether the machine is on while its node's process is not.
     pub(crate) is_killed: Cell<bool>,
     /// The time that its monotonic clock is to gain in the next step.
@@ -151,6 +154,8 @@ impl Machine {
             disk: RefCell::new(disk),
             slowness: Box::leak(Box::default()),
             clock,
+            tasks: TaskGroup::default(),
+            has_run: Cell::new(false),
             is_killed: Cell::new(false),
             gain_ms: Default::default(),
             founder,

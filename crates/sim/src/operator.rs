@@ -8,13 +8,14 @@ use keyrum_runtime::World;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::ADMIN_PORT;
+use crate::hosts::Hosts;
 use crate::place::{CLUSTER, Place};
 
 pub(crate) const HOST: &str = "operator";
 
 pub(crate) struct Operator {
     pub(crate) world: World,
-    /// `None` until the first task, because even an idle host slows a simulation.
+    /// `None` until the first task.
     tasks: Option<mpsc::UnboundedSender<LocalBoxFuture<'static, ()>>>,
 }
 
@@ -35,15 +36,14 @@ impl Operator {
     /// Starts a task, and returns the channel of its result.
     pub(crate) fn start<T: 'static>(
         &mut self,
-        sim: &mut turmoil::Sim<'static>,
+        hosts: &mut Hosts,
         task: impl Future<Output = T> + 'static,
     ) -> oneshot::Receiver<T> {
         let tasks = self.tasks.get_or_insert_with(|| {
             let (tasks, mut received) = mpsc::unbounded_channel();
-            sim.client(HOST, async move {
+            hosts.add_client(HOST, async move {
                 let received = futures_util::stream::poll_fn(|cx| received.poll_recv(cx));
                 received.for_each_concurrent(None, |task| task).await;
-                Ok(())
             });
             tasks
         });

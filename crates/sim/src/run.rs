@@ -35,11 +35,11 @@ use keyrum_lab::script::timeline::timeline;
 use keyrum_lab::workload::directory::Directory;
 use keyrum_lab::workload::{Phase, Progress, Workload};
 use keyrum_types::{LogIndex, NodeId, planted};
-use turmoil::Sim;
 
 use crate::STEP_MS;
 use crate::certificates::Certificates;
 use crate::effects::Effects;
+use crate::hosts::Hosts;
 use crate::links::Links;
 use crate::network::Wires;
 use crate::node::{End, Machine};
@@ -71,6 +71,9 @@ const LOOK_ALLOWANCES: u64 = 20;
 
 /// How often the run looks whether the groups have leaders, and have healed.
 const LOOK_EVERY_MS: u64 = 50;
+
+/// The resolution of the reported recovery time.
+const RECOVERY_EVERY_MS: u64 = 10;
 
 /// Shortest stretch of faults without a scenario: both certain ones fit in.
 const MINUTES_MIN: f64 = 0.25;
@@ -272,7 +275,7 @@ pub(crate) enum Turn {
 }
 
 pub(crate) struct Run {
-    pub(crate) sim: Sim<'static>,
+    pub(crate) hosts: Hosts,
     pub(crate) time: Time,
     pub(crate) trace: Trace,
     pub(crate) wires: Arc<Wires>,
@@ -399,7 +402,7 @@ impl Run {
     }
 
     /// Moves simulated time on by one step.
-    fn advance(&mut self) -> Result<(), Finding> {
+    fn advance(&mut self) {
         if self.time.ms().is_multiple_of(1000) {
             let counts = self.wires.counts();
             let sum = counts.sum.value();
@@ -411,17 +414,17 @@ impl Run {
                 ),
             );
         }
-        self.sim
-            .step()
-            .map_err(|error| Finding::new(RUN, format_args!("a simulated host failed: {error}")))?;
+        self.hosts.step(|| self.wires.tcp.deliver());
+        for machine in &self.machines {
+            machine.has_run.set(machine.tasks.take_has_run());
+        }
         self.trace.flush();
         self.time.set_ms(self.time.ms() + STEP_MS);
-        Ok(())
     }
 
     /// Moves simulated time on, and looks at what that brought.
     fn step(&mut self) -> Result<(), Finding> {
-        self.advance()?;
+        self.advance();
         self.skew_clocks();
         self.watch_nodes()?;
         self.note_feature_level();
@@ -438,7 +441,10 @@ impl Run {
             self.watch_service()?;
         }
         self.change_members();
-        if self.recovery.is_pending() && self.members_rest().is_ok() {
+        if self.time.ms().is_multiple_of(RECOVERY_EVERY_MS)
+            && self.recovery.is_pending()
+            && self.members_rest().is_ok()
+        {
             self.recovery
                 .observe(self.time.ms() * 1_000, &self.members_by_region());
         }
@@ -458,17 +464,17 @@ impl Run {
         let mut moved_on = false;
         for machine in &self.machines {
             let place = machine.place;
-            let host = place.host();
             let watched = &mut self.watched[place.region];
             let mut life = machine.life.borrow_mut();
             let flights = &self.wires.flights;
             flights.note_role(self.time.ms(), place, &life);
             let ended = life.ended.is_some();
-            if let Some(live) = &mut life.running {
+            if let Some(live) = life.running.as_mut().filter(|_| machine.has_run.get()) {
                 // An error: the node is gone, and says so elsewhere.
                 if live.leader.has_changed().unwrap_or(false) {
                     let leader = *live.leader.borrow_and_update();
-                    self.trace.line(&host, format_args!("follows {leader:?}"));
+                    self.trace
+                        .line(&place.host(), format_args!("follows {leader:?}"));
                     let term = live.group.status().term;
                     self.recording.follows(place, term, leader);
                     leader_changed = true;
@@ -484,8 +490,10 @@ impl Run {
                     let index = *live.applied.borrow_and_update();
                     let state = live.group.state();
                     let digest = state.digest();
-                    self.trace
-                        .line(&host, format_args!("applied {index}, digest {digest}"));
+                    self.trace.line(
+                        &place.host(),
+                        format_args!("applied {index}, digest {digest}"),
+                    );
                     self.figures.last_index = self.figures.last_index.max(index);
                     let noted = watched.replicas.note(place.node, index, digest);
                     noted.map_err(|finding| in_region(place.region, finding))?;

@@ -65,8 +65,8 @@ impl Run {
         let victim = dice.index(self.roster.regions());
         let host = ClientHost::new(self.operator.world.clone(), self.directory.clone());
         let load = Load::new(seed, self.roster.clone(), victim, host);
-        drop(self.operator.start(&mut self.sim, load.clone().run()));
-        self.pass(dice.between(1_000, 2_000))?;
+        drop(self.operator.start(&mut self.hosts, load.clone().run()));
+        self.pass(dice.between(1_000, 2_000));
         match disaster {
             Disaster::LogLoss => self.lose_log(victim, &mut dice)?,
             Disaster::RegionLoss => self
@@ -79,7 +79,7 @@ impl Run {
         let remaining: Vec<usize> = (0..self.roster.regions()).filter(is_remaining).collect();
         self.wait_for(STEP_LIMIT_MS, |run| run.states(&remaining))?;
         load.note_strike(&remaining);
-        self.pass(dice.between(200, 4_000))?;
+        self.pass(dice.between(200, 4_000));
         let before = self.wait_for(STEP_LIMIT_MS, |run| run.states(&remaining))?;
         self.trace_keys("before the recovery", &before);
         let survived = materials(&before);
@@ -139,7 +139,7 @@ impl Run {
             .max_by_key(|place| (!self.damaged.contains_key(place), Some(**place) != leader));
         let survivor = *best.expect("a Region has nodes");
         self.power_off(survivor);
-        self.pass(dice.between(50, 2_500))?;
+        self.pass(dice.between(50, 2_500));
         nodes
             .into_iter()
             .filter(|place| *place != survivor)
@@ -158,7 +158,7 @@ impl Run {
             .map_err(|error| cannot_rescue(&error))?;
         drop(store);
         self.trace.line(&host, "is rescued");
-        self.sim.bounce(host);
+        self.hosts.restart(&host);
         Ok(())
     }
 
@@ -167,7 +167,7 @@ impl Run {
         let machine = self.machine(place).clone();
         machine.life.borrow_mut().running = None;
         machine.disk.borrow().crash(Fate::DropUnsynced);
-        self.sim.crash(place.host());
+        self.hosts.kill(&place.host());
     }
 
     fn destroy(&mut self, place: Place) {
@@ -255,7 +255,7 @@ impl Run {
         &mut self,
         task: impl Future<Output = T> + 'static,
     ) -> Result<T, Finding> {
-        let result = RefCell::new(self.operator.start(&mut self.sim, task));
+        let result = RefCell::new(self.operator.start(&mut self.hosts, task));
         self.wait_for(STEP_LIMIT_MS, |_| {
             result
                 .borrow_mut()
@@ -273,13 +273,13 @@ impl Run {
         let deadline = self.time.ms() + limit_ms;
         loop {
             match condition(self) {
-                Err(_) if self.time.ms() < deadline => self.pass(10 * STEP_MS)?,
+                Err(_) if self.time.ms() < deadline => self.pass(10 * STEP_MS),
                 result => return result,
             }
         }
     }
 
-    fn pass(&mut self, ms: u64) -> Result<(), Finding> {
-        (0..ms / STEP_MS).try_for_each(|_| self.advance())
+    fn pass(&mut self, ms: u64) {
+        (0..ms / STEP_MS).for_each(|_| self.advance());
     }
 }

@@ -15,7 +15,7 @@ use keyrum_store::{Fate, SimDisk, Store, StoreConfig, StoreError};
 
 use super::members::Wanted;
 use super::{RUN, Run, Turn};
-use crate::links::{LinkFault, in_flight};
+use crate::links::LinkFault;
 use crate::node::{Machine, Order};
 use crate::place::{self, Place};
 use crate::plant::Plant;
@@ -136,8 +136,12 @@ impl Run {
             .flat_map(|(node, part)| self.link_faults(&fault, node, part))
             .collect();
         if !links.is_empty() {
-            self.effects.add(number, in_flight(&self.sim, &links));
-            self.links.begin(number, links, &self.sim, &self.wires);
+            let held = links.iter().filter(|(.., fault)| *fault == LinkFault::Hold);
+            self.effects.add(
+                number,
+                held.map(|(a, b, _)| self.wires.tcp.in_flight(a, b)).sum(),
+            );
+            self.links.begin(number, links, &self.wires);
         }
         let api = fault
             .api_fault(1, self.seed)?
@@ -360,7 +364,7 @@ impl Run {
             .clear_fault(self.time.ms() * 1_000, &self.members_by_region());
         self.note_released(number);
         self.recording.is_over(number);
-        self.links.end(number, &self.sim, &self.wires);
+        self.links.end(number, &self.wires);
         let lifted = api
             .into_iter()
             .flat_map(|api| self.directory.answers.lift(Some(api)));
@@ -412,7 +416,7 @@ impl Run {
             self.figures.restarts += 1;
             self.note_unnoticed_loss(node);
             self.machine(node).is_killed.set(false);
-            self.sim.bounce(node.host());
+            self.hosts.restart(&node.host());
         }
     }
 
@@ -469,7 +473,7 @@ impl Run {
         if !loses_power {
             // The machine stays on, so it closes the node's connections and refuses new ones.
             machine.is_killed.set(true);
-            return self.sim.bounce(host);
+            return self.hosts.restart(&host);
         }
         // A machine without power sends nothing when its sockets are dropped.
         let hosts = self
@@ -481,9 +485,8 @@ impl Run {
         let silence = hosts
             .filter(|other| *other != host)
             .map(|other| (host.clone(), other, LinkFault::CutForth));
-        self.links
-            .begin(usize::MAX, silence.collect(), &self.sim, &self.wires);
-        self.sim.crash(host);
-        self.links.end(usize::MAX, &self.sim, &self.wires);
+        self.links.begin(usize::MAX, silence.collect(), &self.wires);
+        self.hosts.kill(&host);
+        self.links.end(usize::MAX, &self.wires);
     }
 }

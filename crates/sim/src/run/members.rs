@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::Run;
 use super::damage::Damaged;
+use crate::hosts::Hosts;
 use crate::node::{DOMAIN_KEY_VERSIONS_MAX, Machine};
 use crate::operator::admin;
 use crate::place::{self, Place};
@@ -186,7 +187,7 @@ impl Run {
                 }
             }
         };
-        self.operator.start(&mut self.sim, async move {
+        self.operator.start(&mut self.hosts, async move {
             let result = timeout(ATTEMPT_LIMIT, attempt)
                 .await
                 .map_err(|_| "no response")?;
@@ -207,7 +208,7 @@ impl Run {
         self.roster.add(place);
         self.machines.push(machine.clone());
         self.fleet.borrow_mut().push(machine.clone());
-        host(&mut self.sim, &machine);
+        host(&mut self.hosts, &machine);
         place
     }
 
@@ -220,7 +221,7 @@ impl Run {
         self.recording.falls(place);
         self.damaged.remove(&place);
         self.down.remove(&place);
-        self.sim.crash(place.host());
+        self.hosts.kill(&place.host());
         self.roster.remove(place);
         self.machines.retain(|machine| machine.place != place);
         *self.fleet.borrow_mut() = self.machines.clone();
@@ -264,17 +265,15 @@ impl Run {
 }
 
 /// Registers a machine with the simulation, and starts it.
-pub(crate) fn host(sim: &mut turmoil::Sim<'static>, machine: &Rc<Machine>) {
+pub(crate) fn host(hosts: &mut Hosts, machine: &Rc<Machine>) {
     let machine = machine.clone();
-    sim.host(machine.place.host(), move || {
+    hosts.add(&machine.place.host(), machine.tasks.clone(), move || {
         let machine = machine.clone();
-        async move {
+        Some(Box::pin(async move {
             // The machine stays on without a node until it is started again.
             if !machine.is_killed.get() {
                 tokio::join!(machine.clone().live(), machine.hasten());
             }
-            std::future::pending::<()>().await;
-            Ok(())
-        }
+        }))
     });
 }

@@ -124,7 +124,7 @@ impl Run {
                 .map(move |(node, part)| (node.clone(), number as u64, part.clone()))
         });
         let (faults, is_healthy) = (parts.collect(), self.active().next().is_none());
-        drop(self.operator.start(&mut self.sim, async move {
+        drop(self.operator.start(&mut self.hosts, async move {
             let settled = settle_nodes(&admins, running, faults)
                 .await
                 .map_err(|error| error.to_string());

@@ -12,8 +12,9 @@ use keyrum_lab::wording::millis;
 use keyrum_types::NodeId;
 
 use super::{Run, in_region};
-use crate::links::{LATENCY_MS_MAX, LinkFault};
+use crate::links::LinkFault;
 use crate::place::Place;
+use crate::tcp::LATENCY_MS_MAX;
 
 /// The statuses of a Region's running nodes.
 type Statuses = BTreeMap<Place, NodeStatus>;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use keyrum_lab::checks::exercised::Figures;
 use keyrum_lab::checks::healed::Recovery;
@@ -32,7 +32,8 @@ use super::{Run, STEP_MS, Turn};
 use crate::certificates::Certificates;
 use crate::effects::Effects;
 use crate::harness::Inspection;
-use crate::links::{LATENCY_MS_MAX, LATENCY_MS_MIN, Links};
+use crate::hosts::Hosts;
+use crate::links::Links;
 use crate::network::{SimNetwork, Wires};
 use crate::node::{Machine, Shape};
 use crate::operator::{self, Operator};
@@ -93,23 +94,8 @@ impl Run {
             .min(1 << 35);
         // A scenario's times count from the start of the clients.
         let mut faults_until_ms = lasts_ms + scenario.map_or(RANDOM_FROM_MS, |_| 0);
-        let mut builder = turmoil::Builder::new();
-        builder
-            .rng_seed(dice.number())
-            .epoch(SystemTime::UNIX_EPOCH)
-            .simulation_duration(Duration::MAX)
-            .tick_duration(Duration::from_millis(STEP_MS))
-            .min_message_latency(Duration::from_millis(LATENCY_MS_MIN))
-            .max_message_latency(Duration::from_millis(LATENCY_MS_MAX))
-            // A port that was connected from once is never free again if the link was cut then.
-            .ephemeral_ports(10_000..=u16::MAX)
-            // In segments; also how many connections may wait to be taken, or turmoil panics.
-            .tcp_capacity(4096)
-            .enable_random_order();
-        let mut sim = builder.build();
-
         let effects = Effects::default();
-        let wires = Arc::new(Wires::new(seed, effects.clone()));
+        let wires = Arc::new(Wires::new(seed, time.clone(), effects.clone()));
         let roster = Roster::new(regions, nodes);
         let world = |host: &str| World {
             clock: Arc::new(SimClock::new(time.clone())),
@@ -182,6 +168,12 @@ impl Run {
             "run",
             format_args!("seed {seed}, snapshots every {}", shape.snapshot_every),
         );
+        let mut kinds = plan
+            .iter()
+            .map(|fault| fault.kind)
+            .chain(script.iter().flat_map(|script| script.fault_kinds()));
+        let mut hosts = Hosts::new(seed, kinds.any(|kind| kind == FaultKind::ClockRate));
+        drop(kinds);
         let mut machines = Vec::new();
         for place in roster.all() {
             let disk = SimDisk::new();
@@ -190,7 +182,7 @@ impl Run {
             }
             let machine = Machine::new(place, disk, shape.clone());
             machines.push(machine.clone());
-            members::host(&mut sim, &machine);
+            members::host(&mut hosts, &machine);
         }
         // What little traffic hides, much does not, and the reverse.
         let pace = dice.pick(&[1, 1, 3, 8]);
@@ -255,9 +247,8 @@ impl Run {
             });
         for host in 0..CLIENT_HOSTS {
             let sessions = hosted.remove(&host).unwrap_or_default();
-            sim.client(client_host(host), async move {
+            hosts.add_client(&client_host(host), async move {
                 futures_util::future::join_all(sessions).await;
-                Ok(())
             });
         }
         let coming = plan.iter().enumerate().filter(|(number, _)| comes(number));
@@ -267,7 +258,7 @@ impl Run {
         let election_allowance_ms =
             scenario.map_or(0, |scenario| millis(scenario.topology.election_allowance()));
         Self {
-            sim,
+            hosts,
             seed,
             script,
             operator: Operator::new(world(operator::HOST)),

@@ -60,7 +60,7 @@ impl Run {
     /// Traces the Raft events of the last step, and begins the faults that wait for them.
     pub(crate) fn watch_raft_events(&mut self) {
         let mut occurred = Vec::new();
-        for machine in &self.machines {
+        for machine in self.machines.iter().filter(|machine| machine.has_run.get()) {
             let Place { region, node } = machine.place;
             let mut life = machine.life.borrow_mut();
             let Some(live) = &mut life.running else {

@@ -1,0 +1,115 @@
+//! The tasks of one simulated process, which shares its runtime with other simulated processes.
+//!
+//! A task belongs to the group whose code spawned it. Outside a simulation there are no groups.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::task::Poll;
+
+use crate::lock::lock;
+use crate::tasks::BoxFuture;
+
+thread_local! {
+    static CURRENT: RefCell<Option<TaskGroup>> = const { RefCell::new(None) };
+}
+
+/// Tasks that can be killed together. Clones are the same group.
+#[derive(Clone, Default)]
+pub struct TaskGroup(Arc<Members>);
+
+#[derive(Default)]
+struct Members {
+    /// For each task, in the order of spawning, the function that drops its future.
+    killers: Mutex<BTreeMap<u64, Box<dyn FnOnce() + Send>>>,
+    spawned: AtomicU64,
+    has_run: AtomicBool,
+}
+
+/// Removes a task from its group when the task ends or is aborted.
+struct Membership(TaskGroup, u64);
+
+impl Membership {
+    fn group(&self) -> &TaskGroup {
+        &self.0
+    }
+}
+
+impl Drop for Membership {
+    fn drop(&mut self) {
+        let killer = lock(&self.0.0.killers).remove(&self.1);
+        // A future that is dropped may spawn a task.
+        self.0.enter(|| killer.into_iter().for_each(|kill| kill()));
+    }
+}
+
+impl TaskGroup {
+    /// Runs code of the group, so that the tasks that it spawns join the group.
+    pub fn enter<T>(&self, code: impl FnOnce() -> T) -> T {
+        struct Restore(Option<TaskGroup>);
+        impl Drop for Restore {
+            fn drop(&mut self) {
+                CURRENT.set(self.0.take());
+            }
+        }
+        self.0.has_run.store(true, Relaxed);
+        let _restore = Restore(CURRENT.replace(Some(self.clone())));
+        code()
+    }
+
+    /// Drops the futures of all its tasks before it returns, including those that their destructors spawn.
+    pub fn kill(&self) {
+        let next = || lock(&self.0.killers).pop_first();
+        self.enter(|| std::iter::from_fn(next).for_each(|(_, kill)| kill()));
+    }
+
+    /// Returns whether any of its code has run since the last call.
+    pub fn take_has_run(&self) -> bool {
+        self.0.has_run.swap(false, Relaxed)
+    }
+
+    /// Makes a future that is about to be spawned a member of the current group, if there is one.
+    pub(crate) fn adopt<T: 'static>(future: BoxFuture<'static, T>) -> BoxFuture<'static, T> {
+        let Some(group) = CURRENT.with_borrow(Clone::clone) else {
+            return future;
+        };
+        let (slot, id) = (
+            Arc::new(Mutex::new(Some(future))),
+            group.0.spawned.fetch_add(1, Relaxed),
+        );
+        let killed = slot.clone();
+        lock(&group.0.killers).insert(id, Box::new(move || drop(lock(&killed).take())));
+        let membership = Membership(group, id);
+        Box::pin(std::future::poll_fn(move |cx| match &mut *lock(&slot) {
+            Some(future) => membership.group().enter(|| future.as_mut().poll(cx)),
+            None => Poll::Pending,
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::spawn;
+
+    /// Catches a task or a task's child that outlives its group, and a kill that reaches another group.
+    #[tokio::test]
+    async fn a_kill_drops_the_tasks_of_its_group_at_once() {
+        let members =
+            [TaskGroup::default(), TaskGroup::default()].map(|group| (group, Arc::new(())));
+        for (group, token) in &members {
+            let token = token.clone();
+            let child = async move {
+                let _token = token;
+                std::future::pending::<()>().await;
+            };
+            group
+                .enter(|| spawn(async { drop(spawn(child)) }))
+                .await
+                .unwrap();
+        }
+        members[0].0.kill();
+        assert_eq!(members.map(|(_, token)| Arc::strong_count(&token)), [1, 2]);
+    }
+}

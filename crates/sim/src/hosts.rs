@@ -1,0 +1,136 @@
+//! Runs the software of the simulated machines, one step of time after another.
+//!
+//! All machines share one Tokio runtime with a paused clock, so a step costs nothing for a machine that is idle. Only if
+//! clocks must run at different rates does each machine get a runtime of its own.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+use keyrum_lab::dice::Dice;
+use keyrum_runtime::TaskGroup;
+use tokio::runtime::{Builder, Runtime};
+use tokio::task::LocalSet;
+
+use crate::STEP_MS;
+
+type Main = LocalBoxFuture<'static, ()>;
+
+pub(crate) struct Hosts {
+    hosts: BTreeMap<String, Host>,
+    runtimes: Vec<(LocalSet, Runtime)>,
+    has_own_clocks: bool,
+    dice: Dice,
+}
+
+struct Host {
+    runtime: usize,
+    tasks: TaskGroup,
+    /// Returns its main task at each start.
+    software: Box<dyn FnMut() -> Option<Main>>,
+    main: Rc<RefCell<Option<Main>>>,
+}
+
+impl Hosts {
+    pub(crate) fn new(seed: u64, has_own_clocks: bool) -> Self {
+        Self {
+            hosts: BTreeMap::new(),
+            runtimes: Vec::new(),
+            has_own_clocks,
+            dice: Dice::new(seed, "schedulers"),
+        }
+    }
+
+    /// Adds a machine and starts its software.
+    pub(crate) fn add(
+        &mut self,
+        name: &str,
+        tasks: TaskGroup,
+        software: impl FnMut() -> Option<Main> + 'static,
+    ) {
+        if self.has_own_clocks || self.runtimes.is_empty() {
+            self.runtimes.push(paused_runtime(self.dice.number()));
+        }
+        let host = Host {
+            runtime: self.runtimes.len() - 1,
+            tasks,
+            software: Box::new(software),
+            main: Rc::default(),
+        };
+        self.hosts.insert(name.to_owned(), host);
+        self.restart(name);
+    }
+
+    /// Adds a machine that never restarts.
+    pub(crate) fn add_client(&mut self, name: &str, main: impl Future<Output = ()> + 'static) {
+        let mut main = Some(Box::pin(main) as Main);
+        self.add(name, TaskGroup::default(), move || main.take());
+    }
+
+    /// Drops all tasks of a machine, which closes its sockets.
+    pub(crate) fn kill(&self, name: &str) {
+        let host = &self.hosts[name];
+        let _context = self.runtimes[host.runtime].1.enter();
+        host.tasks.enter(|| drop(host.main.take()));
+        host.tasks.kill();
+    }
+
+    /// Kills a machine's software, and starts it again.
+    pub(crate) fn restart(&mut self, name: &str) {
+        self.kill(name);
+        let host = self.hosts.get_mut(name).expect("`kill` has found the host");
+        host.main = Rc::new(RefCell::new((host.software)()));
+        let (main, tasks) = (host.main.clone(), host.tasks.clone());
+        self.runtimes[host.runtime]
+            .0
+            .spawn_local(std::future::poll_fn(move |cx| {
+                match &mut *main.borrow_mut() {
+                    Some(main) => tasks.enter(|| main.as_mut().poll(cx)),
+                    None => Poll::Ready(()),
+                }
+            }));
+    }
+
+    /// Calls `deliver`, and then runs every task that is due within one step. A task's panic continues here.
+    pub(crate) fn step(&self, deliver: impl FnOnce()) {
+        let mut deliver = Some(deliver);
+        for (local, runtime) in &self.runtimes {
+            local.block_on(runtime, async {
+                // Waking a task is cheapest from inside its runtime.
+                deliver.take().into_iter().for_each(|deliver| deliver());
+                tokio::time::sleep(Duration::from_millis(STEP_MS)).await;
+            });
+        }
+    }
+}
+
+impl Drop for Hosts {
+    fn drop(&mut self) {
+        // After a panic, the tasks' state cannot be trusted.
+        self.hosts
+            .keys()
+            .filter(|_| !std::thread::panicking())
+            .for_each(|name| self.kill(name));
+    }
+}
+
+#[cfg_attr(not(tokio_unstable), expect(unused_variables, unused_mut))]
+fn paused_runtime(seed: u64) -> (LocalSet, Runtime) {
+    let (mut local, mut builder) = (LocalSet::new(), Builder::new_current_thread());
+    #[cfg(tokio_unstable)]
+    {
+        use tokio::runtime::{RngSeed, UnhandledPanic::ShutdownRuntime};
+        builder
+            .rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()))
+            .unhandled_panic(ShutdownRuntime);
+        local.unhandled_panic(ShutdownRuntime);
+    }
+    let runtime = builder.enable_time().start_paused(true).build();
+    (
+        local,
+        runtime.expect("a runtime without I/O needs no resources"),
+    )
+}
