@@ -21,7 +21,7 @@ REGIONS ?= 3
 # The scenario file that `make lab-night` runs.
 SCENARIO ?= cluster-config/experiments/all-faults.toml
 
-.PHONY: run dist test test-long test-forward model-drift verify verify-model fix bench lab lab-night bugs pages reference browser tools
+.PHONY: run dist test test-all test-long test-forward model-drift verify verify-model fix bench lab lab-night bugs pages reference browser tools
 
 # Builds Keyrum and starts two Regions of three nodes each in one process.
 run: tools
@@ -32,18 +32,23 @@ run: tools
 dist: tools
 	packages/dist.sh $(KEYRUM)
 
-# Runs all tests except the long fault-injection runs, then lists the tests that were skipped on this machine.
+# Runs the quick tier: unit, property and simulated cluster tests, and a smoke test of the binary.
 test: tools
 	CARGO=$(CARGO) tests/run.sh
 
-# Runs the long fault-injection tests. Also tests `cargo install` from a git URL, which rebuilds everything, and the
-# optimized packages, including the size limits of the container images.
+# Also runs the extended tier: real processes, the AWS SDK, the browser and the client packages.
+test-all: tools
+	CARGO=$(CARGO) tests/run.sh all
+
+# Runs the long fault-injection tests, and simulates new seeds. Also tests `cargo install` from a git URL, which rebuilds
+# everything, and the optimized packages, including the size limits of the container images.
 test-long: tools
 	$(CARGO) build --workspace
 	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored cluster:: power::nodes:: regions:: lab::families::
 	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored --nocapture lab::parity::
 	$(BUILT) $(CARGO) test --workspace --test procedures -- --ignored --nocapture
-	$(CARGO) test --workspace --test sim -- --ignored many_
+	$(CARGO) test --workspace --test sim -- --ignored many_ planted::sweep
+	$(TARGET)/debug/keyrum lab sim --seed "$$(date +%s)" --seeds $(SEEDS) || [ $$? = 3 ]
 	$(call PIP,boto3) boto3
 	PYTHONPATH=$(TARGET)/boto3 python3 packages/try.py source
 	packages/dist.sh
@@ -63,9 +68,11 @@ model-drift:
 	PYTHONPATH=$(TARGET)/botocore python3 tests/model_drift.py
 
 # Checks formatting, runs clippy with warnings denied, and runs the repository checks in tests/tidy. Modifies no files.
+# `--all-targets` leaves out the tests of the extended tier.
 verify: tools
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
+	$(CARGO) clippy --workspace --test '*' -- -D warnings
 	$(CARGO) test --workspace --test tidy
 
 # Model-checks every interleaving of multi-Region commands and messages, with a larger bound than `make test` uses.
@@ -81,8 +88,8 @@ fix: tools
 bench: tools
 	$(CARGO) run --profile dist --package keyrum-benches -- $(BENCH_ARGS)
 
-# Runs SEEDS simulations, starting at seed SEED, and writes an HTML report of the first one. The default of 200 seeds
-# takes about five minutes on 2 cores. A given seed always produces the same trace.
+# Runs SEEDS simulations, starting at seed SEED, and writes an HTML report of the first one. A given
+# seed always produces the same trace.
 lab: tools
 	$(CARGO) build --release --package keyrum
 	$(CARGO) run --quiet --release --package keyrum -- lab sim --seed $(SEED) --regions $(REGIONS) \

@@ -122,7 +122,8 @@ sed -i.old "s/^version = .*/version = \"$version\"/" "$work/python/pyproject.tom
 pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir "$work" "$work/python"
 # Repack the wheel with the binary inside, and tag it for this platform.
 wheel unpack --dest "$work" "$work"/keyrum-*.whl >/dev/null
-inside=$work/keyrum-$version
+# Python spells a pre-release differently: 1.1.0-rc.1 becomes 1.1.0rc1.
+inside=$(dirname "$work"/keyrum-*/keyrum-*.dist-info)
 mkdir -p "$inside/keyrum/bin"
 cp "$binary" "$beside/THIRD-PARTY-LICENSES" LICENSE "$inside/keyrum/bin/"
 sed -i.old -e "s/^Tag: .*/Tag: py3-none-$wheel/" -e 's/^Root-Is-Purelib: .*/Root-Is-Purelib: false/' \

@@ -10,6 +10,7 @@ mod console;
 mod control;
 mod drop_in;
 mod fault;
+mod handle;
 mod hosts;
 mod lab;
 mod monitoring;

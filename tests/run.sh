@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs every test but the long fault runs, then lists the tests that were skipped: `make test`.
+# Runs the quick tier of tests, or with `all` the extended tier too. Ends with the skipped tests, the slowest tests and
+# the time of each stage. CONTRIBUTING.md describes the tiers.
 #
 # With KEYRUM_ALLOWED_SKIPS set, as in CI, a skip fails the run unless the variable lists its prerequisite.
 set -euo pipefail
@@ -14,18 +15,60 @@ export KEYRUM_SKIPS_FILE=$target/skipped-tests.tsv
 # Property tests generate the same cases in every run. Set another seed to generate other cases.
 export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
 
-# Always `--workspace`: for a single package, Cargo would enable other features and build the dependencies again.
-"$cargo" build --workspace --all-targets
-: >"$KEYRUM_SKIPS_FILE"
-
+# The targets with `test = false` in their manifests, which need the AWS SDK or are benchmarks.
+extended_targets=(--test e2e --test procedures --bin keyrum-benches)
+timings=$target/test-times.tsv
 status=0
-if "$cargo" nextest --version >/dev/null 2>&1; then
-  "$cargo" nextest run --workspace || status=$?
-  "$cargo" test --workspace --doc --quiet || status=$?
-else
-  "$cargo" test --workspace --no-fail-fast || status=$?
-fi
-clients/test.sh || status=$?
+stages=
 
+# Runs a command, and records its time and result. Arguments: NAME COMMAND...
+stage() {
+  local name=$1 began=$SECONDS result=0
+  shift
+  "$@" || result=$?
+  stages+=$(printf '%7d s  %s' $((SECONDS - began)) "$name")
+  ((result == 0)) || { stages+=' (FAILED)'; status=$result; }
+  stages+=$'\n'
+}
+
+# Always `--workspace`: for a single package, Cargo would enable other features and build the dependencies again.
+build() {
+  "$cargo" test --workspace --no-run "$@" 2>&1 | grep --line-buffered -v '^ *Executable '
+}
+
+# Runs tests with cargo's arguments, and appends their times to $timings. Only nextest times each test.
+run() {
+  local result=0 report=target/nextest/default/junit.xml
+  if "$cargo" nextest --version >/dev/null 2>&1; then
+    "$cargo" nextest run --workspace "$@" || result=$?
+    sed -En 's/.*<testcase name="([^"]*)" classname="([^"]*)".* time="([^"]*)".*/\3\t\2 \1/p' "$report" >>"$timings"
+  else
+    "$cargo" test --workspace --no-fail-fast "$@" 2>&1 | tee "$target/test-output.txt" || result=$?
+    awk '/^ *Running / { binary = $NF; gsub(/.*\/|-[0-9a-f]*\)/, "", binary) }
+      /^test result: / { print $NF + 0 "\tall tests of " binary }' "$target/test-output.txt" >>"$timings"
+  fi
+  return "$result"
+}
+
+mkdir -p "$target"
+: >"$KEYRUM_SKIPS_FILE"
+: >"$timings"
+
+stage 'quick tier: build' build --tests
+((status == 0)) || exit "$status"
+stage 'quick tier: tests' run --tests -- --skip extended_
+if [[ ${1-} == all ]]; then
+  stage 'extended tier: build' build "${extended_targets[@]}"
+  stage 'extended tier: examples and libraries' "$cargo" build --workspace --lib --examples
+  stage 'extended tier: long simulations and checks' run --tests -- extended_
+  stage 'extended tier: real processes' run "${extended_targets[@]}"
+  stage 'extended tier: documentation examples' "$cargo" test --workspace --doc --quiet
+  stage 'extended tier: client packages' clients/test.sh
+fi
+
+echo
 tests/skips.sh "$KEYRUM_SKIPS_FILE" || status=$?
+echo 'Slowest tests:'
+LC_ALL=C sort -rn "$timings" | awk -F '\t' 'NR <= 10 { printf "%7.1f s  %s\n", $1, $2 }'
+printf 'Stages:\n%s%7d s  in total\n' "$stages" "$SECONDS"
 exit "$status"

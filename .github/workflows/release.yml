@@ -19,9 +19,12 @@ permissions:
 jobs:
   packages:
     strategy:
+      fail-fast: false
       matrix:
         machine: [ubuntu-24.04, ubuntu-24.04-arm, macos-15, macos-15-intel]
     runs-on: ${{ matrix.machine }}
+    # Only x86-64 Linux has been tried. The release is published without a platform that fails.
+    continue-on-error: ${{ matrix.machine != 'ubuntu-24.04' }}
     steps:
       - uses: actions/checkout@v4
       - name: Check that the tag matches the version
@@ -55,10 +58,12 @@ jobs:
         with:
           path: packages
           merge-multiple: true
-      - name: Create the release with the packages of all platforms
+      - name: Create the release with the packages that were built
         env:
           GH_TOKEN: ${{ github.token }}
-        run: gh release create "$GITHUB_REF_NAME" packages/* --repo "$GITHUB_REPOSITORY" --generate-notes
+        run: |
+          gh release create "$GITHUB_REF_NAME" packages/* --repo "$GITHUB_REPOSITORY" --generate-notes \
+            --prerelease="${{ contains(github.ref_name, '-') }}"
 
   images:
     needs: packages

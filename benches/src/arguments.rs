@@ -32,6 +32,7 @@ Parts (all of them, unless some are named):
   authorize   CPU time of authorization
   sigv4       CPU time of signature verification
   spans       CPU time of disabled tracing
+  sim         simulated time per second of `lab sim`, against a released binary
   primitives  each algorithm against its library and openssl, and through the API
 
 Options:
@@ -44,6 +45,7 @@ Options:
   --keyrum FILE   the binary to measure [default: build it from the working tree]
   --commit REV    the commit that the binary in --keyrum was built from [default: unknown]
   --etcd FILE     another etcd to compare with, besides the one on PATH; may be repeated
+  --released FILE the released keyrum binary that `sim` compares with
 
 Comparisons with a baseline that is not installed are skipped. See benches/README.md.
 ";
@@ -73,11 +75,12 @@ pub(crate) enum Part {
     Outside,
     Hsm,
     Spans,
+    Sim,
 }
 
 impl Part {
     /// In the order of a full run, which is also that of the headline rows.
-    pub(crate) const ALL: [Self; 22] = [
+    pub(crate) const ALL: [Self; 23] = [
         Self::Create,
         Self::Encrypt,
         Self::Failover,
@@ -99,6 +102,7 @@ impl Part {
         Self::Authorize,
         Self::Sigv4,
         Self::Spans,
+        Self::Sim,
         Self::Primitives,
     ];
 }
@@ -128,6 +132,7 @@ impl fmt::Display for Part {
             Self::Outside => "outside",
             Self::Hsm => "hsm",
             Self::Spans => "spans",
+            Self::Sim => "sim",
         })
     }
 }
@@ -143,6 +148,7 @@ pub(crate) struct Arguments {
     pub(crate) keyrum: Option<PathBuf>,
     pub(crate) commit: Option<String>,
     pub(crate) etcds: Vec<PathBuf>,
+    pub(crate) released: Option<PathBuf>,
 }
 
 impl Arguments {
@@ -157,6 +163,7 @@ impl Arguments {
             keyrum: None,
             commit: None,
             etcds: Vec::new(),
+            released: None,
         };
         let mut rest = given.iter();
         while let Some(word) = rest.next() {
@@ -167,6 +174,7 @@ impl Arguments {
                 "--data" => arguments.data = value()?.into(),
                 "--keyrum" => arguments.keyrum = Some(value()?.into()),
                 "--commit" => arguments.commit = Some(value()?.clone()),
+                "--released" => arguments.released = Some(value()?.into()),
                 "--etcd" => arguments.etcds.push(value()?.into()),
                 "--seconds" => {
                     let seconds = value()?.parse().ok().filter(|s| (0.1..=600.0).contains(s));

@@ -58,6 +58,8 @@ struct Setting {
     keys: usize,
     /// The versions of etcd to compare with.
     etcds: Vec<etcd::Program>,
+    /// A released `keyrum` binary to compare with.
+    released: Option<PathBuf>,
 }
 
 fn main() -> ExitCode {
@@ -96,6 +98,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     };
     let setting = Setting {
         etcds,
+        released: arguments.released.clone(),
         keyrum,
         folder: folder.path().to_owned(),
         slice_seconds: arguments.slice_seconds,
@@ -248,6 +251,7 @@ async fn measure(part: Part, setting: &Setting, report: &mut Report) -> Result<(
         Part::Outside => parts::outside::run(setting, report).await,
         Part::Hsm => parts::hsm::run(setting, report).await,
         Part::Spans => parts::spans::run(setting, report),
+        Part::Sim => parts::sim::run(setting, report),
     }
 }
 

@@ -17,7 +17,7 @@ repository=${1,,} version=$2 directory=$3
 list=localhost/keyrum-publish-$$
 trap 'podman manifest rm "$list" >/dev/null 2>&1 || true' EXIT
 
-for archive in "$directory/keyrum-$version"-{image,slim}-linux-{x86_64,aarch64}.tar; do
+for archive in "$directory/keyrum-$version"-{image,slim}-linux-x86_64.tar; do
   [[ -f $archive ]] || fail "$archive is missing"
 done
 
@@ -27,6 +27,7 @@ publish() {
   [[ $version == *-* ]] || tags+=("$3")
   podman manifest create "$list" >/dev/null
   for archive in "$directory/keyrum-$version-$1"-linux-{x86_64,aarch64}.tar; do
+    [[ -f $archive ]] || { echo "publish.sh: $archive is missing, so its architecture is left out" >&2; continue; }
     podman manifest add "$list" "docker-archive:$archive" >/dev/null
   done
   for tag in "${tags[@]}"; do

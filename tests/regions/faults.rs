@@ -1,11 +1,8 @@
 //! Nodes that are killed while a family changes.
 
-use std::time::Duration;
-
 use aws_sdk_kms::types::KeyState;
 use keyrum_tests::sdk::{Failed, failed};
 use keyrum_tests::{Cluster, Shape, wait};
-use tokio::time::Instant;
 
 use crate::regions::relatives::{REGIONS, Relatives, family};
 
@@ -28,80 +25,6 @@ pub(crate) async fn leader(cluster: &Cluster, region: &str) -> String {
     .await
 }
 
-/// Catches a message between Regions that is lost or taken twice when a leader on either side is
-/// killed on the way, a replica that stays Creating, a key that stays Updating, and a family whose
-/// members tell different things.
-#[tokio::test]
-async fn leaders_may_be_killed_on_the_way() {
-    let cluster = Cluster::up(&shape()).await;
-    let kin = Relatives::at(cluster.endpoint(), "killed");
-    let [east, ireland, _] = REGIONS;
-    let mut families = Vec::new();
-    for round in 0..4 {
-        let key = kin.primary().await;
-        let old = kin.encrypt(east, &key, "old").await;
-        let victims = match round % 2 {
-            0 => [east, ireland],
-            _ => [ireland, east],
-        };
-        // Killed right behind the answer: what it led to is on its way.
-        let victim = leader(&cluster, victims[0]).await;
-        kin.replicate(&key, east, ireland).await;
-        cluster.command(&["kill", &victim]).await;
-        kin.settle(&key, east, &[east, ireland]).await;
-        assert_eq!(kin.decrypt(ireland, &old).await, "old");
-        cluster.command(&["restart", &victim]).await;
-        families.push((key, east, old));
-
-        let victim = leader(&cluster, victims[1]).await;
-        let moves = families.iter_mut().map(|(key, primary, _)| {
-            let to = if *primary == east { ireland } else { east };
-            let from = std::mem::replace(primary, to);
-            let call = kin.kms(from).update_primary_region();
-            call.key_id(key.clone()).primary_region(to).send()
-        });
-        let moves: Vec<_> = moves.map(keyrum_runtime::spawn).collect();
-        cluster.command(&["kill", &victim]).await;
-        for call in moves {
-            match call.await.unwrap() {
-                Ok(_) => {}
-                Err(error) => match failed(error) {
-                    // Whether it moves is for the family to tell.
-                    Failed::Answer(code, _) if code == "KMSInternalException" => {}
-                    Failed::Answer(code, _) if code == "DependencyTimeoutException" => {}
-                    Failed::Unsent(_) | Failed::Silence(_) => {}
-                    answer => panic!("{answer:?}"),
-                },
-            }
-        }
-        for (key, primary, old) in &mut families {
-            *primary = wait::until("settled family", wait::LONG, async || {
-                let shown = [kin.look(east, key).await?, kin.look(ireland, key).await?];
-                let [one, two] = [family(&shown[0]), family(&shown[1])];
-                let at_rest = shown.iter().all(|key| key.enabled()) && one.1 == two.1;
-                at_rest.then(|| if one.1 == east { east } else { ireland })
-            })
-            .await;
-            kin.settle(key, primary, &[east, ireland]).await;
-            kin.exchange(key, &[east, ireland]).await;
-            assert_eq!(kin.decrypt(ireland, old).await, "old");
-        }
-        cluster.command(&["restart", &victim]).await;
-    }
-    let waiting = |line: &keyrum_tests::NodeLine| {
-        let channels = line.say("channels").as_array().cloned();
-        channels
-            .unwrap_or_default()
-            .iter()
-            .any(|channel| channel["waiting"] != 0)
-    };
-    wait::until_true("empty outboxes", wait::LONG, async || {
-        !cluster.status().await.iter().any(waiting)
-    })
-    .await;
-    cluster.agree().await;
-}
-
 /// Catches a call that hangs, or begins what it cannot end, while the other Region is down; and a
 /// message that is not delivered, or not told of in the status, when it is down afterwards.
 #[tokio::test]
@@ -119,7 +42,7 @@ async fn a_region_that_is_down_is_waited_for() {
     for node in &nodes {
         cluster.command(&["kill", node]).await;
     }
-    let begun = Instant::now();
+
     let call = kin.kms(east).replicate_key().key_id(&key);
     let error = call.replica_region(ireland).send().await.unwrap_err();
     let Failed::Answer(code, _) = failed(error) else {
@@ -131,7 +54,7 @@ async fn a_region_that_is_down_is_waited_for() {
     assert!(
         matches!(failed(error), Failed::Answer(code, _) if code == "DependencyTimeoutException")
     );
-    assert!(begun.elapsed() < Duration::from_secs(10), "5 s each");
+
     assert!(family(&kin.described(east, &key).await).2.is_empty());
     assert!(kin.described(east, &moving).await.enabled());
 

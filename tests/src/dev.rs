@@ -147,7 +147,8 @@ pub(crate) async fn read_ready(file: &Path, child: &mut Child, output: &Path) ->
 }
 
 /// One `keyrum dev --ephemeral` of two Regions for all tests of this process that keep to an
-/// account of their own. It stops when the process ends, however that happens.
+/// account of their own. It stops when the process ends, however that happens. Under nextest, each test is a process
+/// and so has its own.
 pub async fn shared_dev() -> &'static Ready {
     static DEV: OnceCell<Dev> = OnceCell::const_new();
     let start = async || {

@@ -39,6 +39,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("prerequisites", &[]),
     // Generates the reference pages from the source files and the binary, without linking Keyrum.
     ("reference", &[]),
+    ("tidy", &[]),
 ];
 
 /// Outside crates that only some of ours may know, and why.

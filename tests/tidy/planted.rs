@@ -54,7 +54,10 @@ fn every_bug_has_a_place_and_a_line() {
 fn what_is_shipped_has_no_bugs_to_plant() {
     for (name, text) in tree::texts() {
         let settings = name.ends_with("Cargo.toml") || name.ends_with("config.toml");
-        let sets = settings && text.contains("debug-assertions");
+        let mut tables = text
+            .split("\n[")
+            .filter(|table| !table.starts_with("profile.dev"));
+        let sets = settings && tables.any(|table| table.contains("debug-assertions"));
         assert!(!sets, "{name} sets debug-assertions");
     }
 }

@@ -7,10 +7,11 @@ use serde_json::Value;
 
 /// The repository's folder.
 pub(crate) fn root() -> PathBuf {
-    let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
-    tests
-        .parent()
-        .expect("the tests' package is a folder of the repository")
+    let package = Path::new(env!("CARGO_MANIFEST_DIR"));
+    package
+        .ancestors()
+        .nth(2)
+        .expect("this package is in tests/tidy")
         .to_owned()
 }
 

@@ -20,5 +20,6 @@ pub(crate) mod peers;
 pub(crate) mod primitives;
 pub(crate) mod regions;
 pub(crate) mod sigv4;
+pub(crate) mod sim;
 pub(crate) mod spans;
 pub(crate) mod store;

@@ -35,6 +35,7 @@ pub(super) const SECTIONS: [(&str, &[Part]); 10] = [
             Part::Spans,
         ],
     ),
+    ("Simulator", &[Part::Sim]),
     ("Cryptographic primitives", &[Part::Primitives]),
 ];
 

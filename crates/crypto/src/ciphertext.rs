@@ -123,7 +123,7 @@ pub fn encrypt(
     blob.extend_from_slice(&checksum(&blob));
     blob.extend_from_slice(derived.commitment());
     blob.extend_from_slice(nonce);
-    debug_assert_eq!(blob.len(), SEALED_AT);
+    assert_eq!(blob.len(), SEALED_AT);
 
     let aad = associated_data(&blob, context);
     blob.extend_from_slice(plaintext);

@@ -49,7 +49,7 @@ impl MaterialSecret {
 
     /// So many random bytes.
     pub(crate) fn random(length: usize, entropy: &dyn Entropy) -> Self {
-        debug_assert!((1..=MATERIAL_BYTES_MAX).contains(&length));
+        assert!((1..=MATERIAL_BYTES_MAX).contains(&length));
         let mut bytes = Zeroizing::new(vec![0; length].into_boxed_slice());
         entropy.fill(&mut bytes);
         Self(bytes)

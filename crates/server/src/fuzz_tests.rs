@@ -117,7 +117,7 @@ proptest! {
 
 /// Catches bytes that every parser must survive and random ones do not hit: for each operation.
 #[test]
-fn known_attacks_are_refused() {
+fn extended_known_attacks_are_refused() {
     let mut attacks: Vec<Vec<u8>> = vec![
         b"{\"KeyId\":\"\xff\xfe\"}".to_vec(),
         br#"{"KeyId":"\ud800"}"#.to_vec(),

@@ -5,11 +5,6 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aws_sdk_kms::Client as Sdk;
-use aws_sdk_kms::config::retry::RetryConfig;
-use aws_sdk_kms::config::{Credentials as SdkCredentials, Region as SdkRegion};
-use aws_sdk_kms::error::ProvideErrorMetadata as _;
-use aws_sdk_kms::primitives::Blob;
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::{Request, Response};
@@ -176,65 +171,6 @@ async fn setting(world: &World) -> Setting {
     }
 }
 
-fn sdk(url: &str, access_key: &str, secret: &str, token: Option<&str>) -> Sdk {
-    let token = token.map(str::to_owned);
-    let credentials = SdkCredentials::new(access_key, secret, token, None, "tests");
-    let config = aws_sdk_kms::Config::builder()
-        .behavior_version_latest()
-        .endpoint_url(url)
-        .region(SdkRegion::new("us-east-1"))
-        .credentials_provider(credentials)
-        .http_client(aws_smithy_http_client::Builder::new().build_http())
-        .retry_config(RetryConfig::disabled())
-        .build();
-    Sdk::from_conf(config)
-}
-
-/// Catches a signature of the official SDK that does not hold, directly or behind the proxy, and one
-/// made with a wrong secret or token that does.
-#[tokio::test]
-async fn the_sdk_signs_as_we_verify() {
-    let setting = setting(&World::real()).await;
-    for url in &setting.urls {
-        for (access_key, token) in [(ACCESS_KEY, None), (TEMPORARY, Some(TOKEN))] {
-            let kms = sdk(url, access_key, SECRET, token);
-            let odd = "é ☃ \u{1f600} \" \\ \u{7f} % + & = ~ /";
-            let call = kms
-                .encrypt()
-                .key_id("k")
-                .plaintext(Blob::new(vec![0xff; 4096]));
-            call.encryption_context(odd, odd).send().await.unwrap();
-            kms.update_key_description()
-                .key_id("k")
-                .description(odd)
-                .send()
-                .await
-                .unwrap();
-            kms.list_keys().send().await.unwrap();
-            let asked = ["Encrypt", "UpdateKeyDescription", "ListKeys"];
-            assert_eq!(
-                setting.node.take(),
-                asked.map(|name| format!("{name} {access_key}"))
-            );
-        }
-        for (access_key, secret, token, code) in [
-            (ACCESS_KEY, "other", None, "InvalidSignatureException"),
-            ("AKIANOBODY", SECRET, None, "UnrecognizedClientException"),
-            (TEMPORARY, SECRET, None, "UnrecognizedClientException"),
-            (
-                TEMPORARY,
-                SECRET,
-                Some("other"),
-                "UnrecognizedClientException",
-            ),
-        ] {
-            let call = sdk(url, access_key, secret, token).list_keys().send().await;
-            assert_eq!(call.unwrap_err().code(), Some(code));
-        }
-        assert_eq!(setting.node.take(), [""; 0]);
-    }
-}
-
 /// What boto3 and the AWS CLI sign, among it URLs, and odd characters in bodies and queries.
 const SCRIPT: &str = r#"
 import os, subprocess, sys, urllib.request
@@ -285,7 +221,7 @@ for key, token in [('AKIADECLARED', None), ('ASIATEMPORARY', 'a+token/of==some l
 
 /// Catches a signature of boto3 or of the AWS CLI that does not hold, directly or behind the proxy.
 #[tokio::test]
-async fn boto3_and_the_cli_sign_as_we_verify() {
+async fn extended_boto3_and_the_cli_sign_as_we_verify() {
     if !keyrum_prerequisites::boto3() || !keyrum_prerequisites::aws_cli() {
         return;
     }

@@ -58,7 +58,7 @@ pub(super) fn smallest(spec: &Spec, whole: &[Entry]) -> Evidence {
         let made = source(spec, &with, &shrinker.last);
         part.extend(with.into_iter().filter(|entry| Some(entry.call) == made));
     }
-    debug_assert_ne!(
+    assert_ne!(
         search(spec, &part, &mut STEPS_MAX.clone()),
         Found::Order,
         "what is shown must itself be without an order"

@@ -9,7 +9,7 @@ use crate::scenario::{Scenario, Stage};
 
 fn parse(script: &str, stage: Stage) -> Result<Scenario, String> {
     let text = format!(
-        "title = 't'\nscript = '''\nkey = us-east-1 CreateKey\n{script}\n'''\n[topology]\nregions = 2\n[values]\nmode = 'local'"
+        "title = 't'\nscript = '''\nkey = us-east-1 CreateKey\n{script}\n'''\n[topology]\nregions = 2"
     );
     Scenario::parse("s.toml".as_ref(), &text, stage).map_err(|error| error.to_string())
 }
@@ -34,7 +34,7 @@ fn mistakes_are_rejected_with_their_line() {
             "did you mean `KeyId`?",
         ),
         ("expect us-east-1/leader != old", 4, "only with a node"),
-        ("expect $key.KeyId !== $key.KeyId", 4, "not a sign"),
+        ("expect $key.KeyId !==$key.KeyId", 4, "not a sign"),
         (
             "expect $key.KeyId != a and $key.Enabled = true",
             4,
@@ -130,7 +130,7 @@ fn mistakes_are_rejected_with_their_line() {
 fn every_operation_can_be_called() {
     for operation in Model::get().operations() {
         let script = format!(
-            "us-east-1 reads=$mode {} => ValidationException",
+            "us-east-1 reads=local {} => ValidationException",
             operation.name
         );
         assert_eq!(parse(&script, Stage::Simulation).map(drop), Ok(()));

@@ -11,7 +11,7 @@ fn with(disaster: &'static str, seed: u64) -> Run<'static> {
 
 /// Catches a recovery that leaves members that disagree, discards material, or depends on anything but the seed.
 #[test]
-fn the_runbook_recovers_from_each_disaster() {
+fn extended_the_runbook_recovers_from_each_disaster() {
     for disaster in ["log-loss", "region-loss"] {
         let [(verdict, trace), (again, _)] = [(); 2].map(|()| with(disaster, 1).observe(Some("")));
         assert!(verdict.passed(), "{verdict}");
@@ -22,10 +22,10 @@ fn the_runbook_recovers_from_each_disaster() {
 
 /// Catches a simulation that would miss members with different material, or a key that stays in the state Updating.
 #[test]
-fn resending_records_does_not_repair_a_log_loss() {
+#[ignore = "a search over up to 40 seeds; the planted bug's own scenario runs in the extended tier"]
+fn many_seeds_show_that_resending_does_not_repair_a_log_loss() {
     let mut missing = vec!["key material", "is still in state Updating"];
-    // The first two seeds suffice, unless a change of timing moves them.
-    for seed in [64].into_iter().chain(19..=29) {
+    for seed in 1..=40 {
         let run = Run {
             plant: Some("reunion-only-resends"),
             ..with("log-loss", seed)

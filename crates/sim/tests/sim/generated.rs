@@ -216,7 +216,7 @@ fn none_fails(seeds: impl Iterator<Item = u64> + Send) -> usize {
 
 /// Catches a checker, workload or time limit that fails correct code in a scenario that nobody wrote by hand.
 #[test]
-fn a_few_generated_scenarios_do_not_fail() {
+fn extended_a_few_generated_scenarios_do_not_fail() {
     assert!(none_fails(1..=10) >= 3, "too few scenarios were conclusive");
 }
 

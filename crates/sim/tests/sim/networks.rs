@@ -43,13 +43,13 @@ fn catch_up(snapshot_every: u64) -> usize {
 
 /// Catches log batches that time out forever on a narrow link.
 #[test]
-fn a_follower_catches_up_by_log_at_one_megabit() {
+fn extended_a_follower_catches_up_by_log_at_one_megabit() {
     assert_eq!(catch_up(100_000), 0);
 }
 
 /// Catches a snapshot transfer that stalls or restarts on a narrow link.
 #[test]
-fn a_follower_catches_up_by_snapshot_at_one_megabit() {
+fn extended_a_follower_catches_up_by_snapshot_at_one_megabit() {
     assert_eq!(catch_up(500), 1);
 }
 

@@ -113,7 +113,7 @@ fn a_shrunk_plan_keeps_only_the_selected_triggers() {
 
 /// Catches failures under random triggered faults, and triggers that the seed does not determine.
 #[test]
-fn the_shipped_scenario_passes_deterministically() {
+fn extended_the_shipped_scenario_passes_deterministically() {
     let file = Path::new(crate::ALL_FAULTS).with_file_name("event-faults.toml");
     same_trace(Run::of(1, &file));
     // The last seed replaces every node of a Region that the workload's clients started with.

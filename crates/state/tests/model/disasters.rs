@@ -412,7 +412,7 @@ fn families_survive_the_loss_of_a_region() {
 
 /// Catches the same with three members and more commands.
 #[test]
-fn larger_families_recover_from_every_disaster() {
+fn extended_larger_families_recover_from_every_disaster() {
     let starts = [
         start(
             &[1],

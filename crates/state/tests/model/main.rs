@@ -405,7 +405,7 @@ fn an_end_reaches_whoever_leads() {
 /// Catches a family that rotates to imported material which a member lacks, a primary that does not
 /// know who has it, and a version that comes back after it was deleted.
 #[test]
-fn families_rotate_to_imported_material() {
+fn extended_families_rotate_to_imported_material() {
     for (what, start) in imports() {
         all_hold(what, vec![start], 300);
     }
@@ -436,7 +436,7 @@ fn long_families_hold_in_every_interleaving_of_five_commands() {
 
 /// Catches a model that never gets to what it is to check.
 #[test]
-fn the_model_gets_everywhere() {
+fn extended_the_model_gets_everywhere() {
     let start = World::new(&[1, 2], Asks::Any(3), &[]);
     let first = start.regions[0].family(world::key_ref()).unwrap().clone();
     let model = Families {

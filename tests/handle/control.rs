@@ -8,7 +8,7 @@ use keyrum::{Answer, Cluster, OutageMode};
 use keyrum_tests::sdk::{self, HERE, THERE};
 
 fn start() -> (Cluster, Client, Client) {
-    let cluster = crate::cluster().start().unwrap();
+    let cluster = super::cluster().start().unwrap();
     let [here, there] = [HERE, THERE].map(|region| sdk::client(cluster.endpoint(), region, "test"));
     (cluster, here, there)
 }

@@ -1,17 +1,15 @@
 //! Whole runs. Each is a process of its own: only the first run of a process is fixed by its seed.
 
-#[path = "sim/disasters.rs"]
 mod disasters;
-#[path = "sim/generated.rs"]
 mod generated;
-#[path = "sim/networks.rs"]
 mod networks;
-#[path = "sim/results.rs"]
+mod opinion;
+mod planted;
 mod results;
-#[path = "sim/scripts.rs"]
+mod scenarios;
 mod scripts;
-#[path = "sim/triggers.rs"]
 mod triggers;
+mod workloads;
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -212,14 +210,14 @@ const ALL_FAULTS: &str = concat!(
 
 /// Catches any loss, repetition, disagreement or failure to heal that a few fixed seeds meet.
 #[test]
-fn a_few_seeds_pass() {
+fn extended_a_few_seeds_pass() {
     all_pass(&[1, 2, 3, 4].map(|seed| Run::new(seed, 1, 0.5)));
 }
 
 /// Catches the same between Regions: two primaries, a ciphertext that a member cannot decrypt, a
 /// message lost or taken twice, a family that does not come to rest.
 #[test]
-fn a_few_seeds_of_three_regions_pass() {
+fn extended_a_few_seeds_of_three_regions_pass() {
     all_pass(&[2, 3].map(|seed| Run::new(seed, 3, 0.5)));
 }
 
@@ -241,7 +239,7 @@ fn two_runs_of_a_seed_write_the_same_trace() {
 
 /// Catches the same in what Regions tell each other: keys, wrapping, couriers.
 #[test]
-fn two_runs_of_three_regions_write_the_same_trace() {
+fn extended_two_runs_of_three_regions_write_the_same_trace() {
     same_trace(Run::new(8, 3, 0.25));
 }
 
@@ -278,7 +276,7 @@ fn same_trace(run: Run<'_>) {
 /// Catches faults that are left in a plan although it goes without them, and a shorter plan that does
 /// not do again what it did.
 #[test]
-fn a_failing_plan_is_shortened() {
+fn extended_a_failing_plan_is_shortened() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("verdict");
     let verdict = |seed: u64, faults: Option<BTreeSet<usize>>| -> Verdict {
@@ -316,7 +314,7 @@ fn a_failing_plan_is_shortened() {
 /// Catches a group of one, two, four or five nodes that fails where three do not, and a check that asks
 /// for what such a group cannot show.
 #[test]
-fn groups_of_any_size_pass() {
+fn extended_groups_of_any_size_pass() {
     let sized = |(seed, regions, nodes, minutes)| Run {
         nodes,
         ..Run::new(seed, regions, minutes)
@@ -405,7 +403,7 @@ const FORGETFUL: [&str; 5] = [
 /// Catches a node that goes on though it has forgotten what it acknowledged or voted, changes that are answered
 /// and never made since such a node repeats the numbers of its requests, and a leader that takes harm.
 #[test]
-fn nodes_that_forget_do_no_harm() {
+fn extended_nodes_that_forget_do_no_harm() {
     let topology = "regions = 1\nnodes = 3\nsnapshot_every = 50";
     let file = scenario("forgetful", topology, 0.75, &FORGETFUL);
     all_pass(&[1, 2, 3, 4, 5, 6].map(|seed| Run::of(seed, &file)));
@@ -415,7 +413,7 @@ fn nodes_that_forget_do_no_harm() {
 /// partitions, losses, repetitions, disks that lose, tear and flip, clocks that jump, and changing
 /// groups.
 #[test]
-fn every_listed_fault_takes_effect_and_nothing_breaks() {
+fn extended_every_listed_fault_takes_effect_and_nothing_breaks() {
     let network = scenario("network", "regions = 1\nnodes = 5", 0.75, &NETWORK);
     let disks = scenario(
         "disks",
@@ -435,14 +433,14 @@ fn every_listed_fault_takes_effect_and_nothing_breaks() {
 
 /// Catches what the explained scenario would find: every kind of fault, by chance.
 #[test]
-fn a_few_seeds_of_all_faults_pass() {
+fn extended_a_few_seeds_of_all_faults_pass() {
     all_pass(&[1, 2, 3, 4].map(|seed| Run::of(seed, Path::new(ALL_FAULTS))));
 }
 
 /// Catches anything that a seed does not fix in nodes that join, messages that come twice, and disks
 /// that are slow.
 #[test]
-fn two_runs_of_a_scenario_write_the_same_trace() {
+fn extended_two_runs_of_a_scenario_write_the_same_trace() {
     let faults = [&MEMBERS[..], &DISKS[3..4]].concat();
     let file = scenario("same", "regions = 3\nnodes = 3", 0.5, &faults);
     same_trace(Run::of(7, &file));

@@ -1,7 +1,5 @@
 //! A domain key that is rotated under a service at work, on a Region of one node over a disk in memory.
 
-mod one_node;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +17,7 @@ use keyrum_types::AccountId;
 use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
 
-use one_node::one_node;
+use crate::one_node::one_node;
 
 fn account() -> AccountId {
     "111122223333".parse().unwrap()

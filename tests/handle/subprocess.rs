@@ -12,7 +12,7 @@ const CHILD: &str = "CLUSTER_TEST_CHILD";
 /// Runs one test of this binary as the arguments of `parent`, and returns the exit code and all output.
 fn run_child(mut parent: Command, test: &str) -> (Option<i32>, String) {
     parent.arg(env::current_exe().unwrap());
-    parent.args(["--exact", &format!("subprocess::{test}")]);
+    parent.args(["--exact", &format!("handle::subprocess::{test}")]);
     let output = parent
         .env(CHILD, "1")
         .stdin(Stdio::null())
@@ -26,7 +26,7 @@ fn run_child(mut parent: Command, test: &str) -> (Option<i32>, String) {
 #[tokio::test]
 async fn a_panic_prints_calls_and_faults() {
     if env::var_os(CHILD).is_some() {
-        let cluster = crate::cluster().regions([HERE]).start().unwrap();
+        let cluster = super::cluster().regions([HERE]).start().unwrap();
         cluster.command(["fault", "lag"]).unwrap();
         let _outage = cluster.outage(HERE, OutageMode::Unavailable).unwrap();
         let kms = sdk::client(cluster.endpoint(), HERE, "test");
@@ -52,7 +52,7 @@ async fn a_panic_prints_calls_and_faults() {
 async fn the_explorer_sees_all_calls_except_set_up_calls() {
     if env::var_os(CHILD).is_some() {
         for _ in 0..2 {
-            let cluster = crate::cluster().start().unwrap();
+            let cluster = super::cluster().start().unwrap();
             let kms = sdk::client(cluster.endpoint(), HERE, "test");
             let setup = cluster.setup().unwrap();
             cluster.setup().unwrap().clear().unwrap();

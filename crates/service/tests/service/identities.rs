@@ -1,8 +1,6 @@
 //! Identities on a Region of one node over a disk in memory: declared, changed, looked up, and given
 //! temporary credentials.
 
-mod one_node;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,7 +18,7 @@ use keyrum_types::{AccountId, Clock, UnixMillis};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use one_node::one_node;
+use crate::one_node::one_node;
 
 const ADA: &str = "AKIAADA0000000000001";
 const ROLE: &str = "arn:aws:iam::111122223333:role/ops/deploy";

@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 
 use keyrum_store::{Fate, Folder, RealDisk, SimDisk, Store, StoreConfig, StoreError};
 
-mod content;
-use content::check;
+use crate::content::check;
 
 const FOLDER: &str = "data";
 const FILES: [&str; 3] = ["mark", "journal", "snapshots/00000000000000000020.snap"];

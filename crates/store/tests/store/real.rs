@@ -11,8 +11,7 @@ use keyrum_store::{
     DiskFault, DiskFaults, FailingDisk, LogRow, RealDisk, Store, StoreConfig, StoreError,
 };
 
-mod content;
-use content::{check, rows};
+use crate::content::{check, rows};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 

@@ -1,9 +1,5 @@
 //! Every planted bug is found by a run, and by the check that is there for it. Each run is a process of
 //! its own: only the first run of a process is fixed by its seed.
-#![cfg(debug_assertions)]
-
-#[path = "planted/opinion.rs"]
-mod opinion;
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -14,6 +10,8 @@ use keyrum_lab::scenario::{Scenario, Stage};
 use keyrum_sim::plant::Plant;
 use keyrum_sim::{Disaster, SimOptions, Verdict, record, run};
 use keyrum_types::planted::Bug;
+
+use crate::opinion;
 
 /// What the child process reads instead of arguments, which belong to the test harness.
 const SEED: &str = "KEYRUM_LAB_SEED";
@@ -26,6 +24,9 @@ const HISTORY: &str = "KEYRUM_LAB_HISTORY";
 
 /// How many seeds may be needed.
 const SEEDS_MAX: u64 = 200;
+
+/// Most scenarios reach their bug with every seed. A few depend on a race, and need up to this many.
+const DIRECTED_SEEDS_MAX: u64 = 16;
 
 /// The check that reports each bug in its scenario, `tests/planted/BUG.toml`.
 const FOUND: [(&str, &str); 30] = [
@@ -114,7 +115,7 @@ fn scenario(plant: Plant) -> (String, Scenario) {
 /// All faults that come by chance, but none that is about a bug of [`NEEDS_ITS_FAULT`].
 fn other_faults(plant: Plant) -> (String, Scenario) {
     let name = "all-faults.toml";
-    let text = include_str!("../../../cluster-config/experiments/all-faults.toml");
+    let text = include_str!("../../../../cluster-config/experiments/all-faults.toml");
     let parse = |text: &str| Scenario::parse(Path::new(name), text, Stage::Simulation).unwrap();
     let all = parse(text);
     let kinds = all
@@ -188,7 +189,12 @@ impl Running {
         let file = tempfile::NamedTempFile::new().unwrap();
         let mut command = Command::new(std::env::current_exe().unwrap());
         command
-            .args(["one_run", "--exact", "--ignored", "--test-threads=1"])
+            .args([
+                "planted::one_run",
+                "--exact",
+                "--ignored",
+                "--test-threads=1",
+            ])
             .env(PLANT, plant.name())
             .env(SEED, seed.to_string())
             .env(JSON, file.path())
@@ -222,7 +228,7 @@ impl Running {
 }
 
 /// The bugs are divided among three tests, so that none comes close to the time limit on a busy machine.
-mod every_planted_bug_is_found {
+mod extended_every_planted_bug_is_found {
     /// Catches checks that overlook a bug.
     #[test]
     fn first_third() {
@@ -255,14 +261,22 @@ fn find_every_third(first: usize) {
         let found = FOUND.iter().find(|(known, ..)| *known == name);
         let &(_, check) = found.unwrap_or_else(|| panic!("no check for {name}"));
         let noted = SEEN_BY_CLIENTS.contains(&name);
-        let with = Running::start(plant, 1, None, noted);
-        let without = Running::start(plant, 1, Some(WITHOUT_BUG), noted);
-        let (with, seen) = with.end();
-        let (without, seen_without) = without.end();
-        let says = with.findings.first().map(|finding| &*finding.check);
-        if says != Some(check) || with.status != Status::Failed || !without.passed() {
+        let is_found = |(verdict, _): &(Verdict, _)| {
+            verdict.status == Status::Failed && verdict.findings[0].check == check
+        };
+        let mut runs =
+            (1..=DIRECTED_SEEDS_MAX).map(|seed| Running::start(plant, seed, None, noted).end());
+        let Some((with, seen)) = runs.find(is_found) else {
             missed.push(format!(
-                "{name}, expected {check}: {with}\nwithout the bug: {without}"
+                "{name}: its scenario no longer reaches it, or {check} overlooks it"
+            ));
+            continue;
+        };
+        let (without, seen_without) =
+            Running::start(plant, with.seed, Some(WITHOUT_BUG), noted).end();
+        if !without.passed() {
+            missed.push(format!(
+                "{name}: its scenario fails without the bug: {without}"
             ));
             continue;
         }

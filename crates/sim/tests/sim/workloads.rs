@@ -1,13 +1,15 @@
-//! Workloads in a whole run, and what is noted of it. One test: only the first run of a process is
-//! fixed by its seed.
+//! One run of all workloads: what they do, what is recorded, and what the checkers make of it.
 
 use std::collections::BTreeMap;
 
 use keyrum_consensus::ReadMode;
-use keyrum_lab::experiment::{Call, Experiment, Outcome};
+use keyrum_lab::experiment::{Call, Experiment, Holds, Outcome};
+use keyrum_lab::judge::{self, CHECKERS, export};
 use keyrum_lab::scenario::NodeChoice;
-use keyrum_lab::workload::{Kind, Readers, Route, Workload};
+use keyrum_lab::workload::{Kind, OPERATIONS, Readers, Route, Workload};
 use keyrum_sim::{SimOptions, record};
+
+use crate::opinion;
 
 /// How often each operation of each workload was done and refused.
 fn counts(experiment: &Experiment) -> BTreeMap<(&str, &str), (u64, u64)> {
@@ -28,7 +30,7 @@ fn counts(experiment: &Experiment) -> BTreeMap<(&str, &str), (u64, u64)> {
 /// Catches a workload that never does what it is for, a call without an end or with a wrong order of
 /// times, and a run that does not note its faults, its leaders or what became of families.
 #[test]
-fn every_workload_works_and_is_noted() {
+fn extended_every_workload_works_and_is_checked() {
     let mut options = SimOptions::new(1);
     options.minutes = 0.5;
     options.workloads = Kind::ALL.map(Workload::new).to_vec();
@@ -44,6 +46,7 @@ fn every_workload_works_and_is_noted() {
     }
     let (verdict, experiment) = record(options);
     assert!(verdict.passed(), "{verdict}");
+    check_judgements(&experiment);
     let counts = counts(&experiment);
     let done = |kind, operation| counts.get(&(kind, operation)).map_or(0, |count| count.0);
     let refused = |kind, operation| counts.get(&(kind, operation)).map_or(0, |count| count.1);
@@ -124,4 +127,27 @@ fn every_workload_works_and_is_noted() {
         serde_json::from_str::<Experiment>(&text).unwrap(),
         experiment
     );
+}
+
+/// Fails if a checker rejects correct behavior, has nothing to check or gives up, or if the history cannot be exported.
+fn check_judgements(experiment: &Experiment) {
+    // These two are not about the clients' calls.
+    let promised = CHECKERS
+        .iter()
+        .filter(|checker| checker.promised && !["exercised", "channels"].contains(&checker.name));
+    for checker in promised {
+        let judgement = checker.judge(experiment);
+        assert_eq!(judgement.holds, Holds::True, "{judgement:#?}");
+    }
+    assert!(judge::all(experiment).len() >= 8);
+    for call in &experiment.calls {
+        assert!(OPERATIONS.contains(&call.operation.as_str()), "{call:?}");
+    }
+    // Replicas arrive, primaries move and key stores disconnect in this run, all without a call.
+    opinion::agrees("all workloads", experiment, true);
+    let mut history = Vec::new();
+    export::knossos(experiment, true, &mut history).unwrap();
+    export::elle(experiment, true, &mut history).unwrap();
+    let lines = history.split(|byte| *byte == b'\n').count();
+    assert!(lines > experiment.calls.len(), "{lines}");
 }

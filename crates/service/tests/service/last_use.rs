@@ -1,8 +1,6 @@
 //! The last use of keys, on a Region of one node over a disk in memory. Time is tokio's and moves as
 //! fast as there is nothing to do.
 
-mod one_node;
-
 use std::time::Duration;
 
 use keyrum_consensus::ReadMode;
@@ -17,7 +15,7 @@ use keyrum_types::{CryptographicOperation, EncryptionAlgorithm};
 use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
 
-use one_node::one_node;
+use crate::one_node::one_node;
 
 fn request(byte: u8) -> RequestContext {
     RequestContext {

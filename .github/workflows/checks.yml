@@ -1,0 +1,44 @@
+# Runs `.ci/run` for each pull request and each push to main, and the long tier every night.
+#
+# This workflow has never run on GitHub. It runs as root, because some tests need network namespaces.
+name: checks
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+  schedule:
+    - cron: '17 2 * * *'
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: checks-${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  checks:
+    name: ${{ github.event_name == 'schedule' && 'long tier' || 'checks' }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: ${{ github.event_name == 'schedule' && 300 || 90 }}
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 22
+      - name: Install the tools
+        run: |
+          apt-get update -q
+          apt-get install -qy --no-install-recommends python3-pip python3-venv procps xz-utils \
+            iproute2 nftables podman runc netavark iptables
+          rustup component add clippy rustfmt
+          cargo install --locked cargo-nextest
+          git config --global --add safe.directory "$PWD"
+      - run: ${{ github.event_name == 'schedule' && 'make test-long' || '.ci/run' }}
+        env:
+          PIP_BREAK_SYSTEM_PACKAGES: '1'

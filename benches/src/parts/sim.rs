@@ -1,0 +1,84 @@
+//! **Question.** How much time does `keyrum lab sim` simulate per second, compared with a released binary?
+//!
+//! **Estimate.** In f7b5dcdb, about half of a run went to stepping idle machines and polling them. Without that, and
+//! with better inlining, a default run should be two to three times as fast.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Instant;
+
+use serde_json::Value;
+
+use crate::report::{Report, Row, Verdict};
+use crate::turns::order;
+use crate::{Failure, Setting};
+
+/// A seed means other faults and another load in each version, so only the sum over many seeds is comparable.
+const SEEDS: usize = 16;
+const TARGET: f64 = 3.0;
+
+#[derive(Default, Clone, Copy)]
+struct Total {
+    simulated_s: f64,
+    elapsed_s: f64,
+    calls: f64,
+}
+
+impl Total {
+    fn add_run(&mut self, keyrum: &Path, seed: usize) -> Result<(), Failure> {
+        let began = Instant::now();
+        let output = Command::new(keyrum)
+            .args(["lab", "sim", "--json", "--seed", &seed.to_string()])
+            .output();
+        let output =
+            output.map_err(|error| format!("cannot start {}: {error}", keyrum.display()))?;
+        self.elapsed_s += began.elapsed().as_secs_f64();
+        let verdict: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        let (Some(ms), Some(calls)) = (
+            verdict["simulated_ms"].as_f64(),
+            verdict["figures"]["calls"].as_f64(),
+        ) else {
+            return Err(format!("{} printed no verdict for seed {seed}", keyrum.display()).into());
+        };
+        self.simulated_s += ms / 1e3;
+        self.calls += calls;
+        Ok(())
+    }
+
+    fn speed(self) -> f64 {
+        self.simulated_s / self.elapsed_s
+    }
+}
+
+pub(crate) fn run(setting: &Setting, report: &mut Report) -> Result<(), Failure> {
+    let what = "`lab sim`, default run: simulated seconds per second";
+    let Some(released) = &setting.released else {
+        report.skipped(what, "needs --released FILE");
+        return Ok(());
+    };
+    let mut totals = [Total::default(); 2];
+    for seed in 1..=SEEDS {
+        for nth in order(seed, 2) {
+            totals[nth].add_run([&setting.keyrum, released][nth], seed)?;
+        }
+    }
+    let [ours, theirs] = totals;
+    let ratio = ours.speed() / theirs.speed();
+    report.row(&Row {
+        what,
+        group: "3 x 3 simulated nodes, one thread",
+        target: &format!(">= {TARGET}x f7b5dcdb"),
+        figure: format!(
+            "{:.1}; released binary: {:.1}",
+            ours.speed(),
+            theirs.speed()
+        ),
+        ratio: format!("{ratio:.2}x"),
+        verdict: Verdict::of(ratio >= TARGET),
+    });
+    report.detail(format!(
+        "{SEEDS} seeds made {} calls, and {} with the released binary",
+        ours.calls, theirs.calls
+    ));
+    Ok(())
+}

@@ -1,0 +1,56 @@
+//! Runs the scripts in `tests/scenarios`, which test the KMS and its protocols on a simulated cluster.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use keyrum_lab::experiment::Experiment;
+use keyrum_server::model::Model;
+use keyrum_sim::SimOptions;
+
+fn directory() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios")
+}
+
+fn pass(file: &Path) -> Experiment {
+    println!("{}", file.display());
+    SimOptions::scenario(1, &std::fs::read_to_string(file).unwrap()).pass()
+}
+
+/// Passes every scenario in a subdirectory.
+fn pass_all(name: &str) {
+    let files = std::fs::read_dir(directory().join(name))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let files = BTreeSet::from_iter(files);
+    assert!(!files.is_empty());
+    files.iter().for_each(|file| drop(pass(file)));
+}
+
+/// Catches an operation that fails on a cluster, and a new one that the script lacks.
+#[test]
+fn every_operation_succeeds() {
+    let experiment = pass(&directory().join("every-operation.toml"));
+    for operation in Model::get().operations() {
+        let mut calls = experiment
+            .calls
+            .iter()
+            .filter(|call| call.operation == operation.name);
+        assert!(
+            calls.any(|call| call.outcome.response().is_some()),
+            "{}",
+            operation.name
+        );
+    }
+}
+
+/// Catches what each file's title says about one Region under faults.
+#[test]
+fn one_region() {
+    pass_all("one-region");
+}
+
+/// Catches what each file's title says about multi-Region keys under faults.
+#[test]
+fn multi_region() {
+    pass_all("multi-region");
+}

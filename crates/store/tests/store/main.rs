@@ -1,0 +1,7 @@
+//! The store on real and simulated disks.
+
+mod content;
+mod crashes;
+mod history;
+mod real;
+mod released;

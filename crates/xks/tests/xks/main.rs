@@ -1,0 +1,5 @@
+//! The clients of external key stores and HSMs, against their mocks.
+
+mod hsm;
+mod proxy;
+mod troubles;
