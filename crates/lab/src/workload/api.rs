@@ -289,7 +289,9 @@ impl Api {
             .body(Bytes::from(body))
             .map_err(|error| Outcome::NotDone(error.to_string()))?;
         match request.node {
-            None => Ok(self.host.route(http).await),
+            None => timeout(RESPONSE_TIMEOUT, self.host.route(http))
+                .await
+                .map_err(|_| Outcome::Unknown("no response in time".to_owned())),
             Some(node) => {
                 self.connection
                     .send(
