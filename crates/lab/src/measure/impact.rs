@@ -26,7 +26,7 @@ pub struct Impact {
     /// Those of them that KMS neither executed nor rejected.
     pub failed: usize,
     /// The availability of those calls.
-    pub availability_percent: Option<f64>,
+    pub available_percent: Option<f64>,
     /// The longest time without a served write, if any write was sent.
     pub write_outage_ms: Option<f64>,
     /// The longest time without a served read, if any read was sent.
@@ -63,7 +63,7 @@ impl Impact {
             self.region.clone(),
             self.calls.to_string(),
             self.failed.to_string(),
-            with(self.availability_percent, "%"),
+            with(self.available_percent, "%"),
             with(self.write_outage_ms, "ms"),
             with(self.read_outage_ms, "ms"),
             with(self.failover_ms, "ms"),
@@ -143,7 +143,7 @@ pub fn impacts(experiment: &Experiment) -> Vec<Impact> {
                 region: (*region).to_owned(),
                 calls: during.len(),
                 failed: during.iter().filter(|call| !call.is_served).count(),
-                availability_percent: availability(&during),
+                available_percent: availability(&during),
                 write_outage_ms: longest_ms(writes).or(zero_if_sent(true)),
                 read_outage_ms: longest_ms(reads).or(zero_if_sent(false)),
                 failover_ms: failovers
