@@ -159,6 +159,9 @@ const DEADLINE_US: u64 = 1_000_000;
 /// A Region that makes clients wait this long has an outage, even if no call fails.
 const STALL_US: u64 = 500_000;
 
+/// An outage ends with a failed call if no client calls for this long afterwards.
+const IDLE_US: u64 = 2_000_000;
+
 /// How long after the end of a fault an election can still be its result.
 const FAILOVER_GRACE_US: u64 = 2_000_000;
 
@@ -366,6 +369,13 @@ fn latencies(calls: &[WholeCall<'_>]) -> Vec<u64> {
 
 /// Returns the periods in which a Region served none of its clients' writes, or none of their reads.
 fn outages(calls: &[WholeCall<'_>], region: &str, is_write: bool) -> Vec<Period> {
+    let all = calls;
+    // Nothing is known about a time in which no client calls the Region.
+    let is_idle_after = |end_us: u64| {
+        !all.iter().any(|call| {
+            call.region == region && call.end_us > end_us && call.start_us <= end_us + IDLE_US
+        })
+    };
     let mut calls: Vec<_> = calls
         .iter()
         .filter(|call| call.region == region && call.is_write == is_write)
@@ -380,7 +390,7 @@ fn outages(calls: &[WholeCall<'_>], region: &str, is_write: bool) -> Vec<Period>
     for (at, call) in calls
         .iter()
         .enumerate()
-        .filter(|(at, call)| call.is_served || at + 1 == calls.len())
+        .filter(|(at, call)| call.is_served || at + 1 == calls.len() || is_idle_after(call.end_us))
     {
         let period = Period {
             from_us: waiting_since[first].max(served_us),

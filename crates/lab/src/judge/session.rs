@@ -64,6 +64,12 @@ fn is_late(op: &Op) -> bool {
     op.weak && op.does.only_reads()
 }
 
+/// Returns whether a read uses the newest state when its node's view lacks the ciphertext's key or material. The
+/// session's next read can then show an older state.
+fn may_skip_ahead(call: &Call) -> bool {
+    matches!(call.operation.as_str(), "Decrypt" | "ReEncrypt")
+}
+
 /// A read that may show any state up to its end.
 fn late(op: &Op, call: &Call, session: Option<usize>) -> Entry {
     Entry {
@@ -111,7 +117,7 @@ pub(super) fn monotonic_reads(experiment: &Experiment) -> Judgement {
             let call = &calls[op.call];
             if is_change(op) {
                 entries.push(strict(op, call));
-            } else if is_late(op) {
+            } else if is_late(op) && !may_skip_ahead(call) {
                 let Some(node) = call.node else {
                     anywhere += 1;
                     continue;

@@ -260,3 +260,22 @@ fn a_leader_without_a_quorum_is_not_waited_for() {
         expect us-east-1/leader != $old";
     scripted(1, script, "").pass();
 }
+
+/// Catches a stale Decrypt that is not counted, and an outage that includes the time in which no client called.
+#[test]
+fn stale_decrypts_count_and_idle_time_does_not() {
+    let script = "key = us-east-1 CreateKey
+        blob = us-east-1 Encrypt KeyId=$key Plaintext=hello
+        settle
+        stale = node us-east-1/follower
+        fault cut $stale for=6s
+        us-east-1 DisableKey KeyId=$key
+        wait 100ms
+        $stale reads=local Decrypt CiphertextBlob=$blob
+        $stale attempts=1 DescribeKey KeyId=$key => unavailable
+        wait 20s
+        us-east-1 DescribeKey KeyId=$key
+        expect metric stale_age_max_ms >= 100
+        expect metric longest_outage_ms < 5000";
+    scripted(1, script, "").pass();
+}

@@ -265,10 +265,6 @@ impl Noter<'_> {
         let call = self.call;
         let operation = call.operation.as_str();
         let weak = is_weak(call);
-        if weak && matches!(operation, "Decrypt" | "ReEncrypt") {
-            // What a ciphertext names is looked up anew where a late view lacks it.
-            return;
-        }
         if call.input["PrimaryRegion"] == call.region {
             // A move to the present primary's Region succeeds in any state, and changes nothing.
             return;
@@ -476,9 +472,6 @@ impl Noter<'_> {
     fn refused(&mut self, error: &str, message: &str) {
         let call = self.call;
         let weak = is_weak(call);
-        if weak && matches!(call.operation.as_str(), "Decrypt" | "ReEncrypt") {
-            return;
-        }
         if let Some(does) = life::refused(error, message) {
             // The refusal says which key's state it is; else it is the only one named.
             let named = names::arn_in(message);
