@@ -48,7 +48,7 @@ test-long: tools
 	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored --nocapture lab::parity::
 	$(BUILT) $(CARGO) test --workspace --test procedures -- --ignored --nocapture
 	$(CARGO) test --workspace --test sim -- --ignored many_ planted::sweep
-	$(TARGET)/debug/keyrum lab sim --seed "$$(date +%s)" --seeds $(SEEDS) || [ $$? = 3 ]
+	$(TARGET)/debug/keyrum lab sim --seed "$$(date +%s)" --seeds $(SEEDS)
 	$(call PIP,boto3) boto3
 	PYTHONPATH=$(TARGET)/boto3 python3 packages/try.py source
 	packages/dist.sh
