@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import http.client
 import os
 import threading
+import time
 from pathlib import Path
 
 from ._control import ControlApi
 from ._process import read_ready_file
+from ._program import KeyrumError
 from ._scope import Scope
 from ._types import Facts
 
@@ -18,6 +21,22 @@ def explorer_facts() -> Facts | None:
     """Return the addresses of the explorer's cluster, or None if this process does not run under the explorer."""
     path = os.environ.get(READY_FILE_VARIABLE)
     return read_ready_file(Path(path)) if path else None
+
+
+def require_enforcement(control: ControlApi) -> None:
+    """Fail if the explorer's cluster accepts an unknown access key, which shows that it does not enforce IAM."""
+    now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+    credential = f"AKIAUNKNOWNTOKEYRUM2/{now[:8]}/us-east-1/sts/aws4_request"
+    headers = {
+        "Authorization": f"AWS4-HMAC-SHA256 Credential={credential}, SignedHeaders=host, Signature={'0' * 64}",
+        "Content-Type": "application/x-www-form-urlencoded",
+        "X-Amz-Date": now,
+    }
+    if control.send("POST", "/", b"Action=GetCallerIdentity&Version=2011-06-15", headers)[0] == http.client.OK:
+        raise KeyrumError(
+            "the test requires IAM enforcement, but the explorer's cluster has none: "
+            "pass --dev-arg=--enforce-iam to `keyrum lab explore`"
+        )
 
 
 class _SetupBlocks:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from ._control import cleared_faults
+from ._faults import cleared_faults
 from ._program import KeyrumError
 from ._types import ActiveFault, Call
 from .cluster import Cluster
@@ -34,7 +34,8 @@ def _call(call: Call) -> str:
     context = json.dumps(call["encryption_context"]) if call["encryption_context"] else None
     fault = None if call["fault"] is None else f"(fault {call['fault']})"
     request = [call["region"], call["operation"], call["key"], context]
-    response = [call["status"] or "no response", call["error"], fault]
+    role = call.get("undeclared_role")
+    response = [call["status"] or "no response", call["error"], fault, role and f"(undeclared role {role})"]
     return f"{call['number']:>3}  " + " ".join(str(part) for part in [*request, "->", *response] if part)
 
 

@@ -8,6 +8,8 @@ from collections.abc import Sequence
 # The former name of each renamed flag, which `keyrum` still accepts.
 FORMER_NAMES = {"--seed-file": "--seed", "--output": "--report"}
 
+ENFORCE_IAM = "--enforce-iam"
+
 
 def extract(flags: Sequence[str], name: str) -> tuple[str | None, list[str]]:
     """Return the last value of the flag `name`, and the other flags."""
@@ -23,6 +25,11 @@ def extract(flags: Sequence[str], name: str) -> tuple[str | None, list[str]]:
         else:
             others.append(flag)
     return value, others
+
+
+def with_enforcement(flags: Sequence[str], enforce_iam: bool) -> list[str]:
+    """Return the flags, with `--enforce-iam` if it is requested. `keyrum dev` rejects a repeated flag."""
+    return [*flags, ENFORCE_IAM] if enforce_iam and ENFORCE_IAM not in flags else [*flags]
 
 
 def variable(name: str) -> str:

@@ -1,10 +1,13 @@
-"""Locate the `keyrum` binary."""
+"""Locate the `keyrum` binary, and report its errors and warnings."""
 
 from __future__ import annotations
 
+import inspect
 import os
+import re
 import shutil
 import sys
+import warnings
 from pathlib import Path
 
 INSIDE = Path(__file__).parent / "bin" / "keyrum"
@@ -12,6 +15,20 @@ INSIDE = Path(__file__).parent / "bin" / "keyrum"
 
 class KeyrumError(Exception):
     """Keyrum failed to start, or a Keyrum command failed."""
+
+
+def warn(message: str | None) -> None:
+    """Issue a `RuntimeWarning`, if there is a message, for the line that has called this package."""
+    if message:
+        package = Path(__file__).parent
+        is_outside = [Path(frame.filename).parent != package for frame in inspect.stack(0)]
+        warnings.warn(message, RuntimeWarning, stacklevel=[*is_outside, True].index(True) + 1)
+
+
+def forward_warnings(output: str) -> None:
+    """Issue the warnings in the output of a `keyrum` command."""
+    for message in re.findall(r"^warning: (.*)", output, re.MULTILINE):
+        warn(message)
 
 
 def find_program(named: str | os.PathLike[str] | None = None) -> str:

@@ -25,6 +25,12 @@ def add_options(parser: pytest.Parser) -> None:
     """Register the configuration file options and the command-line options."""
     parser.addini("keyrum_regions", "Regions of the keyrum_cluster fixture", type="args", default=[])
     parser.addini("keyrum_nodes", "Number of nodes per Region in the keyrum_cluster fixture", default="1")
+    parser.addini(
+        "keyrum_enforce_iam",
+        "Whether the keyrum_cluster fixture rejects unknown roles, principals and access keys",
+        type="bool",
+        default=False,
+    )
     parser.addini("keyrum_flags", "Extra `keyrum dev` flags for the keyrum_cluster fixture", type="args", default=[])
     parser.addini(
         "keyrum_environment",
@@ -79,7 +85,7 @@ def xdist_worker(config: pytest.Config) -> str | None:
 
 def dev_flags(config: pytest.Config) -> list[str]:
     """Return the fixture's flags for `keyrum dev`. Each pytest-xdist worker gets its own audit subdirectory."""
-    flags: list[str] = config.getini("keyrum_flags")
+    flags = _flags.with_enforcement(config.getini("keyrum_flags"), config.getini("keyrum_enforce_iam"))
     audit, worker = _flags.setting(flags, "--audit"), xdist_worker(config)
     if audit and worker:
         return [*_flags.extract(flags, "--audit")[1], f"--audit={Path(audit, worker)}"]

@@ -35,7 +35,8 @@ class Call(TypedDict):
     """One KMS request that the endpoint received.
 
     `key` is the key as the request names it. `status` is the HTTP status, or None if no response has been sent.
-    `fault` is the number of the injected fault that affected the request.
+    `fault` is the number of the injected fault that affected the request. `undeclared_role` is the ARN of the
+    caller's role if that role does not exist, in which case the call had the rights of the root user.
     """
 
     number: int
@@ -47,6 +48,7 @@ class Call(TypedDict):
     status: int | None
     error: str | None
     fault: int | None
+    undeclared_role: str | None
 
 
 class ActiveFault(TypedDict):

@@ -3,23 +3,24 @@
 from __future__ import annotations
 
 import http.client
+import json
 import os
 import subprocess
 import sys
 import time
 import urllib.parse
-import warnings
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Callable, Literal, TypeVar, cast
 
 from . import _flags
-from ._attach import explorer_facts, setup_calls
+from ._attach import explorer_facts, require_enforcement, setup_calls
 from ._control import ControlApi, ControlError
 from ._environment import endpoint_variables
+from ._faults import InjectedFaults
 from ._process import POLL_INTERVAL, DevProcess
-from ._program import KeyrumError, find_program
+from ._program import KeyrumError, find_program, forward_warnings, warn
 from ._scope import FaultScope, Scope
 from ._types import ActiveFault, Call, Facts, Node, Nodes, Snapshot, Step
 
@@ -36,10 +37,11 @@ class Cluster:
 
     Specify a node by Region and ID, such as `us-east-1/2`. Use `us-east-1/leader` for the Region's current leader.
 
-    `outage`, `lag`, `hold` and `setup` take effect at once, and return a scope. Use the scope in a `with` block, or
-    call its `clear` method. Otherwise, a fault lasts until `heal`, `reset` or `restore`.
+    `answer`, `cut`, `outage`, `lag`, `hold` and `setup` take effect at once, and return a scope. Use the scope in a
+    `with` block, or call its `clear` method. Otherwise, a fault lasts until `heal`, `reset` or `restore`.
 
-    Under `keyrum lab explore`, a `Cluster` attaches to the explorer's cluster and ignores its own configuration.
+    Under `keyrum lab explore`, a `Cluster` attaches to the explorer's cluster and ignores its own configuration,
+    but fails to start if it requires IAM enforcement and that cluster has none.
     """
 
     def __init__(
@@ -47,6 +49,7 @@ class Cluster:
         regions: Sequence[str] = (),
         nodes: int = 1,
         *,
+        enforce_iam: bool = False,
         flags: Sequence[str] = (),
         program: str | os.PathLike[str] | None = None,
         start_limit: float = 60,
@@ -55,10 +58,12 @@ class Cluster:
 
         regions: Region names, by default us-east-1 and eu-west-1. Unsigned requests go to the first Region.
         nodes: the number of nodes in each Region. A Region of three nodes stays available when one is killed.
+        enforce_iam: reject unknown roles, principals and access keys, instead of treating them as the root user.
         flags: additional flags for `keyrum dev`, such as `["--seed-file", "seed.yaml"]`.
         program: the path of the `keyrum` binary. By default, KEYRUM_BIN, this package's copy and PATH are tried.
         start_limit: the startup timeout, in seconds.
         """
+        flags = _flags.with_enforcement(flags, enforce_iam)
         self._flags = ["--nodes", str(nodes), *(["--regions", ",".join(regions)] if regions else []), *flags]
         self._program = program
         self._start_limit = start_limit
@@ -66,6 +71,9 @@ class Cluster:
         self._certificate: Path | None = None
         self._facts: Facts | None = None
         self._session: Any = None
+        # Counts the starts, resets and restores, each of which invalidates the sessions that STS has issued.
+        self._generation = 0
+        self._faults = InjectedFaults()
 
     def __enter__(self) -> Cluster:
         """Start the cluster."""
@@ -86,7 +94,11 @@ class Cluster:
         self.stop()
         certificate = _flags.setting(self._flags, "--tls-cert")
         self._certificate = Path(certificate).absolute() if certificate else None
-        self._facts = explorer_facts()
+        self._generation += 1
+        facts = explorer_facts()
+        if facts and self._enforces_iam:
+            require_enforcement(ControlApi(facts["endpoint"]))
+        self._facts = facts
         if self._facts is None:
             self._process = DevProcess(find_program(self._program), self._flags)
             try:
@@ -165,6 +177,7 @@ class Cluster:
             raise KeyrumError(
                 done.stderr.strip() or f"keyrum {' '.join(arguments)} exited with status {done.returncode}"
             )
+        forward_warnings(done.stderr)
         return done.stdout
 
     def advance(self, by: str | timedelta | float) -> None:
@@ -175,14 +188,12 @@ class Cluster:
         Issues a `RuntimeWarning` if the advance was too long to perform every rotation.
         """
         if isinstance(by, str):
-            warning = self._control_command("clock", "advance", by).partition("warning: ")[2].strip()
+            forward_warnings(self._control_command("clock", "advance", by))
         else:
             duration = by if isinstance(by, timedelta) else timedelta(milliseconds=by)
             body = {"by_ms": _milliseconds(duration)}
             # The cluster limits a long advance itself, but only after a minute.
-            warning = self._control.without_timeout().request("POST", "clock/advance", body).get("warning")
-        if warning:
-            warnings.warn(warning, RuntimeWarning, stacklevel=2)
+            warn(self._control.without_timeout().request("POST", "clock/advance", body).get("warning"))
 
     def kill(self, node: str) -> str:
         """Kill a node as if it had crashed, and return its name, such as `us-east-1/2` for `us-east-1/leader`.
@@ -204,9 +215,9 @@ class Cluster:
         """Resume a paused node."""
         self._control.request("POST", "nodes", {"do": "resume", "node": node})
 
-    def cut(self, party: str, other: str | None = None) -> None:
+    def cut(self, party: str, other: str | None = None) -> FaultScope:
         """Partition a node from all other nodes, a Region from all other Regions, or `party` from `other`."""
-        self._control_command("fault", "cut", party, *([other] if other else []))
+        return self._inject_by_command("cut", party, *([] if other is None else [other]))
 
     def answer(
         self,
@@ -219,8 +230,8 @@ class Cluster:
         caller: str | None = None,
         region: str | None = None,
         after_change: bool = False,
-    ) -> None:
-        """Inject an error, a delay or a missing response into matching requests, until `heal` or `reset`.
+    ) -> FaultScope:
+        """Inject an error, a delay or a missing response into matching requests.
 
         For example, `answer("ThrottlingException", "Decrypt", times=3)` throttles the next three Decrypt requests.
 
@@ -231,12 +242,15 @@ class Cluster:
         share: affect only this fraction of matching requests, such as 0.1.
         key, caller, region: affect only requests for this key, from this caller, or in this Region.
         after_change: execute each request before injecting the fault, so that a write takes effect.
+
+        Issues a `RuntimeWarning` at the end of the scope if the filters have matched no request.
         """
         filters = {"times": times, "share": share, "key": key, "caller": caller, "region": region}
         flags = [f"--{name}={value}" for name, value in filters.items() if value is not None]
         flags += ["--after-change"] if after_change else []
         listed = [operations] if isinstance(operations, str) else operations
-        self._control_command("fault", "answer", how, *names, *listed, *flags)
+        has_filter = any([names, listed, key, caller, region])
+        return self._inject_by_command("answer", how, *names, *listed, *flags, must_match=has_filter)
 
     def outage(
         self, region: str, mode: Literal["unavailable", "503", "refused", "hanging"] = "unavailable"
@@ -246,21 +260,21 @@ class Cluster:
         mode: `unavailable` or `503` responds with HTTP status 503, `refused` resets the connection, and `hanging`
             sends no response.
         """
-        return self._control.fault(fault="outage", region=region, mode=mode)
+        return self._inject(fault="outage", region=region, mode=mode)
 
     def lag(self, region: str | None = None) -> FaultScope:
         """Keep new writes invisible, in one Region or in all Regions.
 
         Requests that depend on a new write fail as they do on AWS. For example, CreateAlias does not find a new key.
         """
-        return self._control.fault(fault="lag", region=region)
+        return self._inject(fault="lag", region=region)
 
     def hold(self, key: str | None = None) -> FaultScope:
         """Hold the messages between Regions, for all keys or only for the key with this ID.
 
         Keys stay in the Creating and Updating states, and rotations do not finish. `step` delivers one message.
         """
-        return self._control.fault(fault="hold", key=key)
+        return self._inject(fault="hold", key=key)
 
     def step(self) -> Step:
         """Deliver one message between Regions inside a `hold` block, and return a description of the message."""
@@ -271,13 +285,22 @@ class Cluster:
         self._control.request("POST", "settle")
 
     def calls(self, operation: str | None = None, region: str | None = None) -> list[Call]:
-        """Return the KMS requests since the last `reset` or `restore`, oldest first. Each retry is one request."""
+        """Return the KMS requests since the last `reset` or `restore`, oldest first. Each retry is one request.
+
+        An unknown operation or an invalid Region is an error. A Region that the cluster does not have, but could start
+        on first use, causes a `RuntimeWarning`.
+        """
         filters = {name: value for name, value in [("operation", operation), ("region", region)] if value is not None}
         log = self._control.request("GET", f"calls?{urllib.parse.urlencode(filters)}" if filters else "calls")
         if log["dropped"]:
             raise KeyrumError(
                 f"the call log is full and has dropped {log['dropped']} matching calls: reset() or restore() empties it"
             )
+        if region is not None and not log["calls"] and region not in self.regions:
+            # `regions` lacks the Regions that have started on first use.
+            running = {node["node"].partition("/")[0] for node in self._control.request("GET", "nodes")["nodes"]}
+            if region not in running:
+                warn(f"no call can match the Region {region}: use one of the cluster's, {', '.join(sorted(running))}")
         return cast("list[Call]", log["calls"])
 
     def faults(self) -> list[ActiveFault]:
@@ -294,6 +317,7 @@ class Cluster:
         while True:
             try:
                 self._control.request("POST", "reset")
+                self._generation += 1
                 return
             except ControlError as error:
                 # Retry while another reset is in progress.
@@ -308,6 +332,7 @@ class Cluster:
     def restore(self, snapshot: Snapshot) -> None:
         """Return to a saved state, and clear all faults and recorded calls. A snapshot can be restored repeatedly."""
         self._control.request("POST", f"snapshots/{urllib.parse.quote(snapshot, safe='')}/restore")
+        self._generation += 1
 
     def discard(self, snapshot: Snapshot) -> None:
         """Delete a snapshot."""
@@ -349,12 +374,25 @@ class Cluster:
         return self._facts is not None and self._process is None
 
     @property
+    def _enforces_iam(self) -> bool:
+        return _flags.ENFORCE_IAM in self._flags
+
+    @property
     def _control(self) -> ControlApi:
         return ControlApi(self.endpoint, self._start_limit, self._certificate)
 
     def _control_command(self, *arguments: str) -> str:
         """Run a command whose arguments the CLI parses. The explorer must see the request, so it goes by HTTP there."""
         return self.command(*arguments, *(["--endpoint", self.endpoint] if self._is_attached else []))
+
+    def _inject(self, **fault: str | None) -> FaultScope:
+        """Inject a fault through the control API. Members that are None are omitted."""
+        body = {name: value for name, value in fault.items() if value is not None}
+        return self._faults.scope(self._control, self._control.request("POST", "faults", body))
+
+    def _inject_by_command(self, kind: str, *arguments: str, must_match: bool = False) -> FaultScope:
+        result = json.loads(self._control_command("fault", kind, "--json", *arguments))
+        return self._faults.scope(self._control, result, kind, must_match=must_match)
 
 
 def _milliseconds(duration: timedelta) -> int:

@@ -1,6 +1,6 @@
 """The pytest fixtures, which share one cluster per test session.
 
-Configure the cluster with keyrum_regions, keyrum_nodes and keyrum_flags in the pytest configuration file.
+Configure the cluster with the keyrum_* options in the pytest configuration file.
 pytest loads this module in every run once the package is installed, so it must work with old versions of pytest.
 """
 

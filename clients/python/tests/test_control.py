@@ -47,6 +47,42 @@ def test_a_block_clears_only_its_own_fault(keyrum_cluster: keyrum.Cluster) -> No
     assert _kinds(keyrum_cluster) == {"answer"}
 
 
+def test_answer_and_cut_last_for_their_blocks(keyrum_cluster: keyrum.Cluster) -> None:
+    """Catches an `answer` or a `cut` that is not a context manager, or that outlives its block."""
+    with keyrum_cluster.cut("us-east-1"):
+        with keyrum_cluster.answer("ThrottlingException", "ListKeys") as answer, pytest.raises(ClientError):
+            _client(keyrum_cluster).list_keys()
+        assert keyrum_cluster.calls()[0]["fault"] == answer.number
+        assert _kinds(keyrum_cluster) == {"cut"}
+    assert _kinds(keyrum_cluster) == set()
+
+
+def test_a_block_leaves_a_later_fault_with_its_number(keyrum_cluster: keyrum.Cluster) -> None:
+    """Catches a block that clears an unrelated fault, because the cluster reuses the number of an ended `answer`."""
+    with keyrum_cluster.answer("ThrottlingException"):
+        keyrum_cluster.heal()
+        with keyrum_cluster.answer("KMSInternalException"):
+            keyrum_cluster.heal()
+            keyrum_cluster.command("fault", "cut", "us-east-1")
+        assert _kinds(keyrum_cluster) == {"cut"}
+        keyrum_cluster.heal()
+        keyrum_cluster.answer("DisabledException")
+    assert _kinds(keyrum_cluster) == {"answer"}
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_filter_that_matches_nothing_is_reported(keyrum_cluster: keyrum.Cluster) -> None:
+    """Catches a wrong Region or operation with which a test passes although it has checked nothing."""
+    with pytest.warns(RuntimeWarning, match="Region eu-west-3.*eu-west-1") as caught:
+        keyrum_cluster.calls(region="eu-west-3")
+    assert caught[0].filename == __file__
+    with pytest.warns(RuntimeWarning, match="affected no request"), keyrum_cluster.answer("reset", "Sign"):
+        _client(keyrum_cluster, "ap-south-1").list_keys()
+    assert keyrum_cluster.calls("Sign", "ap-south-1") == []
+    with pytest.raises(keyrum.KeyrumError, match="neither a node"):
+        keyrum_cluster.cut("us-east-1", "")
+
+
 def test_a_fault_takes_effect_without_a_block(keyrum_cluster: keyrum.Cluster) -> None:
     keyrum_cluster.lag()
     outage = keyrum_cluster.outage("us-east-1")
