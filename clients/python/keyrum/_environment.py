@@ -27,6 +27,9 @@ CREDENTIAL_SETTINGS = (
     "sso_start_url",
 )
 
+# Settings with which an SDK ignores or rejects an endpoint URL.
+CONFLICTING_SETTINGS = ("ignore_configured_endpoint_urls", "use_dualstack_endpoint", "use_fips_endpoint")
+
 # The endpoints of the clusters that this process has pointed clients at.
 _own_endpoints: set[str] = set()
 
@@ -37,7 +40,13 @@ def endpoint_variables(endpoint: str) -> dict[str, str]:
     # moto's in-process mock intercepts only requests to AWS's endpoints, and may start after the variables are set.
     is_elsewhere = has_iam_endpoint() or "moto" in sys.modules or importlib.util.find_spec("moto")
     services = ["KMS", "STS"] if is_elsewhere else ["KMS", "STS", "IAM"]
-    return {f"AWS_ENDPOINT_URL_{service}": endpoint for service in services}
+    # Unlike an unset variable, `false` also overrides the setting in a profile.
+    profile = _profile()
+    conflicts = [name for name in CONFLICTING_SETTINGS if f"AWS_{name.upper()}" in os.environ or name in profile]
+    return {
+        **{f"AWS_ENDPOINT_URL_{service}": endpoint for service in services},
+        **{f"AWS_{name.upper()}": "false" for name in conflicts},
+    }
 
 
 def has_iam_endpoint() -> bool:
@@ -51,7 +60,7 @@ def client_variables(endpoint: str, region: str) -> dict[str, str | None]:
     """Return the variables to set, or to unset if their value is None. Only the environment and files are read."""
     variables: dict[str, str | None] = {
         **endpoint_variables(endpoint),
-        # Unsetting the variable would leave a profile's `ignore_configured_endpoint_urls` in effect.
+        # A client can select another profile, which has this setting.
         "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "false",
     }
     profile = _profile()
@@ -61,12 +70,18 @@ def client_variables(endpoint: str, region: str) -> dict[str, str | None]:
     has_credentials = (
         (os.environ.get("AWS_ACCESS_KEY_ID") and os.environ.get("AWS_SECRET_ACCESS_KEY"))
         or any(os.environ.get(name) for name in CREDENTIAL_VARIABLES)
-        or any(profile.get(name) for name in CREDENTIAL_SETTINGS)
+        or profile_has_credentials()
     )
     if not has_credentials:
         variables |= dict.fromkeys(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"], "test")
         variables |= {name: None for name in ["AWS_SESSION_TOKEN", "AWS_SECURITY_TOKEN"] if name in os.environ}
     return variables
+
+
+def profile_has_credentials() -> bool:
+    """Return whether the selected profile has a source of credentials."""
+    profile = _profile()
+    return any(profile.get(name) for name in CREDENTIAL_SETTINGS)
 
 
 def configured_endpoints() -> set[str]:

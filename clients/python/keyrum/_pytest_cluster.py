@@ -16,10 +16,11 @@ from typing import Any
 import pytest
 
 from ._attach import explorer_facts
+from ._credentials import ClusterCredentials
 from ._environment import Override, client_variables, configured_endpoints, has_iam_endpoint, isolated_default_session
 from ._program import KeyrumError
 from ._pytest_settings import USED, dev_flags, first_region, item_settings, uses_cluster, xdist_worker
-from ._redirect import default_region, is_aws, is_moto_active, redirect_clients
+from ._redirect import default_region, is_aws, is_moto_active, prefer_profile, redirect_clients
 from ._types import Snapshot
 from .cluster import Cluster
 
@@ -216,11 +217,14 @@ class ClusterPlugin:
             return url in self._endpoints or is_aws(url) or url in configured
 
         stack.enter_context(default_region(first_region(self._config)))
-        stack.enter_context(redirect_clients(endpoint, is_replaced))
+        stack.enter_context(redirect_clients(endpoint, is_replaced, ClusterCredentials(self._cluster)))
 
     def _set_environment(self, stack: contextlib.ExitStack) -> None:
         if self._cluster.is_running:
-            stack.callback(Override(client_variables(self._endpoint(), self._cluster.regions[0])).undo)
+            variables = client_variables(self._endpoint(), self._cluster.regions[0])
+            stack.callback(Override(variables).undo)
+            if "AWS_ACCESS_KEY_ID" in variables and importlib.util.find_spec("botocore"):
+                stack.enter_context(prefer_profile())
             stack.enter_context(isolated_default_session())
 
     def _endpoint(self) -> str:

@@ -1,18 +1,24 @@
-"""Send the requests of existing boto3 clients to a cluster.
+"""Send the requests of existing boto3 and aiobotocore clients to a cluster.
 
 A client reads its endpoint when it is created, which can be before pytest knows whether any test uses Keyrum. So this
 module patches botocore's classes for the duration of a test, and changes no client. Outside that period, every client
 has its own endpoint and credentials. botocore's events cannot do this, because each client has a copy of the handlers.
+
+aiobotocore replaces the patched methods with coroutines that do not call them, so its classes are patched as well.
 """
 
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 import sys
 import urllib.parse
 from collections.abc import Iterator
 from typing import Any, Callable
+
+from ._credentials import ClusterCredentials
+from ._environment import profile_has_credentials
 
 SERVICES = ("kms", "sts", "iam")
 
@@ -20,9 +26,6 @@ SERVICES = ("kms", "sts", "iam")
 AWS_HOST = re.compile(
     r"\.((amazonaws|amazonwebservices)\.(com|com\.cn|eu)|aws|aws\.scloud|ic\.gov|sgov\.gov|adc-e\.uk)\.?$"
 )
-
-# botocore's names for the sources of credentials that call an AWS service which Keyrum does not emulate.
-SIGN_IN_METHODS = ("sso", "login")
 
 # The member of botocore's request context that marks a request as redirected.
 REDIRECTED = "keyrum_redirected"
@@ -50,15 +53,23 @@ def _patched(owner: type, name: str, value: object) -> Iterator[None]:
         setattr(owner, name, original)
 
 
+def _async_class(module: str, name: str) -> Any:
+    """Return a class of aiobotocore, or None if that library is not loaded. Importing it would slow every run."""
+    return getattr(sys.modules.get(f"aiobotocore.{module}"), name, None)
+
+
 @contextlib.contextmanager
-def redirect_clients(endpoint: Callable[[], str], is_replaced: Callable[[str, str], bool]) -> Iterator[None]:
+def redirect_clients(
+    endpoint: Callable[[], str], is_replaced: Callable[[str, str], bool], credentials: ClusterCredentials
+) -> Iterator[None]:
     """Send the requests of `SERVICES` to `endpoint()` if `is_replaced(service, url)`."""
     from botocore.client import BaseClient, ClientMeta
-    from botocore.credentials import Credentials, RefreshableCredentials
     from botocore.httpsession import ProxyConfiguration
 
     convert, proxy_url_for = BaseClient._convert_to_request_dict, ProxyConfiguration.proxy_url_for
-    targets = set()
+    initialize = ClientMeta.__init__
+    targets: set[str] = set()
+    patched_async: set[type] = set()
 
     def is_redirected(meta: Any) -> bool:
         service = meta.service_model.service_name
@@ -67,29 +78,67 @@ def redirect_clients(endpoint: Callable[[], str], is_replaced: Callable[[str, st
     def endpoint_url(meta: Any) -> Any:
         return endpoint() if is_redirected(meta) else meta._endpoint_url
 
-    def convert_request(client: Any, *arguments: Any, **keywords: Any) -> Any:
-        request = convert(client, *arguments, **keywords)
+    def redirect(client: Any, request: Any) -> Any:
         if is_redirected(client.meta):
             target = endpoint()
             request["url"], request["context"][REDIRECTED] = f"{target}/", True
             targets.add(request["url"])
-            credentials = client._request_signer._credentials
-            # Refreshing would call AWS, or leave Keyrum's credentials in a client that later calls AWS.
-            if credentials is None or (
-                isinstance(credentials, RefreshableCredentials)
-                and (client.meta._endpoint_url != target or credentials.method in SIGN_IN_METHODS)
-            ):
-                request["context"].setdefault("signing", {})["request_credentials"] = Credentials("test", "test")
+            request["context"].setdefault("signing", {})["request_credentials"] = credentials.for_client(client, target)
         return request
+
+    def convert_request(client: Any, *arguments: Any, **keywords: Any) -> Any:
+        return redirect(client, convert(client, *arguments, **keywords))
 
     def proxy_url(configuration: Any, url: str) -> Any:
         # The client chose its HTTP proxy for its own endpoint.
         return None if url in targets else proxy_url_for(configuration, url)
 
+    def patch_async_clients() -> None:
+        async_client = _async_class("client", "AioBaseClient")
+        if async_client is None or async_client in patched_async:
+            return
+        patched_async.add(async_client)
+        convert_async = async_client._convert_to_request_dict
+
+        async def convert_async_request(client: Any, *arguments: Any, **keywords: Any) -> Any:
+            return redirect(client, await convert_async(client, *arguments, **keywords))
+
+        patches.enter_context(_patched(async_client, "_convert_to_request_dict", convert_async_request))
+
+    def initialize_meta(meta: Any, *arguments: Any, **keywords: Any) -> None:
+        # The test may be the first to import aiobotocore.
+        patch_async_clients()
+        initialize(meta, *arguments, **keywords)
+
     with contextlib.ExitStack() as patches:
+        patches.enter_context(_patched(ClientMeta, "__init__", initialize_meta))
         patches.enter_context(_patched(ClientMeta, "endpoint_url", property(endpoint_url)))
         patches.enter_context(_patched(BaseClient, "_convert_to_request_dict", convert_request))
         patches.enter_context(_patched(ProxyConfiguration, "proxy_url_for", proxy_url))
+        patch_async_clients()
+        yield
+
+
+@contextlib.contextmanager
+def prefer_profile() -> Iterator[None]:
+    """Let a profile that a test selects with AWS_PROFILE take precedence over the fixture's access key variables."""
+    from botocore.credentials import EnvProvider
+
+    def is_overridden() -> bool:
+        return os.environ.get("AWS_ACCESS_KEY_ID") == "test" and profile_has_credentials()
+
+    def load_unless_overridden(provider: Any) -> Any:
+        return None if is_overridden() else load(provider)
+
+    async def load_async_unless_overridden(provider: Any) -> Any:
+        return None if is_overridden() else await load_async(provider)
+
+    with contextlib.ExitStack() as patches:
+        load = EnvProvider.load
+        patches.enter_context(_patched(EnvProvider, "load", load_unless_overridden))
+        if async_provider := _async_class("credentials", "AioEnvProvider"):
+            load_async = async_provider.load
+            patches.enter_context(_patched(async_provider, "load", load_async_unless_overridden))
         yield
 
 
@@ -99,21 +148,34 @@ def default_region(region: str) -> Iterator[None]:
     from botocore.exceptions import NoRegionError
     from botocore.session import Session
 
-    create = Session.create_client
-
     def require_cluster(context: dict[str, Any], **_: Any) -> None:
         if REDIRECTED not in context:
             raise NoRegionError
 
-    def create_client(session: Any, service_name: str, region_name: Any = None, *more: Any, **keywords: Any) -> Any:
-        try:
-            return create(session, service_name, region_name, *more, **keywords)
-        except NoRegionError:
-            if service_name != "kms":
-                raise
-        client = create(session, service_name, region, *more, **keywords)
+    def restrict(client: Any) -> Any:
         client.meta.events.register("before-call", require_cluster)
         return client
 
-    with _patched(Session, "create_client", create_client):
+    def unless_kms(service_name: str) -> contextlib.suppress:
+        """Let NoRegionError propagate, unless the service is KMS."""
+        return contextlib.suppress(*([NoRegionError] if service_name == "kms" else []))
+
+    def create_client(session: Any, service_name: str, region_name: Any = None, *more: Any, **keywords: Any) -> Any:
+        with unless_kms(service_name):
+            return create(session, service_name, region_name, *more, **keywords)
+        return restrict(create(session, service_name, region, *more, **keywords))
+
+    async def create_async_client(
+        session: Any, service_name: str, region_name: Any = None, *more: Any, **keywords: Any
+    ) -> Any:
+        with unless_kms(service_name):
+            return await create_async(session, service_name, region_name, *more, **keywords)
+        return restrict(await create_async(session, service_name, region, *more, **keywords))
+
+    with contextlib.ExitStack() as patches:
+        create = Session.create_client
+        patches.enter_context(_patched(Session, "create_client", create_client))
+        if async_session := _async_class("session", "AioSession"):
+            create_async = async_session._create_client
+            patches.enter_context(_patched(async_session, "_create_client", create_async_client))
         yield

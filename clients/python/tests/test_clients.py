@@ -54,7 +54,7 @@ def test_redirected(alias, keyrum_cluster):
     for client in CLIENTS:
         assert client.meta.endpoint_url == keyrum_cluster.endpoint
         client.describe_key(KeyId=alias)
-    assert [call["access_key"] for call in keyrum_cluster.calls()] == ["mine", "mine", "mine", "test", "test"]
+    assert [call["access_key"][:4] for call in keyrum_cluster.calls()] == ["mine", "mine", "mine", "ASIA", "test"]
     assert other.meta.endpoint_url == "http://127.0.0.1:1"
 
 @pytest.mark.keyrum(environment=False)
@@ -70,11 +70,133 @@ aws_access_key_id = mine
 aws_secret_access_key = secret
 [profile role]
 region = eu-west-1
-role_arn = arn:aws:iam::111122223333:role/app
+role_arn = arn:aws:iam::000000000000:role/app
 source_profile = default
 [profile local]
 region = eu-west-1
 endpoint_url = http://127.0.0.1:2
+"""
+
+ROLE_CONFIG = """
+[profile keys]
+aws_access_key_id = mine
+aws_secret_access_key = secret
+[profile app]
+region = us-east-1
+role_arn = arn:aws:iam::000000000000:role/app
+source_profile = keys
+[profile chained]
+region = us-east-1
+role_arn = arn:aws:iam::000000000000:role/chained
+source_profile = app
+[profile mfa]
+region = us-east-1
+role_arn = arn:aws:iam::000000000000:role/app
+source_profile = keys
+mfa_serial = arn:aws:iam::000000000000:mfa/me
+"""
+
+# Both libraries run the same tests. `Sync` hides the coroutines of an aiobotocore client.
+ROLES = """
+import asyncio, json
+import aiobotocore.session, boto3, botocore.credentials, botocore.session, pytest
+from botocore.exceptions import ClientError, NoRegionError
+
+loop = asyncio.new_event_loop()
+
+class Sync:
+    def __init__(self, service, profile, **settings):
+        self.context = aiobotocore.session.AioSession(profile=profile).create_client(service, **settings)
+        self.client = loop.run_until_complete(self.context.__aenter__())
+    def __getattr__(self, name):
+        return lambda **values: loop.run_until_complete(getattr(self.client, name)(**values))
+
+def blocking(service, profile, **settings):
+    return boto3.Session(profile_name=profile).client(service, **settings)
+
+def refresh():
+    issued = STS.assume_role(RoleArn="arn:aws:iam::000000000000:role/app", RoleSessionName="own")["Credentials"]
+    names = {"access_key": "AccessKeyId", "secret_key": "SecretAccessKey", "token": "SessionToken"}
+    return {"expiry_time": issued["Expiration"].isoformat(), **{name: issued[field] for name, field in names.items()}}
+
+STS, own = blocking("sts", "keys", region_name="us-east-1"), botocore.session.Session()
+own._credentials = botocore.credentials.DeferredRefreshableCredentials(refresh, "sts-assume-role")
+OWN_REFRESH = own.create_client("kms", "us-east-1")
+CLIENTS = [
+    {"app": new("kms", "app"), "chained": new("sts", "chained"), "mfa": new("kms", "mfa"), "keys": new("kms", "keys")}
+    for new in (blocking, Sync)
+]
+each_library = pytest.mark.parametrize("clients", CLIENTS)
+
+def create_roles(cluster):
+    def policy(**statement):
+        return json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", **statement}]})
+    iam = cluster.client("iam")
+    for name, trusted in [("app", "root"), ("chained", "role/app")]:
+        trust = policy(Principal={"AWS": f"arn:aws:iam::000000000000:{trusted}"}, Action="sts:AssumeRole")
+        iam.create_role(RoleName=name, AssumeRolePolicyDocument=trust)
+    iam.put_role_policy(RoleName="app", PolicyName="list", PolicyDocument=policy(Action="kms:ListKeys", Resource="*"))
+
+@each_library
+def test_the_role_is_kept_after_each_reset(keyrum_cluster, clients):
+    for _ in range(2):
+        create_roles(keyrum_cluster)
+        for kms in (clients["app"], OWN_REFRESH):
+            kms.list_keys()
+            with pytest.raises(ClientError, match="assumed-role/app/.* not authorized"):
+                kms.create_key()
+        assert len({call["access_key"] for call in keyrum_cluster.calls()}) == 2
+        assert ":assumed-role/chained/" in clients["chained"].get_caller_identity()["Arn"]
+        with pytest.raises(ClientError, match="AccessDenied.*MFA|AccessDenied.*MultiFactor"):
+            clients["mfa"].list_keys()
+        keyrum_cluster.reset()
+
+@pytest.mark.parametrize("new", [blocking, Sync])
+def test_a_profile_that_the_test_selects(keyrum_cluster, monkeypatch, new):
+    create_roles(keyrum_cluster)
+    monkeypatch.setenv("AWS_PROFILE", "app")
+    assert ":assumed-role/app/" in new("sts", None).get_caller_identity()["Arn"]
+
+@each_library
+def test_static_keys_and_a_missing_region(keyrum_cluster, clients):
+    clients["keys"].list_keys()
+    assert [(call["access_key"], call["region"]) for call in keyrum_cluster.calls()] == [("mine", "us-east-1")]
+
+@each_library
+def test_nothing_of_the_cluster_remains(clients):
+    assert getattr(clients["app"], "client", clients["app"])._request_signer._credentials.refresh_needed()
+    with pytest.raises(NoRegionError):
+        clients["keys"].list_keys()
+"""
+
+LATE_IMPORT = """
+import asyncio
+
+def test_it(keyrum_cluster):
+    import aiobotocore.session
+
+    async def list_keys():
+        async with aiobotocore.session.get_session().create_client("kms", endpoint_url="http://127.0.0.1:1") as kms:
+            await kms.list_keys()
+
+    asyncio.run(list_keys())
+    assert len(keyrum_cluster.calls()) == 1
+"""
+
+ENFORCED = """
+import boto3, botocore.credentials, botocore.session, keyrum, pytest
+from botocore.exceptions import ClientError
+
+role, session = boto3.Session(profile_name="app").client("kms"), botocore.session.Session()
+session._credentials = botocore.credentials.DeferredRefreshableCredentials(None, "sso")
+sso = session.create_client("kms", "us-east-1")
+
+def test_it(keyrum_cluster):
+    with keyrum_cluster.setup(), pytest.raises(ClientError, match="AccessDenied.*AssumeRole"):
+        role.list_keys()
+    with pytest.raises(keyrum.KeyrumError, match="'sso' credentials"):
+        sso.list_keys()
+    keyrum_cluster.client().list_keys()
 """
 
 WITHOUT_REGION = """
@@ -144,6 +266,32 @@ def test_existing_clients_use_the_cluster_only_in_its_tests(
     monkeypatch.setenv("AWS_CONFIG_FILE", str(pytester.makefile(".ini", aws=CONFIG)))
     pytester.makepyfile(application=APPLICATION, conftest="import application", test_it=MIXED)
     pytester.runpytest_subprocess().assert_outcomes(passed=4)
+
+
+def test_blocking_and_async_clients_keep_their_roles(
+    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Catches an aiobotocore client that calls its own endpoint, and a role that becomes root or a stale session."""
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(pytester.makefile(".ini", aws=ROLE_CONFIG)))
+    # A request that escapes the fixture fails here, instead of reaching AWS.
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
+    monkeypatch.setenv("AWS_MAX_ATTEMPTS", "1")
+    pytester.makepyfile(ROLES)
+    pytester.runpytest_subprocess().assert_outcomes(passed=8)
+    pytester.runpytest_subprocess(pytester.makepyfile(late=LATE_IMPORT)).assert_outcomes(passed=1)
+
+
+def test_enforcement_applies_to_the_fixture_and_to_the_explorer(
+    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Catches a cluster that lacks `keyrum_enforce_iam`, and credentials of an unknown identity that act as root."""
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(pytester.makefile(".ini", aws=ROLE_CONFIG)))
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
+    pytester.makeini("[pytest]\nkeyrum_enforce_iam = true\n")
+    pytester.makepyfile(ENFORCED)
+    result = pytester.runpytest_subprocess("--keyrum-explore", "--keyrum-explore-arg=--fault=throttle")
+    result.assert_outcomes(passed=1)
+    result.stdout.fnmatch_lines(["keyrum explore: 1 passed*"])
 
 
 @pytest.mark.parametrize("conftest", ["", "import application"])

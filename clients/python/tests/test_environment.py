@@ -51,6 +51,14 @@ def test_only_missing_settings_are_supplied(
         override.undo()
 
 
+def test_fips_and_dual_stack_are_turned_off(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Catches a setting with which the SDK of a child process rejects the cluster's endpoint."""
+    monkeypatch.setenv("AWS_USE_FIPS_ENDPOINT", "true")
+    (tmp_path / "config").write_text("[default]\nuse_dualstack_endpoint = true\n")
+    variables = client_variables(ENDPOINT, "us-east-1")
+    assert variables["AWS_USE_FIPS_ENDPOINT"] == variables["AWS_USE_DUALSTACK_ENDPOINT"] == "false"
+
+
 @pytest.mark.parametrize("other", [None, "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_IAM", "profile"])
 def test_iam_is_redirected_unless_another_emulator_has_it(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, other: str
