@@ -17,17 +17,17 @@ const CONCURRENT =
  * Uses a test framework's hooks to start one cluster per test file and reset it before each test.
  * @param {import('./index.js').FixtureOptions | undefined} options
  * @param {Record<'beforeAll' | 'beforeEach' | 'afterAll', (hook: (context?: any) => Promise<void>) => void>} hooks
- * @param {(context?: any) => boolean} [isConcurrent] Returns whether a test runs concurrently with others. It
- *   receives the hook's argument before each test, and no argument before all tests.
+ * @param {(context?: any) => 'alone' | 'concurrent' | 'subtest'} [classify] Returns how a test relates to the running
+ *   tests. It receives the hook's argument before each test, and no argument before all tests.
  * @returns {{ cluster: Cluster, printReport: () => Promise<void> }} Call `printReport` after a failed test.
  */
-function fixture(options, { beforeAll, beforeEach, afterAll }, isConcurrent = () => false) {
+function fixture(options, { beforeAll, beforeEach, afterAll }, classify = () => 'alone') {
   const { environment = true, reset = 'initial', flags = [], ...others } = options ?? {};
   if (!RESET_MODES.includes(reset)) {
     throw new KeyrumError(`the reset option is ${reset}, but must be one of: ${RESET_MODES.join(', ')}`);
   }
-  const rejectConcurrency = (/** @type {unknown} */ context = undefined) => {
-    if (reset !== 'never' && isConcurrent(context)) throw new KeyrumError(CONCURRENT);
+  const rejectConcurrency = (/** @type {string} */ relation) => {
+    if (reset !== 'never' && relation === 'concurrent') throw new KeyrumError(CONCURRENT);
   };
   const cluster = new Cluster({ ...others, flags: withOwnAuditDirectory(flags) });
   // The explorer's cluster is already in use. Other modes than `initial` reset it only here.
@@ -40,13 +40,16 @@ function fixture(options, { beforeAll, beforeEach, afterAll }, isConcurrent = ()
   beforeAll(async () => {
     await start();
     if (needsFirstReset) await cluster.reset();
-    rejectConcurrency();
+    rejectConcurrency(classify());
   });
   let skipReset = startsWithUnseededKeys(flags) && !process.env.KEYRUM_EXPLORE_READY_FILE;
   /** @type {string | undefined} */
   let snapshot;
   beforeEach(async (context) => {
-    rejectConcurrency(context);
+    const relation = classify(context);
+    // A subtest is a part of its parent, whose keys, faults and environment must stay.
+    if (relation === 'subtest') return;
+    rejectConcurrency(relation);
     // A test may have stopped the cluster or changed the environment.
     await start();
     if (reset === 'snapshot') await cluster.restore((snapshot ??= await cluster.snapshot()));

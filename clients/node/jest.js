@@ -15,7 +15,7 @@ function useCluster(options) {
   const hooks = { beforeAll, afterAll, beforeEach: (/** @type {() => unknown} */ hook) => beforeEach(() => hook()) };
   // Jest runs no `beforeEach` hooks for concurrent tests, so search the enclosing block for them.
   const block = circusState()?.currentDescribeBlock;
-  const { cluster, printReport } = fixture(options, hooks, () => hasConcurrentTest(block));
+  const { cluster, printReport } = fixture(options, hooks, () => (hasConcurrentTest(block) ? 'concurrent' : 'alone'));
   afterEach(async () => {
     if (circusState()?.currentlyRunningTest?.errors.length) await printReport();
   });

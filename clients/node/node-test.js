@@ -11,17 +11,19 @@ const { fixture } = require('./fixture.js');
  * @returns {import('./index.js').Cluster}
  */
 function useCluster(options) {
-  /** @type {Set<{ fullName: string }>} */
+  /** @type {Set<{ fullName?: string }>} */
   const running = new Set();
-  const isConcurrent = (/** @type {any} */ test) => {
+  // A subtest inherits the `beforeEach` hooks of its parent.
+  const classify = (/** @type {any} */ test) => {
+    if (!test) return 'alone';
     // Before Node.js 20.16, a subtest cannot be told from a concurrent test.
-    if (!test?.fullName) return false;
-    if ([...running].some((other) => !test.fullName.startsWith(`${other.fullName} > `))) return true;
+    const isInside = [...running].some(({ fullName }) => !fullName || test.fullName.startsWith(`${fullName} > `));
+    if (running.size > 0) return isInside ? 'subtest' : 'concurrent';
     running.add(test);
     test.after(() => running.delete(test));
-    return false;
+    return 'alone';
   };
-  const { cluster, printReport } = fixture(options, { beforeAll: before, beforeEach, afterAll: after }, isConcurrent);
+  const { cluster, printReport } = fixture(options, { beforeAll: before, beforeEach, afterAll: after }, classify);
   afterEach(async (context) => {
     // Node.js 18 does not expose the test's error.
     if ('error' in context && context.error) await printReport();

@@ -11,16 +11,16 @@ import { fixture } from './fixture.js';
 export function useCluster(options) {
   /** @type {import('vitest').RunnerTestCase | undefined} */
   let previous;
-  const isConcurrent = (/** @type {typeof previous} */ task) => {
-    if (!task) return false;
+  const classify = (/** @type {typeof previous} */ task) => {
+    if (!task) return 'alone';
     // Sequential tests can also overlap, if their suites are concurrent.
-    if (task.concurrent || (previous !== task && previous?.result?.state === 'run')) return true;
+    if (task.concurrent || (previous !== task && previous?.result?.state === 'run')) return 'concurrent';
     previous = task;
-    return false;
+    return 'alone';
   };
   // With `test.extend`, Vitest requires a hook to destructure its argument.
   const beforeTask = (/** @type {(task: unknown) => Promise<void>} */ hook) => beforeEach(({ task }) => hook(task));
-  const { cluster, printReport } = fixture(options, { beforeAll, beforeEach: beforeTask, afterAll }, isConcurrent);
+  const { cluster, printReport } = fixture(options, { beforeAll, beforeEach: beforeTask, afterAll }, classify);
   beforeEach(({ onTestFailed }) => {
     onTestFailed(printReport);
   });
