@@ -1,4 +1,9 @@
 /**
+ * Returns the endpoint URLs in the environment and the shared config file, which the cluster takes the place of.
+ * @param {Record<string, string | undefined>} env
+ */
+export function configuredEndpoints(env: Record<string, string | undefined>): string[];
+/**
  * Returns the variables that supply a missing Region and missing credentials. `undefined` unsets a variable.
  * @param {Record<string, string | undefined>} env
  * @param {string} defaultRegion

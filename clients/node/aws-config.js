@@ -52,19 +52,34 @@ function missingSettings(env, defaultRegion) {
  */
 function profileSettings(env) {
   const profile = env.AWS_PROFILE || 'default';
-  const read = (/** @type {string} */ file) => {
-    try {
-      return fs.readFileSync(file.startsWith('~/') ? path.join(env.HOME || os.homedir(), file.slice(2)) : file, 'utf8');
-    } catch {
-      // The SDK also treats an unreadable file as empty.
-      return '';
-    }
-  };
   const configSections = profile === 'default' ? ['default', 'profile default'] : [`profile ${profile}`];
   return new Set([
-    ...settingNames(read(env.AWS_CONFIG_FILE || '~/.aws/config'), configSections),
-    ...settingNames(read(env.AWS_SHARED_CREDENTIALS_FILE || '~/.aws/credentials'), [profile]),
+    ...settingNames(readSharedFile(env, env.AWS_CONFIG_FILE || '~/.aws/config'), configSections),
+    ...settingNames(readSharedFile(env, env.AWS_SHARED_CREDENTIALS_FILE || '~/.aws/credentials'), [profile]),
   ]);
+}
+
+/**
+ * Returns the endpoint URLs in the environment and the shared config file, which the cluster takes the place of.
+ * @param {Record<string, string | undefined>} env
+ */
+function configuredEndpoints(env) {
+  const inFile = readSharedFile(env, env.AWS_CONFIG_FILE || '~/.aws/config').match(/(?<=endpoint_url *= *)\S+/g) ?? [];
+  const urls = [env.AWS_ENDPOINT_URL, env.AWS_ENDPOINT_URL_KMS, env.AWS_ENDPOINT_URL_STS, ...inFile];
+  return urls.flatMap((url) => (url ? [url.replace(/\/$/, '')] : []));
+}
+
+/**
+ * @param {Record<string, string | undefined>} env
+ * @param {string} file
+ */
+function readSharedFile(env, file) {
+  try {
+    return fs.readFileSync(file.startsWith('~/') ? path.join(env.HOME || os.homedir(), file.slice(2)) : file, 'utf8');
+  } catch {
+    // The SDK also treats an unreadable file as empty.
+    return '';
+  }
 }
 
 /**
@@ -85,4 +100,4 @@ function settingNames(text, sections) {
   return names;
 }
 
-module.exports = { missingSettings, profileSettings };
+module.exports = { configuredEndpoints, missingSettings, profileSettings };

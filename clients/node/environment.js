@@ -1,7 +1,20 @@
-/** Points the AWS clients of this process at a fixture's cluster through `process.env`. */
+/** Points the AWS clients of this process at a fixture's cluster through `process.env`, and redirects existing ones. */
 'use strict';
 
-const { missingSettings, profileSettings } = require('./aws-config.js');
+const vm = require('node:vm');
+
+const { configuredEndpoints, missingSettings, profileSettings } = require('./aws-config.js');
+const { redirectClients } = require('./sdk.js');
+
+/** Settings with which an SDK ignores or rejects an endpoint URL. */
+const CONFLICTING_SETTINGS = ['ignore_configured_endpoint_urls', 'use_dualstack_endpoint', 'use_fips_endpoint'];
+
+/**
+ * The process outside a test framework's sandbox. Jest gives each test file a copy of `process`, but a child process
+ * inherits the environment of the original.
+ * @type {NodeJS.Process}
+ */
+const realProcess = vm.runInThisContext('process');
 
 /**
  * The endpoint of each cluster that has set the environment. The last entry is in effect.
@@ -10,10 +23,17 @@ const { missingSettings, profileSettings } = require('./aws-config.js');
 const endpoints = new Map();
 
 /**
- * The original value of each changed variable.
- * @type {Map<string, string | undefined>}
+ * The original value of each changed variable, in `process` and in the real process if that is another one.
+ * @type {Map<NodeJS.Process, Map<string, string | undefined>>}
  */
-const originals = new Map();
+const originals = new Map([process, realProcess].map((owner) => [owner, new Map()]));
+
+/**
+ * The endpoints that the active fixture takes the place of: those that were configured before it, and those of all
+ * fixtures so far.
+ * @type {Set<string>}
+ */
+const replacedEndpoints = new Set();
 
 /**
  * The endpoints of all clusters that this process has pointed clients at.
@@ -26,8 +46,11 @@ const ownEndpoints = new Set();
  * @param {import('./index.js').Cluster} cluster
  */
 function setEnvironment(cluster) {
+  if (endpoints.size === 0) configuredEndpoints(process.env).forEach((url) => replacedEndpoints.add(url));
+  replacedEndpoints.add(cluster.endpoint);
   endpoints.delete(cluster);
   endpoints.set(cluster, cluster.endpoint);
+  redirectTo(cluster.endpoint);
   override({ ...endpointSettings(cluster.endpoint), ...missingSettings(process.env, cluster.regions[0]) });
 }
 
@@ -38,9 +61,29 @@ function setEnvironment(cluster) {
 function restoreEnvironment(cluster) {
   endpoints.delete(cluster);
   const remaining = [...endpoints.values()].at(-1);
-  if (remaining) return override(endpointSettings(remaining));
-  originals.forEach((value, name) => assign(name, value));
-  originals.clear();
+  if (remaining) {
+    redirectTo(remaining);
+    return override(endpointSettings(remaining));
+  }
+  redirectClients();
+  for (const [owner, values] of originals) {
+    values.forEach((value, name) => assign(owner, name, value));
+    values.clear();
+  }
+}
+
+/**
+ * Sends the requests of existing SDK clients to `endpoint`, unless they address a URL of the test's, such as a proxy.
+ * @param {string} endpoint
+ */
+function redirectTo(endpoint) {
+  const variables = endpointVariables(endpoint);
+  redirectClients((service, url, isExplicit) => {
+    // A client from `cluster.client` stays with its own cluster.
+    if (url && isExplicit && [...endpoints.values()].includes(url)) return url;
+    if (!variables[`AWS_ENDPOINT_URL_${service}`]) return undefined;
+    return !url || replacedEndpoints.has(url) ? endpoint : undefined;
+  });
 }
 
 /**
@@ -54,33 +97,42 @@ function endpointVariables(endpoint) {
   const iam = process.env.AWS_ENDPOINT_URL_IAM || process.env.AWS_ENDPOINT_URL;
   const isElsewhere = iam ? !ownEndpoints.has(iam) : profile.has('endpoint_url') || profile.has('services');
   const services = isElsewhere ? ['KMS', 'STS'] : ['KMS', 'STS', 'IAM'];
-  return Object.fromEntries(services.map((service) => [`AWS_ENDPOINT_URL_${service}`, endpoint]));
+  // Unlike an unset variable, `false` also overrides the setting in a profile.
+  const variable = (/** @type {string} */ setting) => `AWS_${setting.toUpperCase()}`;
+  const conflicts = CONFLICTING_SETTINGS.filter((setting) => variable(setting) in process.env || profile.has(setting));
+  return Object.fromEntries([
+    ...services.map((service) => [`AWS_ENDPOINT_URL_${service}`, endpoint]),
+    ...conflicts.map((setting) => [variable(setting), 'false']),
+  ]);
 }
 
 /** @param {string} endpoint */
 function endpointSettings(endpoint) {
   return {
     ...endpointVariables(endpoint),
-    // Unlike an unset variable, `false` also overrides the setting in a profile.
+    // A client can select another profile, which has this setting.
     AWS_IGNORE_CONFIGURED_ENDPOINT_URLS: 'false',
   };
 }
 
 /** @param {Record<string, string | undefined>} settings */
 function override(settings) {
-  for (const [name, value] of Object.entries(settings)) {
-    if (!originals.has(name)) originals.set(name, process.env[name]);
-    assign(name, value);
+  for (const [owner, values] of originals) {
+    for (const [name, value] of Object.entries(settings)) {
+      if (!values.has(name)) values.set(name, owner.env[name]);
+      assign(owner, name, value);
+    }
   }
 }
 
 /**
+ * @param {NodeJS.Process} owner
  * @param {string} name
  * @param {string | undefined} value
  */
-function assign(name, value) {
-  if (value === undefined) delete process.env[name];
-  else process.env[name] = value;
+function assign({ env }, name, value) {
+  if (value === undefined) delete env[name];
+  else env[name] = value;
 }
 
 module.exports = { endpointVariables, restoreEnvironment, setEnvironment };

@@ -1,0 +1,12 @@
+/**
+ * Returns the endpoint to use in place of a client's own, if any. `url` is undefined for an endpoint of AWS, and
+ * `isExplicit` is true if the client has an `endpoint` option.
+ */
+export type Redirect = (service: string, url: string | undefined, isExplicit: boolean) => string | undefined;
+/** Makes the clients that have assumed a role assume it again before their next request. */
+export function expireSessions(): void;
+/**
+ * Applies `choose` to the clients of every copy of the SDK that is loaded. Without an argument, stops redirecting.
+ * @param {Redirect} [choose]
+ */
+export function redirectClients(choose?: Redirect): void;
