@@ -3,10 +3,12 @@
  *
  * Specify a node by Region and ID, such as `us-east-1/2`. Use `us-east-1/leader` for the Region's current leader.
  *
- * `outage`, `lag`, `hold` and `setup` are scopes. With a callback, a scope lasts until the callback has finished, and
- * returns the callback's result. Without a callback, it returns a handle for `await using` or `clear()`.
+ * `answer`, `cut`, `outage`, `lag`, `hold` and `setup` are scopes. With a callback, a scope lasts until the callback
+ * has finished, and returns the callback's result. Without a callback, it returns a handle for `await using` or
+ * `clear()`. A fault whose handle is ignored lasts until `heal`, `reset` or `restore`.
  *
- * Under `keyrum lab explore`, this class attaches to the explorer's cluster instead of starting a process.
+ * Under `keyrum lab explore`, this class attaches to the explorer's cluster instead of starting a process. It
+ * fails to start if it requires IAM enforcement and that cluster has none.
  */
 export class Cluster {
     /**
@@ -89,20 +91,91 @@ export class Cluster {
     resume(node: string): Promise<void>;
     /**
      * Partitions a node from all other nodes, a Region from all other Regions, or `party` from `other`.
+     * @template T
+     * @overload
+     * @param {string} party
+     * @param {(scope: FaultScope) => T | Promise<T>} callback
+     * @returns {Promise<T>}
+     */
+    cut<T>(party: string, callback: (scope: FaultScope) => T | Promise<T>): Promise<T>;
+    /**
+     * Partitions a node from all other nodes, a Region from all other Regions, or `party` from `other`.
+     * @template T
+     * @overload
+     * @param {string} party
+     * @param {string | undefined} other
+     * @param {(scope: FaultScope) => T | Promise<T>} callback
+     * @returns {Promise<T>}
+     */
+    cut<T>(party: string, other: string | undefined, callback: (scope: FaultScope) => T | Promise<T>): Promise<T>;
+    /**
+     * Partitions a node from all other nodes, a Region from all other Regions, or `party` from `other`.
+     * @overload
      * @param {string} party
      * @param {string} [other]
+     * @returns {Promise<FaultScope & void>}
      */
-    cut(party: string, other?: string): Promise<void>;
+    cut(party: string, other?: string | undefined): Promise<FaultScope & void>;
     /**
-     * Injects an error, a delay or a broken response into matching requests, until `heal` or `reset`. For example,
+     * Ignores the scope. This signature and `& void` keep the result assignable to `Promise<void>`.
+     * @overload
+     * @param {string} party
+     * @param {string} [other]
+     * @returns {Promise<void>}
+     */
+    cut(party: string, other?: string | undefined): Promise<void>;
+    /**
+     * Injects an error, a delay or a broken response into matching requests.
+     * @template T
+     * @overload
+     * @param {string} how
+     * @param {(scope: FaultScope) => T | Promise<T>} callback
+     * @returns {Promise<T>}
+     */
+    answer<T>(how: string, callback: (scope: FaultScope) => T | Promise<T>): Promise<T>;
+    /**
+     * Injects an error, a delay or a broken response into matching requests.
+     * @template T
+     * @overload
+     * @param {string} how
+     * @param {Calls | string} calls
+     * @param {(scope: FaultScope) => T | Promise<T>} callback
+     * @returns {Promise<T>}
+     */
+    answer<T>(how: string, calls: Calls | string, callback: (scope: FaultScope) => T | Promise<T>): Promise<T>;
+    /**
+     * Injects an error, a delay or a broken response into matching requests.
+     * @template T
+     * @overload
+     * @param {string} how
+     * @param {string} operation
+     * @param {Calls | string} calls
+     * @param {(scope: FaultScope) => T | Promise<T>} callback
+     * @returns {Promise<T>}
+     */
+    answer<T>(how: string, operation: string, calls: Calls | string, callback: (scope: FaultScope) => T | Promise<T>): Promise<T>;
+    /**
+     * Injects an error, a delay or a broken response into matching requests. For example,
      * `answer('ThrottlingException', { operations: ['Decrypt'], times: 3 })` throttles the next three Decrypt requests.
      * The operations can also be separate arguments, as in `answer('ThrottlingException', 'Decrypt', { times: 3 })`.
+     * Emits a process warning at the end of the scope if the filters have matched no request.
+     * @overload
      * @param {string} how An error name, a delay such as `slow=300ms`, `silence` for no response, `reset` for a
      *   connection reset, or `truncate` for half of the response body.
      * @param {Calls | string} [calls]
      * @param {...(Calls | string)} more
+     * @returns {Promise<FaultScope & void>}
      */
-    answer(how: string, calls?: Calls | string, ...more: (Calls | string)[]): Promise<void>;
+    answer(how: string, calls?: string | Calls | undefined, ...more: (Calls | string)[]): Promise<FaultScope & void>;
+    /**
+     * Ignores the scope. This signature and `& void` keep the result assignable to `Promise<void>`.
+     * @overload
+     * @param {string} how
+     * @param {Calls | string} [calls]
+     * @param {...(Calls | string)} more
+     * @returns {Promise<void>}
+     */
+    answer(how: string, calls?: string | Calls | undefined, ...more: (Calls | string)[]): Promise<void>;
     /**
      * Makes a Region fail all requests, and partitions it from the other Regions. The default mode is `unavailable`.
      * @overload
@@ -214,7 +287,8 @@ export class Cluster {
     /** Waits until all writes have propagated to every node. Fails under a lag, an outage or a hold of all keys. */
     settle(): Promise<void>;
     /**
-     * Returns the KMS calls since the last reset or restore, oldest first. Fails if the list would be incomplete.
+     * Returns the KMS calls since the last reset or restore, oldest first. Fails if the list would be incomplete,
+     * or for an unknown operation or an invalid Region. Emits a process warning for a Region that has not started.
      * @param {string | { operation?: string, region?: string }} [operation] Return only calls of this operation, such
      *   as `Decrypt`.
      * @param {string} [region] Return only calls in this Region.
@@ -270,9 +344,9 @@ export class Cluster {
     #private;
 }
 import type { Facts } from './index.js';
+import type { FaultScope } from './index.js';
 import type { Calls } from './index.js';
 import type { OutageMode } from './index.js';
-import type { FaultScope } from './index.js';
 import type { Scope } from './index.js';
 import type { Step } from './index.js';
 import type { Call } from './index.js';

@@ -3,15 +3,17 @@
 
 const { execFile } = require('node:child_process');
 const path = require('node:path');
+const { performance } = require('node:perf_hooks');
 const { setTimeout: sleep } = require('node:timers/promises');
 
 const { hasStatus, request } = require('./control.js');
 const { endpointVariables } = require('./environment.js');
-const { KeyrumError } = require('./errors.js');
+const { KeyrumError, forwardWarnings, warn } = require('./errors.js');
 const { auditDirectory } = require('./flags.js');
 const { findProgram } = require('./program.js');
 const { report } = require('./report.js');
 const { createScope, runScope } = require('./scope.js');
+const { expireSessions } = require('./sdk.js');
 const { DevServer, ExplorerServer, POLL_INTERVAL, START_LIMIT } = require('./server.js');
 
 /** @import { ActiveFault, Call, Calls, Facts, FaultScope, Options, OutageMode, Scope, Step } from './index.js' */
@@ -19,15 +21,19 @@ const { DevServer, ExplorerServer, POLL_INTERVAL, START_LIMIT } = require('./ser
 /** How many ended fault scopes a report shows. */
 const ENDED_FAULTS_SHOWN = 10;
 
+const OPTIONS = ['regions', 'nodes', 'enforceIam', 'flags', 'program', 'startLimit'];
+
 /**
  * A Keyrum cluster in a child process. It stops when you call `stop`, or when this process exits or is killed.
  *
  * Specify a node by Region and ID, such as `us-east-1/2`. Use `us-east-1/leader` for the Region's current leader.
  *
- * `outage`, `lag`, `hold` and `setup` are scopes. With a callback, a scope lasts until the callback has finished, and
- * returns the callback's result. Without a callback, it returns a handle for `await using` or `clear()`.
+ * `answer`, `cut`, `outage`, `lag`, `hold` and `setup` are scopes. With a callback, a scope lasts until the callback
+ * has finished, and returns the callback's result. Without a callback, it returns a handle for `await using` or
+ * `clear()`. A fault whose handle is ignored lasts until `heal`, `reset` or `restore`.
  *
- * Under `keyrum lab explore`, this class attaches to the explorer's cluster instead of starting a process.
+ * Under `keyrum lab explore`, this class attaches to the explorer's cluster instead of starting a process. It
+ * fails to start if it requires IAM enforcement and that cluster has none.
  */
 class Cluster {
   /** @type {Options} */
@@ -45,11 +51,18 @@ class Cluster {
    * @type {string[]}
    */
   #endedFaults = [];
+  /**
+   * The latest scope of each fault number.
+   * @type {Map<number, Scope>}
+   */
+  #faultScopes = new Map();
   /** The number of open set-up scopes. */
   #setupDepth = 0;
 
   /** @param {Options} [options] */
   constructor(options = {}) {
+    const unknown = Object.keys(options).find((name) => !OPTIONS.includes(name));
+    if (unknown) throw new KeyrumError(`a cluster has no option ${unknown}: use one of ${OPTIONS.join(', ')}`);
     this.#options = options;
   }
 
@@ -58,7 +71,7 @@ class Cluster {
    * @param {Options} [options]
    * @returns {Promise<Cluster>}
    */
-  static start(options) {
+  static async start(options) {
     return new Cluster(options).start();
   }
 
@@ -76,6 +89,7 @@ class Cluster {
     const readyFile = process.env.KEYRUM_EXPLORE_READY_FILE;
     this.#server = readyFile ? new ExplorerServer(readyFile) : new DevServer();
     this.#facts = await this.#server.start(this.#options);
+    expireSessions();
     return this;
   }
 
@@ -162,6 +176,9 @@ class Cluster {
       endpoint: this.endpoint,
       region: this.regions[0],
       credentials: { accessKeyId: 'test', secretAccessKey: 'test' },
+      // The SDK rejects an endpoint URL if the environment or the profile turns either setting on.
+      useFipsEndpoint: false,
+      useDualstackEndpoint: false,
       ...more,
     };
     const client = new Client(/** @type {S} */ (/** @type {unknown} */ (settings)));
@@ -178,9 +195,10 @@ class Cluster {
     const program = findProgram(this.#options.program);
     const env = { ...process.env, ...this.environment };
     return new Promise((resolve, reject) => {
-      const child = execFile(program, args, { env }, (error, stdout, stderr) => {
-        if (error) reject(new KeyrumError(stderr.trim() || error.message));
-        else resolve(stdout);
+      const child = execFile(program, args, { env, maxBuffer: Infinity }, (error, stdout, stderr) => {
+        if (error) return reject(new KeyrumError(stderr.trim() || error.message));
+        forwardWarnings(stderr);
+        resolve(stdout);
       });
       child.stdin?.end();
     });
@@ -210,11 +228,8 @@ class Cluster {
    * @param {string | number} by A duration such as `8d`, or a number of milliseconds.
    */
   async advance(by) {
-    const warning =
-      typeof by === 'number'
-        ? (await this.#request('POST', 'clock/advance', { by_ms: Math.ceil(by) })).warning
-        : /^warning: (.*)/m.exec(await this.#controlCommand('clock', 'advance', by))?.[1];
-    if (warning) process.emitWarning(warning, 'KeyrumWarning');
+    if (typeof by === 'number') warn((await this.#request('POST', 'clock/advance', { by_ms: Math.ceil(by) })).warning);
+    else forwardWarnings(await this.#controlCommand('clock', 'advance', by));
   }
 
   /**
@@ -253,32 +268,108 @@ class Cluster {
 
   /**
    * Partitions a node from all other nodes, a Region from all other Regions, or `party` from `other`.
+   * @template T
+   * @overload
+   * @param {string} party
+   * @param {(scope: FaultScope) => T | Promise<T>} callback
+   * @returns {Promise<T>}
+   */
+  /**
+   * Partitions a node from all other nodes, a Region from all other Regions, or `party` from `other`.
+   * @template T
+   * @overload
+   * @param {string} party
+   * @param {string | undefined} other
+   * @param {(scope: FaultScope) => T | Promise<T>} callback
+   * @returns {Promise<T>}
+   */
+  /**
+   * Partitions a node from all other nodes, a Region from all other Regions, or `party` from `other`.
+   * @overload
    * @param {string} party
    * @param {string} [other]
+   * @returns {Promise<FaultScope & void>}
    */
-  async cut(party, other) {
-    await this.#controlCommand('fault', 'cut', party, ...(other ? [other] : []));
+  /**
+   * Ignores the scope. This signature and `& void` keep the result assignable to `Promise<void>`.
+   * @overload
+   * @param {string} party
+   * @param {string} [other]
+   * @returns {Promise<void>}
+   */
+  /**
+   * @param {string} party
+   * @param {string | ((scope: FaultScope) => unknown)} [other]
+   * @param {(scope: FaultScope) => unknown} [callback]
+   */
+  async cut(party, other, callback) {
+    if (typeof other === 'function') [other, callback] = [undefined, other];
+    return this.#injectByCommand('cut', other == null ? [party] : [party, other], false, callback);
   }
 
   /**
-   * Injects an error, a delay or a broken response into matching requests, until `heal` or `reset`. For example,
+   * Injects an error, a delay or a broken response into matching requests.
+   * @template T
+   * @overload
+   * @param {string} how
+   * @param {(scope: FaultScope) => T | Promise<T>} callback
+   * @returns {Promise<T>}
+   */
+  /**
+   * Injects an error, a delay or a broken response into matching requests.
+   * @template T
+   * @overload
+   * @param {string} how
+   * @param {Calls | string} calls
+   * @param {(scope: FaultScope) => T | Promise<T>} callback
+   * @returns {Promise<T>}
+   */
+  /**
+   * Injects an error, a delay or a broken response into matching requests.
+   * @template T
+   * @overload
+   * @param {string} how
+   * @param {string} operation
+   * @param {Calls | string} calls
+   * @param {(scope: FaultScope) => T | Promise<T>} callback
+   * @returns {Promise<T>}
+   */
+  /**
+   * Injects an error, a delay or a broken response into matching requests. For example,
    * `answer('ThrottlingException', { operations: ['Decrypt'], times: 3 })` throttles the next three Decrypt requests.
    * The operations can also be separate arguments, as in `answer('ThrottlingException', 'Decrypt', { times: 3 })`.
+   * Emits a process warning at the end of the scope if the filters have matched no request.
+   * @overload
    * @param {string} how An error name, a delay such as `slow=300ms`, `silence` for no response, `reset` for a
    *   connection reset, or `truncate` for half of the response body.
    * @param {Calls | string} [calls]
    * @param {...(Calls | string)} more
+   * @returns {Promise<FaultScope & void>}
    */
-  async answer(how, calls = {}, ...more) {
-    const names = [calls, ...more].filter((argument) => typeof argument === 'string');
+  /**
+   * Ignores the scope. This signature and `& void` keep the result assignable to `Promise<void>`.
+   * @overload
+   * @param {string} how
+   * @param {Calls | string} [calls]
+   * @param {...(Calls | string)} more
+   * @returns {Promise<void>}
+   */
+  /**
+   * @param {string} how
+   * @param {...any} more
+   */
+  async answer(how, ...more) {
+    const callback = typeof more.at(-1) === 'function' ? more.pop() : undefined;
+    const names = more.filter((argument) => typeof argument === 'string');
     /** @type {Calls} */
-    const options = Object.assign({}, ...[calls, ...more].filter((argument) => typeof argument !== 'string'));
+    const options = Object.assign({}, ...more.filter((argument) => typeof argument !== 'string'));
     const { operations: listed = [], afterChange = false, ...only } = options;
     const operations = names.concat(listed);
-    const given = Object.entries(only).filter(([, value]) => value !== undefined);
+    const given = Object.entries(only).filter(([, value]) => value != null);
     const flags = given.map(([name, value]) => `--${name}=${value}`);
     if (afterChange) flags.push('--after-change');
-    await this.#controlCommand('fault', 'answer', how, ...operations, ...flags);
+    const hasFilter = Boolean(operations.length > 0 || only.key || only.caller || only.region);
+    return this.#injectByCommand('answer', [how, ...operations, ...flags], hasFilter, callback);
   }
 
   /**
@@ -379,16 +470,47 @@ class Cluster {
   }
 
   /**
-   * Injects a fault for the duration of a scope.
+   * Injects a fault through the control API, for the duration of a scope.
    * @param {object} fault
    * @param {string} description The fault's name in a report.
    * @param {((scope: FaultScope) => unknown) | undefined} callback
    */
   async #inject(fault, description, callback) {
+    return runScope(this.#faultScope(await this.#request('POST', 'faults', fault), async () => description), callback);
+  }
+
+  /**
+   * Injects a fault whose arguments the CLI parses, for the duration of a scope.
+   * @param {'answer' | 'cut'} kind
+   * @param {string[]} args
+   * @param {boolean} mustMatch Whether to warn if the fault has had no effect when the scope ends.
+   * @param {((scope: FaultScope) => unknown) | undefined} callback
+   */
+  async #injectByCommand(kind, args, mustMatch, callback) {
+    const injected = JSON.parse(await this.#controlCommand('fault', kind, '--json', ...args));
+    const describe = async () => {
+      // Once such a fault has ended, the cluster gives its number to the next fault.
+      const own = (await this.faults()).find(({ number, fault }) => number === injected.number && fault === kind);
+      if (mustMatch && own?.effectCount === 0) {
+        warn(`fault ${own.number} (${own.description}) has affected no request: check its filters`);
+      }
+      return own?.description;
+    };
+    return runScope(this.#faultScope(injected, describe), callback);
+  }
+
+  /**
+   * Returns the scope of a fault. It clears the fault's number only if no later scope has that number.
+   * @param {{ number: number, warning?: string }} injected The response to the injection.
+   * @param {() => Promise<string | undefined>} describe Returns the fault's name in a report, unless it has ended.
+   * @returns {FaultScope}
+   */
+  #faultScope({ number, warning }, describe) {
     const server = this.#server;
-    const { number } = await this.#request('POST', 'faults', fault);
     const scope = createScope(async () => {
-      if (this.#server !== server || !this.isRunning) return;
+      if (this.#server !== server || !this.isRunning || this.#faultScopes.get(number) !== scope) return;
+      const description = await describe();
+      if (description === undefined) return;
       try {
         await this.#request('DELETE', `faults/${number}`);
       } catch (error) {
@@ -398,7 +520,9 @@ class Cluster {
       }
       this.#endedFaults = [...this.#endedFaults, `fault ${number}: ${description}`].slice(-ENDED_FAULTS_SHOWN);
     });
-    return runScope(Object.assign(scope, { number }), callback);
+    this.#faultScopes.set(number, scope);
+    warn(warning);
+    return Object.assign(scope, { number });
   }
 
   /**
@@ -448,23 +572,35 @@ class Cluster {
   }
 
   /**
-   * Returns the KMS calls since the last reset or restore, oldest first. Fails if the list would be incomplete.
+   * Returns the KMS calls since the last reset or restore, oldest first. Fails if the list would be incomplete,
+   * or for an unknown operation or an invalid Region. Emits a process warning for a Region that has not started.
    * @param {string | { operation?: string, region?: string }} [operation] Return only calls of this operation, such
    *   as `Decrypt`.
    * @param {string} [region] Return only calls in this Region.
    * @returns {Promise<Call[]>}
    */
   async calls(operation, region) {
-    const query = new URLSearchParams({ ...named('operation', operation), ...named('region', region) });
+    const filters = { ...named('operation', operation), ...named('region', region) };
+    const query = new URLSearchParams(filters);
     /** @type {{ calls: any[], dropped: number }} */
     const { calls, dropped } = await this.#request('GET', String(query) ? `calls?${query}` : 'calls');
     if (dropped > 0) {
       throw new KeyrumError(`the call log is full and has dropped ${dropped} older calls: reset the cluster sooner`);
     }
-    return calls.map(({ encryption_context: encryptionContext, access_key: accessKey, ...call }) => ({
+    if (filters.region && calls.length === 0 && !(filters.region in this.facts.regions)) {
+      // `facts` lacks the Regions that have started on first use.
+      /** @type {{ nodes: { node: string }[] }} */
+      const { nodes } = await this.#request('GET', 'nodes');
+      const running = [...new Set(nodes.map(({ node }) => node.split('/')[0]))];
+      if (!running.includes(filters.region)) {
+        warn(`no call can match the Region ${filters.region}: use one of the cluster's, ${running.join(', ')}`);
+      }
+    }
+    return calls.map(({ encryption_context: encryptionContext, access_key: accessKey, undeclared_role, ...call }) => ({
       ...call,
       encryptionContext,
       accessKey,
+      undeclaredRole: undeclared_role ?? null,
     }));
   }
 
@@ -500,6 +636,7 @@ class Cluster {
    */
   async restore(snapshot) {
     await this.#request('POST', `snapshots/${encodeURIComponent(snapshot)}/restore`);
+    expireSessions();
     this.#endedFaults = [];
   }
 
@@ -518,19 +655,20 @@ class Cluster {
 
   /** Restores the cluster's initial state: deletes all keys and calls, clears all faults and starts all nodes. */
   async reset() {
-    const deadline = Date.now() + (this.#options.startLimit ?? START_LIMIT);
+    const deadline = performance.now() + (this.#options.startLimit ?? START_LIMIT);
     for (;;) {
       try {
         await this.#request('POST', 'reset');
         break;
       } catch (cause) {
         // Retry while another reset is in progress.
-        if (!hasStatus(cause, 409) || Date.now() > deadline) {
+        if (!hasStatus(cause, 409) || performance.now() > deadline) {
           throw new KeyrumError(`failed to reset the cluster: ${/** @type {Error} */ (cause).message}`, { cause });
         }
       }
       await sleep(POLL_INTERVAL);
     }
+    expireSessions();
     this.#endedFaults = [];
   }
 
@@ -544,7 +682,8 @@ class Cluster {
    * @returns {Promise<T>}
    */
   async waitFor(condition, within = 10_000) {
-    const deadline = Date.now() + within;
+    // Unlike `Date`, this clock keeps running under a test framework's fake timers.
+    const deadline = performance.now() + within;
     for (;;) {
       let failed;
       try {
@@ -555,7 +694,7 @@ class Cluster {
         if (!(error instanceof Error && '$metadata' in error)) throw error;
         failed = error;
       }
-      if (Date.now() > deadline) {
+      if (performance.now() > deadline) {
         throw Object.assign(new KeyrumError(`the condition was not met within ${within} ms`), { cause: failed });
       }
       await sleep(POLL_INTERVAL);

@@ -1,4 +1,9 @@
 /**
+ * Returns whether the cluster accepts an unknown access key, which shows that it does not enforce IAM.
+ * @param {string} endpoint
+ */
+export function acceptsUnknownKey(endpoint: string): Promise<boolean>;
+/**
  * Returns whether `error` is a control API response with this HTTP status code.
  * @param {unknown} error
  * @param {number} status

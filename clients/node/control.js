@@ -28,9 +28,8 @@ class ControlError extends KeyrumError {
  */
 async function request(endpoint, method, path, { body, timeout } = {}) {
   const url = `${endpoint}/_keyrum/${path}`;
-  const { status, text } = await send(url, method, body && JSON.stringify(body), timeout).catch((cause) => {
-    throw new KeyrumError(`${method} ${url} failed: ${cause.message}`, { cause });
-  });
+  const headers = body === undefined ? {} : { 'content-type': 'application/json' };
+  const { status, text } = await send(url, { method, headers, timeout }, body && JSON.stringify(body));
   const parsed = parse(text);
   if (status === 200 && parsed !== undefined) return parsed;
   const message = parsed?.error ?? parsed?.Message ?? `${method} ${url} returned ${status}: ${text.trim()}`;
@@ -38,25 +37,41 @@ async function request(endpoint, method, path, { body, timeout } = {}) {
 }
 
 /**
+ * Returns whether the cluster accepts an unknown access key, which shows that it does not enforce IAM.
+ * @param {string} endpoint
+ */
+async function acceptsUnknownKey(endpoint) {
+  const now = new Date().toISOString().replace(/[-:]|\.\d+/g, '');
+  const credential = `AKIAUNKNOWNTOKEYRUM2/${now.slice(0, 8)}/us-east-1/sts/aws4_request`;
+  const headers = {
+    authorization: `AWS4-HMAC-SHA256 Credential=${credential}, SignedHeaders=host, Signature=${'0'.repeat(64)}`,
+    'content-type': 'application/x-www-form-urlencoded',
+    'x-amz-date': now,
+  };
+  const { status } = await send(endpoint, { method: 'POST', headers }, 'Action=GetCallerIdentity&Version=2011-06-15');
+  return status === 200;
+}
+
+/**
  * @param {string} url
- * @param {string} method
+ * @param {http.RequestOptions} options
  * @param {string | undefined} body
- * @param {number | undefined} timeout
  * @returns {Promise<{ status: number | undefined, text: string }>}
  */
-function send(url, method, body, timeout) {
+function send(url, options, body) {
   return new Promise((resolve, reject) => {
+    const fail = (/** @type {Error} */ cause) =>
+      reject(new KeyrumError(`${options.method} ${url} failed: ${cause.message}`, { cause }));
     const transport = url.startsWith('https:') ? https : http;
-    const headers = body === undefined ? {} : { 'content-type': 'application/json' };
-    const outgoing = transport.request(url, { method, headers, timeout, agent: false }, (response) => {
+    const outgoing = transport.request(url, { ...options, agent: false }, (response) => {
       let text = '';
       response.setEncoding('utf8');
       response.on('data', (part) => (text += part));
       response.on('end', () => resolve({ status: response.statusCode, text }));
-      response.on('error', reject);
+      response.on('error', fail);
     });
-    outgoing.on('timeout', () => outgoing.destroy(new Error(`no response within ${timeout} ms`)));
-    outgoing.on('error', reject);
+    outgoing.on('timeout', () => outgoing.destroy(new Error(`no response within ${options.timeout} ms`)));
+    outgoing.on('error', fail);
     outgoing.end(body);
   });
 }
@@ -82,4 +97,4 @@ function hasStatus(error, status) {
   return error instanceof ControlError && error.status === status;
 }
 
-module.exports = { hasStatus, request };
+module.exports = { acceptsUnknownKey, hasStatus, request };

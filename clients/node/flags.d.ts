@@ -4,6 +4,11 @@
  */
 export function auditDirectory(flags: string[]): string | undefined;
 /**
+ * Returns the flags that configure the cluster of these options. `keyrum dev` rejects a repeated flag.
+ * @param {import('./index.js').Options} options
+ */
+export function devFlags({ regions, nodes, enforceIam, flags }: import("./index.js").Options): string[];
+/**
  * Returns whether the cluster can start with keys that a reset does not recreate.
  * @param {string[]} flags
  */

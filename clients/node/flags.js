@@ -46,4 +46,16 @@ function startsWithUnseededKeys(flags) {
   return Boolean(extract(flags, '--data').value || extract(flags, '--init').value || process.env.KEYRUM_INIT);
 }
 
-module.exports = { auditDirectory, startsWithUnseededKeys, withOwnAuditDirectory };
+/**
+ * Returns the flags that configure the cluster of these options. `keyrum dev` rejects a repeated flag.
+ * @param {import('./index.js').Options} options
+ */
+function devFlags({ regions = [], nodes = 1, enforceIam = false, flags = [] }) {
+  const all = ['--nodes', String(nodes)];
+  if (regions.length > 0) all.push('--regions', regions.join(','));
+  if (!extract(flags, '--data').value) all.push('--ephemeral');
+  if (enforceIam && !flags.includes('--enforce-iam')) all.push('--enforce-iam');
+  return [...all, ...flags];
+}
+
+module.exports = { auditDirectory, devFlags, startsWithUnseededKeys, withOwnAuditDirectory };

@@ -28,6 +28,11 @@ export type Options = {
      */
     nodes?: number | undefined;
     /**
+     * Reject unknown roles, principals and access keys, instead of treating them as the
+     * root user (default: false).
+     */
+    enforceIam?: boolean | undefined;
+    /**
      * Additional flags for `keyrum dev`, such as `['--seed', 'seed.yaml']`.
      */
     flags?: string[] | undefined;
@@ -130,6 +135,11 @@ export type Call = {
      * The number of the injected fault that affected the request.
      */
     fault: number | null;
+    /**
+     * The ARN of the caller's role if that role does not exist, in which case the
+     * call had the rights of the root user.
+     */
+    undeclaredRole: string | null;
 };
 /**
  * An active fault on one node, endpoint or mock key store.

@@ -23,6 +23,8 @@ const { findProgram } = require('./program.js');
  * @typedef {object} Options
  * @property {string[]} [regions] Region names (default: us-east-1, eu-west-1). Unsigned requests go to the first.
  * @property {number} [nodes] The number of nodes in each Region (default: 1). Use 3 to test failover.
+ * @property {boolean} [enforceIam] Reject unknown roles, principals and access keys, instead of treating them as the
+ *   root user (default: false).
  * @property {string[]} [flags] Additional flags for `keyrum dev`, such as `['--seed', 'seed.yaml']`.
  * @property {string} [program] The path of the `keyrum` binary (default: the result of `findProgram()`).
  * @property {number} [startLimit] The startup timeout in milliseconds (default: 60,000).
@@ -75,6 +77,8 @@ const { findProgram } = require('./program.js');
  * @property {number | null} status The HTTP status code. Null while in flight, or if no response was sent.
  * @property {string | null} error The error name, such as `NotFoundException`.
  * @property {number | null} fault The number of the injected fault that affected the request.
+ * @property {string | null} undeclaredRole The ARN of the caller's role if that role does not exist, in which case the
+ *   call had the rights of the root user.
  */
 
 /**

@@ -36,10 +36,12 @@ function section(title, lines) {
 
 /** @param {{ calls: any[], dropped: number }} body */
 function callLines({ calls, dropped }) {
-  const lines = calls.slice(-CALLS_SHOWN).map(({ number, region, operation, key, status, error, fault }) => {
+  const lines = calls.slice(-CALLS_SHOWN).map((call) => {
+    const { number, region, operation, key, status, error, fault, undeclared_role: role } = call;
     const outcome = status === null ? 'no response' : `${status} ${error ?? ''}`.trim();
     const cause = fault === null ? '' : ` (fault ${fault})`;
-    return `${number}. ${region} ${operation}${key ? ` ${key}` : ''}: ${outcome}${cause}`;
+    const caller = role ? ` (undeclared role ${role})` : '';
+    return `${number}. ${region} ${operation}${key ? ` ${key}` : ''}: ${outcome}${cause}${caller}`;
   });
   const omitted = dropped + calls.length - lines.length;
   return omitted > 0 ? [`(${omitted} earlier calls omitted)`, ...lines] : lines;

@@ -5,7 +5,7 @@ export class DevServer {
      * @param {import('./index.js').Options} options
      * @returns {Promise<import('./index.js').Facts>}
      */
-    start({ regions, nodes, flags, program, startLimit }: import("./index.js").Options): Promise<import("./index.js").Facts>;
+    start(options: import("./index.js").Options): Promise<import("./index.js").Facts>;
     /** Stops the process, and waits until it has exited. */
     stop(): Promise<void>;
     /** Whether the process is running. */
@@ -19,8 +19,11 @@ export class ExplorerServer {
     /** @param {string} readyFile */
     constructor(readyFile: string);
     isRunning: boolean;
-    /** Returns the contents of the explorer's ready file. */
-    start(): Promise<import("./index.js").Facts>;
+    /**
+     * Returns the contents of the explorer's ready file.
+     * @param {import('./index.js').Options} options
+     */
+    start(options: import("./index.js").Options): Promise<import("./index.js").Facts>;
     stop(): Promise<void>;
     output(): string;
     #private;

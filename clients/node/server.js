@@ -6,9 +6,12 @@ const { randomUUID } = require('node:crypto');
 const fs = require('node:fs');
 const os = require('node:os');
 const path = require('node:path');
+const { performance } = require('node:perf_hooks');
 const { setTimeout: sleep } = require('node:timers/promises');
 
+const { acceptsUnknownKey } = require('./control.js');
 const { KeyrumError } = require('./errors.js');
+const { devFlags } = require('./flags.js');
 const { findProgram } = require('./program.js');
 
 /** How many lines of the cluster's output to show after a failure. */
@@ -35,20 +38,20 @@ class DevServer {
    * @param {import('./index.js').Options} options
    * @returns {Promise<import('./index.js').Facts>}
    */
-  async start({ regions = [], nodes = 1, flags = [], program, startLimit = START_LIMIT }) {
+  async start(options) {
+    const { program, startLimit = START_LIMIT } = options;
     const found = findProgram(program);
     const temporary = path.join(os.tmpdir(), `keyrum-${randomUUID()}`);
     // Keyrum removes the ready file when it stops.
     const ready = `${temporary}.json`;
-    const args = ['dev', '--port', '0', '--ready-file', ready, '--until-stdin-closes', '--nodes', String(nodes)];
-    if (regions.length > 0) args.push('--regions', regions.join(','));
-    if (!flags.includes('--data')) args.push('--ephemeral');
+    const args = ['dev', '--port', '0', '--ready-file', ready, '--until-stdin-closes', ...devFlags(options)];
     // Unlink the output file immediately, so that nothing is left behind if this process is killed.
     const output = fs.openSync(temporary, 'wx+', 0o600);
     fs.unlinkSync(temporary);
     this.#output = output;
     // Keyrum stops when its standard input closes, which happens when this process exits.
-    const child = spawn(found, [...args, ...flags], { stdio: ['pipe', output, output] });
+    // Under Jest, `process.env` is a copy, and the default for `env` is the original.
+    const child = spawn(found, args, { env: process.env, stdio: ['pipe', output, output] });
     this.#child = child;
     /** @type {Error | undefined} */
     let failed;
@@ -56,10 +59,10 @@ class DevServer {
     // Neither the child nor its pipe should keep this process alive.
     child.unref();
     /** @type {import('node:net').Socket} */ (child.stdin).unref();
-    const deadline = Date.now() + startLimit;
+    const deadline = performance.now() + startLimit;
     while (!fs.existsSync(ready)) {
       const ended = failed !== undefined || !this.isRunning;
-      if (ended || Date.now() > deadline) {
+      if (ended || performance.now() > deadline) {
         const tail = failed?.message ?? this.output();
         await this.stop();
         const why = ended ? 'failed to start' : `was not ready within ${startLimit} ms (startLimit)`;
@@ -114,15 +117,25 @@ class ExplorerServer {
     this.#readyFile = readyFile;
   }
 
-  /** Returns the contents of the explorer's ready file. */
-  async start() {
+  /**
+   * Returns the contents of the explorer's ready file.
+   * @param {import('./index.js').Options} options
+   */
+  async start(options) {
+    let facts;
     try {
-      const facts = readFacts(this.#readyFile);
-      this.isRunning = true;
-      return facts;
+      facts = readFacts(this.#readyFile);
     } catch (cause) {
       throw new KeyrumError(`cannot attach to the cluster in KEYRUM_EXPLORE_READY_FILE: ${cause}`, { cause });
     }
+    if (devFlags(options).includes('--enforce-iam') && (await acceptsUnknownKey(facts.endpoint))) {
+      throw new KeyrumError(
+        "the test requires IAM enforcement, but the explorer's cluster has none: " +
+          'pass --dev-arg=--enforce-iam to `keyrum lab explore`',
+      );
+    }
+    this.isRunning = true;
+    return facts;
   }
 
   async stop() {}

@@ -64,6 +64,54 @@ test('a scope clears only its own fault, also after an error or a reset', async 
   assert.deepEqual(await faultKinds(), []);
 });
 
+// Catches an `answer` or a `cut` that outlives its scope, or that clears a later fault which has reused its number.
+test('answer and cut are scopes', async () => {
+  await cluster.cut('us-east-1', async () => {
+    await cluster.answer('ThrottlingException', 'ListKeys', () => assert.rejects(listKeys()));
+    assert.deepEqual(await faultKinds(), ['cut']);
+  });
+  assert.deepEqual(await faultKinds(), []);
+  const first = await cluster.answer('ThrottlingException');
+  await cluster.heal();
+  const second = await cluster.answer('KMSInternalException');
+  await first.clear();
+  assert.deepEqual(await faultKinds(), ['answer']);
+  await cluster.heal();
+  await cluster.command('fault', 'cut', 'us-east-1');
+  await second[Symbol.asyncDispose]();
+  assert.deepEqual(await faultKinds(), ['cut']);
+  /** @type {Promise<void>} */
+  const ignored = cluster.cut('us-east-1', '');
+  await assert.rejects(ignored, /neither a node/);
+});
+
+// Catches a wrong Region, operation or option with which a test passes although it has checked nothing.
+test('a filter or an option that matches nothing is reported', async (context) => {
+  const { mock } = context.mock.method(process, 'emitWarning', () => {});
+  await cluster.calls({ region: 'eu-west-3' });
+  await cluster.answer('reset', 'Sign', () => listKeys('ap-south-1'));
+  await cluster.calls('Sign', 'ap-south-1');
+  const warnings = mock.calls.map((call) => call.arguments[0]).join('\n');
+  assert.match(warnings, /^no call can match the Region eu-west-3.*\nfault .* has affected no request.*$/);
+  assert.throws(() => useCluster(/** @type {any} */ ({ enforceIAM: true })), /no option enforceIAM/);
+});
+
+// Catches the fixture's reset, which a subtest inherits, deleting the keys of the running parent.
+test('subtests share the cluster with their parent', { concurrency: 2 }, async (context) => {
+  await createKey();
+  const findKey = async () => assert.equal((await listKeys())?.length, 1);
+  await Promise.all([context.test('one', (inner) => inner.test('nested', findKey)), context.test('two', findKey)]);
+  await findKey();
+});
+
+// Catches a `command` that fails at the 1 MiB to which Node.js limits a child's output by default.
+test('a command can print more than 1 MiB', async () => {
+  const kms = client();
+  const create = () => kms.send(new CreateKeyCommand({ Description: 'x'.repeat(8000) }));
+  await Promise.all(Array.from({ length: 140 }, create));
+  assert.ok((await cluster.command('log', 'show', '--region', 'us-east-1', '--json')).length > 2 ** 20);
+});
+
 test('a lag hides a new key', async () => {
   const createAlias = (/** @type {string} */ TargetKeyId) =>
     client().send(new CreateAliasCommand({ AliasName: 'alias/new', TargetKeyId }));

@@ -37,6 +37,8 @@ test('overlapping fixtures restore the environment, and have their own audit dir
   const directory = temporaryDirectory(context);
   process.env.AWS_ENDPOINT_URL_STS = 'http://127.0.0.1:1';
   process.env.AWS_SESSION_TOKEN = 'stale';
+  process.env.AWS_USE_FIPS_ENDPOINT = 'true';
+  context.after(() => delete process.env.AWS_USE_FIPS_ENDPOINT);
   const original = { ...process.env };
   const fixtures = [['--audit', directory], [`--audit=${directory}`]].map((flags) => manualFixture({ flags }));
   for (const { cluster, beforeAll } of fixtures) {
@@ -45,6 +47,8 @@ test('overlapping fixtures restore the environment, and have their own audit dir
     assert.equal(process.env.AWS_ENDPOINT_URL_STS, cluster.endpoint);
     assert.equal(process.env.AWS_ENDPOINT_URL_IAM, cluster.endpoint);
     assert.equal(process.env.AWS_SESSION_TOKEN, undefined);
+    // Catches a setting with which the SDK of a child process rejects the endpoint.
+    assert.equal(process.env.AWS_USE_FIPS_ENDPOINT, 'false');
     await new KMSClient().send(new CreateKeyCommand({}));
   }
   await fixtures[0].afterAll();
@@ -58,6 +62,22 @@ test('overlapping fixtures restore the environment, and have their own audit dir
   }
 });
 
+// Catches a client that calls AWS although a fixture is active, and a redirection that outlives the fixture.
+test('a client for an endpoint of AWS is redirected only while a fixture is active', async () => {
+  const { cluster, beforeAll, afterAll } = manualFixture();
+  const requestHandler = { handle: (/** @type {any} */ { hostname }) => Promise.reject(new Error(hostname)) };
+  const settings = { region: 'eu-west-1', credentials: { accessKeyId: 'a', secretAccessKey: 'b' }, requestHandler };
+  const endpoints = [undefined, 'https://kms.eu-west-1.amazonaws.com'];
+  const clients = endpoints.map((endpoint) => new KMSClient({ ...settings, endpoint }));
+  const expectHost = (/** @type {string} */ message) =>
+    Promise.all(clients.map((kms) => assert.rejects(kms.send(new ListKeysCommand({})), { message })));
+  await expectHost('kms.eu-west-1.amazonaws.com');
+  await beforeAll();
+  await expectHost(new URL(cluster.endpoint).hostname);
+  await afterAll();
+  await expectHost('kms.eu-west-1.amazonaws.com');
+});
+
 test('IAM keeps the endpoint of another emulator', (context) => {
   const original = process.env;
   context.after(() => (process.env = original));
@@ -68,7 +88,8 @@ test('IAM keeps the endpoint of another emulator', (context) => {
 
 test('a fixture can leave the environment unchanged, and its first test sees the keys in --data', async (context) => {
   const original = { ...process.env };
-  const flags = ['--data', temporaryDirectory(context)];
+  // Catches a `--data=DIR` that is not recognized as `--data DIR` is.
+  const flags = [`--data=${temporaryDirectory(context)}`];
   const { cluster, beforeAll, beforeEach, afterAll } = manualFixture({ environment: false, flags });
   const keyCount = async () => (await cluster.client(KMSClient).send(new ListKeysCommand({}))).Keys?.length;
   // The Node.js test runner starts all top-level `before` hooks at once.

@@ -18,6 +18,17 @@ const FRAMEWORKS = {
   Jest: ['node_modules/jest/bin/jest.js', '--testMatch', '**/frameworks/jest.js'],
 };
 
+const CONFIG = `
+[default]
+use_dualstack_endpoint = true
+[profile keys]
+aws_access_key_id = mine
+aws_secret_access_key = secret
+[profile app]
+role_arn = arn:aws:iam::000000000000:role/app
+source_profile = keys
+`;
+
 isolateEnvironment();
 
 /**
@@ -45,6 +56,14 @@ for (const [name, args] of Object.entries(FRAMEWORKS)) {
     assert.match(failed.output, /Active faults:\n.*lag/);
     assert.match(failed.output, /Faults of scopes that have ended:\n.*outage/);
     assert.match(failed.output, /The cluster's output ends with/);
+  });
+
+  test(`${name} tests keep their module's clients on the current cluster`, (context) => {
+    const AWS_CONFIG_FILE = path.join(temporaryDirectory(context), 'config');
+    fs.writeFileSync(AWS_CONFIG_FILE, CONFIG);
+    const variables = { CLIENTS: '1', AWS_CONFIG_FILE, AWS_USE_FIPS_ENDPOINT: 'true' };
+    const { status, output } = run(process.execPath, args, variables);
+    assert.equal(status, 0, output);
   });
 
   test(`${name} tests can keep the keys of beforeAll, and run concurrently only without resets`, () => {

@@ -2,6 +2,7 @@
 'use strict';
 
 const assert = require('node:assert/strict');
+const { execFileSync } = require('node:child_process');
 
 const { CreateKeyCommand, KMSClient, ListKeysCommand } = require('@aws-sdk/client-kms');
 
@@ -21,6 +22,11 @@ function suite(cluster, test) {
       assert.equal((await cluster.calls('ListKeys', 'eu-west-1')).length, 1);
     });
   }
+
+  // Catches a child process that misses the variables under Jest, which copies `process.env`.
+  test('a child process has the endpoint', async () => {
+    assert.equal(String(execFileSync('printenv', ['AWS_ENDPOINT_URL_KMS'])).trim(), cluster.endpoint);
+  });
 
   test('fails on request', async () => {
     if (!process.env.FAIL) return;
@@ -56,4 +62,43 @@ function modes(useCluster, { describe, concurrently, beforeAll, test, concurrent
   }
 }
 
-module.exports = { modes, suite };
+/**
+ * Tests clients that outlive a cluster. They must be created before any fixture is active.
+ * @param {typeof import('../../jest.js').useCluster} useCluster
+ * @param {Record<'describe' | 'test', Function>} framework
+ */
+function clients(useCluster, { describe, test }) {
+  // Catches a cluster that misses the variables of a test file or a setup file under Jest.
+  process.env.KEYRUM_REGIONS = 'ap-south-1';
+  // A request that escapes the fixture fails here, instead of reaching AWS.
+  const elsewhere = (process.env.AWS_ENDPOINT_URL = 'http://127.0.0.1:1');
+  const settings = { region: 'ap-south-1', maxAttempts: 1 };
+  const options = [{}, { useFipsEndpoint: true }, { endpoint: elsewhere }];
+  const existing = options.map((more) => new KMSClient({ ...settings, ...more }));
+  const role = new KMSClient({ ...settings, profile: 'app' });
+  const other = new KMSClient({ ...settings, endpoint: 'http://127.0.0.1:2' });
+  const listKeys = (/** @type {KMSClient} */ kms) => kms.send(new ListKeysCommand({}));
+  const sessions = new Set();
+
+  for (const block of ['first', 'second']) {
+    describe(`${block} cluster`, () => {
+      const cluster = useCluster();
+      for (const name of ['one', 'two']) {
+        // Catches a client that keeps an earlier endpoint, a FIPS or dual-stack setting, or an invalid session.
+        test(name, async () => {
+          assert.deepEqual([...cluster.regions], ['ap-south-1']);
+          const all = [role, ...existing, new KMSClient(), cluster.client(KMSClient)];
+          for (const kms of all) await listKeys(kms);
+          const calls = await cluster.calls();
+          assert.equal(calls.length, all.length);
+          assert.match(calls[0].accessKey ?? '', /^ASIA/);
+          assert.ok(!sessions.has(calls[0].accessKey));
+          sessions.add(calls[0].accessKey);
+          await assert.rejects(listKeys(other), /ECONNREFUSED 127.0.0.1:2/);
+        });
+      }
+    });
+  }
+}
+
+module.exports = { clients, modes, suite };
