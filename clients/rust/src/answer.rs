@@ -12,7 +12,7 @@ impl Answer {
     /// Creates a fault from an error name, a delay such as `slow=300ms`, `silence` for no response, `reset` for a
     /// connection reset, or `truncate` for half of the response body.
     pub fn with(fault: &str) -> Self {
-        Self(["fault", "answer", fault].map(str::to_owned).to_vec())
+        Self(vec![fault.to_owned()])
     }
 
     fn with_argument(mut self, argument: String) -> Self {
@@ -55,7 +55,16 @@ impl Answer {
         self.with_argument("--after-change".to_owned())
     }
 
-    pub(crate) fn arguments(self) -> Vec<String> {
-        self.0
+    /// Returns whether the fault is limited to an operation, a key, a caller or a Region.
+    pub(crate) fn has_filter(&self) -> bool {
+        let is_filter = |argument: &String| {
+            let name = argument.split('=').next();
+            !matches!(name, Some("--times" | "--share" | "--after-change"))
+        };
+        self.0[1..].iter().any(is_filter)
+    }
+
+    pub(crate) fn arguments(&self) -> Vec<&str> {
+        self.0.iter().map(String::as_str).collect()
     }
 }

@@ -9,6 +9,8 @@ use crate::explorer::{self, Attachment};
 use crate::process::Process;
 use crate::{Cluster, Error, Facts};
 
+const ENFORCE_IAM: &str = "--enforce-iam";
+
 /// Configures and starts a [`Cluster`].
 #[derive(Debug, Clone)]
 #[must_use]
@@ -16,6 +18,7 @@ pub struct Builder {
     program: Option<PathBuf>,
     regions: Vec<String>,
     nodes: u8,
+    enforce_iam: bool,
     flags: Vec<OsString>,
 }
 
@@ -25,6 +28,7 @@ impl Builder {
             program: None,
             regions: Vec::new(),
             nodes: 1,
+            enforce_iam: false,
             flags: Vec::new(),
         }
     }
@@ -41,7 +45,14 @@ impl Builder {
         self
     }
 
-    /// Appends one argument to `keyrum dev`. Pass a flag and its value in two separate calls.
+    /// Sets whether the cluster rejects unknown roles, principals and access keys. By default, it treats them as the
+    /// root user.
+    pub fn enforce_iam(mut self, enforce: bool) -> Self {
+        self.enforce_iam = enforce;
+        self
+    }
+
+    /// Appends one argument to `keyrum dev`. Pass a flag and its value as `--flag=value`, or in two separate calls.
     pub fn flag(mut self, flag: impl Into<OsString>) -> Self {
         self.flags.push(flag.into());
         self
@@ -56,13 +67,17 @@ impl Builder {
     /// Starts the cluster and waits until it accepts requests.
     ///
     /// Under `keyrum lab explore`, this method attaches to the explorer's cluster, and ignores the Regions, nodes and
-    /// flags. It resets that cluster unless another [`Cluster`] of this process is using it.
+    /// flags. It resets that cluster unless another [`Cluster`] of this process is using it. It fails if the
+    /// builder requires IAM enforcement and that cluster has none.
     pub fn start(self) -> Result<Cluster, Error> {
-        let configured = self.program.map(PathBuf::into_os_string);
+        let configured = self.program.clone().map(PathBuf::into_os_string);
         let configured = configured.or_else(|| std::env::var_os("KEYRUM_BIN"));
         let program = PathBuf::from(configured.unwrap_or_else(|| "keyrum".into()));
         if let Some(ready_file) = explorer::ready_file() {
             let facts = Facts::read(Path::new(&ready_file))?;
+            if self.enforce_iam || self.has_flag(ENFORCE_IAM) {
+                explorer::require_enforcement(&facts.endpoint)?;
+            }
             let _attachment = Attachment::new(&facts.endpoint)?;
             return Ok(Cluster::new(
                 program,
@@ -71,14 +86,51 @@ impl Builder {
             ));
         }
         let mut command = Command::new(&program);
-        command.args(["dev", "--port", "0", "--nodes", &self.nodes.to_string()]);
-        if !self.regions.is_empty() {
-            command.args(["--regions", &self.regions.join(",")]);
-        }
-        if !self.flags.iter().any(|flag| flag == "--data") {
-            command.arg("--ephemeral");
-        }
+        command.args(self.own_arguments());
         let (process, facts) = Process::start(command, &self.flags)?;
         Ok(Cluster::new(program, Server::Own(process), facts))
+    }
+
+    /// Returns the arguments that precede the user's flags. `keyrum dev` rejects a repeated flag.
+    fn own_arguments(&self) -> Vec<String> {
+        let mut arguments = vec![
+            "dev".into(),
+            "--port=0".into(),
+            format!("--nodes={}", self.nodes),
+        ];
+        if !self.regions.is_empty() {
+            arguments.push(format!("--regions={}", self.regions.join(",")));
+        }
+        if !self.has_flag("--data") {
+            arguments.push("--ephemeral".into());
+        }
+        if self.enforce_iam && !self.has_flag(ENFORCE_IAM) {
+            arguments.push(ENFORCE_IAM.into());
+        }
+        arguments
+    }
+
+    /// Returns whether the flags include `name`, alone or as `name=value`.
+    fn has_flag(&self, name: &str) -> bool {
+        let mut flags = self.flags.iter().map(|flag| flag.to_string_lossy());
+        flags.any(|flag| flag.split('=').next() == Some(name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Builder;
+
+    /// Catches a `--data=DIR` that is overlooked, and an `--enforce-iam` that is missing or repeated.
+    #[test]
+    fn own_arguments_complement_the_flags() {
+        let switches = |builder: Builder| builder.own_arguments()[3..].join(" ");
+        let enforcing = Builder::new().enforce_iam(true);
+        assert_eq!(switches(Builder::new()), "--ephemeral");
+        assert_eq!(switches(enforcing.clone()), "--ephemeral --enforce-iam");
+        assert_eq!(
+            switches(enforcing.flag("--enforce-iam").flag("--data=keys")),
+            ""
+        );
     }
 }

@@ -4,9 +4,10 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use crate::explorer::Attachment;
+use crate::faults::LatestGuards;
 use crate::process::Process;
 use crate::report::EndedFaults;
-use crate::{Answer, Builder, Error, Facts};
+use crate::{Answer, Builder, Error, Facts, FaultGuard, forward_warnings};
 
 /// The process behind a [`Cluster`].
 #[derive(Debug)]
@@ -25,6 +26,7 @@ pub struct Cluster {
     pub(crate) server: Server,
     facts: Facts,
     pub(crate) ended_faults: EndedFaults,
+    pub(crate) latest_guards: LatestGuards,
 }
 
 impl Drop for Cluster {
@@ -42,6 +44,7 @@ impl Cluster {
             server,
             facts,
             ended_faults: EndedFaults::default(),
+            latest_guards: LatestGuards::default(),
         }
     }
 
@@ -74,19 +77,20 @@ impl Cluster {
         self.run(&arguments)
     }
 
-    /// Runs a `keyrum` command that controls the cluster. Under the explorer, the command must use the endpoint.
-    /// Prints the warnings in the command's output to standard error.
+    /// Runs a `keyrum` command that controls the cluster, and prints the warnings in its output.
     fn control(&self, arguments: &[&str]) -> Result<(), Error> {
+        forward_warnings(&self.control_output(arguments)?);
+        Ok(())
+    }
+
+    /// Returns the output of a `keyrum` command that controls the cluster. Under the explorer, the command must use
+    /// the endpoint.
+    pub(crate) fn control_output(&self, arguments: &[&str]) -> Result<String, Error> {
         let mut arguments = arguments.to_vec();
         if let Server::Explorer { .. } = self.server {
             arguments.extend(["--endpoint", self.endpoint()]);
         }
-        for line in self.run(&arguments)?.lines() {
-            if line.starts_with("warning: ") {
-                eprintln!("{line}");
-            }
-        }
-        Ok(())
+        self.run(&arguments)
     }
 
     fn run(&self, arguments: &[&str]) -> Result<String, Error> {
@@ -102,7 +106,10 @@ impl Cluster {
             output.map_err(|error| Error(format!("{}: {error}", self.program.display())))?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         match output.status.success() {
-            true => Ok(text(&output.stdout)),
+            true => {
+                forward_warnings(&text(&output.stderr));
+                Ok(text(&output.stdout))
+            }
             false => Err(Error(text(&output.stderr).trim_end().to_owned())),
         }
     }
@@ -135,21 +142,19 @@ impl Cluster {
 
     /// Partitions a node from all other nodes, or a Region from all other Regions.
     pub fn cut(&self, node_or_region: &str) -> Result<(), Error> {
-        self.control(&["fault", "cut", node_or_region])
+        self.cut_guard(node_or_region, None).map(FaultGuard::keep)
     }
 
     /// Partitions two nodes or two Regions from each other.
     pub fn cut_between(&self, node_or_region: &str, other: &str) -> Result<(), Error> {
-        self.control(&["fault", "cut", node_or_region, other])
+        self.cut_guard(node_or_region, other).map(FaultGuard::keep)
     }
 
     /// Injects an error, a delay or a broken response into matching requests, until [`heal`](Self::heal) or
     /// [`reset`](Self::reset). For example, this throttles the next three Decrypt requests:
     /// `cluster.answer(Answer::with("ThrottlingException").to("Decrypt").times(3))?`.
     pub fn answer(&self, answer: Answer) -> Result<(), Error> {
-        let arguments = answer.arguments();
-        let arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
-        self.control(&arguments)
+        self.answer_guard(answer).map(FaultGuard::keep)
     }
 
     /// Clears all injected faults, restarts killed nodes and resumes paused nodes.

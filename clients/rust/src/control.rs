@@ -1,14 +1,14 @@
 //! The control API's operations on propagation, the call log, snapshots, nodes and the clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
 use crate::http::{Request, Response, encode};
-use crate::{Cluster, Error, POLL_INTERVAL, START_TIMEOUT};
+use crate::{Cluster, Error, POLL_INTERVAL, START_TIMEOUT, warn};
 
 /// A recorded KMS request. It contains no secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -18,7 +18,8 @@ pub struct Call {
     pub number: u64,
     /// The operation, such as `Decrypt`.
     pub operation: String,
-    /// The Region that the request addressed.
+    /// The Region that the request addressed. Empty if the cluster does not have that Region.
+    #[serde(deserialize_with = "empty_if_null")]
     pub region: String,
     /// The key ID, ARN or alias, as the request names it.
     pub key: Option<String>,
@@ -32,6 +33,13 @@ pub struct Call {
     pub error: Option<String>,
     /// The number of the injected fault that affected the request.
     pub fault: Option<u64>,
+    /// The ARN of the caller's role if that role does not exist, in which case the call had the rights of the
+    /// root user.
+    pub undeclared_role: Option<String>,
+}
+
+fn empty_if_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
 /// The response to `GET /_keyrum/calls`.
@@ -96,7 +104,7 @@ impl Cluster {
         let request = Request::new("POST", "clock/advance").json(&json!({ "by_ms": by_ms }));
         let report: Value = self.send(request)?.json()?;
         if let Some(warning) = report["warning"].as_str() {
-            eprintln!("warning: {warning}");
+            warn(warning);
         }
         Ok(())
     }
@@ -123,21 +131,44 @@ impl Cluster {
     }
 
     /// Returns the KMS calls since the last reset or restore, oldest first. Each filter is a name or `None`, as in
-    /// `cluster.calls("Decrypt", None)`. Fails if the list would be incomplete.
+    /// `cluster.calls("Decrypt", None)`. Fails if the list would be incomplete, or for an unknown operation or an
+    /// invalid Region. Prints a warning for a Region that has not started.
     pub fn calls<'a>(
         &self,
         operation: impl Into<Option<&'a str>>,
         region: impl Into<Option<&'a str>>,
     ) -> Result<Vec<Call>, Error> {
         let mut path = "calls".to_owned();
-        for (name, value) in [("operation", operation.into()), ("region", region.into())] {
+        let region = region.into();
+        for (name, value) in [("operation", operation.into()), ("region", region)] {
             if let Some(value) = value {
                 let separator = if path.contains('?') { '&' } else { '?' };
                 path = format!("{path}{separator}{name}={}", encode(value));
             }
         }
         let log: CallLog = self.send(Request::new("GET", &path))?.json()?;
+        if let Some(region) =
+            region.filter(|name| log.calls.is_empty() && !self.facts().regions.contains_key(*name))
+        {
+            self.warn_unless_running(region)?;
+        }
         log.complete()
+    }
+
+    /// Prints a warning unless the cluster has this Region, which may have started on first use.
+    fn warn_unless_running(&self, region: &str) -> Result<(), Error> {
+        let status: Value = self.send(Request::new("GET", "nodes"))?.json()?;
+        let nodes = status["nodes"].as_array().into_iter().flatten();
+        let running: BTreeSet<_> = nodes
+            .filter_map(|node| node["node"].as_str()?.split('/').next())
+            .collect();
+        if !running.contains(region) {
+            let running = Vec::from_iter(running).join(", ");
+            warn(&format!(
+                "no call can match the Region {region}: use one of the cluster's, {running}"
+            ));
+        }
+        Ok(())
     }
 
     /// Saves the cluster's state. The snapshot survives [`reset`](Self::reset), and lasts until it is
@@ -189,7 +220,7 @@ pub(crate) fn reset(endpoint: &str) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::CallLog;
+    use super::{Call, CallLog};
 
     /// Catches a short list of calls that is returned as if it were complete.
     #[test]
@@ -197,5 +228,14 @@ mod tests {
         let log: CallLog = serde_json::from_str(r#"{"calls":[],"dropped":7}"#).unwrap();
         let error = log.complete().unwrap_err().to_string();
         assert!(error.contains("dropped 7 older calls"), "{error}");
+    }
+
+    /// Catches a request to an invalid Region that makes the whole list unreadable, and a lost `undeclared_role`.
+    #[test]
+    fn a_call_can_lack_a_region_and_have_an_undeclared_role() {
+        let call = r#"{"number":1,"operation":"ListKeys","region":null,"undeclared_role":"arn"}"#;
+        let call: Call = serde_json::from_str(call).unwrap();
+        assert_eq!(call.region, "");
+        assert_eq!(call.undeclared_role.as_deref(), Some("arn"));
     }
 }

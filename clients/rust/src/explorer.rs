@@ -29,6 +29,21 @@ pub(crate) fn ready_file() -> Option<OsString> {
     std::env::var_os("KEYRUM_EXPLORE_READY_FILE").filter(|path| !path.is_empty())
 }
 
+/// Fails if the explorer's cluster accepts an unknown access key, which shows that it does not enforce IAM.
+pub(crate) fn require_enforcement(endpoint: &str) -> Result<(), Error> {
+    match Request::get_caller_identity("AKIAUNKNOWNTOKEYRUM2")
+        .send(endpoint)?
+        .status
+    {
+        200 => Err(Error(
+            "the test requires IAM enforcement, but the explorer's cluster has none: \
+             pass --dev-arg=--enforce-iam to `keyrum lab explore`"
+                .to_owned(),
+        )),
+        _ => Ok(()),
+    }
+}
+
 /// One [`Cluster`]'s use of the explorer's cluster.
 #[derive(Debug)]
 pub(crate) struct Attachment(());

@@ -1,10 +1,13 @@
 //! Faults that last as long as a guard, and the list of active faults.
 
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::http::Request;
-use crate::{Cluster, Error};
+use crate::{Answer, Cluster, Error, warn};
 
 /// How a Region fails in an [outage](Cluster::outage).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -53,14 +56,46 @@ pub(crate) struct NodeStatus {
     pub(crate) running: bool,
 }
 
+/// The response to the injection of a fault.
+#[derive(Debug, Deserialize)]
+struct Injected {
+    number: u64,
+    warning: Option<String>,
+}
+
+/// Counts the guards of each fault number. Once an `answer` or a `cut` has ended, the cluster gives its number to the
+/// next fault, which an earlier guard must not clear.
+#[derive(Debug, Default)]
+pub(crate) struct LatestGuards(Mutex<BTreeMap<u64, u64>>);
+
+impl LatestGuards {
+    fn counts(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// How a guard recognizes its fault.
+#[derive(Debug)]
+enum Target {
+    /// A fault whose number is never reused, with its description.
+    Reserved(String),
+    /// A fault of this kind. With `must_match`, it causes a warning if it has had no effect when the guard ends.
+    Reusable {
+        kind: &'static str,
+        must_match: bool,
+    },
+}
+
 /// Keeps one fault active. Dropping the guard clears that fault, and prints any error to standard error.
 #[derive(Debug)]
 #[must_use = "the fault is cleared when the guard is dropped: bind it with `let _guard = ...`"]
 pub struct FaultGuard<'a> {
     cluster: &'a Cluster,
     number: u64,
-    /// The fault's description, until the guard has ended.
-    description: Option<String>,
+    /// This guard's position among the guards with this number.
+    position: u64,
+    /// The fault, until the guard has ended.
+    target: Option<Target>,
 }
 
 impl FaultGuard<'_> {
@@ -74,9 +109,31 @@ impl FaultGuard<'_> {
         self.end()
     }
 
+    /// Ends the guard, but leaves the fault active.
+    pub(crate) fn keep(mut self) {
+        self.target = None;
+    }
+
     fn end(&mut self) -> Result<(), Error> {
-        let Some(description) = self.description.take() else {
-            return Ok(());
+        let is_latest =
+            self.cluster.latest_guards.counts().get(&self.number) == Some(&self.position);
+        let description = match self.target.take().filter(|_| is_latest) {
+            None => return Ok(()),
+            Some(Target::Reserved(description)) => description,
+            Some(Target::Reusable { kind, must_match }) => {
+                let is_own =
+                    |fault: &ActiveFault| fault.number == self.number && fault.kind == kind;
+                let Some(own) = self.cluster.faults()?.into_iter().find(is_own) else {
+                    return Ok(());
+                };
+                if must_match && own.effect_count == 0 {
+                    let (number, description) = (own.number, &own.description);
+                    warn(&format!(
+                        "fault {number} ({description}) has affected no request: check its filters"
+                    ));
+                }
+                own.description
+            }
         };
         let path = format!("faults/{}", self.number);
         let response = self.cluster.send(Request::new("DELETE", &path))?;
@@ -132,18 +189,58 @@ impl Cluster {
         self.inject(&fault, &format!("hold of {key}"))
     }
 
+    /// Works like [`answer`](Self::answer), until the guard is dropped. The guard prints a warning if the fault's
+    /// filters have matched no request.
+    pub fn answer_guard(&self, answer: Answer) -> Result<FaultGuard<'_>, Error> {
+        self.inject_by_command("answer", &answer.arguments(), answer.has_filter())
+    }
+
+    /// Works like [`cut`](Self::cut) if `other` is `None`, or else like [`cut_between`](Self::cut_between), until the
+    /// guard is dropped.
+    pub fn cut_guard<'a>(
+        &self,
+        node_or_region: &'a str,
+        other: impl Into<Option<&'a str>>,
+    ) -> Result<FaultGuard<'_>, Error> {
+        let mut parties = vec![node_or_region];
+        parties.extend(other.into());
+        self.inject_by_command("cut", &parties, false)
+    }
+
     fn inject(&self, fault: &Value, description: &str) -> Result<FaultGuard<'_>, Error> {
-        #[derive(Deserialize)]
-        struct Injected {
-            number: u64,
-        }
         let response = self.send(Request::new("POST", "faults").json(fault))?;
-        let Injected { number } = response.json()?;
-        Ok(FaultGuard {
+        Ok(self.guard(response.json()?, Target::Reserved(description.to_owned())))
+    }
+
+    /// Injects a fault whose arguments the CLI parses.
+    fn inject_by_command(
+        &self,
+        kind: &'static str,
+        arguments: &[&str],
+        must_match: bool,
+    ) -> Result<FaultGuard<'_>, Error> {
+        let output = self.control_output(&[&["fault", kind, "--json"], arguments].concat())?;
+        let injected = serde_json::from_str(&output).map_err(|error| {
+            Error(format!(
+                "unexpected output of `keyrum fault {kind}`: {error}"
+            ))
+        })?;
+        Ok(self.guard(injected, Target::Reusable { kind, must_match }))
+    }
+
+    fn guard(&self, Injected { number, warning }: Injected, target: Target) -> FaultGuard<'_> {
+        if let Some(warning) = warning {
+            warn(&warning);
+        }
+        let mut counts = self.latest_guards.counts();
+        let count = counts.entry(number).or_default();
+        *count += 1;
+        FaultGuard {
             cluster: self,
             number,
-            description: Some(description.to_owned()),
-        })
+            position: *count,
+            target: Some(target),
+        }
     }
 
     /// Returns the active faults, with one entry for each place where a fault is active. Killed and paused nodes are

@@ -13,8 +13,12 @@ use crate::Error;
 #[derive(Debug)]
 pub(crate) struct Request<'a> {
     method: &'static str,
-    /// The path below `/_keyrum/`.
+    /// `/_keyrum/`, or `/` for an AWS API.
+    root: &'static str,
+    /// The path below `root`.
     path: &'a str,
+    /// The header lines besides `Host` and `Content-Length`.
+    headers: String,
     body: String,
     timeout: Option<Duration>,
 }
@@ -23,9 +27,26 @@ impl<'a> Request<'a> {
     pub(crate) fn new(method: &'static str, path: &'a str) -> Self {
         Self {
             method,
+            root: "/_keyrum/",
             path,
+            headers: "Content-Type: application/json\r\n".to_owned(),
             body: String::new(),
             timeout: None,
+        }
+    }
+
+    /// Creates a GetCallerIdentity request from this access key, with a made-up date and signature.
+    pub(crate) fn get_caller_identity(access_key: &str) -> Self {
+        let credential = format!("{access_key}/20260101/us-east-1/sts/aws4_request");
+        let signature = "0".repeat(64);
+        Self {
+            root: "/",
+            headers: format!(
+                "Authorization: AWS4-HMAC-SHA256 Credential={credential}, SignedHeaders=host, Signature={signature}\r\n\
+                 Content-Type: application/x-www-form-urlencoded\r\nX-Amz-Date: 20260101T000000Z\r\n"
+            ),
+            body: "Action=GetCallerIdentity&Version=2011-06-15".to_owned(),
+            ..Self::new("POST", "")
         }
     }
 
@@ -43,10 +64,10 @@ impl<'a> Request<'a> {
     /// Sends the request, and returns the response regardless of its status.
     pub(crate) fn send(&self, endpoint: &str) -> Result<Response, Error> {
         let failed = |cause: &str| {
-            let Self { method, path, .. } = self;
-            Error(format!(
-                "{method} {endpoint}/_keyrum/{path} failed: {cause}"
-            ))
+            let Self {
+                method, root, path, ..
+            } = self;
+            Error(format!("{method} {endpoint}{root}{path} failed: {cause}"))
         };
         let address = endpoint.strip_prefix("http://").ok_or_else(|| {
             failed("this crate does not support HTTPS: start the cluster without --tls-cert")
@@ -60,15 +81,17 @@ impl<'a> Request<'a> {
     fn exchange(&self, address: &str) -> io::Result<String> {
         let Self {
             method,
+            root,
             path,
+            headers,
             body,
             timeout,
         } = self;
         let length = body.len();
         // An HTTP/1.0 response is never chunked, and ends when the connection closes.
         let request = format!(
-            "{method} /_keyrum/{path} HTTP/1.0\r\nHost: {address}\r\n\
-             Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}"
+            "{method} {root}{path} HTTP/1.0\r\nHost: {address}\r\n\
+             {headers}Content-Length: {length}\r\n\r\n{body}"
         );
         let mut stream = TcpStream::connect(address)?;
         stream.set_read_timeout(*timeout)?;

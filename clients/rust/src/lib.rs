@@ -35,6 +35,7 @@ mod process;
 mod report;
 
 use std::fmt;
+use std::io::{self, Write as _};
 use std::time::Duration;
 
 pub use answer::Answer;
@@ -50,6 +51,20 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Prints a warning. Unlike `eprintln!`, this also shows it in a test that passes, whose output libtest discards.
+fn warn(message: &str) {
+    // There is no other place to report a failure to write.
+    let _ = writeln!(io::stderr(), "warning: {message}");
+}
+
+/// Prints the warnings in the output of a `keyrum` command.
+fn forward_warnings(output: &str) {
+    let lines = output.lines();
+    lines
+        .filter_map(|line| line.strip_prefix("warning: "))
+        .for_each(warn);
+}
 
 /// Keyrum failed to start, or a Keyrum command failed. The message gives the cause.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -87,6 +87,8 @@ fn call_line(call: &Call) -> String {
         (Some(status), Some(error)) => format!(": {status} {error}"),
     };
     line.extend(call.fault.map(|fault| format!(" (fault {fault})")));
+    let role = call.undeclared_role.as_ref();
+    line.extend(role.map(|role| format!(" (undeclared role {role})")));
     line
 }
 
