@@ -24,10 +24,14 @@ const OVERLAP_BYTES: usize = 256;
 pub(super) enum Notice {
     NamesKey,
     DeclaresKey,
+    DeclaresIdentity,
     IamWrite,
     NoUpstreamSession,
     NoReset,
 }
+
+/// The notices that a CloudFormation template can cause.
+const TEMPLATE_NOTICES: &[Notice] = &[Notice::DeclaresKey, Notice::DeclaresIdentity];
 
 impl Notice {
     fn message(self) -> &'static str {
@@ -39,6 +43,11 @@ impl Notice {
             Self::DeclaresKey => {
                 "a forwarded CloudFormation template declares a KMS key or alias, which will exist only in the \
                  upstream (--forward); create it through the KMS API or a seed file to use it in Keyrum"
+            }
+            Self::DeclaresIdentity => {
+                "a forwarded CloudFormation template declares IAM users, roles or policies, which will exist only in \
+                 the upstream (--forward), even with --enforce-iam: KMS applies neither their Allow nor their Deny \
+                 statements; create them through the IAM API to test KMS permissions"
             }
             Self::IamWrite => {
                 "KMS ignores the users, roles and policies of the upstream's IAM (--forward), and treats their access \
@@ -79,6 +88,11 @@ impl Notice {
         static DECLARES_KEY: LazyLock<Regex> = LazyLock::new(|| {
             compile("AWS (?: ::KMS:: | %3[Aa]%3[Aa]KMS%3[Aa]%3[Aa] ) (?:Key|ReplicaKey|Alias)")
         });
+        static DECLARES_IDENTITY: LazyLock<Regex> = LazyLock::new(|| {
+            compile(
+                "AWS (?: ::IAM:: | %3[Aa]%3[Aa]IAM%3[Aa]%3[Aa] ) (?:Role|User|Group|Policy|ManagedPolicy|AccessKey)",
+            )
+        });
         static IAM_WRITE: LazyLock<Regex> = LazyLock::new(|| {
             compile(
                 "(?:^|&) Action = (?:Add|Attach|Create|Delete|Detach|Put|Remove|Set|Tag|Untag|Update)",
@@ -87,6 +101,7 @@ impl Notice {
         match self {
             Self::NamesKey => Some(&NAMES_KEY),
             Self::DeclaresKey => Some(&DECLARES_KEY),
+            Self::DeclaresIdentity => Some(&DECLARES_IDENTITY),
             Self::IamWrite => Some(&IAM_WRITE),
             Self::NoUpstreamSession | Self::NoReset => None,
         }
@@ -109,14 +124,15 @@ impl Notices {
         self.0[notice as usize].load(Relaxed)
     }
 
-    /// Logs a notice if `text` matches its pattern.
-    fn search(&self, notice: Notice, text: &[u8]) {
-        if !self.is_logged(notice)
-            && notice
+    /// Logs each notice whose pattern `text` matches.
+    fn search(&self, notices: &[Notice], text: &[u8]) {
+        for notice in notices.iter().filter(|notice| !self.is_logged(**notice)) {
+            if notice
                 .pattern()
                 .is_some_and(|pattern| pattern.is_match(text))
-        {
-            self.log(notice);
+            {
+                self.log(*notice);
+            }
         }
     }
 
@@ -128,40 +144,43 @@ impl Notices {
         let query = parts.uri.query().unwrap_or_default();
         let extension = parts.uri.path().rsplit('.').next().unwrap_or_default();
         let service = signed_service(parts);
-        let notice = match service.as_deref() {
-            Some("iam") => Notice::IamWrite,
-            Some("cloudformation" | "cloudcontrolapi") => Notice::DeclaresKey,
-            _ => Notice::NamesKey,
+        let wanted = match service.as_deref() {
+            Some("iam") => &[Notice::IamWrite],
+            Some("cloudformation" | "cloudcontrolapi") => TEMPLATE_NOTICES,
+            _ => &[Notice::NamesKey],
         };
         if !query.is_empty() {
-            self.search(notice, query.as_bytes());
+            self.search(wanted, query.as_bytes());
         }
-        let notice = match service.as_deref() {
-            None if is_form(&parts.headers) => notice,
-            Some("s3") | None if query.starts_with("encryption") => notice,
+        let wanted = match service.as_deref() {
+            None if is_form(&parts.headers) => wanted,
+            Some("s3") | None if query.starts_with("encryption") => wanted,
             // The CDK and SAM upload their templates to S3.
             Some("s3") | None
                 if parts.method == Method::PUT
                     && ["json", "template", "yaml", "yml"].contains(&extension) =>
             {
-                Notice::DeclaresKey
+                TEMPLATE_NOTICES
             }
             Some("s3" | "execute-api") | None => return None,
-            Some(_) => notice,
+            Some(_) => wanted,
         };
-        (!self.is_logged(notice)).then(|| Scanner {
-            notices: self.clone(),
-            notice,
-            window: Vec::new(),
-            bytes_left: SCANNED_BYTES_MAX,
-        })
+        wanted
+            .iter()
+            .any(|notice| !self.is_logged(*notice))
+            .then(|| Scanner {
+                notices: self.clone(),
+                wanted,
+                window: Vec::new(),
+                bytes_left: SCANNED_BYTES_MAX,
+            })
     }
 }
 
 /// Searches a body as it streams by.
 pub(super) struct Scanner {
     notices: Arc<Notices>,
-    notice: Notice,
+    wanted: &'static [Notice],
     /// The end of the previous chunk.
     window: Vec<u8>,
     bytes_left: usize,
@@ -172,7 +191,7 @@ impl Scanner {
         let chunk = &chunk[..chunk.len().min(self.bytes_left)];
         self.bytes_left -= chunk.len();
         self.window.extend_from_slice(chunk);
-        self.notices.search(self.notice, &self.window);
+        self.notices.search(self.wanted, &self.window);
         self.window
             .drain(..self.window.len().saturating_sub(OVERLAP_BYTES));
     }
@@ -182,7 +201,7 @@ impl Scanner {
 mod tests {
     use hyper::Request;
 
-    use super::Notice::{DeclaresKey, IamWrite, NamesKey};
+    use super::Notice::{DeclaresIdentity, DeclaresKey, IamWrite, NamesKey};
     use super::*;
 
     /// Catches a missing notice, also across chunks, and one that an application's own data causes.
@@ -202,6 +221,7 @@ mod tests {
             ("s3", "/b/o.json", r#"{"KmsKeyId": "1"}"#, None),
             ("s3", "/b/o.template", "Type: AWS::KMS::Key", template),
             ("cloudformation", "/", "TemplateBody=Type%3A+AWS%3A%3AKMS%3A%3AKey", template),
+            ("s3", "/b/o.yaml", "Type: AWS::IAM::Policy", Some(DeclaresIdentity)),
             ("iam", "/", "Action=CreateUser&UserName=a", Some(IamWrite)),
             ("iam", "/", "Action=ListUsers", None),
         ];
@@ -214,7 +234,7 @@ mod tests {
                     .chunks(7)
                     .for_each(|chunk| scanner.scan(chunk));
             }
-            let logged = [NamesKey, DeclaresKey, IamWrite]
+            let logged = [NamesKey, DeclaresKey, DeclaresIdentity, IamWrite]
                 .into_iter()
                 .find(|notice| notices.is_logged(*notice));
             assert_eq!(logged, expected, "{service} {uri} {body}");
