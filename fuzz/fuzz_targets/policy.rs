@@ -82,12 +82,13 @@ fuzz_target!(|input: &str| {
                 revised_rules: true,
             };
             // The lockout check must not panic.
-            let _ = locks_out(policy, &request);
+            let _ = locks_out(policy, &request, &IdentitySide::of_root());
             let identity_side = IdentitySide {
                 is_root: kind == PrincipalKind::Root,
                 policies: vec![policy],
                 boundary: Some(policy),
                 session_policies: vec![policy],
+                ..IdentitySide::default()
             };
             let key_with_grant = |principal_match| ResourceSide::Key {
                 owner,

@@ -9,35 +9,36 @@ use serde_json::json;
 use super::roles::{call_as, create_key_for, send_signed, start_session};
 use super::{DEFAULT_REGION, small_cluster};
 
-const TRUST: &str = r#"{"Statement":{"Effect":"Allow","Principal":{"AWS":"000000000000"},"Action":"sts:AssumeRole"}}"#;
+pub(super) const TRUST: &str = r#"{"Statement":{"Effect":"Allow","Principal":{"AWS":"000000000000"},"Action":"sts:AssumeRole"}}"#;
 const POLICY_ARN: &str = "PolicyArn=arn:aws:iam::000000000000:policy/use";
 
-fn allow(action: &str, resource: &str) -> String {
+pub(super) fn allow(action: &str, resource: &str) -> String {
     format!(
-        r#"PolicyDocument={{"Statement":{{"Effect":"Allow","Action":"{action}","Resource":"{resource}"}}}}"#
+        r#"PolicyDocument={{"Version":"2012-10-17","Statement":{{"Effect":"Allow","Action":"{action}","Resource":"{resource}"}}}}"#
     )
 }
 
 /// Returns credentials that Keyrum does not know, with a session token as some test setups have one.
-fn root() -> Credentials {
+pub(super) fn root() -> Credentials {
     Credentials::new("test", "test", Some("test".to_owned()), None, "tests")
 }
 
 /// Sends an IAM request. `form` is the action, followed by the parameters.
-async fn iam_as(dev: &Dev, caller: &Credentials, form: &str) -> RawResponse {
+pub(super) async fn iam_as(dev: &Dev, caller: &Credentials, form: &str) -> RawResponse {
     let request = RawRequest::sts(format!("Version=2010-05-08&Action={form}"));
     send_signed(dev, caller, ("us-east-1", "iam"), request).await
 }
 
 /// Sends an IAM request that must succeed, as the root user, and returns the response's XML.
-async fn iam(dev: &Dev, form: &str) -> String {
-    let response = iam_as(dev, &root(), form).await;
+pub(super) async fn iam(dev: &Dev, form: &str) -> String {
+    let without_token = Credentials::new("test", "test", None, None, "tests");
+    let response = iam_as(dev, &without_token, form).await;
     assert_eq!(response.status, 200, "{form}: {}", response.text());
     response.text()
 }
 
 /// Returns the texts of the elements that have this name.
-fn elements<'x>(xml: &'x str, name: &str) -> Vec<&'x str> {
+pub(super) fn elements<'x>(xml: &'x str, name: &str) -> Vec<&'x str> {
     let tag = format!("<{name}>");
     xml.split(&tag)
         .skip(1)
@@ -45,16 +46,35 @@ fn elements<'x>(xml: &'x str, name: &str) -> Vec<&'x str> {
         .collect()
 }
 
-async fn create_user(dev: &Dev, name: &str) -> Credentials {
+pub(super) async fn create_user(dev: &Dev, name: &str) -> Credentials {
     iam(dev, &format!("CreateUser&UserName={name}")).await;
-    let key = iam(dev, &format!("CreateAccessKey&UserName={name}")).await;
-    Credentials::new(
-        elements(&key, "AccessKeyId")[0],
-        elements(&key, "SecretAccessKey")[0],
-        None,
-        None,
-        "tests",
+    credentials_in(&iam(dev, &format!("CreateAccessKey&UserName={name}")).await)
+}
+
+/// Returns the credentials in a response of IAM or STS.
+pub(super) fn credentials_in(xml: &str) -> Credentials {
+    let first = |name| elements(xml, name).first().map(|text| (*text).to_owned());
+    let (id, secret) = (
+        first("AccessKeyId").unwrap(),
+        first("SecretAccessKey").unwrap(),
+    );
+    Credentials::new(id, secret, first("SessionToken"), None, "tests")
+}
+
+/// Sends an STS request. `form` is the action, followed by the parameters.
+pub(super) async fn sts_as(
+    dev: &Dev,
+    caller: &Credentials,
+    region: &str,
+    form: &str,
+) -> RawResponse {
+    send_signed(
+        dev,
+        caller,
+        (region, "sts"),
+        RawRequest::sts(format!("Action={form}")),
     )
+    .await
 }
 
 /// Catches a change that has not reached a Region when the call returns, and a policy version, boundary or AWS managed

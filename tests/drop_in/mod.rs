@@ -1,10 +1,12 @@
 //! End-to-end tests of `keyrum dev` as a drop-in replacement for LocalStack and local-kms.
 
+mod enforcement;
 mod fidelity;
 mod forward;
 mod iam;
 mod local_kms;
 mod localstack;
+mod permission_model;
 mod regions;
 mod roles;
 
@@ -32,6 +34,18 @@ async fn call_ok(dev: &Dev, region: &str, operation: &str, body: Value) -> Value
     let response = call(dev, region, operation, body).await;
     assert_eq!(response.status, 200, "{operation}: {}", response.text());
     serde_json::from_slice(&response.body).unwrap_or_default()
+}
+
+/// Sends a request to the control API, which must succeed. Returns the response body.
+async fn control(dev: &Dev, method: &'static str, route: &str, body: Value) -> Value {
+    let request = RawRequest {
+        body: body.to_string().into(),
+        ..RawRequest::keyrum_route(method, route)
+    };
+    let request = request.header("content-type", "application/json");
+    let response = request.send(&dev.ready.endpoint).await.unwrap();
+    assert!(response.status.is_success(), "{route}: {}", response.text());
+    response.json()
 }
 
 /// Returns an unsigned request without headers.

@@ -37,6 +37,9 @@ pub struct IdentitySide<'a> {
     pub boundary: Option<&'a Policy>,
     /// The session policies. If there are any, at least one of them must also allow the request.
     pub session_policies: Vec<&'a Policy>,
+    /// Whether `NotPrincipal` can exempt this requester from a Deny although it has a boundary. Log entries below
+    /// feature level 14 are replayed that way.
+    pub is_exempt_despite_boundary: bool,
 }
 
 impl IdentitySide<'_> {
@@ -46,6 +49,12 @@ impl IdentitySide<'_> {
             is_root: true,
             ..Self::default()
         }
+    }
+
+    /// Returns whether a Deny with `NotPrincipal` applies to the requester even if it lists the requester. Source: IAM
+    /// User Guide, "Permissions boundaries for IAM entities".
+    pub(crate) fn is_never_exempt(&self) -> bool {
+        self.boundary.is_some() && !self.is_exempt_despite_boundary
     }
 }
 
@@ -226,20 +235,25 @@ pub fn decide(
     }
 }
 
-/// Returns whether `policy` fails the lockout check for a key in the requester's account: it allows PutKeyPolicy
-/// neither to the requester nor to the requester's account.
+/// Returns whether `policy` fails the lockout check for a key in the requester's account: together with `identity`, it
+/// does not allow the requester to call PutKeyPolicy.
 ///
 /// `request` is the request that sets the policy. Its condition keys are assumed to hold for a later PutKeyPolicy too.
-///
-/// Deviation: if the policy names only the account, the requester's identity policies are not checked for PutKeyPolicy,
-/// because the account can still repair the key.
-pub fn locks_out(policy: &Policy, request: &AuthorizationRequest<'_>) -> bool {
+pub fn locks_out(
+    policy: &Policy,
+    request: &AuthorizationRequest<'_>,
+    identity: &IdentitySide<'_>,
+) -> bool {
     let put_key_policy = AuthorizationRequest {
         action: "PutKeyPolicy",
         ..*request
     };
-    let view = RequestView::new(&put_key_policy, request.requester.account).for_resource_policy();
-    policy.evaluate(&view).allowed == PrincipalMatch::NoMatch
+    let key = ResourceSide::Key {
+        owner: request.requester.account,
+        policy: KeyPolicy::Parsed(policy),
+        grant: None,
+    };
+    evaluate(&put_key_policy, identity, &key).is_err()
 }
 
 /// Returns how the denial message identifies the resource. The ARN of another account's resource is hidden.
@@ -276,7 +290,7 @@ fn evaluate(
             policy,
             grant,
         } => {
-            let view = view.for_resource_policy();
+            let view = view.for_resource_policy(identity.is_never_exempt());
             let Verdict { denied, allowed } = policy.evaluate(&view, owner);
             if denied {
                 return Err(DeniedReason::DeniedByResourcePolicy);

@@ -145,7 +145,7 @@ pub(crate) fn gather(
     } = resource
     {
         grant = grant_match.map(|grant_match| grant_match.id);
-        let view = view.for_resource_policy();
+        let view = view.for_resource_policy(identity.is_never_exempt());
         match policy {
             KeyPolicy::Parsed(policy) => add_statements(policy, PolicySource::Resource, &view),
             // The default policy's only statement delegates everything to the key's account.

@@ -53,10 +53,12 @@ pub use legacy_validation::check_policy;
 pub use managed::{VIA_SERVICE, managed_key_allows, managed_key_policy};
 pub use policy::error::MalformedPolicy;
 pub use policy::formatting::format_policy;
+pub use policy::iam_rules::{IamDocument, check_for_iam};
 pub use policy::rewrite::{normalize_policy, replace_principals};
 pub use policy::{Policy, PolicyKind, default_policy};
 pub use principal::{InvalidPrincipal, NamedPrincipal, PrincipalMatch, check_grant_principal};
 pub use request::{
-    AuthorizationRequest, ConditionContext, ConditionValues, EmptyContext, PrincipalKind, Requester,
+    AuthorizationRequest, CREATE_SERVICE_LINKED_ROLE, ConditionContext, ConditionValues,
+    EmptyContext, PrincipalKind, Requester, service_of,
 };
 pub use wording::reword;

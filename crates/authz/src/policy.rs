@@ -7,6 +7,7 @@
 mod condition;
 pub(crate) mod error;
 pub(crate) mod formatting;
+pub(crate) mod iam_rules;
 mod json;
 pub(crate) mod pattern;
 pub(crate) mod rewrite;

@@ -66,6 +66,18 @@ impl ConditionContext for EmptyContext {
     }
 }
 
+/// The one IAM action that a KMS operation can imply: an account's first multi-Region key needs it.
+pub const CREATE_SERVICE_LINKED_ROLE: &str = "CreateServiceLinkedRole";
+
+/// Returns the service prefix of an action that a KMS operation needs.
+pub fn service_of(action: &str) -> &'static str {
+    if action == CREATE_SERVICE_LINKED_ROLE {
+        "iam"
+    } else {
+        "kms"
+    }
+}
+
 /// A request to authorize: may `requester` perform `action` on `resource`?
 #[derive(Clone, Copy)]
 pub struct AuthorizationRequest<'a> {

@@ -18,6 +18,8 @@ pub(crate) struct RequestView<'q> {
     owner: AccountId,
     /// Whether a resource policy is being evaluated. Some condition keys have no values in such a policy.
     is_resource_policy: bool,
+    /// Whether a Deny with `NotPrincipal` applies to the requester even if it lists the requester.
+    pub(crate) is_never_exempt: bool,
 }
 
 /// The size of the inline buffer for an action. Every KMS action fits, so none needs an allocation.
@@ -50,13 +52,15 @@ impl<'q> RequestView<'q> {
             action: ActionText::new(request.service, request.action),
             owner,
             is_resource_policy: false,
+            is_never_exempt: false,
         }
     }
 
     /// Returns the view that the resource's policy sees.
-    pub(crate) fn for_resource_policy(self) -> Self {
+    pub(crate) fn for_resource_policy(self, is_never_exempt: bool) -> Self {
         Self {
             is_resource_policy: true,
+            is_never_exempt,
             ..self
         }
     }

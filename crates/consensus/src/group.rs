@@ -156,11 +156,6 @@ impl Group {
         self.inner.shared.view().state.clone()
     }
 
-    /// Returns whether the latest applied state declares identities (accounts, users or roles).
-    pub fn has_identities(&self) -> bool {
-        self.inner.shared.has_identities.load(Ordering::Relaxed)
-    }
-
     /// Returns whether this node considers itself the leader. It may have been deposed without knowing it.
     pub fn is_leader(&self) -> bool {
         *self.inner.leader.borrow() == Some(self.inner.config.node)

@@ -54,7 +54,8 @@ function callRows(call) {
     h('td', null, h('time', null, clock(call.at_ms))),
     h('th', { scope: 'row' }, breakable(call.operation), h('small', null, call.region)),
     h('td', { class: 'text' }, h('code', null, call.key || '–')),
-    h('td', { class: 'text' }, call.principal || 'Unknown', h('small', { class: 'agent', title: call.agent }, call.agent)),
+    h('td', { class: 'text' }, call.principal || 'Unknown',
+      call.undeclared_role && h('small', { class: 'bad' }, 'Undeclared role: no IAM policy limits it'), h('small', { class: 'agent', title: call.agent }, call.agent)),
     h('td', { class: 'text' }, call.error ? error : h('span', { class: 'good' }, 'Succeeded')),
     h('td', null, duration(call.took_us / 1000))), ...(denied ? [denied.row] : [])];
 }

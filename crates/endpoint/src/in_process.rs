@@ -356,13 +356,16 @@ impl Endpoint {
             .choose_node(request, claim.as_ref(), "sts", any_node)
             .await?;
         timer.set_region(&chosen.region);
-        let upstream_access_key = match (&action, &self.upstream) {
+        let (upstream_access_key, is_known_upstream) = match (&action, &self.upstream) {
             (Action::AssumeRole(_) | Action::AssumeRoleWithWebIdentity(..), Some(upstream))
                 if !console::is_for_console(&request.parts) =>
             {
-                upstream.session_access_key(request).await
+                (
+                    upstream.session_access_key(request).await,
+                    upstream.has_role(request).await,
+                )
             }
-            _ => None,
+            _ => (None, false),
         };
         // No STS action changes the state.
         let (is_read, client_time_left) = (true, None);
@@ -372,6 +375,7 @@ impl Endpoint {
                 &mut action
             {
                 input.access_key.clone_from(&upstream_access_key);
+                input.is_known_upstream = is_known_upstream;
             }
             let work = self.execute_sts_on_node(&attempt.chosen, action, request, claim.as_ref());
             match attempt.run(&self.regions, work).await {
@@ -401,7 +405,7 @@ impl Endpoint {
             Action::AssumeRole(input) | Action::AssumeRoleWithWebIdentity(input, _) => {
                 input.role_arn.clone()
             }
-            Action::GetCallerIdentity | Action::GetSessionToken { .. } => None,
+            Action::GetCallerIdentity | Action::GetSessionToken(_) => None,
         };
         let result = match action {
             Action::GetCallerIdentity => {
@@ -416,8 +420,8 @@ impl Endpoint {
                 let assumed = node.assume_role(&context, input).await;
                 assumed.map(|role| sts::StsResponse::WebRole(role, identity))
             }
-            Action::GetSessionToken { duration_seconds } => {
-                let session = node.get_session_token(&context, duration_seconds).await;
+            Action::GetSessionToken(input) => {
+                let session = node.get_session_token(&context, input).await;
                 session.map(sts::StsResponse::Session)
             }
         };

@@ -57,6 +57,10 @@ pub struct Topology {
     /// Which access keys the cluster accepts. `"declared"` requires `identities`.
     #[serde(default)]
     pub credentials: Credentials,
+    /// Enforces every account, as `keyrum dev --enforce-iam` does. `ENFORCE_IAM=1` in a node's environment also sets
+    /// this.
+    #[serde(default)]
+    pub enforce_iam: bool,
     /// Confirms that anyone who can reach a node over the network may use and delete every key. A cluster with nodes on
     /// several hosts accepts `credentials = "any"` only if this is `true`.
     #[serde(default)]
@@ -339,6 +343,7 @@ impl Topology {
             bind,
             account,
             credentials: Credentials::Any,
+            enforce_iam: false,
             anybody_on_the_network: false,
             identities: None,
             tls_cert: None,

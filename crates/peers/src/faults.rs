@@ -99,6 +99,8 @@ pub struct Faults {
     /// Whether a fault with captured state is active: a `lag` (reads see an old state) or a `hold` (messages to other
     /// Regions wait).
     has_captures: AtomicBool,
+    /// The number of outages that have been injected.
+    outage_count: AtomicU64,
     table: Mutex<FaultTable>,
 }
 
@@ -115,6 +117,7 @@ impl Faults {
             affects_clients: AtomicBool::new(false),
             cuts_clients: AtomicBool::new(false),
             has_captures: AtomicBool::new(false),
+            outage_count: AtomicU64::new(0),
             table: Mutex::default(),
         })
     }
@@ -122,6 +125,20 @@ impl Faults {
     /// Returns the faults that the node's disk applies.
     pub fn disk(&self) -> &Arc<DiskFaults> {
         &self.disk
+    }
+
+    /// Returns whether an outage is active.
+    pub fn has_outage(&self) -> bool {
+        let table = lock(&self.table);
+        table
+            .entries
+            .iter()
+            .any(|entry| entry.fault == Fault::Outage)
+    }
+
+    /// Returns the number of outages since the node started, including an active one.
+    pub fn outage_count(&self) -> u64 {
+        self.outage_count.load(Ordering::Relaxed)
     }
 
     /// Injects a fault and returns its number.
@@ -153,6 +170,9 @@ impl Faults {
         let until = for_ms.map(|ms| now + Duration::from_millis(ms));
         if let Some(fault) = disk_fault(&fault) {
             self.disk.inject(id, fault);
+        }
+        if fault == Fault::Outage {
+            self.outage_count.fetch_add(1, Ordering::Relaxed);
         }
         table.entries.push(FaultEntry {
             number,

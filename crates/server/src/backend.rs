@@ -5,7 +5,9 @@ use std::future::ready;
 
 use hyper::body::Bytes;
 use keyrum_runtime::BoxFuture;
-use keyrum_service::{AssumeRoleInput, AssumeRoleOutput, RequestContext, TemporaryCredentials};
+use keyrum_service::{
+    AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, RequestContext, TemporaryCredentials,
+};
 use keyrum_state::KeyRef;
 use keyrum_types::NodeId;
 use serde_json::Value;
@@ -88,6 +90,11 @@ pub trait Backend: Send + Sync + 'static {
         Box::pin(ready(Value::Null))
     }
 
+    /// Fails if this node's Region rejects all IAM writes at the moment.
+    fn check_iam_writable(&self) -> Result<(), ApiError> {
+        Ok(())
+    }
+
     /// Executes an IAM operation.
     fn iam<'a>(
         &'a self,
@@ -116,6 +123,6 @@ pub trait Backend: Send + Sync + 'static {
     fn get_session_token<'a>(
         &'a self,
         context: &'a RequestContext,
-        duration_seconds: Option<i64>,
+        input: GetSessionTokenInput,
     ) -> BoxFuture<'a, Result<TemporaryCredentials, ApiError>>;
 }

@@ -13,6 +13,7 @@ mod parameters;
 mod permissions;
 mod policies;
 mod principals;
+mod upstream;
 
 use http_body_util::Full;
 use hyper::Response;
@@ -20,6 +21,7 @@ use hyper::body::Bytes;
 use hyper::http::request::Parts;
 use keyrum_service::{IdentityError, RequestContext, Service, ServiceError};
 use keyrum_state::Refusal;
+use keyrum_types::Region;
 
 use crate::http::RequestUid;
 use crate::protocol::error::ApiError;
@@ -27,6 +29,7 @@ use crate::protocol::query::{self, Form, Format, Member, Members};
 use crate::sigv4::SignatureClaim;
 use call::Call;
 use operations::Operation;
+pub use upstream::{UpstreamWrite, classify_upstream_write};
 
 const API_VERSION: &str = "2010-05-08";
 const NAMESPACE: &str = "https://iam.amazonaws.com/doc/2010-05-08/";
@@ -59,6 +62,8 @@ pub fn is_write(parts: &Parts, body: &[u8]) -> bool {
 pub struct Request {
     operation: &'static Operation,
     form: Form,
+    /// The Region that the request is signed for, which selects the partition of its ARNs.
+    region: Option<Region>,
     /// The response of another emulator that has accepted the request. It can hold a secret access key.
     upstream_response: Option<zeroize::Zeroizing<String>>,
 }
@@ -66,7 +71,10 @@ pub struct Request {
 impl Request {
     /// Parses a request.
     pub fn parse(parts: &Parts, body: &[u8]) -> Result<Self, ApiError> {
-        let mut form = query::form(parts, body);
+        Self::from_form(parts, query::form(parts, body))
+    }
+
+    fn from_form(parts: &Parts, mut form: Form) -> Result<Self, ApiError> {
         let Some(action) = form.remove("Action") else {
             return Err(ApiError::client(
                 "MissingAction",
@@ -84,31 +92,13 @@ impl Request {
             );
             ApiError::client("InvalidAction", message)
         })?;
+        let claim = SignatureClaim::parse(parts).ok().flatten();
         Ok(Self {
             operation,
             form,
+            region: claim.and_then(|claim| claim.region().parse().ok()),
             upstream_response: None,
         })
-    }
-
-    /// Marks the request as one that another emulator has accepted with this XML response. The request then uses the
-    /// IDs and the secret in the response, replaces an entity of the same name, and is exempt from adjustable quotas.
-    #[must_use]
-    pub fn accepted_upstream(mut self, response: &[u8]) -> Self {
-        self.upstream_response = Some(String::from_utf8_lossy(response).into_owned().into());
-        if let Some(user) = self.upstream_value("UserName").map(str::to_owned) {
-            self.form.entry("UserName".to_owned()).or_insert(user);
-        }
-        self
-    }
-
-    /// Returns the text of the first element of this name in the other emulator's response.
-    fn upstream_value(&self, element: &str) -> Option<&str> {
-        let (_, rest) = self
-            .upstream_response
-            .as_ref()?
-            .split_once(&format!("<{element}>"))?;
-        Some(rest.split_once('<')?.0.trim())
     }
 
     /// Returns the operation's name.
@@ -123,7 +113,7 @@ impl Request {
 
     /// Returns the known parameters as JSON, for an audit record. None of them is a secret.
     pub fn for_audit(&self) -> Vec<u8> {
-        parameters::for_audit(&self.form)
+        parameters::for_audit(self)
     }
 }
 
@@ -138,7 +128,7 @@ pub(crate) async fn execute(
     other: impl FnOnce(ServiceError) -> ApiError,
 ) -> Result<Output, ApiError> {
     parameters::validate(request)?;
-    let result = service.run_iam_request(context, |transaction| {
+    let result = service.run_iam_request(context, request.region.as_ref(), |transaction| {
         (request.operation.run)(&mut Call::authorize(transaction, request)?)
     });
     let result = result.await.map_err(|error| {

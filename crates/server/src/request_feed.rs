@@ -98,6 +98,8 @@ struct FeedEntry {
     region: Option<Region>,
     /// The caller's ARN. Empty if the request failed before the caller was identified.
     principal: String,
+    /// Whether the caller is a session of a role that does not exist.
+    is_undeclared_role: bool,
     pub(crate) user_agent: String,
     key: RequestKey,
     /// The error's name and message, if the request failed.
@@ -302,6 +304,7 @@ impl FeedEntry {
             "operation": self.operation,
             "region": self.region.as_ref().map(Region::as_str),
             "principal": self.principal,
+            "undeclared_role": self.is_undeclared_role,
             "agent": self.user_agent,
             "key": self.key.text(),
             "error": self.error.as_ref().map(|(code, _)| code),

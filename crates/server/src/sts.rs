@@ -10,7 +10,9 @@ use http_body_util::Full;
 use hyper::Response;
 use hyper::body::Bytes;
 use hyper::http::request::Parts;
-use keyrum_service::{AssumeRoleInput, AssumeRoleOutput, StsError, TemporaryCredentials};
+use keyrum_service::{
+    AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, StsError, TemporaryCredentials,
+};
 
 mod web_identity;
 
@@ -51,10 +53,7 @@ pub enum Action {
     /// Starts a session of a role for the holder of a web identity token.
     AssumeRoleWithWebIdentity(AssumeRoleInput, WebIdentity),
     /// Starts a session of the caller.
-    GetSessionToken {
-        /// The requested lifetime of the session.
-        duration_seconds: Option<i64>,
-    },
+    GetSessionToken(GetSessionTokenInput),
 }
 
 impl Action {
@@ -64,7 +63,7 @@ impl Action {
             Self::GetCallerIdentity => "GetCallerIdentity",
             Self::AssumeRole(_) => "AssumeRole",
             Self::AssumeRoleWithWebIdentity(..) => "AssumeRoleWithWebIdentity",
-            Self::GetSessionToken { .. } => "GetSessionToken",
+            Self::GetSessionToken(_) => "GetSessionToken",
         }
     }
 
@@ -101,8 +100,8 @@ impl Action {
                 }
                 unless_empty(object)
             }
-            Self::GetSessionToken { duration_seconds } => {
-                seconds(&mut object, *duration_seconds);
+            Self::GetSessionToken(input) => {
+                seconds(&mut object, input.duration_seconds);
                 unless_empty(object)
             }
         };
@@ -175,8 +174,10 @@ pub fn parse(parts: &Parts, body: &[u8]) -> Result<Action, ApiError> {
         }
         ("GetSessionToken", "" | API_VERSION) => {
             reject_mfa(&form)?;
-            let duration_seconds = parse_duration(&form)?;
-            Ok(Action::GetSessionToken { duration_seconds })
+            Ok(Action::GetSessionToken(GetSessionTokenInput {
+                duration_seconds: parse_number(&form, "DurationSeconds")?,
+                token_bytes_min: parse_number(&form, "MinimumSessionTokenSize")?,
+            }))
         }
         ("", _) => Err(ApiError::client(
             "MissingAction",
@@ -202,15 +203,15 @@ fn parse_assume_role(form: &Form) -> Result<AssumeRoleInput, ApiError> {
     Ok(AssumeRoleInput {
         role_arn: text("RoleArn"),
         session_name: text("RoleSessionName"),
-        duration_seconds: parse_duration(form)?,
+        duration_seconds: parse_number(form, "DurationSeconds")?,
+        token_bytes_min: parse_number(form, "MinimumSessionTokenSize")?,
         policy: text("Policy"),
         tags: parse_tags(form)?,
         transitive_tag_keys: parse_list(form, "TransitiveTagKeys", "")?,
         policy_arns: parse_list(form, "PolicyArns", ".arn")?,
         source_identity: text("SourceIdentity"),
         external_id: text("ExternalId"),
-        by_web_identity: false,
-        access_key: None,
+        ..AssumeRoleInput::default()
     })
 }
 
@@ -227,12 +228,12 @@ fn reject_mfa(form: &Form) -> Result<(), ApiError> {
     }
 }
 
-fn parse_duration(form: &Form) -> Result<Option<i64>, ApiError> {
-    let Some(text) = form.get("DurationSeconds") else {
+fn parse_number(form: &Form, name: &str) -> Result<Option<i64>, ApiError> {
+    let Some(text) = form.get(name) else {
         return Ok(None);
     };
     let number = text.parse().map(Some);
-    number.map_err(|_| ApiError::client("MalformedInput", "DurationSeconds must be a number."))
+    number.map_err(|_| ApiError::client("MalformedInput", format!("{name} must be a number.")))
 }
 
 /// Returns the HTTP response for an action's result. XML and JSON have the same members under the same names.
@@ -294,8 +295,8 @@ fn assumed_role_members(role: &AssumeRoleOutput) -> Vec<(&'static str, Member<'_
     members
 }
 
-/// Returns the response members for temporary credentials, and for the size of their token in bytes.
-fn credentials_members(credentials: &TemporaryCredentials) -> [(&'static str, Member<'_>); 2] {
+/// Returns the response members for temporary credentials, and for the size of their token.
+fn credentials_members(credentials: &TemporaryCredentials) -> [(&'static str, Member<'_>); 3] {
     let text = |text| Member::Text(Cow::Borrowed(text));
     let size = credentials.token.len() as u64;
     let members = vec![
@@ -307,6 +308,10 @@ fn credentials_members(credentials: &TemporaryCredentials) -> [(&'static str, Me
     [
         ("Credentials", Member::Group(members)),
         ("SessionTokenSize", Member::Number(size)),
+        (
+            "SessionTokenUtilization",
+            Member::Number(credentials.token_percent() as u64),
+        ),
     ]
 }
 
@@ -407,8 +412,7 @@ mod tests {
             policy_arns: vec!["p".to_owned()],
             source_identity: Some("ada".to_owned()),
             external_id: Some("x".to_owned()),
-            by_web_identity: false,
-            access_key: None,
+            ..AssumeRoleInput::default()
         };
         assert_eq!(parse_request("/", form), Ok(Action::AssumeRole(expected)));
         for (more, code) in [
@@ -429,7 +433,13 @@ mod tests {
         }
         let session = parse_request("/", "Action=GetSessionToken&DurationSeconds=900");
         let duration_seconds = Some(900);
-        assert_eq!(session, Ok(Action::GetSessionToken { duration_seconds }));
+        assert_eq!(
+            session,
+            Ok(Action::GetSessionToken(GetSessionTokenInput {
+                duration_seconds,
+                token_bytes_min: None
+            }))
+        );
         assert!(parse_request("/", "Action=GetSessionToken&TokenCode=1").is_err());
     }
 

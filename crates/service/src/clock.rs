@@ -57,7 +57,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyrum_consensus::ReadMode;
-use keyrum_peers::faults::Fault;
 use keyrum_state::{Command, FEATURE_LEVEL_SUPPORTED, KeyRef, State};
 use keyrum_types::{KeyState, Region, RotationKind, UnixMillis};
 use serde::{Deserialize, Serialize};
@@ -285,10 +284,8 @@ impl Service {
         let rotations = state
             .next_rotation_due()
             .and_then(|first| state.rotations_due_by(window_end(first)).last());
-        let faults = self.inner.settings.faults.iter();
-        let mut active_faults = faults.flat_map(|faults| faults.active());
         let mut outlook = ClockOutlook {
-            has_outage: active_faults.any(|active| active.fault == Fault::Outage),
+            has_outage: self.has_outage(),
             clock_ms: state.clock().0,
             deletions_in_ms: deletions.map(|due| due.0.saturating_sub(now.0)),
             rotations_in_ms: rotations.map(|(_, due)| due.0.saturating_sub(now.0)),

@@ -43,6 +43,21 @@ pub enum ServiceError {
         arn: String,
     },
 
+    /// The caller is the session of an undeclared role whose name does not fall back to a root user.
+    #[error("{session} is not authorized {why}")]
+    UnknownRole {
+        /// The session's ARN.
+        session: String,
+        /// The cause and the remedy, starting with "because".
+        why: String,
+    },
+    /// An injected outage keeps the Region from serving the request.
+    #[error("{why}")]
+    Outage {
+        /// How the outage affects the request.
+        why: String,
+    },
+
     // Key identifiers.
     /// The identifier is not a key ID, an ARN or an alias. NotFoundException.
     #[error("{text:?} is not a valid key identifier")]

@@ -23,7 +23,7 @@ mod seed;
 #[cfg(test)]
 mod testing;
 
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -34,8 +34,8 @@ use keyrum_crypto::{
 use keyrum_peers::faults::Faults;
 use keyrum_runtime::{Span, World};
 use keyrum_state::{
-    AUTHORIZATION_LEVEL, Caller, CallerDetails, Command, Event, Key, KeyRef, Refusal, State,
-    decide, permit_key,
+    AUTHORIZATION_LEVEL, Caller, CallerDetails, Command, ENFORCE_IAM, ENFORCEMENT_LEVEL,
+    Enforcement, Event, Key, KeyRef, Refusal, SEED_FILE, State, decide, permit_key,
 };
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{LogIndex, Region};
@@ -48,7 +48,7 @@ pub use faults::propagation::{ChannelProgress, NextMessage, Propagation, Propaga
 pub use identities::{
     AccessKeyPlan, AccountPlan, CredentialError, Credentials, IamTransaction, IdentityError,
     IdentityReplication, IdentityReport, NewAccessKey, RolePlan, Secret, UserPlan,
-    check_identities, is_generated_access_key_id, is_undeclared_token,
+    check_identities, is_undeclared_token, undeclared_role_of,
 };
 pub use keyrum_crypto::{AttestationRoots, EncryptionContext};
 pub use keyrum_state::POLICY_NAME;
@@ -103,7 +103,9 @@ pub use operations::rotation::{
     KeyMaterialState, ListKeyRotationsInput, RotateKeyOnDemandOutput, RotationEntry,
 };
 pub use operations::signing::{SignInput, SignOutput, VerifyInput, VerifyOutput};
-pub use operations::sts::{AssumeRoleInput, AssumeRoleOutput, StsError, TemporaryCredentials};
+pub use operations::sts::{
+    AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, StsError, TemporaryCredentials,
+};
 pub use operations::tag::{ListResourceTagsInput, TagResourceInput, UntagResourceInput};
 pub use request::attestation::{RecipientInput, SecretOutput};
 pub use request::audit_trace::{AuditTrace, AuditTraceData};
@@ -141,6 +143,8 @@ pub struct Settings {
     pub is_added_region: bool,
     /// Whether the topology names an identity file, so that a new Region must wait for its identities.
     pub has_identity_file: bool,
+    /// The accounts in which no user or role falls back to the root user.
+    pub enforcement: Enforcement,
     /// The limits on each account's requests per second. `None` means no limits.
     pub request_quotas: Option<Arc<RequestQuotas>>,
     /// The storage for the versions of the domain key. `None` keeps them in memory.
@@ -189,6 +193,8 @@ struct Inner {
     couriers: Couriers,
     /// Whether the Region has the identities that it needs to authorize requests; see `request::admission`.
     is_admitted: AtomicBool,
+    /// The number of outages after which this node has received the identities that it missed.
+    outages_caught_up: AtomicU64,
     backups: backup::Backups,
     pending_uses: PendingUses,
     /// Implements [`Settings::hold_transient`].
@@ -249,6 +255,7 @@ impl Service {
             materials: MaterialCache::new(MATERIALS_MAX, MATERIALS_BYTES_MAX),
             couriers: Couriers::new(neighbours),
             is_admitted: AtomicBool::new(true),
+            outages_caught_up: AtomicU64::new(0),
             backups: backup::Backups::default(),
             pending_uses: PendingUses::default(),
             due_work_lock: tokio::sync::Mutex::default(),
@@ -310,7 +317,7 @@ impl Service {
     ///
     /// The caller was authenticated against this node's applied state, which may be stale, so the credentials are
     /// checked again against the view. That check is skipped for eventual reads and under the `lag` fault, where the
-    /// view is no newer.
+    /// view is no newer and [`Self::check_caller`] has made it.
     async fn read_with_mode(
         &self,
         ctx: &RequestContext,
@@ -362,8 +369,13 @@ impl Service {
         if ctx.dry_run {
             return Err(self.dry_run_on_latest(ctx, &command).await);
         }
-        self.check_visible(ctx, &command)?;
+        if self.enforcement() == Enforcement::AllAccounts {
+            Box::pin(self.require_level(ENFORCEMENT_LEVEL)).await?;
+        }
         let caller = self.caller_for_log(ctx);
+        if let Some(stale) = self.stale_state(ctx.mode) {
+            Box::pin(self.check_visible(&stale, &caller, &command)).await?;
+        }
         if planted::is(Bug::AuthorizeBeforeDecide) {
             self.authorize_locally(&caller, &command)?;
         }
@@ -392,6 +404,12 @@ impl Service {
         if self.inner.group.state().feature_level() < AUTHORIZATION_LEVEL {
             // Some nodes may run an older binary that cannot decode the details.
             caller.details = CallerDetails::default();
+        }
+        // Seed keys are created before the IAM API can create the roles that their policies name.
+        if self.enforcement() == Enforcement::AllAccounts
+            && !caller.conditions.contains_key(SEED_FILE)
+        {
+            caller.conditions.insert(ENFORCE_IAM.to_owned(), Vec::new());
         }
         caller
     }

@@ -18,6 +18,7 @@
 //! | 11 | The rules that [`REVOCATION_LEVEL`] lists apply. |
 //! | 12 | Queued messages can be deferred, which moves them behind those of other keys. |
 //! | 13 | The rules that [`IAM_LEVEL`](crate::IAM_LEVEL) lists apply. |
+//! | 14 | The rules that [`ENFORCEMENT_LEVEL`](crate::ENFORCEMENT_LEVEL) lists apply. |
 //!
 //! The proposer must check that every node supports a level. `decide` accepts any higher level, because a build that
 //! rejected an unknown level would diverge from a build that knows it. Instead, a node stops if its build does not

@@ -45,6 +45,7 @@ pub use authorization::access::{Permitted, cross_account_denial, permit_account,
 pub use authorization::condition_keys::{
     NoConditions, RequestConditions, encryption_context_values, global_condition_values,
 };
+pub use authorization::fallback::{ClaimedName, Enforcement, NoFallback};
 pub use authorization::resolved_caller::ResolvedCaller;
 pub use clock::CLOCK_JUMP_MAX_MS;
 pub use command::{Command, DueRotation, Proposal, RequestId};
@@ -76,7 +77,7 @@ pub use operations::policy::POLICY_BYTES_MAX;
 pub use operations::rotation::{ON_DEMAND_ROTATIONS_MAX, ROTATE_KEYS_MAX};
 pub use operations::tag::TAGS_PER_KEY_MAX;
 pub use records::caller::{
-    AuditDetails, Caller, CallerDetails, SEED_FILE, SOURCE_IDENTITY, TRANSITIVE_TAGS,
+    AuditDetails, Caller, CallerDetails, ENFORCE_IAM, SEED_FILE, SOURCE_IDENTITY, TRANSITIVE_TAGS,
     UNDECLARED_ROLE,
 };
 pub use records::channel::Channel;
@@ -88,8 +89,8 @@ pub use records::family::{
     SharedRotation, Stamp, Transition,
 };
 pub use records::feature_level::{
-    AUTHORIZATION_LEVEL, DEFERRAL_LEVEL, IAM_LEVEL, ORGANIZATIONS_LEVEL, RECOVERY_LEVEL,
-    REUNION_LEVEL, REVISED_LEVEL, REVOCATION_LEVEL,
+    AUTHORIZATION_LEVEL, DEFERRAL_LEVEL, ENFORCEMENT_LEVEL, IAM_LEVEL, ORGANIZATIONS_LEVEL,
+    RECOVERY_LEVEL, REUNION_LEVEL, REVISED_LEVEL, REVOCATION_LEVEL,
 };
 pub use records::grant::{Grant, GrantConstraints, GrantPrincipal, GrantTerms};
 pub use records::identity::{

@@ -30,7 +30,7 @@ use crate::digest::RowHash;
 use crate::records::channel::Channel;
 use crate::records::domain_key::DomainKeyVersion;
 use crate::records::family::{AwaitedImport, Family, Message, Stamp, Subject};
-use crate::records::feature_level::IAM_LEVEL;
+use crate::records::feature_level::ENFORCEMENT_LEVEL;
 use crate::records::recovery::LogLoss;
 use crate::records::rotation::Rotation;
 use crate::records::row::{DedupWindow, Registers, Row, RowName};
@@ -38,7 +38,7 @@ use crate::records::{import, rotation};
 use crate::{Alias, Digest, Imports, Key, KeyRef, LastUse};
 
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
-pub const FEATURE_LEVEL_SUPPORTED: u32 = IAM_LEVEL;
+pub const FEATURE_LEVEL_SUPPORTED: u32 = ENFORCEMENT_LEVEL;
 
 /// The replicated state of one Region: its keys, aliases, grants, identities, queued messages, clock and request
 /// deduplication table.
@@ -108,6 +108,14 @@ fn least_key_id() -> KeyId {
 }
 
 impl State {
+    /// Returns a copy in which the identities have the ARNs of another Region's partition. It is only for reading them.
+    #[must_use]
+    pub fn seen_from(&self, region: Region) -> Self {
+        let mut copy = self.clone();
+        copy.registers.region = region;
+        copy
+    }
+
     /// Creates the state of a Region before its first command.
     pub fn new(region: Region) -> Self {
         let registers = Registers {

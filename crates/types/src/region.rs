@@ -92,20 +92,58 @@ impl Region {
 
     /// Returns the partition in this Region's ARNs, such as `aws` or `aws-cn`.
     pub fn partition(&self) -> &'static str {
-        const PREFIXES: [(&str, &str); 7] = [
-            ("cn-", "aws-cn"),
-            ("us-gov-", "aws-us-gov"),
-            ("us-isob-", "aws-iso-b"),
-            ("us-iso-", "aws-iso"),
-            ("eu-isoe-", "aws-iso-e"),
-            ("us-isof-", "aws-iso-f"),
-            ("eusc-", "aws-eusc"),
-        ];
-        let mut known = PREFIXES.iter();
-        let found = known.find(|(prefix, _)| self.0.starts_with(prefix));
-        found.map_or("aws", |(_, partition)| partition)
+        self.partition_entry().partition
+    }
+
+    /// Returns the Region that serves IAM for this Region's partition.
+    pub fn iam_region(&self) -> Self {
+        let name = self.partition_entry().iam_region;
+        name.parse().expect("the table has valid Region names")
+    }
+
+    /// Returns whether AWS has a partition of this name.
+    pub fn is_partition(name: &str) -> bool {
+        name == COMMERCIAL.partition || PARTITIONS.iter().any(|known| known.partition == name)
+    }
+
+    fn partition_entry(&self) -> &'static Partition {
+        let mut known = PARTITIONS.iter();
+        let found = known.find(|entry| self.0.starts_with(entry.region_prefix));
+        found.unwrap_or(&COMMERCIAL)
     }
 }
+
+/// A group of Regions with its own IAM. Source: botocore's `partitions.json` and `endpoints.json`.
+struct Partition {
+    region_prefix: &'static str,
+    partition: &'static str,
+    iam_region: &'static str,
+}
+
+const fn partition(
+    region_prefix: &'static str,
+    partition: &'static str,
+    iam_region: &'static str,
+) -> Partition {
+    Partition {
+        region_prefix,
+        partition,
+        iam_region,
+    }
+}
+
+/// The partition of every Region that [`PARTITIONS`] does not match.
+const COMMERCIAL: Partition = partition("", "aws", "us-east-1");
+
+const PARTITIONS: [Partition; 7] = [
+    partition("cn-", "aws-cn", "cn-north-1"),
+    partition("us-gov-", "aws-us-gov", "us-gov-west-1"),
+    partition("us-isob-", "aws-iso-b", "us-isob-east-1"),
+    partition("us-iso-", "aws-iso", "us-iso-east-1"),
+    partition("eu-isoe-", "aws-iso-e", "eu-isoe-west-1"),
+    partition("us-isof-", "aws-iso-f", "us-isof-south-1"),
+    partition("eusc-", "aws-eusc", "eusc-de-east-1"),
+];
 
 impl FromStr for Region {
     type Err = InvalidRegion;
@@ -154,7 +192,9 @@ mod tests {
             ("us-isof-east-1", "aws-iso-f"),
             ("eusc-de-east-1", "aws-eusc"),
         ] {
-            assert_eq!(name.parse::<Region>().unwrap().partition(), partition);
+            let region: Region = name.parse().unwrap();
+            assert_eq!(region.partition(), partition);
+            assert_eq!(region.iam_region().partition(), partition);
         }
         for bad in [
             "",

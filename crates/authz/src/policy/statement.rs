@@ -45,12 +45,8 @@ struct Principals {
 
 impl Principals {
     /// Returns how this element matches the requester. `deny` is true in a Deny statement.
-    fn match_requester(
-        &self,
-        requester: &Requester<'_>,
-        deny: bool,
-        revised_rules: bool,
-    ) -> PrincipalMatch {
+    fn match_requester(&self, view: &RequestView<'_>, deny: bool) -> PrincipalMatch {
+        let (requester, revised_rules) = (&view.request.requester, view.request.revised_rules);
         let matches =
             (self.named.iter()).map(|named| named.match_requester(requester, revised_rules));
         if !self.negated {
@@ -59,7 +55,7 @@ impl Principals {
         let covered = match deny {
             // A Deny with `NotPrincipal` exempts a requester only if it lists the requester itself, its role if it has
             // one, and its account. Source: IAM User Guide, "Using NotPrincipal with Deny".
-            true => !self.exempts(requester, revised_rules),
+            true => view.is_never_exempt || !self.exempts(requester, revised_rules),
             false => matches
                 .max()
                 .is_none_or(|strongest| strongest == PrincipalMatch::NoMatch),
@@ -157,11 +153,7 @@ impl Statement {
         }
         let principal_match = match &self.principals {
             None => PrincipalMatch::Direct,
-            Some(principals) => principals.match_requester(
-                &view.request.requester,
-                self.deny,
-                view.request.revised_rules,
-            ),
+            Some(principals) => principals.match_requester(view, self.deny),
         };
         let completed = match view.request.revised_rules {
             true => &self.completed_resources[..],

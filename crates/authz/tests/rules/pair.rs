@@ -79,6 +79,7 @@ pub(crate) fn decision(pair: &Value) -> char {
         policies: identity.iter().collect(),
         boundary: boundary.as_ref(),
         session_policies: session.iter().collect(),
+        ..IdentitySide::default()
     };
     let key_policy = optional_policy("keyPolicy", PolicyKind::Key);
     let resource = match &key_policy {
@@ -135,10 +136,10 @@ pub(crate) fn sample_request(context: &dyn ConditionContext) -> AuthorizationReq
 /// Evaluates a request with the same policy in every position, only to check that nothing panics.
 pub(crate) fn decide_with(policy: &Policy, request: &AuthorizationRequest<'_>) {
     let identity_side = IdentitySide {
-        is_root: false,
         policies: vec![policy],
         boundary: Some(policy),
         session_policies: vec![policy],
+        ..IdentitySide::default()
     };
     let owner = request.requester.account;
     let grant = Some(GrantMatch {

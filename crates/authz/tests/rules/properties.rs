@@ -3,7 +3,7 @@
 //! A *pair* is a generated request with its policies, and `decision` returns `A` if the request is allowed. The
 //! *legacy* validation is the less strict check of key policies below feature level 4.
 
-use keyrum_authz::{EmptyContext, Policy, PolicyKind, locks_out};
+use keyrum_authz::{EmptyContext, IdentitySide, Policy, PolicyKind, locks_out};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -24,7 +24,7 @@ fn parse_and_evaluate(text: &str) {
     for policy in KINDS.map(|kind| Policy::parse(text, kind)) {
         let Ok(policy) = policy else { continue };
         let _ = policy.named_principals().count();
-        let _ = locks_out(&policy, &request);
+        let _ = locks_out(&policy, &request, &IdentitySide::of_root());
         pair::decide_with(&policy, &request);
     }
     let stored = Policy::parse_stored(text);

@@ -67,6 +67,17 @@ fn principals() {
             () => "no",
         };
         assert_eq!(actual_match, expected_match, "{cells:?}");
+        // A permissions boundary defeats the exemption of `NotPrincipal`, except in old logs.
+        for is_exempt_despite_boundary in [false, true] {
+            let bounded = IdentitySide {
+                boundary: Some(&allow_all),
+                is_exempt_despite_boundary,
+                ..with_allow_all.clone()
+            };
+            let is_exempt = is_allowed(&deny, &with_allow_all)
+                && (is_exempt_despite_boundary || element == "Principal");
+            assert_eq!(is_allowed(&deny, &bounded), is_exempt, "{cells:?}");
+        }
         // The row's result is whether the same element in a Deny statement covers the requester.
         yes_or_no(!is_allowed(&deny, &with_allow_all))
     });
@@ -98,6 +109,7 @@ fn decision(
         policies: identity.iter().collect(),
         boundary,
         session_policies: session.iter().collect(),
+        ..IdentitySide::default()
     };
     let request = AuthorizationRequest {
         action,
@@ -206,6 +218,7 @@ fn lockout() {
         yes_or_no(locks_out(
             &policy,
             &decrypt_request(requester(requester_name), &ForgedContext),
+            &IdentitySide::of_root(),
         ))
     });
 }

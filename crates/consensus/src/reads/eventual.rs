@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyrum_runtime::spawn;
+use keyrum_state::State;
 use tokio::time::sleep;
 
 use crate::group::{Group, Inner};
@@ -40,6 +41,13 @@ impl SharedState {
 }
 
 impl Group {
+    /// Returns the state that an eventual read sees now, or `None` if there is no propagation delay.
+    pub fn delayed_state(&self) -> Option<Arc<State>> {
+        let shared = &self.inner.shared;
+        shared.recent_views.get()?;
+        Some(shared.eventual_view().state.clone())
+    }
+
     /// Makes every write that this node has applied visible to its eventual reads.
     pub fn end_propagation_delay(&self) {
         if let Some(recent_views) = self.inner.shared.recent_views.get() {

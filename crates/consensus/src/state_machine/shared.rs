@@ -48,8 +48,6 @@ pub(crate) struct SharedState {
     pub(crate) snapshots_installed: watch::Sender<u64>,
     /// The number of keys in the state.
     pub(crate) key_count: AtomicU64,
-    /// Whether the state declares identities.
-    pub(crate) has_identities: AtomicBool,
     node: NodeId,
     /// The highest start number that the state has recorded for this node, or 0 if there is none. A start number
     /// identifies one run of a node.
@@ -136,7 +134,6 @@ impl SharedState {
             outbox: watch::Sender::new(0),
             snapshots_installed: watch::Sender::new(0),
             key_count: AtomicU64::new(0),
-            has_identities: AtomicBool::new(false),
             node,
             newest_start_number: AtomicU64::new(0),
             clock_offset_ms: AtomicU64::new(0),
@@ -223,8 +220,6 @@ impl SharedState {
     pub(crate) fn update_cached_values(&self, live: &LiveState) {
         let state = &live.state;
         self.key_count.store(state.total_keys(), Ordering::Relaxed);
-        self.has_identities
-            .store(state.identity_replication().is_some(), Ordering::Relaxed);
         self.clock_offset_ms
             .store(state.clock_offset_ms(), Ordering::Relaxed);
         self.newest_start_number

@@ -54,6 +54,9 @@ pub struct LoggedCall {
     pub encryption_context: Option<BTreeMap<String, String>>,
     /// The access key ID that signed it.
     pub access_key: Option<String>,
+    /// The role's ARN, if the caller is a session of a role that does not exist. No identity policy limits it.
+    #[serde(default)]
+    pub undeclared_role: Option<String>,
     /// The HTTP status. `None` while the call is in flight, and if no response was sent.
     pub status: Option<u16>,
     /// The name of the error.
@@ -138,6 +141,7 @@ impl CallLog {
             key: key.and_then(within_limit),
             encryption_context: context.and_then(string_map),
             access_key: claim.and_then(|claim| within_limit(claim.access_key())),
+            undeclared_role: claim.and_then(|claim| within_limit(&claim.undeclared_role()?)),
             status: None,
             error: None,
             fault: None,
@@ -148,7 +152,10 @@ impl CallLog {
     fn push(&self, mut call: LoggedCall) -> u64 {
         let context = call.encryption_context.iter().flatten();
         let texts = context.flat_map(|(name, value)| [name, value]);
-        let texts = texts.chain(&call.key).chain(&call.access_key);
+        let texts = texts
+            .chain(&call.key)
+            .chain(&call.access_key)
+            .chain(&call.undeclared_role);
         let bytes = size_of::<LoggedCall>()
             + texts
                 .map(|text| size_of::<String>() + text.len())
@@ -261,6 +268,7 @@ mod tests {
             key: Some("k".repeat(1 << 20)),
             encryption_context: None,
             access_key: None,
+            undeclared_role: None,
             status: None,
             error: None,
             fault: None,

@@ -5,7 +5,8 @@
 //! needs a table of the other's sessions, and no forwarded request is rewritten.
 //!
 //! With `--enforce-iam`, the upstream decides on each IAM request, and Keyrum then applies a successful write before
-//! the client gets its response. Writes run one at a time, so both sides apply them in the same order.
+//! the client gets its response. Writes run one at a time, so both sides apply them in the same order. A
+//! write that Keyrum could not apply is not forwarded.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -18,6 +19,7 @@ use hyper::http::request::Parts;
 use hyper::{Method, Response, Uri};
 use keyrum_runtime::{BoxFuture, lock};
 use keyrum_server::http::IncomingRequest;
+use keyrum_server::iam::UpstreamWrite;
 use keyrum_server::protocol::form::form_pairs;
 use keyrum_server::sts::{self, Action};
 use keyrum_server::{ApiError, iam};
@@ -60,9 +62,11 @@ impl Upstream {
 
     /// Returns the upstream's response to an IAM request. With `--enforce-iam`, `apply` first applies a successful
     /// write to Keyrum. It receives the response's body, and the account that the upstream used if that is known.
+    /// `can_apply` is awaited before such a write is forwarded.
     pub(crate) async fn forward_iam<'a>(
         &self,
         request: &IncomingRequest,
+        can_apply: impl Future<Output = Result<(), ApiError>>,
         apply: impl FnOnce(Bytes, Option<AccountId>) -> BoxFuture<'a, Result<(), ApiError>>,
     ) -> Response<Full<Bytes>> {
         let action = parameter(request, "Action").unwrap_or_default();
@@ -71,14 +75,25 @@ impl Upstream {
         if is_write && self.iam.is_none() {
             self.notices.log(Notice::IamWrite);
         }
-        let mirror = self.iam.as_ref().filter(|_| is_write);
+        let mut mirror = self.iam.as_ref().filter(|_| is_write);
+        if mirror.is_some() {
+            let checked = match iam::classify_upstream_write(&request.parts, &request.body) {
+                Ok(UpstreamWrite::Applied) => can_apply.await,
+                Ok(UpstreamWrite::Unrelated) => {
+                    mirror = None;
+                    Ok(())
+                }
+                Err(error) => Err(error),
+            };
+            if let Err(error) = checked {
+                return iam::error_response(&error, request.id);
+            }
+        }
         let (mut _writing, mut account) = (None, None);
         if let Some(mirror) = mirror {
             _writing = Some(mirror.writing.lock().await);
             // This comes first, because the write may delete the caller's own access key.
-            if iam::is_write(&request.parts, &request.body) {
-                account = self.account_of_caller(&request.parts).await;
-            }
+            account = self.account_of_caller(&request.parts).await;
         }
         let response = match self
             .repeat(&request.parts, request.body.clone(), IAM_TIMEOUT)
@@ -105,12 +120,6 @@ impl Upstream {
             // Keyrum never had what was removed.
             Err(error)
                 if error.code == "NoSuchEntity" && starts_with(&["Delete", "Detach", "Untag"]) => {}
-            Err(error) if error.code == sts::INVALID_ACTION => {
-                tracing::warn!(
-                    ?action,
-                    "KMS ignores this change to the upstream's IAM, because Keyrum lacks the operation"
-                );
-            }
             Err(error) => {
                 tracing::warn!(?action, code = error.code, cause = ?error.message, "cannot apply a change to the upstream's IAM to Keyrum");
                 let message = format!(
@@ -131,12 +140,37 @@ impl Upstream {
     /// Returns the account in which the upstream executes a caller's IAM requests. It may differ from the caller's
     /// account in Keyrum, and most responses do not name it. GetUser without a name describes the caller.
     async fn account_of_caller(&self, parts: &Parts) -> Option<AccountId> {
+        account_in(
+            self.read_iam(parts, "Action=GetUser", IAM_TIMEOUT)
+                .await?
+                .body(),
+        )
+    }
+
+    /// Returns whether the upstream has the role of an AssumeRole request. Only `--enforce-iam` needs to know.
+    pub(crate) async fn has_role(&self, request: &IncomingRequest) -> bool {
+        let Some(arn) = parameter(request, "RoleArn").filter(|_| self.iam.is_some()) else {
+            return false;
+        };
+        let name = arn.rsplit('/').next().unwrap_or_default().bytes();
+        let encoded: String = name.map(|byte| format!("%{byte:02X}")).collect();
+        let form = format!("Action=GetRole&RoleName={encoded}");
+        let response = self.read_iam(&request.parts, &form, STS_TIMEOUT).await;
+        response.is_some_and(|response| response.status().is_success())
+    }
+
+    /// Sends an IAM request with the credentials of another IAM or STS request. Emulators do not verify signatures.
+    async fn read_iam(&self, parts: &Parts, form: &str, wait: Duration) -> Option<Response<Bytes>> {
         let mut parts = parts.clone();
         (parts.method, parts.uri) = (Method::POST, Uri::from_static("/"));
-        let form = HeaderValue::from_static("application/x-www-form-urlencoded");
-        parts.headers.insert(header::CONTENT_TYPE, form);
-        let body = Bytes::from_static(b"Action=GetUser&Version=2010-05-08");
-        account_in(self.repeat(&parts, body, IAM_TIMEOUT).await.ok()?.body())
+        let content_type = HeaderValue::from_static("application/x-www-form-urlencoded");
+        parts.headers.insert(header::CONTENT_TYPE, content_type);
+        if let Some(authorization) = parts.headers.get_mut(header::AUTHORIZATION) {
+            let for_iam = authorization.to_str().ok()?.replace("/sts/", "/iam/");
+            *authorization = for_iam.parse().ok()?;
+        }
+        let body = format!("{form}&Version=2010-05-08");
+        self.repeat(&parts, body.into(), wait).await.ok()
     }
 
     /// Sends an AssumeRole request to the upstream, and returns the access key ID that it issued, if any.
@@ -169,7 +203,7 @@ impl Upstream {
             && !request.parts.headers.contains_key("x-amz-security-token")
             && matches!(
                 sts::parse(&request.parts, &request.body),
-                Ok(Action::GetSessionToken { .. })
+                Ok(Action::GetSessionToken(_))
             );
         if !is_undeclared_root {
             return None;

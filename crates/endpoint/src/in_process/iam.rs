@@ -33,7 +33,8 @@ impl Endpoint {
             let apply = |response, account| {
                 Box::pin(self.apply_upstream_iam(request, response, account)) as _
             };
-            return upstream.forward_iam(request, apply).await;
+            let can_apply = async { self.first_region_node().await?.node.check_iam_writable() };
+            return upstream.forward_iam(request, can_apply, apply).await;
         }
         let mut timer = RequestTimer::unknown();
         let result = self.execute_iam(request, &mut timer).await;
@@ -79,8 +80,9 @@ impl Endpoint {
     ) -> Result<iam::Output, ApiError> {
         let claim = SignatureClaim::parse(&request.parts)?;
         chosen.cross_link_to_node(request).await?;
+        // IAM reads the latest state. The read mode only decides whether a new caller is visible yet.
         let context = self
-            .authenticate(request, claim.as_ref(), chosen, ReadMode::Linearizable)
+            .authenticate(request, claim.as_ref(), chosen, self.settings.consistency)
             .await?;
         let result = chosen.node.iam(&context, parsed).await;
         if let Some(audit) = &chosen.audit {
@@ -112,7 +114,8 @@ impl Endpoint {
         response_xml: Bytes,
         account: Option<AccountId>,
     ) -> Result<(), ApiError> {
-        let request = iam::Request::parse(&incoming.parts, &incoming.body)?;
+        let request =
+            iam::Request::accepted_upstream(&incoming.parts, &incoming.body, &response_xml)?;
         let selected = || {
             SignatureClaim::parse(&incoming.parts)
                 .ok()??
@@ -131,10 +134,6 @@ impl Endpoint {
             trace: AuditTrace::default(),
             dry_run: false,
         };
-        chosen
-            .node
-            .iam(&context, &request.accepted_upstream(&response_xml))
-            .await
-            .map(drop)
+        chosen.node.iam(&context, &request).await.map(drop)
     }
 }

@@ -8,7 +8,7 @@ use keyrum_runtime::BoxFuture;
 use keyrum_server::protocol::fields::Fields;
 use keyrum_server::protocol::json::Value;
 use keyrum_server::protocol::model::Operation;
-use keyrum_server::sigv4::CredentialSource;
+use keyrum_server::sigv4::{CredentialError, CredentialSource, ResolvedAccessKey};
 use keyrum_server::sts::CallerIdentity;
 use keyrum_server::{ApiError, Backend};
 use keyrum_service::{AssumeRoleInput, AssumeRoleOutput, RequestContext, TemporaryCredentials};
@@ -37,7 +37,16 @@ impl FakeBackend {
 }
 
 /// No access keys are declared.
-impl CredentialSource for FakeBackend {}
+impl CredentialSource for FakeBackend {
+    fn find<'a>(
+        &'a self,
+        _access_key: &'a str,
+        _session_token: Option<&'a str>,
+        _confirm_unknown: bool,
+    ) -> BoxFuture<'a, Result<ResolvedAccessKey, CredentialError>> {
+        Box::pin(async { Err(CredentialError::MadeUp) })
+    }
+}
 
 impl Backend for FakeBackend {
     fn credentials(&self) -> &dyn CredentialSource {
@@ -102,7 +111,7 @@ impl Backend for FakeBackend {
     fn get_session_token<'a>(
         &'a self,
         _: &'a RequestContext,
-        _: Option<i64>,
+        _: keyrum_service::GetSessionTokenInput,
     ) -> BoxFuture<'a, Result<TemporaryCredentials, ApiError>> {
         unreachable!("no test calls GetSessionToken on a fake node")
     }

@@ -67,10 +67,6 @@ impl RecordingNode {
 }
 
 impl CredentialSource for RecordingNode {
-    fn any_declared(&self) -> bool {
-        true
-    }
-
     fn find<'a>(
         &'a self,
         access_key: &'a str,
@@ -149,7 +145,7 @@ impl Backend for RecordingNode {
     fn get_session_token<'a>(
         &'a self,
         _: &'a RequestContext,
-        _: Option<i64>,
+        _: keyrum_service::GetSessionTokenInput,
     ) -> BoxFuture<'a, Result<TemporaryCredentials, ApiError>> {
         unreachable!("these tests do not call GetSessionToken")
     }

@@ -41,8 +41,8 @@ pub(crate) struct Dev {
     /// http://moto:5000
     #[arg(long, value_name = "URL", help_heading = NETWORK)]
     pub(crate) forward: Option<UpstreamUrl>,
-    /// Apply each successful IAM change in the emulator of --forward to Keyrum too, so that KMS enforces it. LocalStack's
-    /// ENFORCE_IAM=1 also sets this. Without --forward, Keyrum serves and enforces IAM itself
+    /// Reject unknown roles, principals and AKIA or ASIA access keys in every account, instead of treating them as the
+    /// root user. With --forward, also apply that emulator's IAM changes to Keyrum. ENFORCE_IAM=1 also sets this
     #[arg(long, help_heading = NETWORK)]
     pub(crate) enforce_iam: bool,
     /// Address that the endpoint listens on

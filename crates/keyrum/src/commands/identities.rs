@@ -1,5 +1,5 @@
 //! `keyrum identity`: lists and changes the declared identities of a running cluster, which are the accounts, users and
-//! roles that an operator has created. An *undeclared* access key belongs to none of them.
+//! roles that an operator has created.
 
 use std::process::ExitCode;
 
@@ -10,7 +10,6 @@ use keyrum_server::admin::identities::{
     IdentityAction, IdentityChange, IdentityList, ListedAccessKey, ListedAccount, ListedPrincipal,
     ListedRole, ListedUser,
 };
-use keyrum_service::is_generated_access_key_id;
 use keyrum_types::text;
 use serde_json::{Value, json};
 
@@ -19,8 +18,6 @@ use crate::{Failure, selection};
 
 /// Runs a `keyrum identity` subcommand.
 pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
-    // The IDs of the access keys that this command deletes.
-    let mut deleted_keys = Vec::new();
     let (cluster, request) = match command {
         Identity::List { account, cluster } => {
             let mut accounts = fetch_identities(&cluster).await?.accounts;
@@ -42,10 +39,7 @@ pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
             let replace_existing = true;
             return print_change(&identities_file.apply(&node, replace_existing).await?);
         }
-        Identity::Delete { name, cluster } => {
-            deleted_keys = access_key_ids(&fetch_identities(&cluster).await?, &name);
-            (cluster, IdentityAction::Delete { name })
-        }
+        Identity::Delete { name, cluster } => (cluster, IdentityAction::Delete { name }),
         Identity::CreateAccessKey { name, cluster } => {
             (cluster, IdentityAction::CreateAccessKey { name })
         }
@@ -56,7 +50,6 @@ pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
             (cluster, IdentityAction::SetAccessKey { id, active: false })
         }
         Identity::DeleteAccessKey { id, cluster } => {
-            deleted_keys.push(id.clone());
             (cluster, IdentityAction::DeleteAccessKey { id })
         }
         Identity::PutPolicy {
@@ -82,34 +75,7 @@ pub(crate) async fn run(command: Identity) -> Result<ExitCode, Failure> {
         } => (cluster, IdentityAction::DeletePolicy { name, policy }),
     };
     let node = home_region_node(&cluster).await?;
-    let exit_code = print_change(&node.change_identities(&request).await?)?;
-    for id in still_accepted_as_undeclared(&deleted_keys) {
-        output::print_stderr(&format!(
-            "keyrum: warning: a cluster that accepts undeclared access keys (credentials = \"any\", as in `keyrum \
-             dev`) still accepts {id}, because Keyrum did not generate that ID. The cluster now treats the access key \
-             as undeclared, so a caller who uses it may act as an account's root user. To block the access key, \
-             declare it again and disable it"
-        ));
-    }
-    Ok(exit_code)
-}
-
-/// Returns the IDs of an identity's own access keys. For an account, that excludes the keys of its users.
-fn access_key_ids(all_identities: &IdentityList, name: &str) -> Vec<String> {
-    let keys: &[ListedAccessKey] = match find_identity(all_identities, name) {
-        Some(ListedIdentity::Account(account)) => &account.access_keys,
-        Some(ListedIdentity::User(user)) => &user.access_keys,
-        Some(ListedIdentity::Role(_)) | None => &[],
-    };
-    keys.iter().map(|key| key.id.clone()).collect()
-}
-
-/// Returns the deleted access keys that still work, as undeclared keys, on a cluster that accepts any credentials.
-/// These are the keys whose IDs Keyrum did not generate.
-fn still_accepted_as_undeclared(deleted_keys: &[String]) -> impl Iterator<Item = &String> {
-    deleted_keys
-        .iter()
-        .filter(|id| !is_generated_access_key_id(id))
+    print_change(&node.change_identities(&request).await?)
 }
 
 /// Prints the result of a change, as JSON or as text.
@@ -232,36 +198,6 @@ async fn home_region_node(cluster: &ClusterSelector) -> Result<AdminClient, Fail
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// Catches a missing warning when a deleted user's access key, whose ID the operator chose, would let its holder
-    /// act as a root user.
-    #[test]
-    fn deleting_a_user_warns_about_its_access_keys() {
-        let user = ListedUser {
-            principal: ListedPrincipal {
-                name: "ada".to_owned(),
-                ..Default::default()
-            },
-            access_keys: vec![ListedAccessKey {
-                id: "AKIAADAADAADAADAADAA".to_owned(),
-                ..Default::default()
-            }],
-        };
-        let account = ListedAccount {
-            id: "111122223333".to_owned(),
-            users: vec![user],
-            ..Default::default()
-        };
-        let all_identities = IdentityList {
-            home: "us-east-1".to_owned(),
-            revision: 1,
-            accounts: vec![account],
-        };
-        let keys_of = |name| access_key_ids(&all_identities, name);
-        let deleted_keys = keys_of("111122223333:user/ada");
-        assert!(still_accepted_as_undeclared(&deleted_keys).eq(["AKIAADAADAADAADAADAA"]));
-        assert!(keys_of("111122223333").is_empty() && keys_of("111122223333:user/eve").is_empty());
-    }
 
     /// Catches output that does not name a Region that has yet to receive the change.
     #[test]

@@ -84,6 +84,11 @@ fn table(list: &CallList) -> String {
             (None, None) => "no response",
         };
         let injected = call.fault.map(|number| format!(" (fault {number})"));
+        let role = call
+            .undeclared_role
+            .as_deref()
+            .and_then(|arn| arn.rsplit(':').next());
+        let role = role.map(|role| format!(" (undeclared {})", escape_for_terminal(role)));
         rows.push([
             call.number.to_string(),
             call.region
@@ -92,7 +97,11 @@ fn table(list: &CallList) -> String {
                 .to_owned(),
             call.operation.clone(),
             escape_for_terminal(call.key.as_deref().unwrap_or("-")).to_string(),
-            format!("{result}{}", injected.unwrap_or_default()),
+            format!(
+                "{result}{}{}",
+                injected.unwrap_or_default(),
+                role.unwrap_or_default()
+            ),
         ]);
     }
     match list.dropped {

@@ -75,6 +75,7 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
     let mut topology = Topology::for_dev(&layout.regions, ports[0], args.bind, layout.account)?;
     topology.propagation_delay = args.propagation_delay;
     topology.hold_transient = args.hold_transient;
+    topology.enforce_iam = args.enforce_iam || localstack_enforces_iam();
     topology.set_timing(keyrum_consensus::Timing::new(
         args.heartbeat,
         args.election_timeout,
@@ -169,14 +170,13 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
         supervisor: Some(supervisor.clone()),
     };
     // Assemble the endpoint.
-    let enforces_iam = args.enforce_iam || localstack_enforces_iam();
     let hooks = Arc::new(DevHooks {
         supervisor: supervisor.clone(),
         host: host.clone(),
         scripts,
         scripts_target: OnceLock::new(),
         upstream: args.forward.map(|url| {
-            Arc::new(Upstream::new(url, world.network.clone()).enforcing_iam(enforces_iam))
+            Arc::new(Upstream::new(url, world.network.clone()).enforcing_iam(topology.enforce_iam))
         }),
         is_disposable: ephemeral || args.disposable,
         had_data: layout.has_data.into(),

@@ -6,10 +6,12 @@ use std::sync::Arc;
 use keyrum_audit::AuditTarget;
 use keyrum_consensus::GroupConfig;
 use keyrum_crypto::Unlock;
+use keyrum_endpoint::forward::localstack_enforces_iam;
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
 use keyrum_server::http::{Options, ProxyToken, Tls};
 use keyrum_service::{DiscoveredNeighbours, NeighbourConfig, RequestQuotas, Settings};
+use keyrum_state::Enforcement;
 
 use super::blueprint::Blueprint;
 use super::listeners::{check_address, peers_world};
@@ -81,6 +83,11 @@ pub(super) fn read(
             .map(|home| home.name.clone()),
         is_added_region: region.is_added_later,
         has_identity_file: topology.identities.is_some(),
+        enforcement: if topology.enforce_iam || localstack_enforces_iam() {
+            Enforcement::AllAccounts
+        } else {
+            Enforcement::DeclaredAccounts
+        },
         request_quotas: topology.request_quotas.then(|| {
             let factor = topology.request_quota_factor;
             Arc::new(RequestQuotas::new(&name.region, factor))

@@ -97,7 +97,7 @@ impl RuleFollower {
         if let Some(saved) = self.world.blocking.run(load).await {
             return Arc::new(saved);
         }
-        let state = service.state_to_capture().await;
+        let state = service.newest_state().await;
         let (rules, node, to_save) = (self.rules.clone(), self.node.clone(), state.clone());
         let save = move || rules.save_state(number, &node, &to_save);
         if let Err(error) = self.world.blocking.run(save).await {

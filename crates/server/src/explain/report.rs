@@ -63,6 +63,15 @@ pub(super) fn explanation(
     }
 }
 
+/// Returns a decision's action with its service prefix.
+fn qualified_action(evidence: &Evidence) -> String {
+    format!(
+        "{}:{}",
+        keyrum_authz::service_of(&evidence.action),
+        evidence.action
+    )
+}
+
 struct ExplanationContext<'a> {
     state: &'a State,
     caller: &'a Caller,
@@ -81,7 +90,7 @@ impl ExplanationContext<'_> {
         let grant = evidence.grant.zip(key);
         let grant = grant.and_then(|(id, key)| self.state.grant(key.reference(), id));
         Decision {
-            action: format!("kms:{}", evidence.action),
+            action: qualified_action(evidence),
             resource: evidence.resource.clone(),
             allowed: evidence.denied.is_none(),
             reason: evidence.denied.map(|reason| reason.to_string()),
@@ -206,7 +215,7 @@ impl ExplanationContext<'_> {
             .as_ref()
             .and_then(|requester| requester.requester().role_arn.map(str::to_owned));
         let principal = role.as_ref().unwrap_or(&self.caller.arn);
-        let permission = format!("allows kms:{} on {resource_label}", evidence.action);
+        let permission = format!("allows {} on {resource_label}", qualified_action(evidence));
         let identity_policy = format!("an identity policy for {principal} that {permission}");
         let key_policy_or_grant =
             format!("a key policy statement or a grant that allows this action for {principal}");
@@ -264,9 +273,23 @@ impl ExplanationContext<'_> {
             DeniedReason::NoCaller | DeniedReason::RegionOnly => return Vec::new(),
         };
         let mut advice = vec![main_advice];
+        advice.extend(self.unevaluated_policies());
         advice.extend(self.near_match_statements(evidence, reason));
         advice.extend(self.near_match_grants(evidence));
         advice
+    }
+
+    /// Names the caller's AWS managed policies that allow nothing here, but that might allow the request in AWS.
+    fn unevaluated_policies(&self) -> impl Iterator<Item = String> {
+        let identity = self.state.identity(&self.caller.identity_name());
+        let iam = identity.and_then(|record| record.identity.iam_settings());
+        let arns = iam.into_iter().flat_map(|iam| iam.policy_arns());
+        arns.filter(|arn| self.state.is_unevaluated_policy(arn)).map(|arn| {
+            format!(
+                "Keyrum does not evaluate the AWS managed policy {arn}, so it allows nothing here. If it allows this \
+                 action in AWS, copy its statements into a policy of your own."
+            )
+        })
     }
 
     /// Explains why each Allow statement does not apply, for the policies in which an Allow would have prevented the

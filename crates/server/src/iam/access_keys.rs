@@ -94,7 +94,12 @@ pub(super) fn delete(call: &mut Call<'_, '_>) -> Outcome {
 
 /// Returns the owner of an access key. Deviation: Keyrum does not record the use of access keys.
 pub(super) fn last_used(call: &mut Call<'_, '_>) -> Outcome {
-    find(call)?;
+    // AWS does not reveal whether an access key exists in another account.
+    find(call).map_err(|_| {
+        let (caller, id) = (&call.transaction.caller.arn, call.text("AccessKeyId"));
+        let message = format!("User: {caller} is not authorized to perform: iam:GetAccessKeyLastUsed on resource: access key {id}");
+        ApiError::client("AccessDenied", message)
+    })?;
     let last_used = vec![
         ("ServiceName", Member::text("N/A")),
         ("Region", Member::text("N/A")),

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use keyrum_authz::{ConditionValues, MalformedPolicy, Policy, PolicyKind};
+use keyrum_authz::{
+    ConditionValues, IamDocument, MalformedPolicy, Policy, PolicyKind, check_for_iam,
+};
 use keyrum_service::IamTransaction;
 use keyrum_state::{
     Account, IamSettings, Identity, IdentityName, ManagedPolicy, PolicyArn, Role, State,
@@ -102,7 +104,7 @@ impl<'c, 'a> Call<'c, 'a> {
                     .unwrap_or(IdentityName::Account(account))
             }
             (Kind::User, Some(name)) => IdentityName::User(account, name.to_owned()),
-            (Kind::User, None) => match self.transaction.caller_name() {
+            (Kind::User, None) => match self.transaction.caller.identity_name() {
                 IdentityName::Role(..) => {
                     return Err(ApiError::validation(
                         "Must specify userName when calling with non-User credentials",
@@ -379,7 +381,22 @@ impl<'c, 'a> Call<'c, 'a> {
         let text = self.text("PolicyDocument");
         self.check_quota(quota, policy_length(text), chars_max)?;
         Policy::parse(text, PolicyKind::Identity).map_err(|error| malformed(error, text))?;
+        let document = if self.kind == Kind::Policy {
+            IamDocument::Managed
+        } else {
+            IamDocument::Inline
+        };
+        self.check_document(text, document)?;
         Ok(text.into())
+    }
+
+    /// Applies IAM's own checks to a document that can be parsed. Another emulator's decision stands.
+    pub(super) fn check_document(&self, text: &str, document: IamDocument) -> Result<(), ApiError> {
+        if self.is_upstream() {
+            return Ok(());
+        }
+        check_for_iam(text, document)
+            .map_err(|message| ApiError::client("MalformedPolicyDocument", message))
     }
 
     /// Returns whether a path passes the request's `PathPrefix` filter.
@@ -535,6 +552,9 @@ pub(super) fn first_version(
 }
 
 pub(super) fn parse_policy_arn(arn: &str) -> Result<PolicyArn<'_>, ApiError> {
+    if !arn.starts_with("arn:") {
+        return Err(ApiError::validation("Invalid ARN:  Could not be parsed!"));
+    }
     PolicyArn::parse(arn).ok_or_else(|| invalid_input(format!("ARN {arn} is not valid.")))
 }
 

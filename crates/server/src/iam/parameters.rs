@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 use regex::Regex;
 use serde_json::{Map, Value, json};
 
+use super::operations::Operation;
 use super::{Kind, Request, invalid_input};
 use crate::protocol::error::ApiError;
 use crate::protocol::query::{self, Form};
@@ -19,6 +20,11 @@ const TAG: &str = r"[\p{L}\p{Z}\p{N}_.:/=+\-@]*";
 const ANY: &str = "(?s).*";
 const TAGS_MAX: usize = 50;
 
+/// The operations that limit `UserName` to the length of a new name. The others accept the longer names of old users.
+const SHORT_USER_NAMES: &str = "AttachUserPolicy CreateUser DeleteLoginProfile DeleteUserPermissionsBoundary \
+    DetachUserPolicy GetLoginProfile ListAttachedUserPolicies ListSSHPublicKeys \
+    ListServiceSpecificCredentials PutUserPermissionsBoundary";
+
 enum Constraint {
     /// The allowed number of characters, and a pattern.
     Text(RangeInclusive<usize>, &'static str),
@@ -27,13 +33,19 @@ enum Constraint {
 }
 
 /// Returns the constraint of a parameter, or `None` if no operation has that parameter.
-fn constraint(kind: Kind, parameter: &str) -> Option<Constraint> {
+fn constraint(operation: &Operation, parameter: &str) -> Option<Constraint> {
     use Constraint::{Number, OneOf, Text};
+    let (kind, name) = (operation.kind, operation.name);
     Some(match parameter {
+        "UserName" if !SHORT_USER_NAMES.split(' ').any(|short| short == name) => {
+            Text(1..=128, NAME)
+        }
         "UserName" | "NewUserName" | "RoleName" => Text(1..=64, NAME),
         "PolicyName" => Text(1..=128, NAME),
         "Path" if kind == Kind::Policy => Text(1..=512, POLICY_PATH),
         "Path" | "NewPath" => Text(1..=512, PATH),
+        "PathPrefix" if name == "ListEntitiesForPolicy" => Text(1..=512, PATH),
+        "PathPrefix" if name.ends_with("Policies") => Text(1..=512, POLICY_PATH),
         "PathPrefix" => Text(1..=512, r"\u002F[\u0021-\u007F]*"),
         "PolicyDocument" | "AssumeRolePolicyDocument" => Text(1..=131_072, DOCUMENT),
         "Description" if kind == Kind::Policy => Text(0..=1000, ANY),
@@ -44,7 +56,10 @@ fn constraint(kind: Kind, parameter: &str) -> Option<Constraint> {
         "Marker" => Text(1..=1024, r"[\u0020-\u00FF]+"),
         "MaxItems" => Number(1..=1000),
         "MaxSessionDuration" => Number(3600..=43_200),
-        "SetAsDefault" | "OnlyAttached" => OneOf(&["true", "false"]),
+        "AssignmentStatus" => OneOf(&["Assigned", "Unassigned", "Any"]),
+        "SetAsDefault" | "OnlyAttached" | "AllUsers" | "ResetMaxSigninSessionDuration" => {
+            OneOf(&["true", "false"])
+        }
         "Status" => OneOf(&["Active", "Inactive"]),
         "Scope" => OneOf(&["All", "AWS", "Local"]),
         "PolicyUsageFilter" => OneOf(&["PermissionsPolicy", "PermissionsBoundary"]),
@@ -119,8 +134,7 @@ pub(super) fn validate(request: &Request) -> Result<(), ApiError> {
         }
     }
     for (name, value) in form {
-        constraint(operation.kind, name)
-            .map_or(Ok(()), |constraint| constraint.check(name, value))?;
+        constraint(operation, name).map_or(Ok(()), |constraint| constraint.check(name, value))?;
     }
     if form.contains_key("MaxSigninSessionDuration") && request.upstream_response.is_none() {
         return Err(invalid_input(
@@ -168,10 +182,11 @@ pub(super) fn tag_keys(form: &Form) -> impl Iterator<Item = &String> {
 }
 
 /// Returns the known parameters as JSON, with the names that CloudTrail gives them, or no bytes if there are none.
-pub(super) fn for_audit(form: &Form) -> Vec<u8> {
+pub(super) fn for_audit(request: &Request) -> Vec<u8> {
+    let form = &request.form;
     let known = form
         .iter()
-        .filter(|(name, _)| constraint(Kind::Account, name).is_some());
+        .filter(|(name, _)| constraint(request.operation, name).is_some());
     let mut parameters: Map<_, _> = known
         .map(|(name, value)| (lower_camel_case(name), json!(value)))
         .collect();

@@ -110,6 +110,13 @@ pub(super) fn delete_inline(call: &mut Call<'_, '_>) -> Outcome {
 /// Returns the ARN under which a managed policy is attached, or the error for a policy that does not exist.
 pub(super) fn attachable(call: &Call<'_, '_>, arn: &str) -> Result<String, ApiError> {
     parse_policy_arn(arn)?;
+    if call.state.is_unevaluated_policy(arn) {
+        tracing::warn!(
+            policy = ?arn,
+            "Keyrum does not evaluate this AWS managed policy, so it allows nothing; check its name, and if it allows \
+             KMS actions in AWS, copy its statements into a policy of your own"
+        );
+    }
     call.managed_policy(arn)
         .map(|(arn, _)| arn)
         .ok_or_else(|| no_such_policy(arn))

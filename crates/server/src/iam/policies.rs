@@ -88,7 +88,9 @@ fn describe_fully(call: &Call<'_, '_>, policy: &ManagedPolicy) -> Members {
             .iter()
             .map(|text| ("Description", Member::text(text))),
     );
-    members.extend(tags_member(&policy.tags));
+    // Unlike CreatePolicy, GetPolicy returns the list even if it is empty.
+    let no_tags = (call.request.name() == "GetPolicy").then(|| ("Tags", Member::List(Vec::new())));
+    members.extend(tags_member(&policy.tags).or(no_tags));
     vec![("Policy", Member::Group(members))]
 }
 

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use keyrum_authz::IamDocument;
 use keyrum_state::{
-    IamSettings, Identity, IdentityName, ManagedPolicy, Role, SESSION_SECONDS_MIN, StoredPolicy,
-    User, policy_length,
+    Enforcement, IamSettings, Identity, IdentityName, ManagedPolicy, Role, SESSION_SECONDS_MIN,
+    StoredPolicy, User, policy_length,
 };
 
 use super::call::{
@@ -76,9 +77,16 @@ fn description(call: &Call<'_, '_>) -> Option<String> {
 fn trust_policy(call: &Call<'_, '_>, parameter: &str) -> Result<StoredPolicy, ApiError> {
     let text = call.text(parameter);
     call.check_quota("ACLSizePerRole", policy_length(text), TRUST_CHARS_MAX)?;
-    call.state
-        .store_trust_policy(text)
-        .map_err(|error| malformed(error, text))
+    // Another emulator may have roles that Keyrum lacks. They cannot call Keyrum, so trusting them is harmless.
+    let enforcement = if call.is_upstream() {
+        Enforcement::DeclaredAccounts
+    } else {
+        call.transaction.enforcement()
+    };
+    let stored = call.state.store_trust_policy(text, enforcement);
+    let stored = stored.map_err(|error| malformed(error, text))?;
+    call.check_document(text, IamDocument::Trust)?;
+    Ok(stored)
 }
 
 fn put_and_describe(call: &mut Call<'_, '_>, identity: Identity) -> Outcome {
@@ -95,6 +103,10 @@ pub(super) fn get(call: &mut Call<'_, '_>) -> Outcome {
 fn describe_fully(call: &Call<'_, '_>, identity: &Identity) -> Outcome {
     let mut members = describe(call, identity);
     members.extend(tags_member(Entity::of(identity).tags));
+    if call.request.name() == "GetRole" {
+        // Deviation: the use of roles is not recorded.
+        members.push(("RoleLastUsed", Member::Group(Vec::new())));
+    }
     if let Some(arn) = identity
         .iam_settings()
         .and_then(|iam| iam.boundary_arn.as_ref())

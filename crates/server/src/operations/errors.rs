@@ -42,6 +42,14 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
         ServiceError::Refused(refusal) => refusal_to_api_error(refusal, context),
 
         ServiceError::Throttled => ApiError::throttled(),
+        ServiceError::UnknownRole { session, why } => ApiError::client(
+            "AccessDeniedException",
+            format!(
+                "User: {session} is not authorized to perform: {} {why}",
+                context.operation
+            ),
+        ),
+        ServiceError::Outage { why } => ApiError::outage(&why),
         // Keyrum's own message.
         ServiceError::CustomTag { why } => ApiError::validation(why),
         // Keyrum's own message.

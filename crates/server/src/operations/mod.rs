@@ -31,8 +31,9 @@ use futures_util::FutureExt as _;
 use hyper::body::Bytes;
 use keyrum_runtime::BoxFuture;
 use keyrum_service::{
-    Algorithms, AssumeRoleInput, AssumeRoleOutput, KeyInput, Page, PageRequest, RecipientInput,
-    RequestContext, SecretOutput, Service, ServiceError, TemporaryCredentials,
+    Algorithms, AssumeRoleInput, AssumeRoleOutput, GetSessionTokenInput, KeyInput, Page,
+    PageRequest, RecipientInput, RequestContext, SecretOutput, Service, ServiceError,
+    TemporaryCredentials,
 };
 use keyrum_state::{Caller, KeyRef};
 use keyrum_types::EncryptionAlgorithm;
@@ -48,14 +49,6 @@ use crate::sts::{self, CallerIdentity};
 use crate::{explain, iam};
 
 impl CredentialSource for Service {
-    fn any_declared(&self) -> bool {
-        self.has_identities()
-    }
-
-    fn must_verify_token(&self, token: &str) -> bool {
-        Self::must_verify_token(self, token)
-    }
-
     fn find<'a>(
         &'a self,
         access_key: &'a str,
@@ -94,6 +87,8 @@ impl From<keyrum_service::CredentialError> for CredentialError {
     fn from(error: keyrum_service::CredentialError) -> Self {
         match error {
             keyrum_service::CredentialError::Unknown => Self::Unknown,
+            keyrum_service::CredentialError::MadeUp => Self::MadeUp,
+            keyrum_service::CredentialError::NotIssuedHere => Self::NotIssuedHere,
             keyrum_service::CredentialError::Inactive => Self::Inactive,
             keyrum_service::CredentialError::Expired => Self::Expired,
             keyrum_service::CredentialError::Service(_) => Self::Unavailable,
@@ -106,6 +101,11 @@ pub use lifecycle::write_metadata;
 impl Backend for Service {
     fn credentials(&self) -> &dyn CredentialSource {
         self
+    }
+
+    fn check_iam_writable(&self) -> Result<(), ApiError> {
+        self.check_no_outage()
+            .map_err(|error| ApiError::outage(&error.to_string()))
     }
 
     fn is_lagging(&self) -> bool {
@@ -151,6 +151,8 @@ impl Backend for Service {
         Box::pin(async move {
             let name = operation.name;
             let (service, input) = (self, &mut input);
+            let checked = self.check_caller(context).await;
+            checked.map_err(|error| api_error(self, context, name, error))?;
             // Count the request against its request quota.
             self.charge_operation(context, name)
                 .map_err(|error| api_error(self, context, name, error))?;
@@ -309,10 +311,10 @@ impl Backend for Service {
     fn get_session_token<'a>(
         &'a self,
         context: &'a RequestContext,
-        duration_seconds: Option<i64>,
+        input: GetSessionTokenInput,
     ) -> BoxFuture<'a, Result<TemporaryCredentials, ApiError>> {
         Box::pin(async move {
-            let session = Self::get_session_token(self, context, duration_seconds).await;
+            let session = Self::get_session_token(self, context, input).await;
             let to_api_error = |error| api_error(self, context, "GetSessionToken", error);
             session.map_err(|error| sts::api_error(error, to_api_error))
         })

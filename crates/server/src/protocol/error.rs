@@ -49,6 +49,17 @@ impl ApiError {
         Self::client("SerializationException", message)
     }
 
+    /// Returns the error for a request that an injected outage keeps from being served.
+    pub fn outage(why: &str) -> Self {
+        let message = format!(
+            "The service is unavailable: {why}. Nothing was changed. `keyrum fault heal` ends an outage."
+        );
+        Self {
+            status: 503,
+            ..Self::server("ServiceUnavailable", message)
+        }
+    }
+
     /// Returns the error for a request that exceeds a rate quota.
     pub fn throttled() -> Self {
         Self::client(

@@ -95,6 +95,7 @@ impl FeedRecorder {
 
     /// Records the caller's ARN and user agent.
     pub fn set_caller(&mut self, caller: Caller) {
+        self.entry.is_undeclared_role = caller.undeclared_role().is_some();
         self.entry.principal = caller.arn;
         self.entry.user_agent = caller.details.user_agent.unwrap_or_default();
     }

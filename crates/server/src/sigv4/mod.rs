@@ -2,15 +2,15 @@
 //!
 //! The endpoint parses the signature once into a [`SignatureClaim`], which includes the Region. A node of that Region
 //! then looks up the access key and verifies the signature, using the host's system clock. An access key is *declared*
-//! if an operator has defined it in Keyrum. With [`AcceptedCredentials::Any`], undeclared access keys are normally
-//! accepted without verification.
+//! if an operator has defined it in Keyrum. With [`AcceptedCredentials::Any`], a made-up access key is accepted
+//! without verification.
 //!
 //! The checks that need no secret come before the signature is computed: syntax, date, signed headers and clock skew.
 //! If an unknown access key must be rejected, its signature is still computed, with a dummy secret whose signing key is
 //! cached like any other. That step therefore does the same work whether or not the key exists. The request as a whole
 //! does not take constant time:
 //!
-//! - With [`AcceptedCredentials::Any`], an unknown access key that is accepted skips the checks and the signature.
+//! - With [`AcceptedCredentials::Any`], a made-up access key skips the checks and the signature.
 //! - Before an unknown access key is rejected, the node may repeat the lookup on the Region's latest state, in case it
 //!   has missed a recent change. With [`AcceptedCredentials::Declared`], this applies to every unknown key, up to a
 //!   rate limit.
@@ -49,7 +49,7 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 
 use keyrum_runtime::BoxFuture;
-use keyrum_service::{Secret, is_generated_access_key_id, is_undeclared_token};
+use keyrum_service::{Secret, is_undeclared_token, undeclared_role_of};
 use keyrum_sigv4::date::{self, as_str};
 use keyrum_sigv4::{
     CanonicalRequest, SignedHeaders, SigningKeyCache, canonical_path, hex, sha256, string_to_sign,
@@ -90,8 +90,8 @@ const DUMMY_SECRET: &[u8] = b"0000000000000000000000000000000000000000";
 /// The credentials that an endpoint accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AcceptedCredentials {
-    /// Any credentials. The signatures of declared access keys are verified. Every other caller is the root user of the
-    /// account that the access key id selects.
+    /// Any credentials. The signatures of declared access keys are verified. A caller with a made-up access key is
+    /// the root user of the account that the access key id selects.
     Any,
     /// Declared access keys only.
     Declared,
@@ -99,17 +99,6 @@ pub enum AcceptedCredentials {
 
 /// Looks up access keys. A node of the request's Region implements this.
 pub trait CredentialSource: Send + Sync {
-    /// Returns whether any access key is declared. If none is, an endpoint that accepts any credentials skips the
-    /// lookup.
-    fn any_declared(&self) -> bool {
-        false
-    }
-
-    /// Returns whether a session token must be verified, even if the endpoint accepts any credentials.
-    fn must_verify_token(&self, _token: &str) -> bool {
-        self.any_declared()
-    }
-
     /// Looks up an access key. With `confirm_unknown`, a node that does not know the key checks whether it is missing a
     /// recent change, because the request would otherwise be rejected.
     fn find<'a>(
@@ -117,10 +106,7 @@ pub trait CredentialSource: Send + Sync {
         access_key: &'a str,
         session_token: Option<&'a str>,
         confirm_unknown: bool,
-    ) -> BoxFuture<'a, Result<ResolvedAccessKey, CredentialError>> {
-        let _ = (access_key, session_token, confirm_unknown);
-        Box::pin(std::future::ready(Err(CredentialError::Unknown)))
-    }
+    ) -> BoxFuture<'a, Result<ResolvedAccessKey, CredentialError>>;
 
     /// Returns the caller behind the session token of an undeclared role, which is a role that was assumed without
     /// being defined in Keyrum.
@@ -146,6 +132,10 @@ pub struct ResolvedAccessKey {
 pub enum CredentialError {
     /// The access key does not exist, or its session token is missing, invalid or for another key.
     Unknown,
+    /// No identity has ever had the access key, so it falls back to a root user if any credentials are accepted.
+    MadeUp,
+    /// The access key does not exist, and `--enforce-iam` keeps it from falling back.
+    NotIssuedHere,
     /// The access key has been deactivated.
     Inactive,
     /// The temporary credentials have expired.
@@ -157,7 +147,18 @@ pub enum CredentialError {
 impl From<CredentialError> for ApiError {
     fn from(error: CredentialError) -> Self {
         match error {
-            CredentialError::Unknown | CredentialError::Inactive => unrecognized(),
+            CredentialError::Unknown | CredentialError::MadeUp | CredentialError::Inactive => {
+                unrecognized()
+            }
+            CredentialError::NotIssuedHere => {
+                let error = unrecognized();
+                let message = format!(
+                    "{} Keyrum enforces IAM (--enforce-iam), and has not issued this access key. Create one with \
+                     CreateAccessKey, or use the access key ID `test` for the root user.",
+                    error.message
+                );
+                ApiError::client(error.code, message)
+            }
             CredentialError::Unavailable => unavailable(),
             CredentialError::Expired => expired_token(),
         }
@@ -185,23 +186,13 @@ impl Verifier {
             (AcceptedCredentials::Any, Some(claim)) if claim.undeclared_token().is_some() => {
                 Ok(None)
             }
-            (AcceptedCredentials::Any, Some(_)) if !credentials.any_declared() => Ok(None),
             (AcceptedCredentials::Any, Some(claim)) => {
                 let confirm_unknown = false;
                 match credentials
                     .find(claim.access_key(), claim.token(), confirm_unknown)
                     .await
                 {
-                    // Accept an unknown key only if it cannot belong to a declared identity. An id that a
-                    // cluster generated was once declared, and must stay revoked.
-                    Err(CredentialError::Unknown)
-                        if !claim
-                            .token()
-                            .is_some_and(|token| credentials.must_verify_token(token))
-                            && !is_generated_access_key_id(claim.access_key()) =>
-                    {
-                        Ok(None)
-                    }
+                    Err(CredentialError::MadeUp) => Ok(None),
                     lookup => {
                         let checked = claim.check(request)?;
                         self.verify(request, claim, &checked, lookup).map(Some)
@@ -290,6 +281,11 @@ impl SignatureClaim<'_> {
     /// Returns the session token, if it belongs to a session of an undeclared role.
     pub fn undeclared_token(&self) -> Option<&str> {
         self.token().filter(|token| is_undeclared_token(token))
+    }
+
+    /// Returns the role's ARN, if the session token belongs to a session of an undeclared role.
+    pub fn undeclared_role(&self) -> Option<String> {
+        undeclared_role_of(self.token()?)
     }
 
     /// Performs the checks that need no secret: the claim is complete, its time is valid, and it covers all required

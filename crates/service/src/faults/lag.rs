@@ -3,24 +3,28 @@
 //! Each node keeps an immutable copy of its state from that moment, and serves reads from it. A write is first decided
 //! against that copy, and is rejected without being proposed if it fails there. A write that passes goes through the
 //! log as usual, so stale state never authorizes a write and never enters the state machine.
+//!
+//! A propagation delay does not apply to writes, but it hides a new user or role from them just as a lag does.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyrum_authz::{MalformedPolicy, NamedPrincipal, Policy, PolicyKind};
 use keyrum_consensus::ReadMode;
 use keyrum_peers::faults::{Capture, CapturedFault, Fault};
-use keyrum_state::{Command, Refusal, State, decide};
+use keyrum_state::{Caller, Command, GrantPrincipal, Refusal, State, decide};
 use tokio::time::timeout;
 
 use crate::faults::hold::HoldCapture;
+use crate::request::policy_errors::PolicyTexts;
 use crate::{RequestContext, Service, ServiceError};
 
-/// How long an injection waits for the Region's latest state. A node without a quorum then uses its own.
+/// How long to wait for the Region's latest state. A node without a quorum then uses its own.
 const CAPTURE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Service {
-    /// Returns the state that a `lag` or `hold` fault captures if it is injected now.
-    pub async fn state_to_capture(&self) -> Arc<State> {
+    /// Returns the Region's latest state, or this node's own if there is no quorum. A `lag` or `hold` fault captures it.
+    pub async fn newest_state(&self) -> Arc<State> {
         let group = &self.inner.group;
         let latest = timeout(CAPTURE_TIMEOUT, group.read(ReadMode::Linearizable)).await;
         let state = latest.ok().and_then(Result::ok);
@@ -35,7 +39,7 @@ impl Service {
         }
         let state = match saved {
             Some(state) => state,
-            None => self.state_to_capture().await,
+            None => self.newest_state().await,
         };
         Some(match fault {
             Fault::Hold { key } => Arc::new(HoldCapture::new(state, key.clone())),
@@ -64,25 +68,85 @@ impl Service {
         lag.capture.downcast().ok()
     }
 
-    /// Fails if the request lags and its command depends on a write that it cannot see.
-    pub(crate) fn check_visible(
-        &self,
-        ctx: &RequestContext,
-        command: &Command,
-    ) -> Result<(), ServiceError> {
-        let Some(state) = self.lagging_state(ctx.mode) else {
-            return Ok(());
-        };
-        let now = self.inner.world.clock.now();
-        match decide(&state, Some(&ctx.caller), now, command) {
-            // Ignore these refusals. They come from an outdated domain key version or feature level in the old state,
-            // and not from a write that the caller made.
-            Ok(_) | Err(Refusal::SealingRetired { .. } | Refusal::FeatureLevelTooLow { .. }) => {
-                Ok(())
-            }
-            Err(refusal) => Err(refusal.into()),
+    /// Returns the state that a read in this mode sees, if a lag or a propagation delay makes it stale on purpose.
+    pub(crate) fn stale_state(&self, mode: ReadMode) -> Option<Arc<State>> {
+        if mode != ReadMode::Eventual {
+            return None;
+        }
+        match self.oldest_lag() {
+            Some(lag) => lag.capture.downcast().ok(),
+            None => self.inner.group.delayed_state(),
         }
     }
+
+    /// Counts a request that the lag has affected, if there is a lag.
+    pub(crate) fn count_hidden_write(&self) {
+        if let Some(lag) = self.oldest_lag() {
+            lag.count_effect();
+        }
+    }
+
+    /// Fails if a command depends on a write that the `stale` state lacks.
+    pub(crate) async fn check_visible(
+        &self,
+        stale: &State,
+        caller: &Caller,
+        command: &Command,
+    ) -> Result<(), ServiceError> {
+        if self.is_lagging() {
+            self.count_hidden_write();
+            match decide(stale, Some(caller), self.inner.world.clock.now(), command) {
+                // Ignore these refusals. They come from an outdated domain key version or feature level in the old
+                // state, and not from a write that the caller made.
+                Ok(_)
+                | Err(Refusal::SealingRetired { .. } | Refusal::FeatureLevelTooLow { .. }) => {}
+                Err(refusal) => return Err(refusal.into()),
+            }
+        }
+        // In the stale state, a hidden user or role looks like a name that was never seen, which would be accepted.
+        let named = principals_of(command);
+        if named.is_empty() {
+            return Ok(());
+        }
+        let newest = self.newest_state().await;
+        let is_hidden = |arn: &String| {
+            let id = newest.principal_id(arn);
+            id.is_some_and(|id| !stale.principal_exists(&id, self.enforcement()))
+        };
+        match (named.into_iter().find(is_hidden), command) {
+            (None, _) => Ok(()),
+            (Some(arn), Command::CreateGrant { .. }) => {
+                Err(Refusal::NoSuchPrincipal { arn }.into())
+            }
+            (Some(_), _) => {
+                Err(Refusal::MalformedPolicy(MalformedPolicy::InvalidPrincipals).into())
+            }
+        }
+    }
+}
+
+/// Returns the ARNs of the principals that a command's key policy or grant names.
+fn principals_of(command: &Command) -> Vec<String> {
+    let mut arns = Vec::new();
+    if let Command::CreateGrant { terms, .. } = command {
+        for principal in [&terms.grantee].into_iter().chain(&terms.retiring) {
+            if let GrantPrincipal::Aws(arn) = principal {
+                arns.push(arn.clone());
+            }
+        }
+    }
+    let texts = PolicyTexts::of(command);
+    for policy in texts
+        .iter()
+        .flat_map(|text| Policy::parse(text, PolicyKind::Key))
+    {
+        for principal in policy.named_principals() {
+            if let NamedPrincipal::Arn(arn) = principal {
+                arns.push(arn.clone());
+            }
+        }
+    }
+    arns
 }
 
 impl RequestContext {

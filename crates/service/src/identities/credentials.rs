@@ -18,15 +18,17 @@ use keyrum_consensus::ReadMode;
 use keyrum_crypto::{SessionTokenKey, session_key_version};
 use keyrum_runtime::lock;
 use keyrum_state::{
-    AccessKey, AccessKeyOwner, AuditDetails, Caller, CallerDetails, IdentityName, SOURCE_IDENTITY,
-    State, StoredPolicy, TRANSITIVE_TAGS, User, access_key_secret_name, session_key_secret_name,
+    AccessKey, AccessKeyOwner, AuditDetails, Caller, CallerDetails, ClaimedName, NoFallback,
+    SOURCE_IDENTITY, State, StoredPolicy, TRANSITIVE_TAGS, User, access_key_secret_name,
+    session_key_secret_name,
 };
 use keyrum_types::{AccountId, UnixMillis};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
+use super::ids::is_generated_access_key_id;
 use super::session::{Session, SessionPrincipal};
-use super::{is_generated_access_key_id, unseal_failed, unusable_secret};
+use super::{unseal_failed, unusable_secret};
 use crate::{Service, ServiceError};
 
 /// The maximum number of linearizable reads per second that a node makes for unknown access keys.
@@ -54,7 +56,13 @@ pub enum CredentialError {
     /// deleted.
     #[error("the access key does not exist")]
     Unknown,
-    /// The access key is deactivated, or the IAM API has deleted it.
+    /// No identity has ever had the access key, so an endpoint that accepts any credentials treats it as a root user's.
+    #[error("the access key is made up")]
+    MadeUp,
+    /// The access key would be [`Self::MadeUp`], but it has the form of AWS's keys, which `--enforce-iam` rejects.
+    #[error("the access key does not exist, and IAM is enforced")]
+    NotIssuedHere,
+    /// The access key is deactivated.
     #[error("the access key is inactive")]
     Inactive,
     /// The temporary credentials have expired.
@@ -96,20 +104,6 @@ impl LookupLimiter {
 }
 
 impl Service {
-    /// Returns whether any identities are declared, as far as this node knows.
-    pub fn has_identities(&self) -> bool {
-        self.inner.group.has_identities()
-    }
-
-    /// Returns whether a session token implies a declared user or role. Every token does once an account is declared.
-    /// IAM declares no account, so until then only the tokens that this cluster encrypted do.
-    pub fn must_verify_token(&self, token: &str) -> bool {
-        let state = self.inner.group.state();
-        state.accounts().next().is_some()
-            || session_key_version(token)
-                .is_some_and(|version| state.session_key(version).is_some())
-    }
-
     /// Looks up a permanent access key, or a temporary one with its session token.
     ///
     /// An unknown key is also looked up in the latest state if `always_recheck` is set, if it has a token, or if its ID
@@ -140,15 +134,18 @@ impl Service {
     ) -> Option<Result<Credentials, CredentialError>> {
         let state = self.inner.group.state();
         let found = self.credentials_in(&state, access_key, token);
-        // Without a declared account, only IAM creates credentials. Other IDs must keep working without a quorum.
-        let may_be_declared = || {
-            is_generated_access_key_id(access_key)
-                || token.is_some_and(|token| self.must_verify_token(token))
-                || looks_declared(access_key) && state.accounts().next().is_some()
+        let may_be_new = match found {
+            Err(CredentialError::Unknown | CredentialError::NotIssuedHere) => true,
+            // Without a declared account, only IAM creates credentials. Other IDs must keep working without a quorum.
+            Err(CredentialError::MadeUp) => {
+                always_recheck || looks_declared(access_key) && state.accounts().next().is_some()
+            }
+            Ok(_)
+            | Err(
+                CredentialError::Inactive | CredentialError::Expired | CredentialError::Service(_),
+            ) => false,
         };
-        let must_recheck = matches!(found, Err(CredentialError::Unknown))
-            && (always_recheck || may_be_declared())
-            && self.inner.access_key_lookups.try_acquire();
+        let must_recheck = may_be_new && self.inner.access_key_lookups.try_acquire();
         (!must_recheck).then_some(found)
     }
 
@@ -169,10 +166,25 @@ impl Service {
         access_key: &str,
         token: Option<&str>,
     ) -> Result<Credentials, CredentialError> {
-        match token {
+        let found = match token {
             Some(token) => self.temporary_credentials(state, access_key, token),
             None => self.permanent_credentials(state, access_key),
+        };
+        if !matches!(found, Err(CredentialError::Unknown)) {
+            return found;
         }
+        let claimed = ClaimedName::AccessKey {
+            id: access_key,
+            has_token: token.is_some(),
+            is_issued: is_generated_access_key_id(access_key) || token.is_some_and(is_issued_token),
+        };
+        Err(match state.fallback(claimed, self.enforcement()) {
+            Ok(()) => CredentialError::MadeUp,
+            Err(NoFallback::AllAccountsEnforced) => CredentialError::NotIssuedHere,
+            Err(NoFallback::Exists | NoFallback::Deleted | NoFallback::AccountDeclared) => {
+                CredentialError::Unknown
+            }
+        })
     }
 
     fn permanent_credentials(
@@ -180,10 +192,7 @@ impl Service {
         state: &State,
         id: &str,
     ) -> Result<Credentials, CredentialError> {
-        let Some((key, owner, _)) = state.access_key(id) else {
-            let deletion = state.deletion_revision(&IdentityName::AccessKey(id.to_owned()));
-            return Err(deletion.map_or(CredentialError::Unknown, |_| CredentialError::Inactive));
-        };
+        let (key, owner, _) = state.access_key(id).ok_or(CredentialError::Unknown)?;
         if !key.active {
             return Err(CredentialError::Inactive);
         }
@@ -268,6 +277,12 @@ impl Service {
         )?;
         Ok(Some(unsealed))
     }
+}
+
+/// Returns whether this or another Keyrum cluster has encrypted a session token. The token in AWS's documentation,
+/// which emulators return, starts with the same format byte, but its next bytes are no plausible version.
+fn is_issued_token(token: &str) -> bool {
+    session_key_version(token).is_some_and(|version| version <= u32::from(u16::MAX))
 }
 
 /// Returns whether an access key ID has the format that Keyrum and AWS generate.

@@ -3,7 +3,7 @@
 //! A cluster with `credentials = "any"` accepts access keys that it does not know, but it must still reject deleted
 //! ones. Keyrum recognizes its own access key IDs by a checksum in their last five characters. An ID that has a valid
 //! checksum but does not exist is treated as deleted. An ID that an operator or another emulator chose has no checksum,
-//! so it is recognized only by the tombstone that the IAM API leaves.
+//! so it is recognized only by the tombstone that its deletion leaves.
 
 use keyrum_types::Entropy;
 use twox_hash::XxHash3_128;
@@ -34,7 +34,7 @@ pub(crate) fn generate_access_key_id(prefix: &str, entropy: &dyn Entropy) -> Str
 /// declared identity.
 ///
 /// One in 33 million other IDs has a valid checksum by chance.
-pub fn is_generated_access_key_id(id: &str) -> bool {
+pub(super) fn is_generated_access_key_id(id: &str) -> bool {
     let checksum_start = id.len().checked_sub(ACCESS_KEY_ID_CHECKSUM_CHARS);
     let parts = checksum_start.and_then(|at| id.split_at_checked(at));
     // The body is a four-letter prefix, such as `AKIA` or `ASIA`, followed by the random characters.

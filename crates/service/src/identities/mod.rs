@@ -14,6 +14,7 @@
 //! up to 10 seconds, and then lists the Regions that have not yet applied the revocation.
 
 mod credentials;
+pub(crate) mod fallback;
 mod ids;
 mod plan;
 mod secret_cache;
@@ -32,7 +33,7 @@ use keyrum_state::{
     StoredPolicy, access_key_secret_name, session_key_secret_name,
 };
 use keyrum_types::{AccountId, Entropy, Region, UnixMillis};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use zeroize::Zeroizing;
 
 use crate::{Service, ServiceError};
@@ -42,12 +43,11 @@ pub(crate) use credentials::{
     LookupLimiter, UnsealedAccessKey, caller_of_root, caller_of_session, caller_of_user,
 };
 pub(crate) use ids::generate_access_key_id;
-pub use ids::is_generated_access_key_id;
 pub use plan::{AccessKeyPlan, AccountPlan, IdentityReport, RolePlan, UserPlan, check_identities};
 pub(crate) use secret_cache::SecretCache;
 pub(crate) use session::{Session, SessionOptions, SessionPrincipal};
 pub use transaction::IamTransaction;
-pub use undeclared::is_undeclared_token;
+pub use undeclared::{is_undeclared_token, undeclared_role_of};
 
 /// How many times a change is attempted if it conflicts with concurrent changes.
 const ATTEMPTS_MAX: usize = 8;
@@ -179,6 +179,15 @@ impl Service {
             }
         };
         let _ = timeout_at(Instant::now() + FEATURE_LEVEL_WAIT, reached).await;
+    }
+
+    /// Waits briefly until all nodes of the Region support a feature level, which is not the case during an upgrade. A
+    /// Region that has just started needs a moment to find out.
+    pub(crate) async fn require_level(&self, needed: u32) -> Result<(), ServiceError> {
+        let reached = timeout(Duration::from_secs(3), self.wait_for_feature_level(needed));
+        reached
+            .await
+            .map_err(|_| Refusal::FeatureLevelTooLow { needed }.into())
     }
 
     /// Updates one identity with optimistic concurrency control, and returns whether anything changed.

@@ -15,6 +15,8 @@
 //! source identity (empty if there is none), and the number and the values of the transitive tag keys and of the policy
 //! ARNs. A Region accepts version 2 only from feature level 13 on, when all of its nodes know it.
 //!
+//! Zero bytes may follow, for `MinimumSessionTokenSize`. A Region accepts them from feature level 14 on.
+//!
 //! # All Regions share one session key
 //!
 //! The *session key* encrypts session tokens. SDKs expect a token to work in every Region, so every Region must be able
@@ -28,7 +30,7 @@
 //! - The token format allows several versions of the session key, and deleting a version would invalidate all sessions
 //!   that use it. However, Keyrum has no command that rotates this key.
 
-use keyrum_state::{IAM_LEVEL, State};
+use keyrum_state::{ENFORCEMENT_LEVEL, IAM_LEVEL, State};
 use keyrum_types::{AccountId, UnixMillis};
 use zeroize::Zeroizing;
 
@@ -81,6 +83,8 @@ pub(crate) struct SessionOptions {
     pub(crate) transitive_keys: Vec<String>,
     /// The managed session policies. Each request looks up their current versions.
     pub(crate) policy_arns: Vec<String>,
+    /// The number of zero bytes that pad the token.
+    pub(crate) padding: usize,
 }
 
 impl SessionOptions {
@@ -93,7 +97,9 @@ impl SessionOptions {
 
     /// Returns whether all nodes of the Region can decode the token.
     pub(crate) fn is_supported_in(&self, state: &State) -> bool {
-        !self.is_extended() || state.feature_level() >= IAM_LEVEL
+        let level = state.feature_level();
+        (!self.is_extended() || level >= IAM_LEVEL)
+            && (self.padding == 0 || level >= ENFORCEMENT_LEVEL)
     }
 }
 
@@ -151,7 +157,7 @@ impl Session {
         }
         let length = fields.iter().map(|field| 4 + field.len()).sum::<usize>();
         // Allocate the final size before writing the secret, so that a reallocation leaves no copy behind.
-        let mut bytes = Zeroizing::new(Vec::with_capacity(1 + length));
+        let mut bytes = Zeroizing::new(Vec::with_capacity(1 + length + options.padding));
         bytes.push(version);
         for field in fields {
             let length =
@@ -159,6 +165,7 @@ impl Session {
             bytes.extend_from_slice(&length.to_le_bytes());
             bytes.extend_from_slice(field.as_bytes());
         }
+        bytes.resize(1 + length + options.padding, 0);
         bytes
     }
 
@@ -195,7 +202,8 @@ impl Session {
                 (!source_identity.is_empty()).then(|| source_identity.to_owned());
             (options.transitive_keys, options.policy_arns) = (fields.list()?, fields.list()?);
         }
-        fields.0.is_empty().then_some(Self {
+        options.padding = fields.0.len();
+        fields.0.iter().all(|byte| *byte == 0).then_some(Self {
             access_key,
             secret,
             account,

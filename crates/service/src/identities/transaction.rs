@@ -13,11 +13,11 @@ use keyrum_authz::{
 };
 use keyrum_consensus::ReadMode;
 use keyrum_state::{
-    AccessKey, Caller, Command, IAM_LEVEL, Identity, IdentityName, PolicyArn, Refusal, State,
-    global_condition_values,
+    AccessKey, Caller, Command, Enforcement, IAM_LEVEL, Identity, IdentityName, PolicyArn, Refusal,
+    State, global_condition_values,
 };
-use keyrum_types::UnixMillis;
-use tokio::time::{Instant, timeout};
+use keyrum_types::{Region, UnixMillis};
+use tokio::time::Instant;
 
 use super::{ABSENT_REVISION, IdentityError, NewAccessKey};
 use crate::{RequestContext, Service, ServiceError};
@@ -25,13 +25,13 @@ use crate::{RequestContext, Service, ServiceError};
 /// How many times a request runs if it conflicts with concurrent changes.
 const ATTEMPTS_MAX: usize = 32;
 
-/// How long after its start a request may still wait for the feature level or for the other Regions. It must respond
-/// before a proxy gives up on it.
+/// How long after its start a request may still wait for the other Regions. It must respond before
+/// a proxy gives up on it.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// One attempt of an IAM request.
 pub struct IamTransaction<'a> {
-    /// The view that the request reads.
+    /// The view that the request reads, as seen from the Region that serves IAM in the request's partition.
     pub state: &'a State,
     /// The request's caller. All identities that it can name belong to the caller's account.
     pub caller: &'a Caller,
@@ -52,17 +52,6 @@ impl<'a> IamTransaction<'a> {
         record.map(|record| &record.identity)
     }
 
-    /// Returns the name of the account root, user or role that makes the request.
-    pub fn caller_name(&self) -> IdentityName {
-        let account = self.caller.account;
-        let resource = self.caller.arn.rsplit(':').next().unwrap_or_default();
-        match resource.split('/').collect::<Vec<_>>()[..] {
-            ["user", .., name] => IdentityName::User(account, name.to_owned()),
-            ["assumed-role", name, _] => IdentityName::Role(account, name.to_owned()),
-            _ => IdentityName::Account(account),
-        }
-    }
-
     /// Checks that the caller's policies allow an IAM action. `conditions` has the request's own condition keys, by
     /// lowercase name.
     pub fn authorize(
@@ -73,7 +62,7 @@ impl<'a> IamTransaction<'a> {
     ) -> Result<(), Denied> {
         let (state, caller) = (self.state, self.caller);
         let iam = self
-            .get(self.caller_name())
+            .get(caller.identity_name())
             .and_then(Identity::iam_settings);
         for arn in iam.into_iter().flat_map(|iam| iam.policy_arns()) {
             if let Some(PolicyArn {
@@ -104,6 +93,11 @@ impl<'a> IamTransaction<'a> {
             revised_rules: true,
         };
         decide(&request, &resolved.identity_policies(), &ResourceSide::None).map(drop)
+    }
+
+    /// Returns the accounts that the node enforces.
+    pub fn enforcement(&self) -> Enforcement {
+        self.service.enforcement()
     }
 
     /// Returns the time by the Region's clock.
@@ -147,20 +141,50 @@ impl ConditionContext for IamConditions<'_> {
 }
 
 impl Service {
+    /// Rejects an IAM write during an outage of this Region, because no other Region could learn of it.
+    pub fn check_no_outage(&self) -> Result<(), ServiceError> {
+        if self.has_outage() {
+            let why = format!("{}, which commits IAM writes, has an outage", self.region());
+            return Err(ServiceError::Outage { why });
+        }
+        Ok(())
+    }
+
     /// Runs an IAM request, and returns its result. If it succeeds with a write, this commits the write and waits a
     /// limited time until every Region has it. `run` is called again after a conflict.
+    ///
+    /// All partitions share the identities. The request sees their ARNs in the partition of the Region `signed_for`.
     pub async fn run_iam_request<T, E>(
         &self,
         ctx: &RequestContext,
+        signed_for: Option<&Region>,
         run: impl Fn(&mut IamTransaction<'_>) -> Result<T, E>,
     ) -> Result<Result<T, E>, IdentityError> {
         let deadline = Instant::now() + WAIT_MAX;
+        self.check_caller(ctx).await?;
+        let (own, region) = (
+            self.region(),
+            signed_for.unwrap_or(self.region()).iam_region(),
+        );
+        let caller = Caller {
+            arn: (ctx.caller.arn).replacen(own.partition(), region.partition(), 1),
+            ..ctx.caller.clone()
+        };
+        // Only a user's or root user's session lacks a role. It would need MFA to call IAM, and Keyrum has no MFA.
+        // Source: AWS STS API Reference, GetSessionToken.
+        if caller.is_declared()
+            && caller.details.access_key.starts_with("ASIA")
+            && !matches!(caller.identity_name(), IdentityName::Role(..))
+        {
+            return Err(Refusal::CredentialsEnded.into());
+        }
         let mut retry_guard = None;
         for _ in 0..ATTEMPTS_MAX {
             let state = self.read_with_mode(ctx, ReadMode::Linearizable).await?;
+            let state = state.seen_from(region.clone());
             let mut transaction = IamTransaction {
                 state: &state,
-                caller: &ctx.caller,
+                caller: &caller,
                 delete: None,
                 put: None,
                 service: self,
@@ -182,7 +206,8 @@ impl Service {
                 return Ok(result);
             }
             self.check_home()?;
-            let _ = timeout(WAIT_MAX, self.wait_for_feature_level(IAM_LEVEL)).await;
+            self.check_no_outage()?;
+            self.require_level(IAM_LEVEL).await?;
             self.ensure_session_key().await?;
             match self
                 .propose_as_region(Command::ChangeIdentities {

@@ -3,6 +3,8 @@
 //! On such an endpoint, every caller can already act as any account's root user, so these sessions need no protection
 //! (see SECURITY.md). The token holds no secret and is not encrypted, and signatures are not verified. The sessions
 //! therefore work in a cluster that has no identities, and so no key for session tokens.
+//!
+//! A session gives access only while its role's name falls back to the root user, which `fallback` checks per request.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -22,6 +24,18 @@ const PREFIX: &str = "Undeclared";
 /// Returns whether a session token belongs to a session of an undeclared role.
 pub fn is_undeclared_token(token: &str) -> bool {
     token.starts_with(PREFIX)
+}
+
+/// Returns the role's ARN if a session token belongs to a session of an undeclared role.
+pub fn undeclared_role_of(token: &str) -> Option<String> {
+    match decode(token)?.principal {
+        SessionPrincipal::Role { name, .. } => Some(name),
+        SessionPrincipal::Root | SessionPrincipal::User { .. } => None,
+    }
+}
+
+fn decode(token: &str) -> Option<Session> {
+    Session::from_bytes(&STANDARD.decode(token.strip_prefix(PREFIX)?).ok()?)
 }
 
 /// Returns the principal of a new session. Nothing else records the role, so its name is its whole ARN, and its unique
@@ -90,11 +104,7 @@ impl Service {
         if state.feature_level() < ORGANIZATIONS_LEVEL {
             return Err(CredentialError::Unknown);
         }
-        let bytes = token
-            .strip_prefix(PREFIX)
-            .and_then(|text| STANDARD.decode(text).ok());
-        let session = bytes.and_then(|bytes| Session::from_bytes(&bytes));
-        let session = session.filter(|session| {
+        let session = decode(token).filter(|session| {
             session.access_key == access_key && session.options.is_supported_in(&state)
         });
         let session = session.ok_or(CredentialError::Unknown)?;

@@ -28,6 +28,7 @@ impl Service {
         let caller = &ctx.caller;
         let user_id = match caller.is_declared() {
             true => {
+                self.check_caller_is_visible(ctx)?;
                 self.read(ctx).await?;
                 caller.details.unique_id.clone()
             }

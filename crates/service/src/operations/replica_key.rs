@@ -285,10 +285,13 @@ impl Service {
         if ctx.dry_run {
             return Err(self.dry_run_on_latest(ctx, &command).await);
         }
-        self.check_visible(ctx, &command)?;
+        let caller = self.caller_for_log(ctx);
+        if let Some(stale) = self.stale_state(ctx.mode) {
+            self.check_visible(&stale, &caller, &command).await?;
+        }
         let state = self.inner.group.read(ReadMode::Linearizable).await?;
         let now = self.inner.world.clock.now();
-        Ok(decide(&state, Some(&ctx.caller), now, &command)?)
+        Ok(decide(&state, Some(&caller), now, &command)?)
     }
 }
 

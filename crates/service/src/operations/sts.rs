@@ -5,7 +5,8 @@
 //! not revive it.
 //!
 //! An account, user or role is *declared* if an operator has created it. An endpoint that accepts any credentials also
-//! has *undeclared* callers, who may assume any undeclared role without authorization.
+//! has *undeclared* callers, who may assume a role without authorization if its name falls back to the root user
+//! ([`State::fallback`]).
 //!
 //! Trust policies are evaluated by the same engine as key policies, with the role as the resource.
 //!
@@ -16,17 +17,20 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::time::Duration;
 
 use keyrum_authz::{
     AuthorizationRequest, ConditionContext, ConditionValues, IdentitySide, KeyPolicy,
     MalformedPolicy, PolicyKind, PrincipalKind, Requester, ResourceSide, decide,
 };
 use keyrum_consensus::ReadMode;
-use keyrum_state::{Caller, IAM_LEVEL, ORGANIZATIONS_LEVEL, Role, State, global_condition_values};
+use keyrum_state::{
+    Caller, ENFORCEMENT_LEVEL, IAM_LEVEL, NoFallback, ORGANIZATIONS_LEVEL, Role, State,
+    global_condition_values,
+};
 use keyrum_types::{AccountId, UnixMillis};
 use zeroize::Zeroizing;
 
+use crate::identities::fallback::{explain_unknown_role, warn_about_fallback};
 use crate::identities::{
     Session, SessionOptions, SessionPrincipal, generate_access_key_id, new_secret, undeclared,
 };
@@ -44,6 +48,9 @@ const HOUR_SECONDS: u32 = 3_600;
 const USER_SECONDS_MAX: u32 = 129_600;
 /// The default duration of a user's session.
 const USER_SECONDS_DEFAULT: u32 = 43_200;
+
+/// The size of AWS's largest session tokens, in bytes.
+const TOKEN_BYTES_MAX: usize = 4_096;
 
 /// The parameters of AssumeRole.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -70,6 +77,19 @@ pub struct AssumeRoleInput {
     pub by_web_identity: bool,
     /// The session's access key ID, if another emulator has chosen it. Clients cannot set it.
     pub access_key: Option<String>,
+    /// Whether another emulator has the role, for example from a CloudFormation stack. Clients cannot set it.
+    pub is_known_upstream: bool,
+    /// The size to which the session token is padded, in bytes.
+    pub token_bytes_min: Option<i64>,
+}
+
+/// The parameters of GetSessionToken.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct GetSessionTokenInput {
+    /// The session's duration.
+    pub duration_seconds: Option<i64>,
+    /// The size to which the session token is padded, in bytes.
+    pub token_bytes_min: Option<i64>,
 }
 
 /// A set of temporary credentials.
@@ -85,7 +105,23 @@ pub struct TemporaryCredentials {
 }
 
 impl TemporaryCredentials {
-    fn new(token: String, session: Session) -> Self {
+    /// Returns the token's size as a percentage of AWS's maximum.
+    pub fn token_percent(&self) -> usize {
+        (self.token.len() * 100).div_ceil(TOKEN_BYTES_MAX).min(100)
+    }
+
+    /// Returns a session's credentials, with the token that `encode` creates, padded to `token_bytes_min`.
+    fn new(
+        mut session: Session,
+        token_bytes_min: usize,
+        encode: impl Fn(&Session) -> String,
+    ) -> Self {
+        let mut token = encode(&session);
+        // In base64, three more bytes are four more characters.
+        session.options.padding = token_bytes_min.saturating_sub(token.len()).div_ceil(4) * 3;
+        if session.options.padding > 0 {
+            token = encode(&session);
+        }
         Self {
             access_key: session.access_key,
             secret: session.secret,
@@ -155,15 +191,6 @@ fn role_chaining_limit_error() -> StsError {
 }
 
 impl Service {
-    /// Returns whether all nodes of the Region support a feature level, which is not the case during an upgrade. It
-    /// waits briefly, because a new Region needs a moment to find out.
-    async fn supports(&self, level: u32) -> bool {
-        let reached = self.wait_for_feature_level(level);
-        tokio::time::timeout(Duration::from_secs(3), reached)
-            .await
-            .is_ok()
-    }
-
     /// Issues temporary credentials with which the caller acts as a role.
     pub async fn assume_role(
         &self,
@@ -179,7 +206,15 @@ impl Service {
         let mut options = options::requested(&input)?;
         if let Some(id) = &input.external_id {
             check_length("externalId", id, 2..=1224)?;
+            if !id
+                .bytes()
+                .all(|byte| is_name_character(byte) || b":/".contains(&byte))
+            {
+                let constraint = r"satisfy regular expression pattern: [\w+=,.@:\/-]*";
+                return Err(constraint_violation(id, "externalId", constraint));
+            }
         }
+        let token_bytes_min = self.checked_token_size(input.token_bytes_min).await?;
         let partition = self.region().partition();
         let (account, name) = parse_role_arn(role_arn, partition)
             .ok_or_else(|| StsError::Validation(format!("{role_arn} is invalid")))?;
@@ -187,9 +222,10 @@ impl Service {
 
         let caller = &ctx.caller;
         if !input.by_web_identity {
+            self.check_caller(ctx).await?;
             options::inherit(&mut options, caller)?;
         }
-        if options.is_extended() && !self.supports(IAM_LEVEL).await {
+        if options.is_extended() && self.require_level(IAM_LEVEL).await.is_err() {
             return Err(StsError::Validation(
                 "SourceIdentity, TransitiveTagKeys and PolicyArns require that every node of the Region is upgraded."
                     .to_owned(),
@@ -197,11 +233,16 @@ impl Service {
         }
         let source_identity = options.source_identity.clone();
         let state = self.read_for_session(ctx).await?;
-        // An undeclared caller assumes an undeclared role without authorization.
-        if !caller.is_declared()
-            && !state.role_is_declared(account, name)
-            && self.supports(ORGANIZATIONS_LEVEL).await
-        {
+        let fallback = self.role_fallback(ctx, account, name).await?;
+        // Under `--enforce-iam`, a role that only the other emulator has still gets a session for that emulator's
+        // services. Its name does not fall back, so the session gives no access here.
+        let is_for_upstream =
+            input.is_known_upstream && fallback == Err(NoFallback::AllAccountsEnforced);
+        if !caller.is_declared() && (fallback.is_ok() || is_for_upstream) {
+            self.require_level(ORGANIZATIONS_LEVEL).await?;
+            if fallback.is_ok() {
+                warn_about_fallback(&state, account, role_arn);
+            }
             if caller.undeclared_role().is_some() && seconds > HOUR_SECONDS {
                 return Err(role_chaining_limit_error());
             }
@@ -212,18 +253,31 @@ impl Service {
             session.access_key = input.access_key.unwrap_or(session.access_key);
             let assumed = undeclared::caller(&state, &session).ok_or(ServiceError::Internal)?;
             return Ok(AssumeRoleOutput {
-                credentials: TemporaryCredentials::new(undeclared::token(&session), session),
+                credentials: TemporaryCredentials::new(session, token_bytes_min, undeclared::token),
                 arn: assumed.arn,
                 assumed_role_id: assumed.details.unique_id,
                 packed_policy_percent,
                 source_identity,
             });
         }
+        // In all other cases, the role must exist, and the policies must allow the caller to assume it.
+        let denied = || access_denied(caller, "AssumeRole", role_arn);
+        let role = state.role(account, name);
+        let Some(role) = role.filter(|role| role.arn(partition) == role_arn) else {
+            let why = match fallback {
+                Ok(()) => format!(
+                    "because the role {name} does not exist. Correct the name, or create the role with CreateRole."
+                ),
+                Err(NoFallback::Exists) if !state.role_is_declared(account, name) => {
+                    format!("because the role {name} is not visible in this Region yet. Try again.")
+                }
+                Err(reason) => explain_unknown_role(name, reason),
+            };
+            return Err(StsError::AccessDenied(format!("{} {why}", denied())));
+        };
         if input.by_web_identity {
             return Err(StsError::NoIdentityProvider);
         }
-        // In all other cases, the role must exist, and the policies must allow the caller to assume it.
-        let denied = || access_denied(caller, "AssumeRole", role_arn);
         let resolved = state.resolve_caller(caller).ok_or_else(denied)?;
         let requester = resolved.requester();
         // An undeclared caller only poses as a root user, and may assume a role that IAM created in an undeclared account.
@@ -234,9 +288,6 @@ impl Service {
                 "Roles may not be assumed by root accounts.".to_owned(),
             ));
         }
-        let role = state.role(account, name);
-        let role = role.filter(|role| role.arn(partition) == role_arn);
-        let role = role.ok_or_else(denied)?;
         let context = AssumeRoleContext::of(&state, caller, role, &input, session);
         let caller_policies = resolved.identity_policies();
         // Inherited tags and an inherited source identity need the same permissions as requested ones.
@@ -280,7 +331,7 @@ impl Service {
         };
         let mut session = self.new_session(account, principal, seconds, options);
         session.access_key = input.access_key.unwrap_or(session.access_key);
-        let credentials = self.issue_credentials(&state, session)?;
+        let credentials = self.issue_credentials(&state, session, token_bytes_min)?;
         Ok(AssumeRoleOutput {
             credentials,
             arn,
@@ -295,9 +346,11 @@ impl Service {
     pub async fn get_session_token(
         &self,
         ctx: &RequestContext,
-        duration_seconds: Option<i64>,
+        input: GetSessionTokenInput,
     ) -> Result<TemporaryCredentials, StsError> {
-        let requested = checked_duration(duration_seconds, USER_SECONDS_MAX)?;
+        let requested = checked_duration(input.duration_seconds, USER_SECONDS_MAX)?;
+        let token_bytes_min = self.checked_token_size(input.token_bytes_min).await?;
+        self.check_caller(ctx).await?;
         let caller = &ctx.caller;
         // An access key ID that starts with `ASIA` belongs to temporary credentials. The error is the same as in AWS.
         if caller.details.access_key.starts_with("ASIA") {
@@ -330,7 +383,7 @@ impl Service {
             seconds,
             SessionOptions::default(),
         );
-        self.issue_credentials(&state, session)
+        self.issue_credentials(&state, session, token_bytes_min)
     }
 
     /// Returns a view of the state for a request that issues credentials.
@@ -345,17 +398,38 @@ impl Service {
         self.read(ctx).await
     }
 
+    /// Validates `MinimumSessionTokenSize`, and returns it, or 0 if the request lacks it.
+    async fn checked_token_size(&self, requested: Option<i64>) -> Result<usize, StsError> {
+        let requested = requested.unwrap_or(0);
+        let bytes = usize::try_from(requested)
+            .ok()
+            .filter(|bytes| *bytes <= TOKEN_BYTES_MAX);
+        let bytes = bytes.ok_or_else(|| {
+            let constraint = format!("have a value from 0 to {TOKEN_BYTES_MAX}");
+            constraint_violation(
+                &requested.to_string(),
+                "minimumSessionTokenSize",
+                &constraint,
+            )
+        })?;
+        if bytes > 0 {
+            self.require_level(ENFORCEMENT_LEVEL).await?;
+        }
+        Ok(bytes)
+    }
+
     fn issue_credentials(
         &self,
         state: &State,
         session: Session,
+        token_bytes_min: usize,
     ) -> Result<TemporaryCredentials, StsError> {
         let newest = state.newest_session_key();
         let newest = newest.ok_or(StsError::NoSessionKey)?.version;
         let key = self.session_key(state, newest)?;
         let key = key.ok_or(StsError::NoSessionKey)?;
-        let token = key.seal(&session.to_bytes(), &*self.inner.world.entropy);
-        Ok(TemporaryCredentials::new(token, session))
+        let seal = |session: &Session| key.seal(&session.to_bytes(), &*self.inner.world.entropy);
+        Ok(TemporaryCredentials::new(session, token_bytes_min, seal))
     }
 
     fn new_session(

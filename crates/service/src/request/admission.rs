@@ -167,7 +167,7 @@ impl Service {
     }
 
     /// Returns the first response from a node of another Region.
-    async fn query_progress(&self, region: &Region) -> Option<IdentityProgress> {
+    pub(crate) async fn query_progress(&self, region: &Region) -> Option<IdentityProgress> {
         let group = &self.inner.group;
         let query = |node| Box::pin(group.identity_progress(region, node, QUERY_TIMEOUT));
         let queries: Vec<_> = group.nodes_of(region).into_iter().map(query).collect();

@@ -33,6 +33,10 @@ impl PolicyTexts {
         })
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &String> {
+        self.0.iter()
+    }
+
     /// Returns the command's refusal with the line on which the error really is.
     pub(crate) fn locate(&self, refusal: Refusal) -> Refusal {
         match refusal {

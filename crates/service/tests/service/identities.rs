@@ -320,9 +320,11 @@ async fn line_endings_are_ignored_when_comparing_identities() {
 async fn access_keys_resolve_to_their_secret_and_caller() {
     let fixture = Fixture::new().await;
     let service = &fixture.service;
-    assert!(!service.has_identities());
+    assert_eq!(
+        fixture.credentials(ADA, None).await.err(),
+        Some(CredentialError::MadeUp)
+    );
     fixture.apply(&plan(), KEEP_EXISTING).await;
-    assert!(service.has_identities());
     let found = fixture.credentials(ADA, None).await.ok().unwrap();
     assert_eq!(**found.secret, b"secret of ada");
     assert_eq!(found.caller.arn, "arn:aws:iam::111122223333:user/ada");
@@ -443,7 +445,11 @@ async fn cached_secrets_are_invalidated_with_their_keys() {
 
     // Look a session up twice, so that it is served from the cache, and then delete the key that seals its token.
     let eve = context(found.caller);
-    let session = service.get_session_token(&eve, None).await.ok().unwrap();
+    let session = service
+        .get_session_token(&eve, Default::default())
+        .await
+        .ok()
+        .unwrap();
     let session_credentials = async || {
         fixture
             .credentials(&session.access_key, Some(&session.token))
@@ -489,7 +495,10 @@ async fn revoked_credentials_are_rejected_despite_a_stale_lookup() {
         };
         let listed = service.list_keys(&ctx, ListKeysInput::default()).await;
         let created = service.create_key(&ctx, CreateKeyInput::default()).await;
-        let session = service.get_session_token(&ctx, None).await.err();
+        let session = service
+            .get_session_token(&ctx, Default::default())
+            .await
+            .err();
         [
             listed.err().is_some_and(|error| is_revoked(&error)),
             created.err().is_some_and(|error| is_revoked(&error)),
@@ -652,7 +661,10 @@ async fn a_session_needs_its_token_and_its_role() {
     }
     // A role session cannot call GetSessionToken.
     let chained = context(caller.clone());
-    let rejected = service.get_session_token(&chained, None).await.err();
+    let rejected = service
+        .get_session_token(&chained, Default::default())
+        .await
+        .err();
     assert!(matches!(rejected, Some(StsError::AccessDenied(_))));
 
     // The session is valid until the last millisecond before its expiry.
@@ -808,12 +820,11 @@ async fn assume_role_enforces_the_trust_policy_and_validates_its_input() {
     }
 
     // GetSessionToken returns credentials for the same user.
-    let duration_seconds = Some(900);
-    let user_session = service
-        .get_session_token(&ada, duration_seconds)
-        .await
-        .ok()
-        .unwrap();
+    let input = keyrum_service::GetSessionTokenInput {
+        duration_seconds: Some(900),
+        token_bytes_min: None,
+    };
+    let user_session = service.get_session_token(&ada, input).await.ok().unwrap();
     let found = fixture
         .credentials(&user_session.access_key, Some(&user_session.token))
         .await;
@@ -824,7 +835,9 @@ async fn assume_role_enforces_the_trust_policy_and_validates_its_input() {
     assert!(fixture.assume(&context(caller), |_| {}).await.is_ok());
     // An account that no plan has declared cannot get a session token.
     let undeclared = Caller::root(service.region(), "444455556666".parse().unwrap());
-    let rejected = service.get_session_token(&context(undeclared), None).await;
+    let rejected = service
+        .get_session_token(&context(undeclared), Default::default())
+        .await;
     assert!(matches!(rejected.err(), Some(StsError::AccessDenied(_))));
     fixture.shutdown().await;
 }

@@ -16,9 +16,9 @@
 use std::sync::Arc;
 
 use keyrum_authz::{
-    AuthorizationRequest, Denied, DeniedReason, DeniedResource, IdentitySide, KeyPolicy, Permit,
-    Policy, PolicyKind, Principal, PrincipalKind, Requester, ResourceSide, VIA_SERVICE, authorize,
-    locks_out, managed_key_allows,
+    AuthorizationRequest, CREATE_SERVICE_LINKED_ROLE, ConditionValues, Denied, DeniedReason,
+    DeniedResource, IdentitySide, KeyPolicy, Permit, Policy, PolicyKind, Principal, PrincipalKind,
+    Requester, ResourceSide, VIA_SERVICE, authorize, locks_out, managed_key_allows, service_of,
 };
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{AccountId, AliasName, Region, UnixMillis};
@@ -28,12 +28,13 @@ use crate::authorization::condition_keys::{
 };
 use crate::authorization::grant_lookup::strongest_grant;
 use crate::{
-    AUTHORIZATION_LEVEL, Alias, Caller, Command, IAM_LEVEL, Key, KeyRef, Refusal, ResolvedCaller,
-    State,
+    AUTHORIZATION_LEVEL, Alias, Caller, Command, Enforcement, IAM_LEVEL, Key, KeyRef, Refusal,
+    ResolvedCaller, State,
 };
 
-/// The service prefix of every action in this module.
-const KMS: &str = "kms";
+/// The service principal and the name of the service-linked role with which KMS synchronizes multi-Region keys.
+const MULTI_REGION_SERVICE: &str = "mrk.kms.amazonaws.com";
+const MULTI_REGION_ROLE: &str = "AWSServiceRoleForKeyManagementServiceMultiRegionKeys";
 
 /// A key, together with proof that a caller may perform one action on it. The fields are private, so only a successful
 /// authorization can create this value.
@@ -94,21 +95,6 @@ fn permit_key_with<'s>(
         key: existing,
         _permit: permit,
     })
-}
-
-/// Returns whether the caller could still call PutKeyPolicy if the key had `policy`. This is the lockout safety check.
-pub(crate) fn may_put_policy(
-    state: &State,
-    caller: &Caller,
-    key: KeyRef,
-    policy: &Policy,
-    conditions: &dyn RequestConditions,
-) -> bool {
-    let identity = CallerIdentity::resolve(state, caller);
-    let check = AccessCheck::new(state, identity, "PutKeyPolicy", conditions);
-    let arn = state.key_arn(key);
-    let existing = state.key(key).map(Arc::as_ref);
-    check.with_request(&arn, existing, |request| !locks_out(policy, request))
 }
 
 /// Returns the error for a key or an alias that does not exist in another account. It is the same error that an
@@ -369,7 +355,7 @@ impl<'a> AccessCheck<'a> {
         };
         evaluate(&AuthorizationRequest {
             requester: self.identity.requester(),
-            service: KMS,
+            service: service_of(self.action),
             action: self.action,
             resource,
             context: &context,
@@ -445,6 +431,53 @@ impl<'s> Call<'s> {
         permit_account(self.state, self.caller, action, resource, &conditions)
     }
 
+    /// Authorizes the creation of the service-linked role that an account's first multi-Region key needs. Only
+    /// `--enforce-iam` asks for this.
+    ///
+    /// Deviation: the role is not stored. It counts as existing in a Region in which the account has a multi-Region key.
+    pub(crate) fn permit_service_linked_role(&self) -> Result<(), Refusal> {
+        let (state, caller, account) = (self.state, self.caller, self.caller.account);
+        if state.enforcement_for(caller) != Enforcement::AllAccounts
+            || state.has_multi_region_key(account)
+            || state.role_is_declared(account, MULTI_REGION_ROLE)
+        {
+            return Ok(());
+        }
+        let partition = state.partition();
+        let arn = format!(
+            "arn:{partition}:iam::{account}:role/aws-service-role/{MULTI_REGION_SERVICE}/{MULTI_REGION_ROLE}"
+        );
+        let conditions = ServiceLinkedRoleConditions(state.region().iam_region());
+        permit_account(state, caller, CREATE_SERVICE_LINKED_ROLE, &arn, &conditions).map(drop)
+    }
+
+    /// Returns whether the caller could still call PutKeyPolicy if the key had `policy`. This is the lockout safety check.
+    ///
+    /// Deviation: in an account that is not enforced, a policy that delegates to the account is enough.
+    pub(crate) fn may_put_policy(&self, key: KeyRef, policy: &Policy) -> bool {
+        let (state, command) = (self.state, self.command);
+        let is_enforced = state.enforces_account_of(self.caller);
+        let region = match command {
+            Command::ReplicateKey { region, .. } if is_enforced => region,
+            _ => state.region(),
+        };
+        let conditions = OtherRegionConditions { region, command };
+        let identity = CallerIdentity::resolve(state, self.caller);
+        let check = AccessCheck::new(state, identity, "PutKeyPolicy", &conditions);
+        let own_policies = if is_enforced {
+            check.identity.policies()
+        } else {
+            IdentitySide::of_root()
+        };
+        let (arn, existing) = (
+            state.key_arn_in(region, key),
+            state.key(key).map(Arc::as_ref),
+        );
+        check.with_request(&arn, existing, |request| {
+            !locks_out(policy, request, &own_policies)
+        })
+    }
+
     /// Authorizes the command's action on an alias in the caller's account. The alias does not have to exist.
     pub(crate) fn permit_alias<'c>(
         &self,
@@ -464,6 +497,19 @@ impl<'s> Call<'s> {
         alias.ok_or_else(|| Refusal::NoSuchAlias {
             alias: name.clone(),
         })
+    }
+}
+
+/// The condition keys of the IAM request that creates the service-linked role, with the Region that serves IAM.
+struct ServiceLinkedRoleConditions(Region);
+
+impl RequestConditions for ServiceLinkedRoleConditions {
+    fn values(&self, key: &str) -> Option<ConditionValues<'_>> {
+        match key {
+            "iam:awsservicename" => Some(ConditionValues::One(MULTI_REGION_SERVICE.into())),
+            "aws:requestedregion" => Some(ConditionValues::One(self.0.as_str().into())),
+            _ => None,
+        }
     }
 }
 

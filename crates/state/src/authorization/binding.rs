@@ -12,7 +12,9 @@ use keyrum_authz::{
     replace_principals,
 };
 
-use crate::{GrantPrincipal, GrantTerms, IAM_LEVEL, Identity, Key, Role, State, StoredPolicy};
+use crate::{
+    Enforcement, GrantPrincipal, GrantTerms, IAM_LEVEL, Identity, Key, Role, State, StoredPolicy,
+};
 
 impl State {
     /// Returns the unique ID that a write stores for an ARN, or `None` if it stores the ARN.
@@ -83,10 +85,14 @@ impl State {
     /// Validates a trust policy as the IAM API does, and returns it in the form in which a role stores it.
     ///
     /// It is not normalized, because all Regions share it, and the ARN of an account's root names one partition.
-    pub fn store_trust_policy(&self, text: &str) -> Result<StoredPolicy, MalformedPolicy> {
+    pub fn store_trust_policy(
+        &self,
+        text: &str,
+        enforcement: Enforcement,
+    ) -> Result<StoredPolicy, MalformedPolicy> {
         let policy = Policy::parse(text, PolicyKind::Trust)?;
         policy.check_strictly()?;
-        crate::operations::policy::check_principals(self, &policy)?;
+        crate::operations::policy::check_principals(self, &policy, enforcement)?;
         Ok(StoredPolicy::new(self.bind_policy(text)))
     }
 

@@ -5,5 +5,6 @@ pub(crate) mod access;
 pub(crate) mod arn_partition;
 mod binding;
 pub(crate) mod condition_keys;
+pub(crate) mod fallback;
 pub(crate) mod grant_lookup;
 pub(crate) mod resolved_caller;

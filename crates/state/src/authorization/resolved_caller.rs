@@ -1,17 +1,17 @@
 //! Resolves a caller to its user, role or account root in the state, and checks that its credentials are still valid.
 //!
 //! An account, user or role is *declared* if an operator has created it in the state. A caller whose user or role has
-//! been deleted does not resolve, and is denied everything. Callers can also assume a role that was never declared.
-//! Such a session has an identity policy that allows everything, and becomes invalid once a role of that name is
-//! declared.
+//! been deleted does not resolve, and is denied everything. The session of a role that was never declared has an
+//! identity policy that allows everything, for as long as the role's name falls back ([`State::fallback`]).
 
 use std::borrow::Cow;
 
 use keyrum_authz::{IdentitySide, Policy, PolicyKind, PrincipalKind, Requester};
 use keyrum_types::{AccountId, resource_of};
 
+use crate::authorization::fallback::ClaimedName;
 use crate::records::caller::Caller;
-use crate::records::feature_level::ORGANIZATIONS_LEVEL;
+use crate::records::feature_level::{ENFORCEMENT_LEVEL, ORGANIZATIONS_LEVEL};
 use crate::records::stored_policy::StoredPolicy;
 use crate::state::State;
 use crate::state::identities::AccessKeyOwner;
@@ -27,6 +27,7 @@ pub struct ResolvedCaller<'s> {
     policies: Vec<&'s Policy>,
     boundary: Option<&'s Policy>,
     session_policies: Vec<Policy>,
+    feature_level: u32,
 }
 
 impl ResolvedCaller<'_> {
@@ -49,6 +50,7 @@ impl ResolvedCaller<'_> {
             policies: self.policies.clone(),
             boundary: self.boundary,
             session_policies: self.session_policies.iter().collect(),
+            is_exempt_despite_boundary: self.feature_level < ENFORCEMENT_LEVEL,
         }
     }
 }
@@ -77,7 +79,11 @@ impl State {
                     || (is_account(caller.account) && self.account_is_declared(caller.account))
             }
             // An unknown access key is valid only for a caller that was not authenticated as a declared identity.
-            None => !caller.is_declared(),
+            None if caller.is_declared() => false,
+            None => {
+                self.feature_level() < ENFORCEMENT_LEVEL
+                    || !self.access_key_was_deleted(access_key_id)
+            }
         }
     }
 
@@ -100,6 +106,7 @@ impl State {
             policies: Vec::new(),
             boundary: None,
             session_policies,
+            feature_level: self.feature_level(),
         };
         let partition = self.partition();
         // The resource part of the ARN is `root`, `user/PATH/NAME` or `assumed-role/ROLE/SESSION_NAME`.
@@ -122,9 +129,16 @@ impl State {
             Some(("assumed-role", rest)) => {
                 let (role, session) = rest.split_once('/')?;
                 if let Some(arn) = caller.undeclared_role() {
-                    // Once a role of this name is declared, only the sessions of the declared role are valid.
-                    let is_valid = self.feature_level() >= ORGANIZATIONS_LEVEL
-                        && !self.role_is_declared(caller.account, role);
+                    let is_valid = match self.feature_level() {
+                        ..ORGANIZATIONS_LEVEL => false,
+                        ORGANIZATIONS_LEVEL..ENFORCEMENT_LEVEL => {
+                            !self.role_is_declared(caller.account, role)
+                        }
+                        ENFORCEMENT_LEVEL.. => {
+                            let claimed = ClaimedName::Role(caller.account, role);
+                            self.fallback(claimed, self.enforcement_for(caller)).is_ok()
+                        }
+                    };
                     let (kind, arn) = (PrincipalKind::AssumedRole, Some(arn.to_owned()));
                     return is_valid.then(|| resolved(kind, arn, caller_id.into()));
                 }

@@ -6,8 +6,9 @@
 
 use std::sync::LazyLock;
 
-use crate::StoredPolicy;
+use crate::records::feature_level::{ENFORCEMENT_LEVEL, IAM_LEVEL};
 use crate::records::managed_policy::PolicyArn;
+use crate::records::stored_policy::StoredPolicy;
 
 /// An AWS managed policy whose document Keyrum has.
 pub struct AwsPolicy {
@@ -16,6 +17,8 @@ pub struct AwsPolicy {
     /// The name, without the path.
     pub name: &'static str,
     document: StoredPolicy,
+    /// The feature level from which Keyrum evaluates it.
+    level: u32,
 }
 
 /// Returns the AWS managed policies that Keyrum evaluates.
@@ -25,6 +28,7 @@ pub fn aws_policies() -> &'static [AwsPolicy] {
             path,
             name,
             document: document_of(statements),
+            level: IAM_LEVEL,
         };
         let reads = "kms:Describe* kms:Get* kms:List*";
         let creation = "kms:CreateAlias kms:CreateKey kms:DeleteAlias kms:GenerateRandom";
@@ -48,7 +52,7 @@ pub fn aws_policies() -> &'static [AwsPolicy] {
         let view_only = allow(&["kms:ListKeys kms:ListResourceTags iam:GetLoginProfile iam:List*"]);
         let database_administrator = allow(&["kms:ListKeys iam:GetRole iam:ListRoles"]);
         let job = "/job-function/";
-        vec![
+        let common = [
             policy("/", "AdministratorAccess", &allow(&["*"])),
             policy(
                 "/",
@@ -62,28 +66,63 @@ pub fn aws_policies() -> &'static [AwsPolicy] {
             policy(
                 "/",
                 "PowerUserAccess",
-                &format!("{power_user},{}", allow(&["iam:ListRoles"])),
+                &format!(
+                    "{power_user},{}",
+                    allow(&["iam:CreateServiceLinkedRole iam:ListRoles"])
+                ),
             ),
             policy("/", "ReadOnlyAccess", &allow(&[reads, iam_reads])),
             policy("/service-role/", "ROSAKMSProviderPolicy", rosa),
             policy("/", "SecurityAudit", &allow(&[reads, iam_reads])),
             policy(job, "SystemAdministrator", &system_administrator),
             policy(job, "ViewOnlyAccess", &view_only),
-        ]
+        ];
+        common.into_iter().chain(denying_policies()).collect()
     });
     &POLICIES
 }
 
+/// Returns the policies that deny an action that Keyrum serves. In their file, an empty line separates two policies,
+/// each of which is a path and name followed by one statement per line.
+fn denying_policies() -> impl Iterator<Item = AwsPolicy> {
+    include_str!("aws_policies.txt")
+        .trim_end()
+        .split("\n\n")
+        .map(|text| {
+            let (path_and_name, statements) =
+                text.split_once('\n').expect("each policy has statements");
+            let (path, name) = path_and_name
+                .split_once(' ')
+                .expect("each policy has a path");
+            AwsPolicy {
+                path,
+                name,
+                document: document_of(&statements.replace('\n', ",")),
+                level: ENFORCEMENT_LEVEL,
+            }
+        })
+}
+
+/// Returns the policy that Keyrum evaluates at a feature level, by its name in any case.
+pub(crate) fn evaluated_aws_policy(name: &str, level: u32) -> Option<&'static AwsPolicy> {
+    let mut policies = aws_policies().iter();
+    policies.find(|policy| {
+        policy.name.eq_ignore_ascii_case(name) && policy.level <= level.max(IAM_LEVEL)
+    })
+}
+
 /// Returns the document of an AWS managed policy, or `None` if a known policy is misspelled or has the wrong path.
 /// Every other name stands for a policy that allows nothing.
-pub(crate) fn aws_policy_document(arn: &PolicyArn<'_>) -> Option<&'static StoredPolicy> {
+pub(crate) fn aws_policy_document(
+    arn: &PolicyArn<'_>,
+    level: u32,
+) -> Option<&'static StoredPolicy> {
     static OTHER: LazyLock<StoredPolicy> = LazyLock::new(|| {
         document_of(
             r#"{"Sid":"NotEvaluatedByKeyrum","Effect":"Allow","Action":"none:None","Resource":"*"}"#,
         )
     });
-    let mut policies = aws_policies().iter();
-    match policies.find(|policy| policy.name.eq_ignore_ascii_case(arn.name)) {
+    match evaluated_aws_policy(arn.name, level) {
         Some(known) => {
             ((known.path, known.name) == (arn.path, arn.name)).then_some(&known.document)
         }
@@ -99,4 +138,26 @@ fn document_of(statements: &str) -> StoredPolicy {
 fn allow(actions: &[&str]) -> String {
     let actions = actions.join(" ").replace(' ', r#"",""#);
     format!(r#"{{"Effect":"Allow","Action":["{actions}"],"Resource":"*"}}"#)
+}
+
+#[cfg(test)]
+mod tests {
+    use keyrum_authz::PolicyKind;
+
+    use super::*;
+
+    /// Catches a document that cannot be parsed, which would deny everything, and one that changes an old log's results.
+    #[test]
+    fn every_policy_parses_and_waits_for_its_level() {
+        for policy in aws_policies() {
+            assert!(
+                policy.document.parsed(PolicyKind::Identity).is_some(),
+                "{}",
+                policy.name
+            );
+        }
+        let quarantine = "AWSCompromisedKeyQuarantineV3";
+        assert!(evaluated_aws_policy(quarantine, IAM_LEVEL).is_none());
+        assert!(evaluated_aws_policy(quarantine, ENFORCEMENT_LEVEL).is_some());
+    }
 }

@@ -13,7 +13,8 @@ use crate::records::identity::{
     Account, Identity, IdentityName, IdentityRecord, Role, SessionKey, User,
 };
 use crate::{
-    AUTHORIZATION_LEVEL, Event, IAM_LEVEL, IamSettings, ManagedPolicy, Outcome, Refusal, State,
+    AUTHORIZATION_LEVEL, ENFORCEMENT_LEVEL, Event, IAM_LEVEL, IamSettings, ManagedPolicy, Outcome,
+    Refusal, State,
 };
 
 /// The maximum number of declared accounts. Each costs every Region one row and one message.
@@ -34,7 +35,7 @@ pub const ACCESS_KEYS_MAX: usize = 2;
 /// The maximum number of versions of the session key that exist at one time.
 pub const SESSION_KEYS_MAX: usize = 8;
 
-/// The maximum number of tombstones of deleted identities. The oldest are discarded first.
+/// The maximum number of tombstones of deleted identities below [`ENFORCEMENT_LEVEL`]. The oldest are discarded first.
 pub const DELETED_IDENTITIES_MAX: usize = 10_000;
 
 /// Rejects a change unless this Region is the identities' home, supports identities and has not been removed.
@@ -96,11 +97,54 @@ pub(crate) fn put(
     check_revision(state, &identity.name(), expected)?;
     let needs_account = true;
     let existing = check_put(state, identity, needs_account)?;
-    Ok(put_events(
-        state,
-        with_creation_dates(identity, existing, at),
-        existing,
-    ))
+    let mut steps = Steps::on(state);
+    if state.feature_level() >= ENFORCEMENT_LEVEL {
+        steps.delete_access_keys(existing, Some(identity));
+    }
+    Ok(steps.finish_with_put(with_creation_dates(identity, existing, at), existing))
+}
+
+/// The events of one command, each of which is decided on the result of the previous ones.
+struct Steps {
+    state: State,
+    events: Vec<Event>,
+}
+
+impl Steps {
+    fn on(state: &State) -> Self {
+        Self {
+            state: state.clone(),
+            events: Vec::new(),
+        }
+    }
+
+    fn delete(&mut self, name: IdentityName) {
+        let revision = next_revision(&self.state);
+        let event = Event::IdentityDeleted { name, revision };
+        super::evolve(&mut self.state, &event);
+        self.events.push(event);
+    }
+
+    /// Leaves a tombstone for each access key of `before` that `after` lacks. This must be the first step, so that no
+    /// Region sees a deleted access key as an unknown one.
+    fn delete_access_keys(&mut self, before: Option<&Identity>, after: Option<&Identity>) {
+        let remaining = after.map_or(&[][..], Identity::access_keys);
+        for key in before.map_or(&[][..], Identity::access_keys) {
+            if remaining.iter().all(|other| other.id != key.id) {
+                self.delete(IdentityName::AccessKey(key.id.clone()));
+            }
+        }
+    }
+
+    /// Returns the events, followed by the one that stores an identity unless it is unchanged.
+    fn finish_with_put(mut self, identity: Identity, existing: Option<&Identity>) -> Vec<Event> {
+        if existing != Some(&identity) {
+            let revision = next_revision(&self.state);
+            let record = IdentityRecord { revision, identity };
+            self.events.push(Event::IdentityPut { record });
+        }
+        self.events
+    }
 }
 
 /// Decides `ChangeIdentities`. Every identity that authorized the request is in `based_on`, so a permission that was
@@ -118,34 +162,20 @@ pub(crate) fn change(
     for (name, revision) in based_on {
         check_revision(state, name, Some(*revision))?;
     }
-    // Each step is decided on the result of the previous one. A renamed user's IDs are free only after the deletion.
-    let (mut next, mut events) = (state.clone(), Vec::new());
-    let mut add = |next: &mut State, event| {
-        super::evolve(next, &event);
-        events.push(event);
-    };
-    // The tombstones come first, so that no Region sees a deleted access key as an unknown one.
+    let mut steps = Steps::on(state);
     let previous = deleted.cloned().or(identity.map(Identity::name));
     let previous = previous.and_then(|name| state.identity(&name));
-    let remaining = identity.map_or(&[][..], Identity::access_keys);
-    for key in previous.map_or(&[][..], |record| record.identity.access_keys()) {
-        if remaining.iter().all(|other| other.id != key.id) {
-            let (name, revision) = (
-                IdentityName::AccessKey(key.id.clone()),
-                next_revision(&next),
-            );
-            add(&mut next, Event::IdentityDeleted { name, revision });
-        }
+    steps.delete_access_keys(previous.map(|record| &record.identity), identity);
+    // A renamed user's IDs are free only after the deletion.
+    if let Some(name) = deleted {
+        steps.delete(check_delete(state, name)?.name());
     }
-    for event in deleted.map_or(Ok(Vec::new()), |name| delete(&next, name, None))? {
-        add(&mut next, event);
-    }
-    if let Some(identity) = identity {
-        let needs_account = false;
-        let existing = check_put(&next, identity, needs_account)?;
-        events.extend(put_events(&next, identity.clone(), existing));
-    }
-    Ok(events)
+    let Some(identity) = identity else {
+        return Ok(steps.events);
+    };
+    let (after_deletion, needs_account) = (steps.state.clone(), false);
+    let existing = check_put(&after_deletion, identity, needs_account)?;
+    Ok(steps.finish_with_put(identity.clone(), existing))
 }
 
 /// Checks that an identity can be stored, and returns the one that it replaces. With `needs_account`, a new identity
@@ -185,17 +215,6 @@ fn check_put<'s>(
 fn policy_arns(identity: Option<&Identity>) -> impl Iterator<Item = &String> {
     let iam = identity.and_then(Identity::iam_settings);
     iam.into_iter().flat_map(IamSettings::policy_arns)
-}
-
-/// Returns the event that stores an identity, or no event if it is unchanged.
-fn put_events(state: &State, identity: Identity, existing: Option<&Identity>) -> Vec<Event> {
-    if existing == Some(&identity) {
-        return vec![];
-    }
-    let revision = next_revision(state);
-    vec![Event::IdentityPut {
-        record: IdentityRecord { revision, identity },
-    }]
 }
 
 /// Returns the error for an invalid change. `problem` is stored in the request's outcome, which is part of the state
@@ -339,6 +358,17 @@ fn with_creation_dates(
 pub(crate) fn delete(state: &State, name: &IdentityName, expected: Option<u64>) -> Outcome {
     require_home_region(state)?;
     check_revision(state, name, expected)?;
+    let identity = check_delete(state, name)?;
+    let mut steps = Steps::on(state);
+    if state.feature_level() >= ENFORCEMENT_LEVEL {
+        steps.delete_access_keys(Some(identity), None);
+    }
+    steps.delete(identity.name());
+    Ok(steps.events)
+}
+
+/// Checks that an identity can be deleted, and returns it.
+fn check_delete<'s>(state: &'s State, name: &IdentityName) -> Result<&'s Identity, Refusal> {
     let Some(record) = state.identity(name) else {
         return Err(Refusal::NoSuchIdentity { name: name.clone() });
     };
@@ -363,10 +393,7 @@ pub(crate) fn delete(state: &State, name: &IdentityName, expected: Option<u64>) 
             return Err(invalid(name, "it is attached to a user or role"));
         }
     }
-    Ok(vec![Event::IdentityDeleted {
-        name: record.identity.name(),
-        revision: next_revision(state),
-    }])
+    Ok(&record.identity)
 }
 
 /// Decides `ShareIdentities`, which sends all identities and all later changes to another Region.

@@ -12,8 +12,8 @@ mod merge;
 mod replication;
 mod validation;
 
-pub(crate) use aws_policies::aws_policy_document;
 pub use aws_policies::{AwsPolicy, aws_policies};
+pub(crate) use aws_policies::{aws_policy_document, evaluated_aws_policy};
 pub use changes::{
     ACCESS_KEYS_MAX, ACCOUNTS_MAX, DELETED_IDENTITIES_MAX, ROLES_PER_ACCOUNT_MAX, SESSION_KEYS_MAX,
     USERS_PER_ACCOUNT_MAX,

@@ -12,8 +12,8 @@
 //! Region.
 //!
 //! Deleting an identity leaves a tombstone with its name and revision, so that a restart does not recreate it from the
-//! identity file. The state keeps at most [`DELETED_IDENTITIES_MAX`] tombstones. From [`REVOCATION_LEVEL`] on, they are
-//! replicated like identities, so that any Region can become the home.
+//! identity file, and the name never falls back to a root user. From [`REVOCATION_LEVEL`] on, tombstones are replicated
+//! like identities, so that any Region can become the home. From [`ENFORCEMENT_LEVEL`] on, none is ever discarded.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ use crate::records::identity::{
     IdentityName, IdentityRecord, IdentityReplicationState, IdentityUpdate,
 };
 use crate::records::row::{Row, RowName};
-use crate::{Event, Message, REVOCATION_LEVEL, State};
+use crate::{ENFORCEMENT_LEVEL, Event, Message, REVOCATION_LEVEL, State};
 
 /// The message that requests the home Region to resend everything. No real change has revision 0, so a Region below
 /// [`REVOCATION_LEVEL`] ignores it. A new kind of message would instead block the channel until that Region was
@@ -212,7 +212,8 @@ fn store(state: &mut State, update: &IdentityUpdate) {
         })));
     }
     state.remove(RowName::Identity(&name));
-    if state.identity_table().deleted_count() >= DELETED_IDENTITIES_MAX
+    if state.feature_level() < ENFORCEMENT_LEVEL
+        && state.identity_table().deleted_count() >= DELETED_IDENTITIES_MAX
         && let Some(oldest) = state.identity_table().oldest_deleted().cloned()
     {
         state.remove(RowName::DeletedIdentity(&oldest));

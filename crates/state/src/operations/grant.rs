@@ -89,9 +89,10 @@ fn check_terms(key: &Key, terms: &GrantTerms) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checks that the grantee and the retiring principal exist. In an account that no operator has declared, every
-/// principal counts as existing. Below the feature level [`AUTHORIZATION_LEVEL`], nothing is checked.
-fn check_principals(state: &State, terms: &GrantTerms) -> Result<(), Refusal> {
+/// Checks that the grantee and the retiring principal exist. Below the feature level [`AUTHORIZATION_LEVEL`],
+/// nothing is checked.
+fn check_principals(call: &Call<'_>, terms: &GrantTerms) -> Result<(), Refusal> {
+    let state = call.state;
     if state.feature_level() < AUTHORIZATION_LEVEL {
         return Ok(());
     }
@@ -100,7 +101,7 @@ fn check_principals(state: &State, terms: &GrantTerms) -> Result<(), Refusal> {
         .flatten()
     {
         if let GrantPrincipal::Aws(arn) = principal
-            && !state.principal_exists(arn)
+            && !state.principal_exists(arn, state.enforcement_for(call.caller))
         {
             return Err(Refusal::NoSuchPrincipal { arn: arn.clone() });
         }
@@ -142,7 +143,7 @@ fn permit_create<'s>(
 pub(crate) fn create(call: &Call<'_>, key: KeyRef, id: GrantId, terms: &GrantTerms) -> Outcome {
     let target = permit_create(call, key, terms)?;
     check_terms(target.key(), terms)?;
-    check_principals(call.state, terms)?;
+    check_principals(call, terms)?;
     match call.state.effective_state(target.key()) {
         KeyState::Enabled | KeyState::Unavailable | KeyState::Updating => {}
         state @ (KeyState::Disabled

@@ -67,6 +67,9 @@ pub(crate) fn create(call: Call<'_>, new: NewKey<'_>) -> Outcome {
         let arn = call.state.key_arn(key);
         let _permit = call.permit_implied_action("TagResource", &arn)?;
     }
+    if new.id.is_multi_region() {
+        call.permit_service_linked_role()?;
+    }
     // Generated IDs are random, so a duplicate is a second command for the same key, not a collision.
     if call.state.key(key).is_some() {
         return Err(Refusal::KeyExists { key });

@@ -5,11 +5,10 @@
 
 use keyrum_authz::{MalformedPolicy, NamedPrincipal, Policy, PolicyKind, normalize_policy};
 
-use crate::authorization::access;
 use crate::authorization::access::Call;
 use crate::{
-    AUTHORIZATION_LEVEL, Event, IAM_LEVEL, KeyRef, ORGANIZATIONS_LEVEL, Outcome, Refusal,
-    SEED_FILE, State, StoredPolicy,
+    AUTHORIZATION_LEVEL, Enforcement, Event, IAM_LEVEL, KeyRef, ORGANIZATIONS_LEVEL, Outcome,
+    Refusal, SEED_FILE, State, StoredPolicy,
 };
 
 /// The maximum size of a key policy, in bytes. The API's parameter validation allows 131,072 characters.
@@ -29,11 +28,11 @@ pub(crate) fn accept(
         check_legacy(state, &caller.arn, key, text, bypass_lockout_check)?;
         return Ok(text.to_owned());
     }
-    let policy = parse(state, text)?;
+    let policy = parse(state, text, state.enforcement_for(caller))?;
     if state.feature_level() >= IAM_LEVEL && !caller.conditions.contains_key(SEED_FILE) {
         policy.check_strictly().map_err(Refusal::MalformedPolicy)?;
     }
-    if !bypass_lockout_check && !access::may_put_policy(state, caller, key, &policy, call.command) {
+    if !bypass_lockout_check && !call.may_put_policy(key, &policy) {
         return Err(Refusal::MalformedPolicy(MalformedPolicy::LocksCallerOut));
     }
     Ok(stored_text(state, text))
@@ -46,7 +45,8 @@ pub(crate) fn accept_seeded(state: &State, key: KeyRef, text: &str) -> Result<St
     let (no_caller, bypass_lockout_check) = ("", true);
     match state.feature_level() < AUTHORIZATION_LEVEL {
         true => check_legacy(state, no_caller, key, text, bypass_lockout_check)?,
-        false => drop(parse(state, text)?),
+        // Seed keys are created before the IAM API can create the roles that their policies name.
+        false => drop(parse(state, text, Enforcement::DeclaredAccounts)?),
     }
     Ok(stored_text(state, text))
 }
@@ -60,7 +60,7 @@ fn stored_text(state: &State, text: &str) -> String {
 }
 
 /// Parses a key policy, and checks that its principals exist.
-fn parse(state: &State, text: &str) -> Result<Policy, Refusal> {
+fn parse(state: &State, text: &str, enforcement: Enforcement) -> Result<Policy, Refusal> {
     check_length(text)?;
     // Only the revised rules of feature level 6 include the JSON parser's reason in the error.
     let policy = Policy::parse(text, PolicyKind::Key).map_err(|malformed| {
@@ -74,15 +74,20 @@ fn parse(state: &State, text: &str) -> Result<Policy, Refusal> {
             MalformedPolicy::IdentityOnlyCondition,
         ));
     }
-    check_principals(state, &policy).map_err(Refusal::MalformedPolicy)?;
+    check_principals(state, &policy, enforcement).map_err(Refusal::MalformedPolicy)?;
     Ok(policy)
 }
 
-/// Checks that a policy's principals exist. In an account that no operator has declared, every principal counts as
-/// existing.
-pub(crate) fn check_principals(state: &State, policy: &Policy) -> Result<(), MalformedPolicy> {
+/// Checks that a policy's principals exist.
+pub(crate) fn check_principals(
+    state: &State,
+    policy: &Policy,
+    enforcement: Enforcement,
+) -> Result<(), MalformedPolicy> {
     let exists = |principal: &NamedPrincipal| match principal {
-        NamedPrincipal::Arn(name) | NamedPrincipal::UniqueId(name) => state.principal_exists(name),
+        NamedPrincipal::Arn(name) | NamedPrincipal::UniqueId(name) => {
+            state.principal_exists(name, enforcement)
+        }
         NamedPrincipal::Root { partition, .. } => state.allows_partition(partition),
         NamedPrincipal::Anyone | NamedPrincipal::Account(_) | NamedPrincipal::Service(_) => true,
     };

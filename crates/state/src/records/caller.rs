@@ -9,11 +9,16 @@ use std::net::IpAddr;
 use keyrum_types::{AccountId, Region, UnixMillis};
 use serde::{Deserialize, Serialize};
 
+use crate::records::identity::IdentityName;
+
 /// The entry of [`Caller::conditions`] that marks a session of an undeclared role. Its value is the role's ARN.
 pub const UNDECLARED_ROLE: &str = "keyrum:undeclaredrole";
 
 /// The entry of [`Caller::conditions`] that marks a command which a seed file causes. It has no values.
 pub const SEED_FILE: &str = "keyrum:seedfile";
+
+/// The entry of [`Caller::conditions`] that marks a command from a node with `--enforce-iam`. It has no values.
+pub const ENFORCE_IAM: &str = "keyrum:enforceiam";
 
 /// The entry of [`Caller::conditions`] that holds a role session's transitive tags, as alternating keys and values.
 pub const TRANSITIVE_TAGS: &str = "keyrum:transitivetags";
@@ -47,6 +52,16 @@ impl Caller {
             conditions: BTreeMap::new(),
             grant_tokens: Vec::new(),
             details: CallerDetails::default(),
+        }
+    }
+
+    /// Returns the name of the account, user or role that the caller's ARN names. It need not exist.
+    pub fn identity_name(&self) -> IdentityName {
+        let resource = self.arn.rsplit(':').next().unwrap_or_default();
+        match resource.split('/').collect::<Vec<_>>()[..] {
+            ["user", .., name] => IdentityName::User(self.account, name.to_owned()),
+            ["assumed-role", name, _] => IdentityName::Role(self.account, name.to_owned()),
+            _ => IdentityName::Account(self.account),
         }
     }
 

@@ -29,3 +29,8 @@ pub const DEFERRAL_LEVEL: u32 = 12;
 /// The level that adds the IAM API's identities, and stores policies as AWS does: normalized, checked more strictly, and
 /// with declared users and roles bound to their unique IDs, in grants too.
 pub const IAM_LEVEL: u32 = 13;
+
+/// The level from which a deleted user, role or access key is remembered for good and never falls back to a root user,
+/// and accounts can be enforced. It also evaluates the AWS managed policies that deny, and corrects `NotPrincipal` for
+/// callers with a permissions boundary.
+pub const ENFORCEMENT_LEVEL: u32 = 14;

@@ -30,7 +30,7 @@ pub enum IdentityName {
     SessionKey(u32),
     /// A customer managed policy, by account and name without the path.
     Policy(AccountId, String),
-    /// An access key that the IAM API has deleted, by its ID. It exists only as a tombstone, which keeps a cluster that
+    /// A deleted access key, by its ID. It exists only as a tombstone, which keeps a cluster that
     /// accepts unknown access keys from accepting this one.
     AccessKey(String),
 }

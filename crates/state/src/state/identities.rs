@@ -371,8 +371,7 @@ impl State {
             .chain(deleted)
     }
 
-    /// Returns the revision at which an identity was deleted, unless it has been created again. The state keeps the
-    /// newest [`crate::DELETED_IDENTITIES_MAX`] of these tombstones.
+    /// Returns the revision at which an identity was deleted, unless it has been created again.
     pub fn deletion_revision(&self, name: &IdentityName) -> Option<u64> {
         self.identity_table()
             .deleted
@@ -384,50 +383,5 @@ impl State {
     /// partition is allowed, except below [`crate::REVISED_LEVEL`], where every partition is.
     pub(crate) fn allows_partition(&self, partition: &str) -> bool {
         partition == self.partition() || !self.uses_revised_rules()
-    }
-
-    /// Returns whether a policy or a grant may name `principal`. A principal is an account ID, a unique ID, or the ARN
-    /// of an account root, a user, a role, a role session or a federated user.
-    ///
-    /// Nothing is known about undeclared accounts, so any well-formed ARN in such an account is accepted. For a role
-    /// session, the role must exist, but the session can have any name.
-    pub fn principal_exists(&self, principal: &str) -> bool {
-        if principal.parse::<AccountId>().is_ok() {
-            return true;
-        }
-        if !principal.starts_with("arn:") {
-            // A role's unique ID may be followed by a colon and a session name.
-            let id = principal.split(':').next().unwrap_or_default();
-            return self.identity_with_id(id).is_some();
-        }
-        let parts: Vec<&str> = principal.splitn(6, ':').collect();
-        let [_, partition, service, _, account, resource] = parts[..] else {
-            return false;
-        };
-        let Ok(account) = account.parse::<AccountId>() else {
-            return false;
-        };
-        if !self.allows_partition(partition) {
-            return false;
-        }
-        if !self.account_is_declared(account) {
-            return true;
-        }
-        let last_segment = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
-        match (service, resource.split_once('/')) {
-            ("iam", None) => resource == "root",
-            ("iam", Some(("user", rest))) => self
-                .user(account, &last_segment(rest))
-                .is_some_and(|user| user.has_arn(partition, principal)),
-            ("iam", Some(("role", rest))) => self
-                .role(account, &last_segment(rest))
-                .is_some_and(|role| role.arn(partition) == principal),
-            ("sts", Some(("assumed-role", rest))) => {
-                let role = rest.split('/').next().unwrap_or_default();
-                self.role(account, role).is_some()
-            }
-            ("sts", Some(("federated-user", _))) => true,
-            _ => false,
-        }
     }
 }

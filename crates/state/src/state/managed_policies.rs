@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use keyrum_types::AccountId;
 
-use crate::identity::aws_policy_document;
+use crate::identity::{aws_policy_document, evaluated_aws_policy};
 use crate::records::identity::{Identity, IdentityName};
 use crate::records::managed_policy::{IamSettings, ManagedPolicy, PolicyArn};
 use crate::records::stored_policy::StoredPolicy;
@@ -26,10 +26,17 @@ impl State {
     pub fn managed_policy_document(&self, arn: &str) -> Option<&StoredPolicy> {
         let parsed = PolicyArn::parse(arn)?;
         if parsed.account.is_none() {
-            return aws_policy_document(&parsed);
+            return aws_policy_document(&parsed, self.feature_level());
         }
         let policy = self.managed_policy(arn)?;
         Some(&policy.versions.get(&policy.default_version)?.document)
+    }
+
+    /// Returns whether an ARN names an AWS managed policy whose document Keyrum does not have.
+    pub fn is_unevaluated_policy(&self, arn: &str) -> bool {
+        PolicyArn::parse(arn).is_some_and(|arn| {
+            arn.account.is_none() && evaluated_aws_policy(arn.name, self.feature_level()).is_none()
+        })
     }
 
     /// Returns the users and roles of an account, with their IAM settings.

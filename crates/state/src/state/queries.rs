@@ -165,6 +165,15 @@ impl State {
         states.zip(self.key_state_counts)
     }
 
+    /// Returns whether an account has a multi-Region key in this Region.
+    pub(crate) fn has_multi_region_key(&self, account: AccountId) -> bool {
+        // Multi-Region IDs sort after all others.
+        let mut last_single_region = [u8::MAX; 17];
+        last_single_region[0] = 0;
+        let mut later = self.keys(account, KeyId::from_bytes(last_single_region));
+        later.next().is_some()
+    }
+
     /// Returns an alias of an account.
     pub fn alias(&self, account: AccountId, name: &AliasName) -> Option<&Alias> {
         self.aliases.get(&(account, name.clone()))

@@ -157,7 +157,7 @@ fn check_identities(state: &State) {
         if let Some(id) = record.identity.unique_id() {
             assert!(ids.insert(id), "two identities have the same unique ID");
             assert_eq!(state.identity_with_id(id), Some(&record.identity));
-            assert!(state.principal_exists(id));
+            assert!(state.principal_exists(id, Default::default()));
         }
         for key in record.identity.access_keys() {
             assert!(
@@ -169,7 +169,7 @@ fn check_identities(state: &State) {
             let owner = match owner {
                 AccessKeyOwner::Root(account) => IdentityName::Account(account.account),
                 AccessKeyOwner::User(user) => {
-                    assert!(state.principal_exists(&user.arn("aws")));
+                    assert!(state.principal_exists(&user.arn("aws"), Default::default()));
                     IdentityName::User(user.account, user.name.clone())
                 }
             };

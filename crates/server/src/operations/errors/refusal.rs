@@ -21,7 +21,7 @@ pub(super) fn refusal_to_api_error(refusal: Refusal, context: ErrorContext<'_>) 
         Refusal::NoSuchKey { key } => {
             not_found(format!("Key '{}' does not exist", context.key_arn(&key)))
         }
-        Refusal::NotAuthorized(denied) => not_authorized("kms", &denied),
+        Refusal::NotAuthorized(denied) => not_authorized(keyrum_authz::service_of(&denied.action), &denied),
         Refusal::KeyExists { key } => ApiError::server(
             "KMSInternalException",
             format!(

@@ -141,7 +141,9 @@ pub(super) fn check_principal_exists(
     principal: &GrantPrincipal,
 ) -> Result<(), ServiceError> {
     match principal {
-        GrantPrincipal::Aws(arn) if !state.principal_exists(arn) => {
+        GrantPrincipal::Aws(arn)
+            if !state.principal_exists(arn, keyrum_state::Enforcement::DeclaredAccounts) =>
+        {
             Err(ServiceError::PrincipalUnknown { arn: arn.clone() })
         }
         GrantPrincipal::Aws(_) | GrantPrincipal::Service(_) => Ok(()),

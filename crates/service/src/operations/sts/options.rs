@@ -44,6 +44,7 @@ pub(super) fn requested(input: &AssumeRoleInput) -> Result<SessionOptions, StsEr
         transitive_keys: transitive_keys.collect::<Result<_, StsError>>()?,
         policy_arns: input.policy_arns.clone(),
         tags,
+        padding: 0,
     })
 }
 
@@ -113,6 +114,13 @@ fn checked_policy(policy: Option<&str>) -> Result<Option<&str>, StsError> {
         return Ok(None);
     };
     check_length("policy", policy, 1..=POLICY_CHARS_MAX)?;
+    if !policy
+        .chars()
+        .all(|c| matches!(c, '\t' | '\n' | '\r' | ' '..='\u{ff}'))
+    {
+        let constraint = r"satisfy regular expression pattern: [\u0009\u000A\u000D\u0020-\u00FF]+";
+        return Err(constraint_violation(policy, "policy", constraint));
+    }
     Policy::parse(policy, PolicyKind::Session)
         .map_err(|malformed| StsError::MalformedPolicy(malformed.located_in(policy)))?;
     Ok(Some(policy))

@@ -251,7 +251,7 @@ pub(crate) fn show(state: &State, words: &[&str]) -> Option<Vec<String>> {
                 format!("{status}, of {owner}, change {revision}")
             }
         }],
-        "principal" => vec![match state.principal_exists(words[1]) {
+        "principal" => vec![match state.principal_exists(words[1], Default::default()) {
             true => "exists".to_owned(),
             false => "does not exist".to_owned(),
         }],
