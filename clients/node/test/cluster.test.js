@@ -3,6 +3,7 @@
 const assert = require('node:assert/strict');
 const { execFileSync, spawn } = require('node:child_process');
 const { once } = require('node:events');
+const fs = require('node:fs');
 const path = require('node:path');
 const { test } = require('node:test');
 const { setTimeout: sleep } = require('node:timers/promises');
@@ -19,6 +20,7 @@ const {
 } = require('@aws-sdk/client-kms');
 
 const { Cluster, KeyrumError, findProgram } = require('../index.js');
+const { temporaryDirectory } = require('./isolation.js');
 
 /** @param {number} pid */
 function isThere(pid) {
@@ -110,6 +112,35 @@ test('an SDK retries what it is told to', async () => {
   assert.equal(listed.Keys?.length, 3);
   await assert.rejects(cluster.answer('ThrottlingException', { operations: ['decrypt'] }), /did you mean Decrypt/);
   await cluster.stop();
+});
+
+// Catches an `enforceIam` that has no effect, also under the explorer, and a call that hides its unknown role.
+test('an unknown role is marked, or rejected with enforcement', async (context) => {
+  const role = 'arn:aws:iam::000000000000:role/typo';
+  const query = `Action=AssumeRole&Version=2011-06-15&RoleSessionName=test&RoleArn=${role}`;
+  const assume = async (/** @type {Cluster} */ { endpoint }) =>
+    (await fetch(endpoint, { method: 'POST', body: new URLSearchParams(query) })).text();
+  const readyFile = path.join(temporaryDirectory(context), 'ready.json');
+  const attach = (/** @type {Cluster} */ { facts }) => {
+    fs.writeFileSync(readyFile, JSON.stringify(facts));
+    process.env.KEYRUM_EXPLORE_READY_FILE = readyFile;
+    return Cluster.start({ enforceIam: true }).finally(() => delete process.env.KEYRUM_EXPLORE_READY_FILE);
+  };
+  const [open, enforced] = [await Cluster.start(), await Cluster.start({ enforceIam: true })];
+  context.after(() => Promise.all([open.stop(), enforced.stop()]));
+
+  await assert.rejects(attach(open), /--dev-arg=--enforce-iam/);
+  assert.match(await assume(await attach(enforced)), /AccessDenied/);
+  const session = await assume(open);
+  const field = (/** @type {string} */ name) => session.split(new RegExp(`</?${name}>`))[1];
+  const [accessKeyId, secretAccessKey, sessionToken] = ['AccessKeyId', 'SecretAccessKey', 'SessionToken'].map(field);
+  await makeKey(open.client(KMSClient, { credentials: { accessKeyId, secretAccessKey, sessionToken } }));
+  await makeKey(open.client(KMSClient));
+  assert.deepEqual(
+    (await open.calls()).map((call) => call.undeclaredRole),
+    [role, null],
+  );
+  assert.match(await open.report(), /CreateKey: 200 \(undeclared role .*typo\)/);
 });
 
 test('what cannot be done is said', async () => {

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+import json
 import os
 import signal
 import subprocess
@@ -10,6 +12,7 @@ import time
 from pathlib import Path
 
 import pytest
+from botocore.exceptions import ClientError
 
 import keyrum
 
@@ -71,6 +74,32 @@ def test_an_sdk_retries_what_it_is_told_to() -> None:
         assert len(kms.list_keys()["Keys"]) == 2
         with pytest.raises(keyrum.KeyrumError, match="did you mean Decrypt"):
             cluster.answer("ThrottlingException", "decrypt")
+
+
+@pytest.mark.parametrize("enforce_iam", [False, True])
+def test_an_unknown_role_is_marked_or_rejected(
+    enforce_iam: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Catches an `enforce_iam` that has no effect, also under the explorer, and a call that hides its unknown role."""
+    role = "arn:aws:iam::000000000000:role/typo"
+    with keyrum.Cluster(enforce_iam=enforce_iam) as cluster:
+        assume = functools.partial(cluster.client("sts").assume_role, RoleArn=role, RoleSessionName="test")
+        (tmp_path / "ready.json").write_text(json.dumps(cluster.facts))
+        monkeypatch.setenv("KEYRUM_EXPLORE_READY_FILE", str(tmp_path / "ready.json"))
+        if enforce_iam:
+            with keyrum.Cluster(enforce_iam=True), pytest.raises(ClientError, match="AccessDenied"):
+                assume()
+            return
+        with pytest.raises(keyrum.KeyrumError, match="--dev-arg=--enforce-iam"):
+            keyrum.Cluster(enforce_iam=True).start()
+        session = assume()["Credentials"]
+        cluster.client(
+            aws_access_key_id=session["AccessKeyId"],
+            aws_secret_access_key=session["SecretAccessKey"],
+            aws_session_token=session["SessionToken"],
+        ).list_keys()
+        cluster.client().list_keys()
+        assert [call["undeclared_role"] for call in cluster.calls()] == [role, None]
 
 
 def test_what_cannot_be_done_is_said(capfd: pytest.CaptureFixture[str]) -> None:
