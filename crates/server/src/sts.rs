@@ -474,6 +474,7 @@ mod tests {
              <SessionToken>token==</SessionToken>\n      \
              <Expiration>2023-11-14T23:13:20Z</Expiration>\n    </Credentials>\n    \
              <SessionTokenSize>7</SessionTokenSize>\n    \
+             <SessionTokenUtilization>1</SessionTokenUtilization>\n    \
              <PackedPolicySize>6</PackedPolicySize>\n  </AssumeRoleResult>\n  \
              <ResponseMetadata>\n    <RequestId>{id}</RequestId>\n  </ResponseMetadata>\n\
              </AssumeRoleResponse>\n"
@@ -530,6 +531,7 @@ mod tests {
                         "Expiration": 1_700_003_600,
                     },
                     "SessionTokenSize": 5,
+                    "SessionTokenUtilization": 1,
                 },
                 "ResponseMetadata": metadata,
             }})

@@ -298,8 +298,8 @@ mod tests {
                     "truncated to {length} bytes"
                 );
             }
-            let longer = [&bytes[..], &[0]].concat();
-            assert!(Session::from_bytes(&longer).is_none());
+            let with = |byte| Session::from_bytes(&[&bytes[..], &[byte]].concat());
+            assert!(with(1).is_none() && with(0).unwrap().options.padding == 1);
         }
         let huge_field_length = [&[VERSION][..], &[255; 4]].concat();
         assert!(Session::from_bytes(&huge_field_length).is_none());

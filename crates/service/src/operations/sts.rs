@@ -264,6 +264,10 @@ impl Service {
         let denied = || access_denied(caller, "AssumeRole", role_arn);
         let role = state.role(account, name);
         let Some(role) = role.filter(|role| role.arn(partition) == role_arn) else {
+            // A user or role must not learn which roles another account has.
+            if caller.is_declared() && caller.account != account {
+                return Err(denied());
+            }
             let why = match fallback {
                 Ok(()) => format!(
                     "because the role {name} does not exist. Correct the name, or create the role with CreateRole."

@@ -729,20 +729,30 @@ async fn assume_role_enforces_the_trust_policy_and_validates_its_input() {
              on resource: {role}"
         )
     };
-    // A missing external ID gets the same denial as a role that does not exist.
+    // A missing external ID gets the same denial as a role that another account lacks.
     let no_external_id = fixture.assume(&ada, |input| input.external_id = None).await;
     assert_eq!(
         error_text(no_external_id),
         denied("ada", "AssumeRole", ROLE)
     );
-    for role in [
-        "arn:aws:iam::111122223333:role/deploy",
-        "arn:aws:iam::111122223333:role/ops/Deploy",
-        "arn:aws:iam::111122223333:role/none",
-        "arn:aws:iam::444455556666:role/ops/deploy",
+    for (role, remedy) in [
+        ("arn:aws:iam::111122223333:role/deploy", Some("GetRole")),
+        ("arn:aws:iam::111122223333:role/ops/Deploy", Some("GetRole")),
+        (
+            "arn:aws:iam::111122223333:role/none",
+            Some("keyrum identity apply"),
+        ),
+        ("arn:aws:iam::444455556666:role/ops/deploy", None),
     ] {
         let other = fixture.assume(&ada, |input| input.role_arn = Some(role.to_owned()));
-        assert_eq!(error_text(other.await), denied("ada", "AssumeRole", role));
+        let text = error_text(other.await);
+        let rest = text
+            .strip_prefix(&denied("ada", "AssumeRole", role))
+            .unwrap();
+        assert!(
+            remedy.map_or(rest.is_empty(), |remedy| rest.contains(remedy)),
+            "{text}"
+        );
     }
     // The trust policy lets only ada set session tags.
     let tags = vec![("a".to_owned(), "b".to_owned())];
