@@ -120,7 +120,9 @@ impl Operator {
         let region = choose(rescued, &mut self.rng).name;
         self.run_on_random_host(&format!("cluster reconcile {region}"))
             .await?;
-        self.site.layout.region_mut(region).needs_reunion = false;
+        for region in &mut self.site.layout.regions {
+            region.needs_reunion = false;
+        }
         Ok(Change::None)
     }
 }

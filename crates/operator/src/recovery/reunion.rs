@@ -2,7 +2,8 @@
 //! `keyrum cluster force-quorum`.
 //!
 //! The procedure merges the identities into their *home Region*, the only Region that accepts changes to them. It then
-//! reconnects the Region with each other Region, and reconciles the multi-Region keys. It is safe to rerun.
+//! reconnects the Region, and any other one that has lost writes, with each other Region, and reconciles the
+//! multi-Region keys. It is safe to rerun.
 //!
 //! The `Reconciler` holds an admin client for each reachable Region. A *fence* is a log entry after which a Region
 //! exchanges no more messages with a removed Region.
@@ -97,22 +98,37 @@ pub async fn reunite(
             None
         }
     };
-    let others: Vec<Region> = reconciler
-        .regions
-        .keys()
-        .filter(|other| *other != region)
-        .cloned()
+    let others = reconciler.regions.keys().filter(|other| *other != region);
+    let mut pairs: Vec<_> = others
+        .map(|other| (region.clone(), other.clone()))
         .collect();
-    for other in others {
+    // Keys can be reconciled only once all messages flow, so also reconnect every other Region that has lost writes.
+    if lowest_feature_level >= REVOCATION_LEVEL {
+        for (lost, other) in reconciler.unreconciled_pairs().await? {
+            if lost != *region
+                && other != *region
+                && !pairs.contains(&(other.clone(), lost.clone()))
+            {
+                pairs.push((lost, other));
+            }
+        }
+    }
+    for (region, other) in &pairs {
+        if ![region, other]
+            .iter()
+            .all(|end| reconciler.regions.contains_key(end))
+        {
+            continue;
+        }
         // If the keys cannot be reconciled, have the other Region resend its multi-Region keys instead.
         let resend_keys = !can_reconcile;
-        match reconciler.reconnect(region, &other, resend_keys).await {
+        match reconciler.reconnect(region, other, resend_keys).await {
             Ok(()) => reconciler.report(format_args!(
                 "replication between {region} and {other} has resumed"
             ))?,
             Err(cause) => {
-                failures.push(not_resumed_error(region, &other, &cause));
-                reconciler.regions.remove(&other);
+                failures.push(not_resumed_error(region, other, &cause));
+                reconciler.regions.remove(other);
             }
         }
     }

@@ -65,7 +65,7 @@ fn implied_deletions(views: &IdentityViews) -> Vec<IdentityUpdate> {
     newest.retain(|name, version| version.contents.is_some() && name.account().is_some());
     let mut deletions = BTreeMap::new();
     for (region, view) in views {
-        // Skip a Region that is still receiving identities. They are sent in order of name, not of revision, so a
+        // Skip a Region that is still receiving identities. Below level 14 they are sent in order of name, so a
         // missing identity may still arrive. Queued updates do not count if their sender has lost part of its log and
         // has not been compared with this Region since (`unreconciled`).
         let is_sending = |other: &IdentityVersions| {
@@ -124,6 +124,17 @@ impl Reconciler {
             findings.retain(|finding| current.contains(finding));
         }
         Ok((findings, views))
+    }
+
+    /// Returns each Region that has recorded a log loss, paired with each Region that it has not been compared with.
+    pub async fn unreconciled_pairs(&self) -> Result<Vec<(Region, Region)>, Failure> {
+        let views = self.identity_versions().await?;
+        let pairs = views.into_iter().flat_map(|(region, view)| {
+            view.unreconciled
+                .into_iter()
+                .map(move |other| (region.clone(), other))
+        });
+        Ok(pairs.collect())
     }
 
     /// Returns the Regions that have lost part of their log, and have not yet been compared with every other reachable
@@ -223,11 +234,12 @@ impl Reconciler {
         }
         // Then export from each Region the identities whose version differs from the home's, and merge them.
         for (region, view) in &before {
-            let differs = view
-                .versions
-                .iter()
-                .filter(|(name, version)| home_view.versions.get(name) != Some(version));
-            let names: Vec<IdentityName> = differs.map(|(name, _)| name.clone()).collect();
+            let mut differs = Vec::from_iter(&view.versions);
+            differs.retain(|(name, version)| home_view.versions.get(name) != Some(version));
+            // Oldest first, so that an interrupted merge leaves no gap in the history.
+            differs.sort_by_key(|(_, version)| version.revision);
+            let names: Vec<IdentityName> =
+                differs.into_iter().map(|(name, _)| name.clone()).collect();
             for names in names.chunks(MERGE_BATCH) {
                 let export = RecoveryRequest::ExportIdentities(home.clone(), names.to_vec());
                 let exported: Vec<(u64, Message)> = self.request(region, &export).await?;
