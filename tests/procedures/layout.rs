@@ -155,6 +155,12 @@ impl Layout {
         self.majority(region, Node::is_active_voter)
     }
 
+    /// Returns whether the first Region has a quorum, and need not be reconciled with another Region first.
+    pub(crate) fn accepts_identity_writes(&self) -> bool {
+        self.has_quorum(self.first_region())
+            && (self.regions.len() == 1 || !self.regions[0].needs_reunion)
+    }
+
     /// Returns the Regions that have lost the data of so many voters that they can never have a quorum again.
     pub(crate) fn in_need_of_rescue(&self) -> Vec<&'static str> {
         let mut names = self.region_names();

@@ -17,8 +17,6 @@ pub(crate) struct Credential {
     pub(crate) user: String,
     pub(crate) id: String,
     pub(crate) secret: String,
-    /// Whether Keyrum generated the access key, instead of reading it from the identity file.
-    pub(crate) is_generated: bool,
     /// The Regions that know the access key. Only there does a rejection prove that a revocation has arrived.
     pub(crate) known_in: Regions,
 }

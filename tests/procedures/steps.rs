@@ -170,9 +170,9 @@ impl Operator {
             }
             StepKind::RotateDomainKey => (layout.all_have_quorum(), 8),
             StepKind::RotateCertificates | StepKind::RotateAuthority => (has_authority, 1),
-            StepKind::CreateAccessKey => (layout.has_quorum(layout.first_region()), 3),
+            StepKind::CreateAccessKey => (layout.accepts_identity_writes(), 3),
             StepKind::DeleteUser | StepKind::DeleteAccessKey | StepKind::DisableAccessKey => {
-                (!self.revocable_credentials(kind).is_empty(), 4)
+                (!self.revocable_credentials().is_empty(), 4)
             }
             StepKind::StopHost if has_any(|node| !node.is_started) => {
                 (has_any(|node| node.is_started), 1)

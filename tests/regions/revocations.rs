@@ -141,31 +141,24 @@ async fn a_rescued_region_forgets_a_deleted_user() {
     reunite(&cluster, SECOND_REGION).await;
 }
 
-/// Catches a rescued first Region whose later changes hide its loss and revive an access key in another Region, and a
-/// reunion that drops those changes.
+/// Catches a rescued first Region that accepts a change to identities before it is reconciled, or rejects it afterwards.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rescued_first_region_revives_no_access_key() {
     let cluster = lose_a_revocation(FIRST_REGION, &["delete-access-key", BOB]).await;
-    let policy = cluster.dir().join("policy.json");
-    std::fs::write(
-        &policy,
-        r#"{"Statement": {"Effect": "Allow", "Action": "kms:ListKeys", "Resource": "*"}}"#,
-    )
-    .unwrap();
-    for user in ["111122223333:user/ada", "111122223333:user/bob"] {
-        change_identity(
-            &cluster,
-            &["put-policy", user, "list", policy.to_str().unwrap()],
-        )
-        .await;
-    }
+    let change = ["create-access-key", "111122223333:user/bob"];
+    let rejected = cluster.run_keyrum("identity", &change).await;
+    let remedy = format!("keyrum cluster reconcile {FIRST_REGION}");
+    assert!(
+        String::from_utf8_lossy(&rejected.stderr).contains(&remedy),
+        "{rejected:?}"
+    );
     assert_eq!(list_keys(&cluster, SECOND_REGION, BOB).await, UNRECOGNIZED);
     let output = reunite(&cluster, FIRST_REGION).await;
     assert!(
         output.contains("user bob of account 111122223333: updated"),
         "{output}"
     );
-    assert_eq!(list_keys(&cluster, SECOND_REGION, ADA).await, "ok");
+    change_identity(&cluster, &change).await;
 }
 
 /// Catches a cluster with an identity file that cannot start without its first Region, and a new first Region that

@@ -136,6 +136,7 @@ pub(crate) async fn execute(
         match error {
             IdentityError::Service(ServiceError::Refused(refusal)) => match refusal {
                 Refusal::TooManyIdentities { .. } => conflict("LimitExceeded", message),
+                Refusal::NotReconciled { .. } => conflict("KeyrumNotReconciled", message),
                 Refusal::IdentityIdTaken { .. } => conflict("EntityAlreadyExists", message),
                 Refusal::InvalidIdentity { .. } if request.name() == "DeletePolicy" => {
                     conflict("DeleteConflict", message)

@@ -18,7 +18,7 @@
 //! | 11 | The rules that [`REVOCATION_LEVEL`] lists apply. |
 //! | 12 | Queued messages can be deferred, which moves them behind those of other keys. |
 //! | 13 | The rules that [`IAM_LEVEL`](crate::IAM_LEVEL) lists apply. |
-//! | 14 | The rules that [`ENFORCEMENT_LEVEL`](crate::ENFORCEMENT_LEVEL) lists apply. |
+//! | 14 | The rules that [`ENFORCEMENT_LEVEL`] lists apply. |
 //!
 //! The proposer must check that every node supports a level. `decide` accepts any higher level, because a build that
 //! rejected an unknown level would diverge from a build that knows it. Instead, a node stops if its build does not
@@ -27,8 +27,8 @@
 use crate::authorization::arn_partition;
 use crate::records::row::Row;
 use crate::{
-    AUTHORIZATION_LEVEL, Event, ORGANIZATIONS_LEVEL, Outcome, REVOCATION_LEVEL, Refusal, State,
-    identity,
+    AUTHORIZATION_LEVEL, DELETED_IDENTITIES_MAX, ENFORCEMENT_LEVEL, Event, ORGANIZATIONS_LEVEL,
+    Outcome, REVOCATION_LEVEL, Refusal, State, identity,
 };
 
 /// The maximum number of keys in one `TellAgain` command. Each key is resent as a record with all of its material.
@@ -55,6 +55,17 @@ pub(crate) fn set_level(state: &mut State, level: u32) {
     }
     if state.feature_level() < AUTHORIZATION_LEVEL && level >= REVOCATION_LEVEL {
         state.put(Row::NewRegion);
+    }
+    // Below `REVOCATION_LEVEL`, only the home kept tombstones. Later ones could be discarded, also in a lost part of the log.
+    let may_lack_tombstones = state.feature_level() < REVOCATION_LEVEL
+        && state.identity_replication().is_some()
+        || state.identity_table().deleted_count() >= DELETED_IDENTITIES_MAX
+        || state.log_loss().is_some();
+    if state.feature_level() < ENFORCEMENT_LEVEL
+        && level >= ENFORCEMENT_LEVEL
+        && may_lack_tombstones
+    {
+        state.put(Row::IncompleteTombstones);
     }
     state.edit_registers(|registers| registers.feature_level = level);
 }

@@ -143,6 +143,9 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
             if home == state.region() {
                 state.remove(RowName::NewRegion);
             }
+            if state.log_loss().is_none() {
+                state.remove(RowName::IncompleteTombstones);
+            }
         }
         Event::LogLossRecorded { others } => log_loss::record(state, others),
         Event::JoinCompleted => state.remove(RowName::NewRegion),

@@ -555,4 +555,13 @@ pub enum Refusal {
         /// The removed Region.
         region: Region,
     },
+    /// The identities' home Region has lost part of its log, and other Regions may have newer identities.
+    #[error(
+        "{region} has lost part of its log, so identities cannot be changed until it has recovered the other Regions' \
+         copies; run `keyrum cluster reconcile {region}`, and remove any lost Region with `keyrum cluster remove-region`"
+    )]
+    NotReconciled {
+        /// The home Region.
+        region: Region,
+    },
 }

@@ -84,6 +84,7 @@ pub struct State {
     removed_regions: Map<Region, Region>,
     log_loss: Option<Arc<LogLoss>>,
     is_new_region: bool,
+    may_lack_tombstones: bool,
     digest: Digest,
 }
 
@@ -155,6 +156,7 @@ impl State {
             removed_regions: Map::new_sync(),
             log_loss: None,
             is_new_region: false,
+            may_lack_tombstones: false,
             digest,
         }
     }
@@ -324,6 +326,8 @@ impl State {
                 let previous = self.log_loss.replace(Arc::clone(loss));
                 previous.map(|previous| RowHash::of(&Row::LogLoss(previous)))
             }
+            Row::IncompleteTombstones => std::mem::replace(&mut self.may_lack_tombstones, true)
+                .then(|| RowHash::of(&Row::IncompleteTombstones)),
             Row::NewRegion => std::mem::replace(&mut self.is_new_region, true)
                 .then(|| RowHash::of(&Row::NewRegion)),
             Row::RemovedRegion { region, first } => {
@@ -371,6 +375,8 @@ impl State {
                 let previous = self.log_loss.take();
                 previous.map(|previous| RowHash::of(&Row::LogLoss(previous)))
             }
+            RowName::IncompleteTombstones => std::mem::take(&mut self.may_lack_tombstones)
+                .then(|| RowHash::of(&Row::IncompleteTombstones)),
             RowName::NewRegion => {
                 std::mem::take(&mut self.is_new_region).then(|| RowHash::of(&Row::NewRegion))
             }

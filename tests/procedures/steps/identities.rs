@@ -35,7 +35,6 @@ pub(super) fn declare(directory: &Path) -> Vec<Credential> {
         user: format!("declared{number}"),
         id: format!("AKIAUSEREXAMPLE{number:05}"),
         secret: SECRET.to_owned(),
-        is_generated: false,
         known_in: BTreeSet::new(),
     };
     let credentials: Vec<_> = (0..DECLARED_USERS).map(credential).collect();
@@ -74,22 +73,16 @@ impl Operator {
             user,
             id,
             secret,
-            is_generated: true,
             known_in: BTreeSet::new(),
         });
         Ok(Change::None)
     }
 
-    /// Returns the positions of the working access keys that a step of this kind revokes.
-    pub(super) fn revocable_credentials(&self, kind: StepKind) -> Vec<usize> {
+    /// Returns the positions of the working access keys that a step can revoke.
+    pub(super) fn revocable_credentials(&self) -> Vec<usize> {
         let (layout, credentials) = (&self.site.layout, &self.ledger.credentials);
         let is_revocable = |key: &Credential| {
-            // A cluster that accepts any access key also accepts a deleted one, unless Keyrum generated it.
-            let takes_effect =
-                key.is_generated || !layout.accepts_any_key || kind == StepKind::DisableAccessKey;
-            takes_effect
-                && key.known_in.contains(layout.first_region())
-                && layout.has_quorum(layout.first_region())
+            key.known_in.contains(layout.first_region()) && layout.accepts_identity_writes()
         };
         (0..credentials.len())
             .filter(|&position| is_revocable(&credentials[position]))
@@ -98,7 +91,7 @@ impl Operator {
 
     /// Revokes a random access key, and records in the ledger that every Region must reject it.
     pub(super) async fn revoke(&mut self, kind: StepKind) -> StepResult {
-        let position = choose(self.revocable_credentials(kind), &mut self.rng);
+        let position = choose(self.revocable_credentials(), &mut self.rng);
         // If the command fails, the access key's state is unknown, so remove the key from the ledger first.
         let credential = self.ledger.credentials.remove(position);
         let line = match kind {

@@ -446,6 +446,7 @@ impl From<IdentityError> for AdminError {
             IdentityError::PlanRejected(refusal)
             | IdentityError::Service(ServiceError::Refused(refusal)) => match refusal {
                 Refusal::FeatureLevelTooLow { .. } => 503,
+                Refusal::NotReconciled { .. } => 409,
                 _ => 400,
             },
             IdentityError::Service(_) => 503,

@@ -320,8 +320,18 @@ impl Service {
         }
         let all = in_creation_order(plan);
         let state = self.latest_identities().await?;
-        let tried = try_plan(&state, &all, replace);
-        tried.map_err(|rejection| IdentityError::PlanRejected(rejection.1))?;
+        match try_plan(&state, &all, replace).map_err(|rejection| rejection.1) {
+            Ok(()) => {}
+            // The cluster must start, or it could never be reconciled.
+            Err(refusal @ Refusal::NotReconciled { .. }) if !replace => {
+                tracing::warn!(
+                    "the identity file has new identities, which the next start creates: {refusal}"
+                );
+                self.recover(RecoveryStep::CompleteJoin).await?;
+                return Ok(IdentityReport::default());
+            }
+            Err(refusal) => return Err(IdentityError::PlanRejected(refusal)),
+        }
         drop(state);
         self.inner.applied_identities.store(0, Ordering::Relaxed);
         let mut report = IdentityReport::default();

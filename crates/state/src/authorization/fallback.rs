@@ -79,7 +79,7 @@ impl State {
                 is_issued,
             } => (
                 self.access_key(id).is_some(),
-                is_issued || self.access_key_was_deleted(id),
+                is_issued || self.access_key_deletion(id).is_some(),
                 has_token && self.accounts().next().is_some(),
                 enforces_all
                     && id != EXAMPLE_ACCESS_KEY
@@ -106,13 +106,6 @@ impl State {
         ];
         let reason = reasons.into_iter().find(|(applies, _)| *applies);
         reason.map_or(Ok(()), |(_, reason)| Err(reason))
-    }
-
-    /// Returns whether a tombstone records an access key. Every request with a made-up key gets here, so this allocates
-    /// only if there are tombstones.
-    pub(crate) fn access_key_was_deleted(&self, id: &str) -> bool {
-        self.identity_table().deleted_count() > 0
-            && (self.deletion_revision(&IdentityName::AccessKey(id.to_owned()))).is_some()
     }
 
     /// Returns the enforcement that applies to a caller's command.

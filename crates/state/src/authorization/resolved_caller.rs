@@ -82,7 +82,7 @@ impl State {
             None if caller.is_declared() => false,
             None => {
                 self.feature_level() < ENFORCEMENT_LEVEL
-                    || !self.access_key_was_deleted(access_key_id)
+                    || self.access_key_deletion(access_key_id).is_none()
             }
         }
     }

@@ -59,6 +59,17 @@ fn require_home_region(state: &State) -> Result<(), Refusal> {
     }
 }
 
+/// Rejects a change unless this Region is the identities' home, and has every change that another Region has. A change
+/// on top of an incomplete history would have to be merged with the missing ones, which could undo a revocation.
+fn require_writable(state: &State) -> Result<(), Refusal> {
+    require_home_region(state)?;
+    if state.feature_level() >= ENFORCEMENT_LEVEL && state.log_loss().is_some() {
+        let region = state.region().clone();
+        return Err(Refusal::NotReconciled { region });
+    }
+    Ok(())
+}
+
 /// Rejects a change if the identity is no longer at the `expected` revision. Revision 0 means that it does not exist.
 fn check_revision(
     state: &State,
@@ -89,7 +100,7 @@ pub(crate) fn put(
     expected: Option<u64>,
     at: UnixMillis,
 ) -> Outcome {
-    require_home_region(state)?;
+    require_writable(state)?;
     let needed = identity.level();
     if state.feature_level() < needed {
         return Err(Refusal::FeatureLevelTooLow { needed });
@@ -101,7 +112,27 @@ pub(crate) fn put(
     if state.feature_level() >= ENFORCEMENT_LEVEL {
         steps.delete_access_keys(existing, Some(identity));
     }
-    Ok(steps.finish_with_put(with_creation_dates(identity, existing, at), existing))
+    let identity = without_revoked_keys(state, existing, identity);
+    Ok(steps.finish_with_put(with_creation_dates(&identity, existing, at), existing))
+}
+
+/// Returns `identity` without the keys that its `previous` version still lists although they are deleted. A log loss can
+/// leave such a key, and the new revision would outrank its tombstone.
+fn without_revoked_keys(
+    state: &State,
+    previous: Option<&Identity>,
+    identity: &Identity,
+) -> Identity {
+    let mut identity = identity.clone();
+    if let Identity::Account(Account { access_keys, .. })
+    | Identity::User(User { access_keys, .. }) = &mut identity
+    {
+        let listed = previous.map_or(&[][..], Identity::access_keys);
+        access_keys.retain(|key| {
+            state.access_key(&key.id).is_some() || listed.iter().all(|old| old.id != key.id)
+        });
+    }
+    identity
 }
 
 /// The events of one command, each of which is decided on the result of the previous ones.
@@ -123,6 +154,19 @@ impl Steps {
         let event = Event::IdentityDeleted { name, revision };
         super::evolve(&mut self.state, &event);
         self.events.push(event);
+    }
+
+    /// Deletes an identity, or the old name of a renamed user.
+    ///
+    /// A user's unique ID gets a tombstone too, which voids its versions so far under any name. The name's own tombstone
+    /// is not enough, because it disappears when another user takes the name.
+    fn delete_identity(&mut self, identity: &Identity) {
+        if let Identity::User(user) = identity
+            && self.state.feature_level() >= ENFORCEMENT_LEVEL
+        {
+            self.delete(IdentityName::AccessKey(user.id.clone()));
+        }
+        self.delete(identity.name());
     }
 
     /// Leaves a tombstone for each access key of `before` that `after` lacks. This must be the first step, so that no
@@ -158,24 +202,25 @@ pub(crate) fn change(
     if state.feature_level() < IAM_LEVEL {
         return Err(Refusal::FeatureLevelTooLow { needed: IAM_LEVEL });
     }
-    require_home_region(state)?;
+    require_writable(state)?;
     for (name, revision) in based_on {
         check_revision(state, name, Some(*revision))?;
     }
     let mut steps = Steps::on(state);
     let previous = deleted.cloned().or(identity.map(Identity::name));
     let previous = previous.and_then(|name| state.identity(&name));
-    steps.delete_access_keys(previous.map(|record| &record.identity), identity);
+    let previous = previous.map(|record| &record.identity);
+    steps.delete_access_keys(previous, identity);
     // A renamed user's IDs are free only after the deletion.
     if let Some(name) = deleted {
-        steps.delete(check_delete(state, name)?.name());
+        steps.delete_identity(check_delete(state, name)?);
     }
     let Some(identity) = identity else {
         return Ok(steps.events);
     };
     let (after_deletion, needs_account) = (steps.state.clone(), false);
     let existing = check_put(&after_deletion, identity, needs_account)?;
-    Ok(steps.finish_with_put(identity.clone(), existing))
+    Ok(steps.finish_with_put(without_revoked_keys(state, previous, identity), existing))
 }
 
 /// Checks that an identity can be stored, and returns the one that it replaces. With `needs_account`, a new identity
@@ -356,14 +401,14 @@ fn with_creation_dates(
 /// Decides `DeleteIdentity`. The name can be reused afterwards. The unique ID must not be reused, but the state does
 /// not check that.
 pub(crate) fn delete(state: &State, name: &IdentityName, expected: Option<u64>) -> Outcome {
-    require_home_region(state)?;
+    require_writable(state)?;
     check_revision(state, name, expected)?;
     let identity = check_delete(state, name)?;
     let mut steps = Steps::on(state);
     if state.feature_level() >= ENFORCEMENT_LEVEL {
         steps.delete_access_keys(Some(identity), None);
     }
-    steps.delete(identity.name());
+    steps.delete_identity(identity);
     Ok(steps.events)
 }
 

@@ -2,12 +2,13 @@
 //!
 //! Identities are global. Only the log of their *home Region*, which is the cluster's first Region, changes them
 //! ([`changes`]). The other Regions receive copies ([`replication`]). After the loss of a log or a Region, the newest
-//! copies are merged back ([`mod@merge`]).
+//! copies are adopted ([`mod@merge`]).
 //!
 //! There are no identities below [`crate::AUTHORIZATION_LEVEL`].
 
 mod aws_policies;
 mod changes;
+mod legacy_merge;
 mod merge;
 mod replication;
 mod validation;
@@ -19,7 +20,8 @@ pub use changes::{
     USERS_PER_ACCOUNT_MAX,
 };
 pub(crate) use changes::{change, delete, put, share};
-pub(crate) use merge::{contents_hash, merge};
+pub(crate) use legacy_merge::contents_hash;
+pub(crate) use merge::merge;
 pub(crate) use replication::{evolve, receive_update, resend, share_earlier_deletions};
 pub use validation::{
     BOUNDARY_CHARS_MAX, POLICIES_CHARS_MAX, POLICY_VERSIONS_MAX, SESSION_SECONDS_MAX,

@@ -20,10 +20,10 @@ use std::sync::Arc;
 use keyrum_types::Region;
 
 use super::changes::{DELETED_IDENTITIES_MAX, next_revision};
-use super::merge;
+use super::{legacy_merge, merge};
 use crate::messaging::outbox::send;
 use crate::records::identity::{
-    IdentityName, IdentityRecord, IdentityReplicationState, IdentityUpdate,
+    Identity, IdentityName, IdentityRecord, IdentityReplicationState, IdentityUpdate, User,
 };
 use crate::records::row::{Row, RowName};
 use crate::{ENFORCEMENT_LEVEL, Event, Message, REVOCATION_LEVEL, State};
@@ -107,18 +107,20 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
     match event {
         Event::IdentityPut { record } => {
             let update = IdentityUpdate::of(record);
-            merge::record_edit(state, &update);
+            legacy_merge::record_edit(state, &update);
             publish(state, update);
         }
         Event::IdentityDeleted { name, revision } => {
             let update = IdentityUpdate::deletion(name.clone(), *revision);
-            merge::record_edit(state, &update);
+            legacy_merge::record_edit(state, &update);
             publish(state, update);
         }
         Event::IdentityMerged {
             update, through, ..
         } => {
-            merge::record_merge(state, &update.name, *through);
+            if *through != merge::ADOPTED {
+                legacy_merge::record_merge(state, &update.name, *through);
+            }
             publish(state, IdentityUpdate::clone(update));
         }
         Event::IdentitiesShared { with: subscriber } => share(state, subscriber),
@@ -181,9 +183,13 @@ fn share(state: &mut State, subscriber: &Region) {
     replication.subscribers.insert(subscriber.clone());
     state.put(Row::IdentityReplication(replication));
     let all = state.all_identity_updates();
-    let all: Vec<_> = all
+    let mut all: Vec<_> = all
         .filter(|update| update.identity.is_some() || replicates_tombstones(state))
         .collect();
+    if state.feature_level() >= ENFORCEMENT_LEVEL {
+        // A Region that receives only a part then has the tombstones that precede each version.
+        all.sort_by_key(|update| update.revision);
+    }
     for update in all {
         send(state, subscriber, &Message::Identity(Arc::new(update)));
     }
@@ -201,8 +207,25 @@ fn publish(state: &mut State, update: IdentityUpdate) {
     }
 }
 
-/// Replaces an identity or its tombstone.
+/// Replaces an identity or its tombstone, and deletes the versions of a user that its unique ID's tombstone voids.
 fn store(state: &mut State, update: &IdentityUpdate) {
+    replace(state, update);
+    let id = match (&update.name, &update.identity) {
+        (IdentityName::AccessKey(id), _) | (_, Some(Identity::User(User { id, .. }))) => id,
+        _ => return,
+    };
+    if state.feature_level() >= ENFORCEMENT_LEVEL {
+        for record in state.identity_table().voided(id) {
+            // This is the lowest revision that the name's real tombstone can have, so a later user of the name wins.
+            replace(
+                state,
+                &IdentityUpdate::deletion(record.identity.name(), record.revision + 1),
+            );
+        }
+    }
+}
+
+fn replace(state: &mut State, update: &IdentityUpdate) {
     let (name, revision) = (update.name.lowercased(), update.revision);
     state.remove(RowName::DeletedIdentity(&name));
     if let Some(identity) = update.identity.clone() {

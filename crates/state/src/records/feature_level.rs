@@ -32,5 +32,5 @@ pub const IAM_LEVEL: u32 = 13;
 
 /// The level from which a deleted user, role or access key is remembered for good and never falls back to a root user,
 /// and accounts can be enforced. It also evaluates the AWS managed policies that deny, and corrects `NotPrincipal` for
-/// callers with a permissions boundary.
+/// callers with a permissions boundary. After a log loss, identities cannot be changed until the Region is reconciled.
 pub const ENFORCEMENT_LEVEL: u32 = 14;

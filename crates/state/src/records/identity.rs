@@ -31,7 +31,7 @@ pub enum IdentityName {
     /// A customer managed policy, by account and name without the path.
     Policy(AccountId, String),
     /// A deleted access key, by its ID. It exists only as a tombstone, which keeps a cluster that
-    /// accepts unknown access keys from accepting this one.
+    /// accepts unknown access keys from accepting this one. The tombstone of a user's unique ID has this form too.
     AccessKey(String),
 }
 
@@ -74,6 +74,7 @@ impl fmt::Display for IdentityName {
             Self::Role(account, name) => write!(f, "role {name} of account {account}"),
             Self::SessionKey(version) => write!(f, "session key {version}"),
             Self::Policy(account, name) => write!(f, "policy {name} of account {account}"),
+            Self::AccessKey(id) if id.starts_with("AIDA") => write!(f, "unique ID {id}"),
             Self::AccessKey(id) => write!(f, "access key {id}"),
         }
     }

@@ -112,6 +112,8 @@ pub(crate) enum Row {
     LogLoss(Arc<LogLoss>),
     /// Marks a new Region, until it confirms that it has received the cluster's identities.
     NewRegion,
+    /// Marks a Region whose identities may lack the tombstones of an earlier release, until it is next reconciled.
+    IncompleteTombstones,
 }
 
 impl Row {
@@ -146,6 +148,7 @@ pub(crate) enum RowName<'a> {
     BackingKeyLink(KeyRef),
     LogLoss,
     NewRegion,
+    IncompleteTombstones,
 }
 
 /// The Region-wide values, which the state stores together in one row.

@@ -7,8 +7,8 @@
 //! still have.
 //!
 //! A rescued Region therefore first records its loss. The record keeps the last surviving message number for each other
-//! Region, so the loss stays detectable however much is written afterwards. It also lists the access keys, policies and
-//! settings of each identity that change from then on, which `identity::merge` needs.
+//! Region, so the loss stays detectable however much is written afterwards. While it exists, identities cannot be changed.
+//! Below [`ENFORCEMENT_LEVEL`] they can, and the record lists the changes for `identity::legacy_merge`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use keyrum_types::Region;
 
 use crate::records::recovery::{LogLoss, RecoveryStep};
 use crate::records::row::{Row, RowName};
-use crate::{Command, REVOCATION_LEVEL, State};
+use crate::{Command, ENFORCEMENT_LEVEL, REVOCATION_LEVEL, State};
 
-/// The number of revisions that the identities' home Region, which assigns them, skips after a loss. Later changes thus
-/// rank above all lost ones.
+/// The number of revisions that the identities' home Region, which assigns them, skips after a loss below
+/// [`ENFORCEMENT_LEVEL`]. Later changes thus rank above all lost ones.
 pub const REVISIONS_SKIPPED: u64 = 1 << 40;
 
 /// Returns the commands that record a loss with respect to the Regions `others`, and then raise the feature level to
@@ -44,7 +44,9 @@ pub(crate) fn record(state: &mut State, others: &[Region]) {
     let replication = state
         .identity_replication()
         .filter(|replication| replication.home == *state.region());
-    if let Some(mut replication) = replication.cloned() {
+    if let Some(mut replication) = replication.cloned()
+        && state.feature_level() < ENFORCEMENT_LEVEL
+    {
         replication.revision += REVISIONS_SKIPPED;
         state.put(Row::IdentityReplication(replication));
     }

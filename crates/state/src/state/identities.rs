@@ -10,6 +10,7 @@ use keyrum_types::{AccountId, Region};
 use rpds::RedBlackTreeMapSync as Map;
 
 use crate::records::family::Subject;
+use crate::records::feature_level::ENFORCEMENT_LEVEL;
 use crate::records::identity::{
     AccessKey, Account, Identity, IdentityName, IdentityReplicationState, IdentityUpdate, Role,
     SessionKey, SharedIdentity, User,
@@ -144,6 +145,16 @@ impl Identities {
         self.newest_of(self.by_unique_id.get(id)?)
     }
 
+    /// Returns the versions of a user that are older than the tombstone of its unique ID.
+    pub(crate) fn voided(&self, id: &str) -> Vec<SharedIdentity> {
+        let tombstone = self.deleted.get(&IdentityName::AccessKey(id.to_owned()));
+        let names = self.by_unique_id.get(id).into_iter().flat_map(Map::keys);
+        let records = names.filter_map(|name| self.all.get(name));
+        let voided =
+            records.filter(|record| tombstone.is_some_and(|revision| record.revision < *revision));
+        voided.cloned().collect()
+    }
+
     /// Returns the identity with the highest revision among `names`.
     fn newest_of(&self, names: &Map<IdentityName, ()>) -> Option<&SharedIdentity> {
         let records = names.keys().filter_map(|name| self.all.get(name));
@@ -242,16 +253,35 @@ impl State {
     }
 
     /// Returns an active or inactive access key, with its owner and the owner's revision.
+    ///
+    /// A key's tombstone counts even if the owner's next version has not arrived, or was lost with a log.
     pub fn access_key(&self, id: &str) -> Option<(&AccessKey, AccessKeyOwner<'_>, u64)> {
         let record = self.identity_table().access_key_owner(id)?;
         let mut keys = record.identity.access_keys().iter();
         let key = keys.find(|key| key.id == id)?;
+        if self.access_key_deletion(id) > Some(record.revision)
+            && self.feature_level() >= ENFORCEMENT_LEVEL
+        {
+            return None;
+        }
         let owner = match &record.identity {
             Identity::Account(account) => AccessKeyOwner::Root(account),
             Identity::User(user) => AccessKeyOwner::User(user),
             Identity::Role(_) | Identity::SessionKey(_) | Identity::Policy(_) => return None,
         };
         Some((key, owner, record.revision))
+    }
+
+    /// Returns the revision of an access key's tombstone. Every signed request gets here, so this allocates only if there
+    /// are tombstones.
+    pub(crate) fn access_key_deletion(&self, id: &str) -> Option<u64> {
+        let deleted = &self.identity_table().deleted;
+        if deleted.is_empty() {
+            return None;
+        }
+        deleted
+            .get(&IdentityName::AccessKey(id.to_owned()))
+            .copied()
     }
 
     /// Returns an account if it is declared.

@@ -541,6 +541,10 @@ impl State {
             .chain(removed)
             .chain(self.log_loss.clone().map(Row::LogLoss))
             .chain(self.is_new_region.then_some(Row::NewRegion))
+            .chain(
+                self.may_lack_tombstones
+                    .then_some(Row::IncompleteTombstones),
+            )
     }
 
     /// Returns the record of a log loss, until every other Region has been compared with this one.
@@ -558,6 +562,11 @@ impl State {
     /// harmlessly, for an initial Region of a cluster without an identity file.
     pub fn is_new_region(&self) -> bool {
         self.is_new_region
+    }
+
+    /// Returns whether an earlier release may have deleted an identity without leaving a tombstone in every Region.
+    pub(crate) fn may_lack_tombstones(&self) -> bool {
+        self.may_lack_tombstones
     }
 
     /// Returns the versions of the domain key, oldest first. There are none before the first domain key rotation.

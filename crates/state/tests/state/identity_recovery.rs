@@ -4,6 +4,8 @@
 //! The *home Region* is the one in which identities are changed. A *rescued* Region has restarted from a node that
 //! lacks the end of the log, and is then *reunited* with the others. Recovery must never undo a revocation that any
 //! surviving Region has applied.
+//!
+//! These tests cover the rules below feature level 14, and `revocations` covers today's.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,7 +56,7 @@ fn access_of(identity: &Identity) -> Access {
         .collect()
 }
 
-fn region(test_region: &TestRegion) -> Region {
+pub(crate) fn region(test_region: &TestRegion) -> Region {
     test_region.state.region().clone()
 }
 
@@ -67,12 +69,12 @@ fn access(test_region: &TestRegion) -> Access {
         .collect()
 }
 
-fn recover(test_region: &mut TestRegion, step: RecoveryStep) {
+pub(crate) fn recover(test_region: &mut TestRegion, step: RecoveryStep) {
     assert!(test_region.apply(Command::Recover { step }));
 }
 
 /// Returns a home Region with one account, and two Regions that have received it.
-fn cluster(level: u32) -> (TestRegion, [TestRegion; 2]) {
+pub(crate) fn cluster(level: u32) -> (TestRegion, [TestRegion; 2]) {
     let mut home = TestRegion::new("us-east-1", level);
     let identity = parse_identity(&["account", "1"], &|_| None, Vec::new());
     assert!(home.apply(Command::PutIdentity {
@@ -90,13 +92,13 @@ fn cluster(level: u32) -> (TestRegion, [TestRegion; 2]) {
     (home, others)
 }
 
-fn deliver_all(from: &mut TestRegion, to: &mut TestRegion) {
+pub(crate) fn deliver_all(from: &mut TestRegion, to: &mut TestRegion) {
     let batch_size = 7;
     while deliver_batch(from, to, batch_size, NO_LOST_ACK) {}
 }
 
 /// Merges every version that `from` has into `home`, as `cluster reconcile` does.
-fn merge(home: &mut TestRegion, from: &TestRegion) {
+pub(crate) fn merge(home: &mut TestRegion, from: &TestRegion) {
     let names = from.state.identity_versions().versions.into_keys();
     let versions = names
         .filter_map(|name| from.state.identity_update(&name))

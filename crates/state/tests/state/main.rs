@@ -8,5 +8,6 @@ mod identity_replication;
 mod limits;
 mod multi_region_imports;
 mod properties;
+mod revocations;
 mod script;
 mod transcripts;

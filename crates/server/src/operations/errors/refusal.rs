@@ -265,6 +265,7 @@ pub(super) fn refusal_to_api_error(refusal: Refusal, context: ErrorContext<'_>) 
         // Only operators' commands get these refusals, and those commands are not part of the KMS API.
         refusal @ (Refusal::FeatureLevelTooLow { .. }
         | Refusal::IdentitiesLedElsewhere { .. }
+        | Refusal::NotReconciled { .. }
         | Refusal::IdentityChanged { .. }
         | Refusal::NoSuchIdentity { .. }
         | Refusal::InvalidIdentity { .. }

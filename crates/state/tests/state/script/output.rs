@@ -725,5 +725,6 @@ variant_names!(
         VpcServiceInUse,
         ExternalKeyInUse,
         RegionRemoved,
+        NotReconciled,
     }
 );
