@@ -48,8 +48,9 @@ function denial(call) {
  * @param {any} call
  */
 function callRows(call) {
-  const denied = call.error === 'AccessDeniedException' ? denial(call) : null;
-  const error = denied ? [h('span', { class: 'bad' }, 'Denied '), denied.button] : [h('span', { class: 'bad' }, call.error), h('small', null, call.message)];
+  const denied = call.error === 'AccessDeniedException' && !call.fault ? denial(call) : null;
+  const message = call.fault ? `Injected by fault ${call.fault}. ${call.message}` : call.message;
+  const error = denied ? [h('span', { class: 'bad' }, 'Denied '), denied.button] : [h('span', { class: 'bad' }, call.error), h('small', null, message)];
   return [h('tr', null,
     h('td', null, h('time', null, clock(call.at_ms))),
     h('th', { scope: 'row' }, breakable(call.operation), h('small', null, call.region)),

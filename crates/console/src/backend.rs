@@ -22,6 +22,7 @@ use keyrum_control::{ControlError, history, status};
 use keyrum_endpoint::HookResponse;
 use keyrum_peers::faults::{Direction, NodeOrRegion};
 use keyrum_runtime::{BoxFuture, World};
+use keyrum_server::RequestFeed;
 use keyrum_types::Region;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -39,6 +40,8 @@ pub(crate) struct Backend {
     cluster: LocalCluster,
     controller: Controller,
     mock_stores: Value,
+    /// The requests that the proxy in this process has failed itself.
+    pub(crate) proxy_feed: RequestFeed,
 }
 
 /// A network partition of a link, or a network delay on it.
@@ -66,7 +69,9 @@ struct FaultNumber {
 
 impl Backend {
     pub(crate) fn new(world: &World, cluster: LocalCluster, mock_stores: Value) -> Self {
+        let records_always = true;
         Self {
+            proxy_feed: RequestFeed::new(records_always),
             world: world.clone(),
             controller: Controller::Local(cluster.clone()),
             cluster,
@@ -126,7 +131,10 @@ impl Backend {
                 let at = required_parameter(query, "at")?;
                 Ok(history::key_at_index(&cluster, &region, key, at).await?)
             }
-            "calls" => node_queries::recent_calls(self.admin_clients().await?, query).await,
+            "calls" => {
+                let proxy_page = |query| self.proxy_feed.page(query, self.world.clock.now()).ok();
+                node_queries::recent_calls(proxy_page, self.admin_clients().await?, query).await
+            }
             "people" => self.principals(optional_parameter(query, "region")?).await,
             "stand-ins" => Ok(self.mock_stores.clone()),
             _ => Err(not_found(view)),

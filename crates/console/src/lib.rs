@@ -211,6 +211,10 @@ impl ConsoleHandler for Console {
             .clone()
     }
 
+    fn proxy_feed(&self) -> &RequestFeed {
+        &self.backend.proxy_feed
+    }
+
     fn handle<'a>(&'a self, request: &'a IncomingRequest) -> BoxFuture<'a, ConsoleOutcome> {
         Box::pin(self.respond(request))
     }

@@ -27,6 +27,9 @@ pub trait ConsoleHandler: fmt::Debug + Send + Sync + 'static {
     /// their requests.
     fn feed(&self) -> RequestFeed;
 
+    /// Returns the feed for the requests that a proxy fails itself. The console merges it with the nodes' feeds.
+    fn proxy_feed(&self) -> &RequestFeed;
+
     /// Responds to a request, unless it is a KMS or STS request that the console's page has sent.
     fn handle<'a>(&'a self, request: &'a IncomingRequest) -> BoxFuture<'a, ConsoleOutcome>;
 

@@ -591,7 +591,7 @@ impl Handler for Endpoint {
                         api_faults,
                         (operation, region),
                         (&request, claim.as_ref()),
-                        &self.request_metrics,
+                        (&self.request_metrics, self.feed.as_ref()),
                         names,
                         execute,
                     )

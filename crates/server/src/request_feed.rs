@@ -106,6 +106,8 @@ struct FeedEntry {
     error: Option<(&'static str, String)>,
     /// The explanation, if the request was denied access.
     explanation: Option<Arc<Value>>,
+    /// The number of the injected fault that failed the request.
+    fault: Option<u64>,
 }
 
 /// The key that a request refers to.
@@ -310,6 +312,7 @@ impl FeedEntry {
             "error": self.error.as_ref().map(|(code, _)| code),
             "message": self.error.as_ref().map(|(_, message)| message),
             "why": self.explanation.as_deref(),
+            "fault": self.fault,
         });
         RecentCall {
             number: self.number,

@@ -3,6 +3,7 @@
 use futures_util::future::join_all;
 use keyrum_control::admin_client::AdminClient;
 use keyrum_control::http::JsonResult;
+use keyrum_server::FeedPage;
 use keyrum_types::Region;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -26,12 +27,16 @@ impl ExplainRequest {
     }
 }
 
-/// Returns the most recent requests of all nodes, merged by time.
+/// Returns the most recent requests of the proxy and of all nodes, merged by time. The proxy counts as the first node.
 ///
 /// Each node numbers its own requests. The response's `last` is a cursor that holds each node's latest number,
 /// separated by dots. A client passes it back as `after` to get only newer requests. The `number` that identifies one
 /// request has the form `NODE_INDEX.NUMBER`.
-pub(super) async fn recent_calls(nodes: Vec<AdminClient>, query: &Query) -> JsonResult {
+pub(super) async fn recent_calls(
+    proxy_page: impl Fn(Query) -> Option<FeedPage>,
+    nodes: Vec<AdminClient>,
+    query: &Query,
+) -> JsonResult {
     let text = |name: &str| query.get(name).map_or("", String::as_str);
     let cursors: Vec<_> = text("after").split('.').collect();
     let cursor_of = |node_index: usize| {
@@ -39,7 +44,7 @@ pub(super) async fn recent_calls(nodes: Vec<AdminClient>, query: &Query) -> Json
         cursor.filter(|cursor| !cursor.is_empty()).unwrap_or("0")
     };
     let selected_request = text("number").split_once('.');
-    let queries = nodes.iter().enumerate().map(async |(node_index, admin)| {
+    let query_of = |node_index: usize| {
         let mut node_query = query.clone();
         node_query.insert("after".to_owned(), cursor_of(node_index).to_owned());
         // If the query selects a single request, the other nodes get number 0, which no request has.
@@ -51,14 +56,19 @@ pub(super) async fn recent_calls(nodes: Vec<AdminClient>, query: &Query) -> Json
             };
             node_query.insert("number".to_owned(), number.to_owned());
         }
-        admin.calls(&node_query).await
-    });
+        node_query
+    };
+    let queries = (1..)
+        .zip(&nodes)
+        .map(async |(index, admin)| admin.calls(&query_of(index)).await.ok());
+    let mut pages = join_all(queries).await;
+    pages.insert(0, proxy_page(query_of(0)));
     // Merge the nodes' pages, and add up their counts of all requests, of matching requests and of evicted requests.
     let (mut next_cursors, mut calls) = (Vec::new(), Vec::new());
     let (mut all, mut found, mut gone) = (0, 0, 0);
-    for (node_index, page) in join_all(queries).await.into_iter().enumerate() {
+    for (node_index, page) in pages.into_iter().enumerate() {
         // Keep the cursor of an unreachable node, so that the next query resumes from the same position.
-        let Ok(page) = page else {
+        let Some(page) = page else {
             next_cursors.push(cursor_of(node_index).to_owned());
             continue;
         };

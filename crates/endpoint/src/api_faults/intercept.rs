@@ -1,5 +1,7 @@
 //! Wraps each KMS call at a test cluster's endpoint, to log it and to apply the active API faults.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use http_body_util::Full;
 use hyper::Response;
 use hyper::body::Bytes;
@@ -8,7 +10,9 @@ use keyrum_server::http::{Breakage, IncomingRequest, error_response};
 use keyrum_server::metrics::{RequestMetrics, RequestTimer};
 use keyrum_server::protocol::model::Operation;
 use keyrum_server::sigv4::SignatureClaim;
+use keyrum_server::{ApiError, FeedRecorder, RequestFeed};
 use keyrum_types::Region;
+use tokio::time::Instant;
 
 use super::{ApiFaults, FAULT_HEADER, InjectedError, KeyAndCallerNames};
 
@@ -17,12 +21,12 @@ const BEFORE_EXECUTION: bool = false;
 const AFTER_EXECUTION: bool = true;
 
 /// Logs a call and runs `execute`, unless a fault responds first. `names` is awaited only if a fault needs the key or
-/// caller.
+/// caller. A call that a fault fails is also added to `feed`, which lists only the responses of nodes otherwise.
 pub(crate) async fn intercept(
     faults: &ApiFaults,
     (operation, region): (&'static Operation, Option<Region>),
     (request, claim): (&IncomingRequest, Option<&SignatureClaim<'_>>),
-    metrics: &RequestMetrics,
+    (metrics, feed): (&RequestMetrics, Option<&RequestFeed>),
     names: impl Future<Output = KeyAndCallerNames>,
     execute: impl Future<Output = Response<Full<Bytes>>>,
 ) -> Response<Full<Bytes>> {
@@ -32,7 +36,21 @@ pub(crate) async fn intercept(
     // A request for an unknown Region gets its usual error.
     let response = match region.filter(|_| faults.has_active()) {
         Some(region) => {
-            execute_with_faults(faults, ticket, operation, &region, metrics, names, execute).await
+            let (started_at, is_listed) = (Instant::now(), AtomicBool::new(false));
+            let on_failure = |fault, error: &ApiError| {
+                faults.log.set_fault(ticket, fault);
+                // A silence ends with an error, which is not a second failure.
+                if !is_listed.swap(true, Ordering::Relaxed)
+                    && let Some(mut recorder) = FeedRecorder::begin(feed, operation, request)
+                {
+                    recorder.set_region(&region);
+                    recorder.end_at_endpoint(request, error, Some(fault), started_at.elapsed());
+                }
+            };
+            execute_with_faults(
+                faults, on_failure, operation, &region, metrics, names, execute,
+            )
+            .await
         }
         None => execute.await,
     };
@@ -41,10 +59,10 @@ pub(crate) async fn intercept(
 }
 
 /// Applies the faults that act before execution, then executes the request, and then applies those that act after it.
-/// `ticket` identifies the call in the call log.
+/// `on_failure` receives the number and the error of a fault that fails the request.
 async fn execute_with_faults(
     faults: &ApiFaults,
-    ticket: u64,
+    on_failure: impl Fn(u64, &ApiError),
     operation: &'static Operation,
     region: &Region,
     metrics: &RequestMetrics,
@@ -58,7 +76,7 @@ async fn execute_with_faults(
         false => KeyAndCallerNames::default(),
     };
     // A fault that withholds the response is logged at once, because the client may disconnect while it waits.
-    let on_silence = |fault| faults.log.set_fault(ticket, fault);
+    let on_silence = |fault| on_failure(fault, &ApiError::server("NoResponse", ""));
     let operation_name = operation.name;
     if let Some(injected) = faults
         .apply(operation_name, region, &names, BEFORE_EXECUTION, on_silence)
@@ -66,6 +84,7 @@ async fn execute_with_faults(
     {
         metrics.record(&timer, Some(injected.error.code));
         metrics.faulted(&timer, injected.error.code);
+        on_failure(injected.number, &injected.error);
         return injected.respond(None);
     }
     let response = execute.await;
@@ -79,6 +98,7 @@ async fn execute_with_faults(
     {
         Some(injected) => {
             metrics.faulted(&timer, injected.error.code);
+            on_failure(injected.number, &injected.error);
             injected.respond(Some(response))
         }
         None => response,

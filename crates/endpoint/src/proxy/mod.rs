@@ -52,7 +52,7 @@ use keyrum_server::metrics::{self, RequestMetrics, RequestTimer};
 use keyrum_server::paths::RESOLVE_NAMES_HEADER;
 use keyrum_server::protocol::model::Operation;
 use keyrum_server::sigv4::SignatureClaim;
-use keyrum_server::{ApiError, iam, sts};
+use keyrum_server::{ApiError, FeedRecorder, RequestFeed, iam, sts};
 use keyrum_types::{NodeId, Region};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -405,6 +405,11 @@ impl Proxy {
         serde_json::from_slice(&body).ok()
     }
 
+    /// Returns the console's feed for the requests that the proxy fails itself.
+    fn feed(&self) -> Option<&RequestFeed> {
+        self.console.as_ref().map(|console| console.proxy_feed())
+    }
+
     async fn respond_to_kms(
         &self,
         operation: &'static Operation,
@@ -412,12 +417,22 @@ impl Proxy {
     ) -> Response<Full<Bytes>> {
         let mut timer = RequestTimer::kms(operation);
         let properties = (operation.is_read_only, operation.may_generate_key_pair());
-        let span = request_span("endpoint", operation, request);
+        let (span, started_at) = (request_span("endpoint", operation, request), Instant::now());
         let response = self
             .send_to_region(request, properties, &mut timer, &span)
             .await;
         let response = response.unwrap_or_else(|error| {
             span.record_error(error.code, error.status >= 500);
+            let feed = self
+                .feed()
+                .filter(|_| !console::is_page_read(operation, &request.parts));
+            if let Some(mut recorder) = FeedRecorder::begin(feed, operation, request) {
+                let claim = SignatureClaim::parse(&request.parts).ok();
+                if let Some(region) = claim.and_then(|claim| self.region_of(claim.as_ref())) {
+                    recorder.set_region(&region);
+                }
+                recorder.end_at_endpoint(request, &error, None, started_at.elapsed());
+            }
             error_response(&error)
         });
         self.request_metrics.record_response(&timer, &response);
@@ -606,7 +621,7 @@ impl Handler for Proxy {
                         api_faults,
                         (operation, region),
                         (&request, claim.as_ref()),
-                        &self.request_metrics,
+                        (&self.request_metrics, self.feed()),
                         names,
                         execute,
                     )

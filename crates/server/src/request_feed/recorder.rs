@@ -16,6 +16,7 @@ use crate::http::IncomingRequest;
 use crate::protocol::error::ApiError;
 use crate::protocol::json;
 use crate::protocol::model::Operation;
+use crate::sigv4::SignatureClaim;
 
 /// The request members that name a key, in order of precedence.
 const KEY_MEMBERS: [&str; 4] = ["KeyId", "SourceKeyId", "TargetKeyId", "AliasName"];
@@ -118,6 +119,29 @@ impl FeedRecorder {
         if let Some(explanation) = explanation {
             keyrum_runtime::spawn(async move { feed.explain(number, explanation).await });
         }
+    }
+
+    /// Adds a request that the endpoint has failed itself, perhaps because of the injected `fault`. No node has
+    /// resolved its names, so the entry shows the key as the request wrote it, and the access key ID as the caller.
+    pub fn end_at_endpoint(
+        mut self,
+        request: &IncomingRequest,
+        error: &ApiError,
+        fault: Option<u64>,
+        duration: Duration,
+    ) {
+        let claim = SignatureClaim::parse(&request.parts).ok().flatten();
+        let agent = request.parts.headers.get("user-agent");
+        let key = key_identifier(&request.body).map(Cow::into_owned);
+        let entry = &mut self.entry;
+        entry.principal = claim.map_or(String::new(), |claim| claim.access_key().to_owned());
+        entry.user_agent =
+            String::from_utf8_lossy(agent.map_or(&[], |agent| agent.as_bytes())).into();
+        entry.key = key.map_or(RequestKey::Absent, RequestKey::Unresolved);
+        entry.fault = fault;
+        // The messages of injected errors do not echo arbitrary input.
+        self.is_validated = fault.is_some();
+        self.end(Some(error), duration);
     }
 }
 
