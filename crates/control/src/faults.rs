@@ -24,6 +24,7 @@ mod key_stores;
 mod plan;
 mod report;
 mod request;
+mod unknown_key;
 
 pub use error::FaultError;
 pub use inject::{InjectionResult, inject};

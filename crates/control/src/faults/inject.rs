@@ -24,6 +24,7 @@ use super::injector::FaultInjector;
 use super::key_stores::MockStore;
 use super::plan::{self, AffectedLinks};
 use super::request::{FaultAction, FaultRequest};
+use super::unknown_key;
 use crate::ControlError;
 use crate::discovery::leader::{OrLeader, leader};
 use crate::supervisor::protocol::{ApiFaultRequest, Corruption, Request};
@@ -44,6 +45,9 @@ pub struct InjectionResult {
     pub number: Option<u64>,
     /// One line that describes the fault to the user.
     pub message: String,
+    /// Why the fault may never take effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// Injects a fault on all of its targets, or on none.
@@ -52,6 +56,18 @@ pub async fn inject(
     request: FaultRequest,
 ) -> Result<InjectionResult, ControlError> {
     request.validate()?;
+    let warning = unknown_key::warning(injector, &request.spec).await;
+    let injected = execute(injector, request).await?;
+    Ok(InjectionResult {
+        warning,
+        ..injected
+    })
+}
+
+async fn execute(
+    injector: &FaultInjector,
+    request: FaultRequest,
+) -> Result<InjectionResult, ControlError> {
     let injection = Injection {
         injector,
         for_ms: request.for_ms,
@@ -300,6 +316,7 @@ impl Injection<'_> {
         Ok(InjectionResult {
             number: None,
             message: format!("{message} {until}"),
+            warning: None,
         })
     }
 
@@ -320,6 +337,7 @@ impl Injection<'_> {
         Ok(InjectionResult {
             number: None,
             message: self.injector.cluster.execute(request).await?,
+            warning: None,
         })
     }
 
@@ -328,6 +346,7 @@ impl Injection<'_> {
         InjectionResult {
             number: Some(number),
             message: describe::injected(number, description, self.for_ms),
+            warning: None,
         }
     }
 }

@@ -99,6 +99,12 @@ impl MockStores {
         }
     }
 
+    /// Returns whether a store has a key with this name, or cannot list its keys.
+    pub(super) fn may_have(&self, key: &str) -> bool {
+        let mut lists = self.mocks.iter().map(|(_, mock)| mock.keys().ok());
+        lists.any(|keys| keys.is_none_or(|keys| keys.iter().any(|name| name == key)))
+    }
+
     pub(super) fn active(&self) -> Result<Vec<StoreFault>, FaultError> {
         self.collect_faults(MockKeyStore::active_faults)
     }

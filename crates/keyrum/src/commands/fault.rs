@@ -37,7 +37,14 @@ async fn inject(controller: &Controller, request: FaultRequest) -> Result<ExitCo
         output::print_stderr("keyrum: interrupted; this command left no fault active");
         return Ok(ExitCode::from(INTERRUPTED));
     }
-    output::report(&format!("{}\n", injected.message), &json!(injected))?;
+    let mut text = format!("{}\n", injected.message);
+    text.extend(
+        injected
+            .warning
+            .iter()
+            .map(|warning| format!("warning: {warning}\n")),
+    );
+    output::report(&text, &json!(injected))?;
     Ok(ExitCode::SUCCESS)
 }
 

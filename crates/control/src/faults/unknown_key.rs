@@ -1,0 +1,71 @@
+//! Warns about a fault for a key that does not exist, which is usually a misspelled alias.
+//!
+//! Such a fault is still injected, because a test may create the key or alias afterwards.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use keyrum_types::Region;
+use keyrum_xks::KeyStoreFault;
+use tokio::time::timeout;
+
+use super::injector::FaultInjector;
+use super::request::FaultSpec;
+
+/// How long to wait for a node's list of keys. A paused node never responds.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns a warning if the fault selects a key that is known not to exist.
+pub(super) async fn warning(injector: &FaultInjector, spec: &FaultSpec) -> Option<String> {
+    let (key, region) = match spec {
+        FaultSpec::Answer { key, region, .. } => (key.clone()?, region.as_ref()),
+        FaultSpec::Hold { key } => (key.clone()?.into(), None),
+        FaultSpec::Store {
+            fault: KeyStoreFault::StoreForgets { key } | KeyStoreFault::StoreRotates { key },
+            ..
+        } => {
+            let key = key.as_ref().filter(|key| !injector.stores.may_have(key))?;
+            return Some(format!(
+                "the mock key stores have no key {key}, so the fault has no effect yet; use the external key's ID"
+            ));
+        }
+        _ => return None,
+    };
+    // An AWS managed key is created on first use.
+    if key.contains("alias/aws/") || may_exist(injector, &key, region).await {
+        return None;
+    }
+    let place = region.map_or("any Region", Region::as_str);
+    Some(format!(
+        "{key} matches no key in {place}, so the fault has no effect yet; check the name, or create the key first"
+    ))
+}
+
+/// Returns whether a node has the key, or a Region has no node that responds. A follower may lack a new key.
+async fn may_exist(injector: &FaultInjector, key: &str, region: Option<&Region>) -> bool {
+    let query = BTreeMap::from([("search".to_owned(), key.to_owned())]);
+    let nodes = injector.nodes.iter();
+    let nodes = nodes.filter(|(node, _)| region.is_none_or(|region| *region == node.region));
+    let lookups = nodes.map(async |(node, admin)| {
+        let page = timeout(LOOKUP_TIMEOUT, admin.keys(&query)).await;
+        let has_key = page.ok().and_then(Result::ok).map(|page| {
+            // The search also finds longer names and descriptions.
+            let mut rows = page.keys.iter();
+            page.found > page.keys.len()
+                || rows.any(|row| {
+                    let mut aliases = row.details["aliases"].as_array().into_iter().flatten();
+                    key.ends_with(&row.id)
+                        || aliases
+                            .any(|alias| alias.as_str().is_some_and(|alias| key.ends_with(alias)))
+                })
+        });
+        (&node.region, has_key)
+    });
+    let mut by_region: BTreeMap<&Region, Option<bool>> = BTreeMap::new();
+    for (region, has_key) in join_all(lookups).await {
+        let known = by_region.entry(region).or_default();
+        *known = has_key.max(*known);
+    }
+    by_region.values().any(|has_key| *has_key != Some(false))
+}
