@@ -123,15 +123,77 @@ pub(crate) fn last_lines(output: &[OutputLine], lines_max: usize) -> Vec<String>
             false => (*line).to_owned(),
         }
     };
-    lines[end.saturating_sub(lines_max)..end]
-        .iter()
-        .map(shortened)
-        .collect()
+    let start = end.saturating_sub(lines_max);
+    // A stack and the error's properties can push the message out of the excerpt.
+    let excerpt = match error_heading(&lines).filter(|heading| *heading < start) {
+        Some(heading) => {
+            let (message, rest) = (lines_max / 2, end + 1 - lines_max.div_ceil(2));
+            [
+                &lines[heading..heading + message],
+                &["..."],
+                &lines[rest..end],
+            ]
+            .concat()
+        }
+        None => lines[start..end].to_vec(),
+    };
+    excerpt.iter().map(shortened).collect()
+}
+
+/// Returns the index of the last line such as `TypeError: message` that a stack or the error's properties follow, as in
+/// JavaScript and Java. The errors in a `cause` are indented or prefixed, and count only if there is no other.
+/// pytest marks the lines of a message with `E`.
+fn error_heading(lines: &[&str]) -> Option<usize> {
+    /// How many lines a message can have before its stack.
+    const MESSAGE_LINES_MAX: usize = 12;
+    let has_stack = |index: &usize| {
+        let line = lines[*index].trim_start().trim_start_matches('[');
+        let name = line.split([':', ' ']).next().unwrap_or_default();
+        let class = name.rsplit('.').next().unwrap_or_default();
+        let mut following = lines[index + 1..].iter().take(MESSAGE_LINES_MAX);
+        class.starts_with(char::is_uppercase)
+            && [":", " ["]
+                .iter()
+                .any(|next| line[name.len()..].starts_with(next))
+            && (line.ends_with("] {") || following.any(|line| line.trim_start().starts_with("at ")))
+    };
+    let is_pytest_error = |index: usize| lines[index].starts_with("E   ");
+    let is_heading = |index: &usize| {
+        has_stack(index) || *index > 0 && is_pytest_error(*index) && !is_pytest_error(index - 1)
+    };
+    let indent = |index: &usize| lines[*index].len() - lines[*index].trim_start().len();
+    (0..lines.len()).rev().filter(is_heading).min_by_key(indent)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Catches an excerpt in which a stack, a cause or an error's properties have displaced the message.
+    #[test]
+    fn the_excerpt_has_the_error_message() {
+        let properties = "  '$fault': 'client',\n  '$metadata': {\n    attempts: 1,\n    delay: 0\n  },\n  \
+                          __type: 'ThrottlingException'\n}\nNode.js v22";
+        for heading in [
+            "ServiceUnavailable: order 17\n    at save (a.js:1:1) {",
+            "AssertionError [ERR_ASSERTION]: order 17\n+ actual\n    at save (a.js:1:1) {",
+            "[Error: order 17] {",
+            "E   assert 'order 17' in []\nE    +  where [] = orders()",
+            "Error: order 17\n    at save (a.js:1:1) {\n  [cause]: TypeError: no\n      at send (b.js:1:1)",
+        ] {
+            let text = format!("Warning: old\n    at main (a.js:1:1)\n{heading}\n{properties}");
+            let line = |line: &str| OutputLine {
+                at_us: 0,
+                error: true,
+                line: line.to_owned(),
+            };
+            let excerpt = last_lines(&Vec::from_iter(text.lines().map(line)), 6);
+            assert!(
+                excerpt.len() == 6 && excerpt[0].contains("order 17"),
+                "{excerpt:#?}"
+            );
+        }
+    }
 
     /// Catches a frame of a stack trace that is not recognized, and an address that is taken for one.
     #[test]
