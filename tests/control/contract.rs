@@ -185,7 +185,10 @@ async fn check_api_faults(cluster: &ControlledCluster) {
             "fault answer ThrottlingException DescribeKey --key {id}"
         ))
         .await;
-    assert!(injected.starts_with("fault 1:"), "{injected}");
+    assert!(
+        injected.starts_with("fault 1:") && !injected.contains("warning"),
+        "{injected}"
+    );
     wait::until_true("throttling", wait::LONG, async || {
         error_of(cluster, "DescribeKey", &keys[0]).await == "ThrottlingException"
     })
@@ -202,6 +205,35 @@ async fn check_api_faults(cluster: &ControlledCluster) {
     cluster
         .assert_rejected("fault heal 1", "there is no fault 1")
         .await;
+}
+
+/// Catches a fault for a misspelled key that is injected without a warning, and a warning about a key that exists.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fault_for_an_unknown_key_warns() {
+    let cluster = ControlledCluster::start(RunMode::Dev).await;
+    let key = cluster.call_until_ok("CreateKey", &json!({})).await;
+    let arn = key["KeyMetadata"]["Arn"].as_str().unwrap();
+    let alias = json!({ "AliasName": "alias/apps", "TargetKeyId": arn });
+    cluster.call_until_ok("CreateAlias", &alias).await;
+    for (fault, warns) in [
+        ("answer reset --key alias/apps", false),
+        ("answer reset --key alias/app", true),
+        ("answer reset --key alias/aws/s3", false),
+        (&format!("answer reset --key {arn}"), false),
+        (
+            &format!(
+                "answer reset --key {}",
+                arn.replace(FIRST_REGION, SECOND_REGION)
+            ),
+            true,
+        ),
+        (&format!("hold --key {arn}"), false),
+        ("hold --key 11111111-1111-4111-8111-111111111111", true),
+        ("store-forgets no-such-key", true),
+    ] {
+        let printed = cluster.run(&format!("fault {fault}")).await;
+        assert_eq!(printed.contains("\nwarning: "), warns, "{fault}: {printed}");
+    }
 }
 
 async fn check_key_store_faults(cluster: &ControlledCluster) {
@@ -416,6 +448,20 @@ async fn check_console_heal_all(cluster: &ControlledCluster) {
     let page = page.text();
     let (_, token) = page.split_once(r#"name="keyrum-token" content=""#).unwrap();
     let token_length = 64;
+    // The Calls page lists a request that a fault has failed, although no node has received it.
+    cluster
+        .call("ListGrants", &json!({ "KeyId": "alias/app" }))
+        .await;
+    let calls = RawRequest::keyrum_route("GET", "console/calls?operation=ListGrants")
+        .header("x-keyrum-console", &token[..token_length]);
+    let calls = calls.send(&cluster.endpoint).await.unwrap().json();
+    let call = &calls["calls"][0];
+    assert!(
+        call["error"] == "ThrottlingException"
+            && call["key"] == "alias/app"
+            && call["fault"].is_u64(),
+        "{calls}"
+    );
     let mut heal = RawRequest::keyrum_route("POST", "console/nodes")
         .header("x-keyrum-console", &token[..token_length]);
     heal.body = br#"{"do":"heal"}"#.into();
