@@ -4,6 +4,7 @@
 //! failed cases into *findings*. It exits with 0 if the command passes, 1 if there are findings, and 3 if it is
 //! inconclusive.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -108,7 +109,7 @@ for _ in 1 2 3; do kms Encrypt '{"KeyId":"alias/app","Plaintext":"c2VjcmV0"}' >/
         "{}",
         exploration.text
     );
-    assert_eq!(exploration.json["calls"].as_array().unwrap().len(), 3);
+    assert_eq!(exploration.json["calls"].as_array().unwrap().len(), 4);
     assert_eq!(exploration.verdict(1, "stale-read"), "passed");
     assert_eq!(exploration.verdict(2, "outage"), "no-failover");
     // The reports escape the script's output, and omit the plaintext.
@@ -294,6 +295,7 @@ fn a_hang_is_a_finding() {
 fn explore_with_key(flags: &[&str], script: &str) -> ExplorationOutput {
     const FUNCTIONS: &str = r#"
 encrypt() { kms Encrypt '{"KeyId":"alias/app","Plaintext":"c2VjcmV0"}'; }
+data_key() { kms GenerateDataKey '{"KeyId":"alias/app","KeySpec":"AES_256"}'; }
 blob() { grep -o '"CiphertextBlob":"[^"]*"'; }
 "#;
     let directory = tempfile::tempdir().unwrap();
@@ -336,6 +338,26 @@ fn harm_is_a_finding_and_its_repair_is_not() {
             "the command expects an alias to keep its key",
         ),
         (
+            &["--fault=alias-moved", "--call=Encrypt"],
+            r#"[[ $(encrypt | id) == $(kms DescribeKey '{"KeyId":"alias/app"}' | grep -o 'arn:[^"]*') ]]"#,
+            r#"kms DescribeKey "{\"KeyId\":\"$(encrypt | id)\"}""#,
+            "the command expects an alias to keep its key",
+        ),
+        // Two secrets, whose calls differ only in the plaintext.
+        (
+            &["--fault=throttle"],
+            r#"for text in YQ== Yg==; do kms Encrypt "{\"KeyId\":\"alias/app\",\"Plaintext\":\"$text\"}"; done; true"#,
+            r#"for text in YQ== Yg==; do retry Encrypt "{\"KeyId\":\"alias/app\",\"Plaintext\":\"$text\"}"; done"#,
+            "the command reports success although Encrypt never succeeded",
+        ),
+        // Only the second of two identical calls is swallowed.
+        (
+            &["--fault=key-disabled"],
+            "data_key || exit 1; data_key; true",
+            "data_key && data_key",
+            "the command reports success although GenerateDataKey never succeeded",
+        ),
+        (
             &["--fault=short-page"],
             "kms ListKeys {}",
             r#"next=$(kms ListKeys {} | grep -o 'Marker":"[^"]*"') || exit 0; kms ListKeys "{\"$next}" | grep KeyId"#,
@@ -346,6 +368,160 @@ fn harm_is_a_finding_and_its_repair_is_not() {
         assert_eq!(exploration.titles(), [title], "{}", exploration.text);
         let exploration = explore_with_key(flags, repaired);
         assert_eq!(exploration.code, 0, "{}", exploration.text);
+    }
+}
+
+/// Catches a selector that matches nothing without a word, and a warning about one that matches.
+#[test]
+fn unmatched_selectors_are_reported() {
+    let accepted = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&accepted, "Encrypt throttle\nDecrypt *\n").unwrap();
+    let accept = format!("--accept={}", accepted.path().display());
+    let flags = [
+        &accept,
+        "--call=Encrypt,Sign",
+        "--exclude=eu-*/*",
+        "--fault=throttle,short-page",
+        "--must-fail-over",
+    ];
+    let exploration = explore_with_key(&flags, "encrypt");
+    let warnings = exploration
+        .text
+        .lines()
+        .filter_map(|line| line.strip_prefix("Warning: "));
+    let selectors: Vec<_> = warnings
+        .filter_map(|line| line.split(" matches").next()?.split(" applies").next())
+        .collect();
+    let expected = [
+        "--call=Sign",
+        "--exclude=eu-*/*",
+        "--fault=short-page",
+        "--must-fail-over=cryptographic",
+        "--accept line 2 (Decrypt *)",
+    ];
+    assert_eq!(
+        (exploration.code, selectors),
+        (0, expected.to_vec()),
+        "{}",
+        exploration.text
+    );
+
+    let exploration = explore_with_key(
+        &["--fault=outage", "--must-fail-over=us-east1/Encrypt"],
+        "encrypt",
+    );
+    assert_eq!(exploration.code, 3, "{}", exploration.text);
+    assert!(
+        exploration
+            .text
+            .contains("us-east1/Encrypt matches no call")
+    );
+}
+
+/// Catches one finding for each fault and each call of a keyring that needs all of its keys, and advice that fits
+/// only the case that happened to finish first.
+#[test]
+fn a_missing_failover_is_one_finding() {
+    let flags = [
+        "--must-fail-over",
+        "--fault=key-disabled,burst,outage,outage-refused",
+        "--jobs=2",
+    ];
+    let exploration = explore_with_key(&flags, "data_key && encrypt");
+    let explanation = exploration.json["findings"][0]["explanation"]
+        .as_str()
+        .unwrap();
+    assert!(explanation.contains("keyring"), "{explanation}");
+    let title = "encryption does not fail over to another Region";
+    assert_eq!(exploration.titles(), [title], "{}", exploration.text);
+    assert_eq!(
+        exploration.json["findings"][0]["cases"]
+            .as_array()
+            .unwrap()
+            .len(),
+        8
+    );
+}
+
+/// Catches a progress line that names a case that has ended. The throttled case starts last and ends first.
+#[test]
+fn the_progress_names_a_running_case() {
+    let flags = ["--fault=silence,throttle", "--jobs=2", "--timeout=7s"];
+    let exploration = explore_with_key(&flags, "encrypt || encrypt");
+    let mut progress = exploration
+        .text
+        .lines()
+        .filter(|line| line.contains("cases explored"));
+    assert!(
+        progress.next_back().unwrap().contains(" silence"),
+        "{}",
+        exploration.text
+    );
+}
+
+/// Explores a command without and with checks and requirements, and asserts that each addition keeps every finding with
+/// all of its cases.
+fn assert_evidence_adds_up(check: &str, explore: impl Fn(&[&str]) -> ExplorationOutput) {
+    let findings = |flags: &[&str]| {
+        let exploration = explore(flags);
+        assert_ne!(exploration.code, 3, "{}", exploration.text);
+        let findings = exploration.json["findings"].as_array().unwrap().iter();
+        let cases = findings.flat_map(|finding| {
+            let cases = finding["cases"].as_array().unwrap().iter();
+            cases.map(|case| format!("{case}: {}", finding["title"]))
+        });
+        cases.collect::<BTreeSet<_>>()
+    };
+    let check = format!("--check={check}");
+    let (plain, strictest) = (findings(&[]), findings(&[&check, "--must-fail-over"]));
+    assert!(!strictest.is_empty());
+    for flag in [&check, "--must-fail-over"] {
+        let stricter = findings(&[flag]);
+        assert!(
+            plain.is_subset(&stricter),
+            "{flag}: {plain:#?} {stricter:#?}"
+        );
+        assert!(
+            stricter.is_subset(&strictest),
+            "{flag}: {stricter:#?} {strictest:#?}"
+        );
+    }
+}
+
+/// Catches a check that switches off the built-in detection, that replaces another finding of its case, or that hides
+/// the calls to which its case leads.
+#[test]
+fn evidence_adds_up() {
+    let script =
+        "rm -f leak; kms ListKeys {} || exit 1; encrypt || { touch leak; data_key; }; true";
+    assert_evidence_adds_up("test ! -e leak", |flags| {
+        explore_with_key(
+            &[flags, &["--fault=short-page,throttle,key-disabled"]].concat(),
+            script,
+        )
+    });
+}
+
+/// Catches a finding in an example that disappears with a check or a requirement.
+#[test]
+fn extended_evidence_adds_up_in_the_examples() {
+    if !keyrum_prerequisites::boto3() {
+        return;
+    }
+    for (example, faults) in [
+        ("export.py", "--fault=key-disabled"),
+        ("failover.py", "--fault=key-disabled,outage"),
+        ("retry.py", "--fault=error-after"),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let example = format!("{}/../examples/{example}", env!("CARGO_MANIFEST_DIR"));
+        assert_evidence_adds_up("! grep -s card.4111 export.txt", |flags| {
+            explore_command(
+                directory.path(),
+                &[flags, &[faults]].concat(),
+                &["python3", &example],
+            )
+        });
     }
 }
 

@@ -203,7 +203,7 @@ impl keyrum_endpoint::ControlApi for ControlServer {
 }
 
 /// Parses the query of `GET /_keyrum/calls`.
-fn parse_call_filter(query: &str) -> Result<CallFilter, HttpError> {
+pub fn parse_call_filter(query: &str) -> Result<CallFilter, HttpError> {
     let mut filter = CallFilter::default();
     for (name, value) in form_pairs(query) {
         match name.as_str() {

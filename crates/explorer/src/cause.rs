@@ -33,16 +33,16 @@ pub(crate) enum Cause {
     Transition(String),
     /// The command failed over to another Region, where this operation failed with this error.
     FailoverRejected(String, String),
-    /// The command did not survive an outage of this Region that began at this operation.
-    Outage(String, String),
     /// The command exceeded the timeout after a fault in this operation.
     Hang(String),
-    /// The command did not fail over under this lasting fault, which is not an outage, in this operation.
-    NoFailover(Fault, String),
+    /// This task did not fail over, whichever lasting fault or Region failed it. See [`task`].
+    NoFailover(String),
     /// The command failed after this change by an operator, or after a short page that it followed.
     Change(Fault),
     /// The user's check failed after a fault in this operation.
     CheckFailed(String),
+    /// A test reported that this invariant does not hold.
+    Violated(String),
     /// The command reported success, although this operation never succeeded.
     Ignored(String),
     /// The command kept running after the fault had healed, but did not work again.
@@ -106,11 +106,8 @@ impl Cause {
             _ if let Some((summary, error)) = error_in_other_region => {
                 Self::FailoverRejected(summary.operation.clone(), error.clone())
             }
-            (_, Fault::Outage | Fault::OutageRefused, _) => {
-                Self::Outage(call.matcher.identity.region.clone(), operation)
-            }
-            _ if run.status.is_none() => Self::Hang(operation),
-            _ if fault.is_lasting() => Self::NoFailover(fault, operation),
+            _ if run.status.is_none() && !fault.is_outage() => Self::Hang(operation),
+            _ if fault.is_lasting() => Self::NoFailover(task(operation)),
             (_, Fault::StaleRead, _) => {
                 Self::Stale(call.matcher.identity.depends_on.clone().unwrap_or_default())
             }
@@ -163,12 +160,7 @@ impl Cause {
             Self::FailoverRejected(operation, error) => {
                 format!("after a failover, {operation} fails with {error}")
             }
-            Self::Outage(region, operation) => {
-                format!("{operation} does not fail over in an outage of {region}")
-            }
-            Self::NoFailover(fault, operation) => {
-                format!("{operation} does not fail over under the fault {fault}")
-            }
+            Self::NoFailover(task) => format!("{task} does not fail over to another Region"),
             Self::Change(Fault::AliasMoved) => {
                 "the command expects an alias to keep its key".to_owned()
             }
@@ -178,6 +170,7 @@ impl Cause {
             }
             Self::Change(_) => "the command fails on a list with several pages".to_owned(),
             Self::CheckFailed(operation) => format!("the check fails after a fault in {operation}"),
+            Self::Violated(invariant) => format!("an invariant does not hold: {invariant}"),
             Self::Ignored(operation) => {
                 format!("the command reports success although {operation} never succeeded")
             }
@@ -332,12 +325,13 @@ impl Cause {
             Self::Transition(_) => {
                 "On AWS this takes an unknown time. Poll the state until it is final, instead of sleeping."
             }
-            Self::Outage(..) | Self::FailoverRejected(..) => {
-                "To fail over, catch connection errors as well as error responses, and call another Region with the ARN of \
-                 the replica key in that Region."
+            Self::FailoverRejected(_, error) => failover_advice(error),
+            Self::NoFailover(_) if fault == Fault::OutageRefused => {
+                "SDKs report this with another exception type than an error response. Fail over on connection errors too."
             }
-            Self::NoFailover(..) => {
-                "--must-fail-over selects this call. Fail over on throttling, timeouts and a disabled key too."
+            Self::NoFailover(_) => {
+                "--must-fail-over selects this call. On each of this finding's faults, continue with a replica key in \
+                 another Region. A keyring that encrypts with the keys of several Regions needs all of them."
             }
             Self::Change(Fault::AliasMoved) => {
                 "Store the key ARN from the response with the ciphertext or signature, and use that ARN to decrypt or \
@@ -353,13 +347,16 @@ impl Cause {
                 "A page can have fewer items than the limit, or none. Pass NextMarker as Marker until Truncated is \
                  false, and use the items of all pages. The SDK's paginators do this."
             }
+            Self::Violated(_) => {
+                "Look for a handler that discards the error, and at what the code writes before this call has succeeded."
+            }
             Self::CheckFailed(_) => {
                 "Then the check failed. Look at what the command writes or deletes before this call has succeeded, and at \
                  what it does after the fault."
             }
             Self::Ignored(_) => {
                 "Look for a handler that discards the error, and continues with plaintext or without the data. If the \
-                 command handles the failure safely, prove that with --check, or accept the finding."
+                 command handles the failure safely, accept the finding."
             }
             Self::NoRecovery => {
                 "It kept running, but did not use KMS again. Look for a cached error, a rejected promise that is reused, \
@@ -381,10 +378,63 @@ impl Cause {
     }
 }
 
+/// Returns the task that an operation is part of. A keyring encrypts with GenerateDataKey in one Region and with Encrypt
+/// in the others, and all of these calls fail for one reason.
+fn task(operation: String) -> String {
+    if operation == "Encrypt" || operation.starts_with("GenerateDataKey") {
+        return "encryption".to_owned();
+    }
+    operation
+}
+
+/// Returns advice for an error of the Region that the command failed over to.
+fn failover_advice(error: &str) -> &'static str {
+    match error {
+        "AccessDeniedException" => {
+            "A replica key has its own key policy and grants, which KMS does not synchronize. Allow the caller in the \
+             replica's policy, and check that its IAM policy covers the replica's ARN."
+        }
+        "NotFoundException" => {
+            "Keys and aliases belong to one Region. Replicate the key and create its alias in the other Region, and use \
+             the ARN of the replica key there."
+        }
+        "IncorrectKeyException" | "InvalidCiphertextException" => {
+            "Only a replica of the same multi-Region key can decrypt the data. Use the ARN of the replica key in the other \
+             Region, and the same encryption context."
+        }
+        "DisabledException" | "KMSInvalidStateException" => {
+            "A replica key has its own state. Check that it is enabled, and no longer being created."
+        }
+        _ => {
+            "The failover reached the other Region, so look for the cause of this error in the request that it sent there."
+        }
+    }
+}
+
 /// Returns the kind of resource that an operation creates.
 fn created_resource(operation: &str) -> &'static str {
     match operation {
         "CreateGrant" => "grant",
         _ => "key",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches advice about connections or ARNs for a failover that reached a replica and was denied.
+    #[test]
+    fn the_advice_fits_the_error_after_a_failover() {
+        for (error, expected) in [
+            ("AccessDeniedException", "replica's policy"),
+            ("NotFoundException", "its alias"),
+        ] {
+            let cause = Cause::FailoverRejected("Decrypt".to_owned(), error.to_owned());
+            assert!(
+                cause.advice(Fault::OutageRefused).contains(expected),
+                "{error}"
+            );
+        }
     }
 }

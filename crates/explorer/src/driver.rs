@@ -26,6 +26,7 @@ use crate::identity::ObservedCall;
 use crate::pattern::AcceptRule;
 use crate::plan::{PlannedCall, PlannedCase, Planner};
 use crate::runner::{CaseOutcome, CaseRunner};
+use crate::selectors;
 use crate::session::{CommandRun, ExploreSession, Leftovers, RunSettings, shell};
 use crate::verdict::VerdictRules;
 
@@ -36,8 +37,8 @@ const LINES_SHOWN: usize = 6;
 pub(crate) struct Explorer<'o> {
     options: &'o ExploreOptions,
     accepted: Vec<AcceptRule>,
-    /// The cause of each finding, in the order of `result.findings`.
-    causes: Vec<Cause>,
+    /// The cause of each finding and the fault of its first case, in the order of `result.findings`.
+    causes: Vec<(Cause, Fault)>,
     result: Exploration,
 }
 
@@ -78,13 +79,19 @@ impl<'o> Explorer<'o> {
                 "There is no case to explore: no selected fault applies to a selected call. The command called {}.",
                 list(operations.collect::<BTreeSet<_>>())
             ));
+            selectors::report(
+                &mut self.result,
+                options,
+                &self.accepted,
+                &planner.candidates,
+            );
             return Ok(());
         }
         let runner = CaseRunner {
             rules: VerdictRules {
                 options,
                 leftovers: Leftovers::max_of(&[&first, &second]),
-                usual_calls: planner.known.clone(),
+                usual_calls: planner.usual_calls(),
                 usual_tail: first.tail().max(second.tail()),
             },
             accepted: &self.accepted.clone(),
@@ -100,8 +107,11 @@ impl<'o> Explorer<'o> {
         ));
         let mut parents = self.run_cases(sessions, &runner, &calls).await?;
         // An outage is the best parent, because it leaves the command no way back to the first call.
-        parents
-            .sort_by_key(|(case, _)| (!case.fault.is_outage(), case.fault, case.call.id.clone()));
+        // The cases that a check or a requirement can add come last, so that they take no call from another parent.
+        parents.sort_by_key(|(PlannedCase { call, fault }, _)| {
+            let is_optional = *fault == Fault::OutageRefused || call.id.contains('.');
+            (is_optional, !fault.is_outage(), *fault, call.id.clone())
+        });
         let calls = parents
             .iter()
             .flat_map(|(case, run)| planner.calls_after(case, run));
@@ -112,11 +122,18 @@ impl<'o> Explorer<'o> {
                 "keyrum: exploring {calls} that the command made only under a fault"
             ));
         }
-        self.run_cases(sessions, &runner, &calls).await.map(drop)
+        self.run_cases(sessions, &runner, &calls).await?;
+        selectors::report(
+            &mut self.result,
+            options,
+            &self.accepted,
+            &planner.candidates,
+        );
+        Ok(())
     }
 
-    /// Adds calls to the matrix, and runs their cases. Returns the passed cases that can lead to further calls, with
-    /// the calls of their runs.
+    /// Adds calls to the matrix, and runs their cases. Returns the cases that the command survived and that can lead to
+    /// further calls, with the calls of their runs.
     async fn run_cases(
         &mut self,
         sessions: &mut [ExploreSession],
@@ -146,11 +163,24 @@ impl<'o> Explorer<'o> {
         }
         let progress = &Progress::new(cases.len(), "cases explored".to_owned());
         let (queue, explorer) = (&RefCell::new(cases.into_iter()), &RefCell::new(self));
+        // The cases that are running, oldest first. The progress names the oldest, which is the one to wait for.
+        let running = &RefCell::new(Vec::new());
+        let show_running = || match &running.borrow()[..] {
+            [] => {}
+            [only] => progress.working_on(String::clone(only)),
+            [oldest, others @ ..] => {
+                progress.working_on(format!("{oldest}, and {} more", others.len()))
+            }
+        };
         let jobs = sessions.iter_mut().map(|session| async move {
             let (mut parents, next) = (Vec::new(), || queue.borrow_mut().next());
             while let Some((row, case)) = next() {
-                progress.working_on(format!("{} {}", case.call.id, case.fault));
+                let name = format!("{} {}", case.call.id, case.fault);
+                running.borrow_mut().push(name.clone());
+                show_running();
                 let outcome = runner.run(session, &case).await?;
+                running.borrow_mut().retain(|other| *other != name);
+                show_running();
                 explorer.borrow_mut().record(row, &case, &outcome, progress);
                 progress.step();
                 if outcome.is_service_down {
@@ -158,7 +188,10 @@ impl<'o> Explorer<'o> {
                         "the service did not recover; restart it, and --exclude the call",
                     ));
                 }
-                if outcome.verdict == Verdict::Passed && case.fault.can_be_parent() {
+                // A finding in this case must not hide the findings of the calls that it leads to.
+                let had_effect =
+                    !matches!(outcome.verdict, Verdict::NotReached | Verdict::NoEffect);
+                if outcome.run.succeeded() && had_effect && case.fault.can_be_parent() {
                     parents.push((case, outcome.run.observations.calls));
                 }
             }
@@ -269,6 +302,7 @@ impl<'o> Explorer<'o> {
                 },
                 accepted: false,
                 finding: None,
+                findings: Vec::new(),
                 replay: replay_command(self.options, call, *fault),
                 took_ms: 0,
             };
@@ -318,16 +352,21 @@ impl<'o> Explorer<'o> {
             self.result.notes.push(note);
         }
         let findings_before = self.result.findings.len();
-        let cause = outcome.cause.clone();
-        let cause =
-            cause.filter(|_| outcome.verdict.status() == Status::Failed && !outcome.accepted);
-        let finding = cause.map(|cause| self.add_to_finding(cause, run, call, fault));
+        let mut findings = Vec::new();
+        if outcome.verdict.status() == Status::Failed && !outcome.accepted {
+            for cause in &outcome.causes {
+                let number = self.add_to_finding(cause.clone(), run, call, fault);
+                if !findings.contains(&number) {
+                    findings.push(number);
+                }
+            }
+        }
         if let Some(cell) = self.result.calls[row].cases.get_mut(&fault) {
-            (cell.verdict, cell.accepted, cell.finding) =
-                (outcome.verdict, outcome.accepted, finding);
+            (cell.verdict, cell.accepted) = (outcome.verdict, outcome.accepted);
+            (cell.finding, cell.findings) = (findings.first().copied(), findings);
             cell.took_ms = millis(run.duration);
         }
-        if let Some(finding) = self.result.findings.get(findings_before) {
+        for finding in &self.result.findings[findings_before..] {
             progress.clear();
             output::print_stderr(&format!(
                 "keyrum: finding {}: {}",
@@ -344,28 +383,49 @@ impl<'o> Explorer<'o> {
         call: &PlannedCall,
         fault: Fault,
     ) -> usize {
-        let existing = self.causes.iter().position(|existing| *existing == cause);
+        let check_output = match cause {
+            Cause::CheckFailed(_) => {
+                last_lines(run.failed_check.as_deref().unwrap_or_default(), LINES_SHOWN)
+            }
+            _ => Vec::new(),
+        };
+        // A check that prints the same lines has found the same harm, whichever call failed.
+        let mut known = self.causes.iter().zip(&self.result.findings);
+        let existing = known.position(|((other, _), finding)| {
+            *other == cause || !check_output.is_empty() && finding.check_output == check_output
+        });
         let index = existing.unwrap_or(self.causes.len());
-        if existing.is_none() {
-            self.result.findings.push(Finding {
-                number: index + 1,
-                title: cause.title(),
-                explanation: cause.explanation(run, call, fault),
-                replay: replay_command(self.options, call, fault),
-                check_output: last_lines(
-                    run.failed_check.as_deref().unwrap_or_default(),
-                    LINES_SHOWN,
-                ),
-                cases: Vec::new(),
-                location: own_line(&run.output).filter(|_| !run.succeeded()),
-                calls: recent_calls(&run.observations),
-                output: last_lines(&run.output, if run.succeeded() { 0 } else { LINES_SHOWN }),
-            });
-            self.causes.push(cause);
+        let mut finding = Finding {
+            number: index + 1,
+            title: cause.title(),
+            explanation: cause.explanation(run, call, fault),
+            replay: replay_command(self.options, call, fault),
+            check_output,
+            cases: vec![format!("{} {fault}", call.id)],
+            location: own_line(&run.output).filter(|_| !run.succeeded()),
+            calls: recent_calls(&run.observations),
+            output: last_lines(&run.output, if run.succeeded() { 0 } else { LINES_SHOWN }),
+        };
+        match self
+            .causes
+            .get_mut(index)
+            .zip(self.result.findings.get_mut(index))
+        {
+            // The simplest fault explains a finding, in whichever order the jobs finish. Advice about connection errors
+            // would mislead if a 503 fails the command too.
+            Some(((known_cause, known_fault), known))
+                if *known_cause == cause && fault < *known_fault =>
+            {
+                finding.cases.append(&mut known.cases);
+                (*known_fault, *known) = (fault, finding);
+            }
+            Some((_, known)) if known.cases.contains(&finding.cases[0]) => {}
+            Some((_, known)) => known.cases.append(&mut finding.cases),
+            None => {
+                self.causes.push((cause, fault));
+                self.result.findings.push(finding);
+            }
         }
-        self.result.findings[index]
-            .cases
-            .push(format!("{} {fault}", call.id));
         index + 1
     }
 
@@ -379,7 +439,7 @@ impl<'o> Explorer<'o> {
     ) -> Exploration {
         let result = &mut self.result;
         result.reasons.extend(stop_reason.map(str::to_owned));
-        for verdict in [Verdict::Flaky, Verdict::NotReached] {
+        for verdict in [Verdict::Flaky, Verdict::Unclear, Verdict::NotReached] {
             let cases = result
                 .cases()
                 .filter(|(_, _, case)| case.verdict == verdict && !case.accepted);
@@ -391,28 +451,6 @@ impl<'o> Explorer<'o> {
                     verdict.description()
                 ));
             }
-        }
-        // An accept rule is known to be unused only if every case was selected and has run.
-        let is_complete = result.reasons.is_empty()
-            && self.options.calls.is_empty()
-            && self.options.faults.is_empty()
-            && self.options.skip_faults.is_empty();
-        let is_used = |rule: &&AcceptRule| {
-            result
-                .cases()
-                .any(|(call, fault, case)| case.accepted && rule.matches(&call.id, fault))
-        };
-        let unused: Vec<_> = self
-            .accepted
-            .iter()
-            .filter(|rule| !is_used(rule))
-            .map(|rule| rule.line)
-            .collect();
-        if is_complete && !unused.is_empty() {
-            result.notes.push(format!(
-                "These lines of the --accept file match no finding: {}.",
-                list(unused)
-            ));
         }
         overheads.sort();
         result.runs = overheads.len();

@@ -35,6 +35,8 @@ pub(crate) enum Verdict {
     NoFailover,
     /// The command failed in one run, but not in the confirming run.
     Flaky,
+    /// A test failed after its code had caught a KMS error. The test has detected harm, or merely expects success.
+    Unclear,
     /// The fault was never injected, usually because the command did not make the call.
     NotReached,
     /// The command never met the fault's effect, such as a transient state.
@@ -58,6 +60,7 @@ impl Verdict {
             Self::Skipped => "skipped",
             Self::NoFailover => "no failover",
             Self::Flaky => "flaky",
+            Self::Unclear => "unclear",
             Self::NotReached => "not reached",
             Self::NoEffect => "no effect",
             Self::NotRun => "not run",
@@ -71,7 +74,9 @@ impl Verdict {
             Self::Failed => "the command failed",
             Self::Hung => "the command exceeded the timeout",
             Self::Duplicate => "the command left a duplicate key or grant",
-            Self::Harm => "the check failed, or the command ignored a failure or did not recover",
+            Self::Harm => {
+                "the check or an invariant failed, or the command ignored a failure or did not recover"
+            }
             Self::FailedSafely => {
                 "the command failed under a fault that it need not survive, and no harm was seen"
             }
@@ -83,6 +88,10 @@ impl Verdict {
             }
             Self::Flaky => {
                 "the command failed in one run, but not in the run that should confirm it"
+            }
+            Self::Unclear => {
+                "a test failed after its code had caught the KMS error, so it has detected harm or merely expects \
+                 success; state what must hold when KMS fails with the fixture keyrum_invariant"
             }
             Self::NotReached => {
                 "the command did not make this call again, so the fault was never injected"
@@ -102,7 +111,7 @@ impl Verdict {
             | Self::NoFailover
             | Self::NoEffect
             | Self::Skipped => Status::Passed,
-            Self::Flaky | Self::NotReached | Self::NotRun => Status::Inconclusive,
+            Self::Flaky | Self::Unclear | Self::NotReached | Self::NotRun => Status::Inconclusive,
             Self::Failed | Self::Hung | Self::Duplicate | Self::Harm => Status::Failed,
         }
     }
@@ -115,8 +124,10 @@ pub(crate) struct Case {
     pub(crate) verdict: Verdict,
     /// Whether the case did not pass and the `--accept` file lists it.
     pub(crate) accepted: bool,
-    /// The number of the finding that the case belongs to.
+    /// The number of the finding that gave the case its verdict.
     pub(crate) finding: Option<usize>,
+    /// The numbers of all findings that the case belongs to.
+    pub(crate) findings: Vec<usize>,
     /// The command that runs only this case.
     pub(crate) replay: String,
     /// How long the case's first run took, in milliseconds.
@@ -135,7 +146,7 @@ impl Case {
     /// Returns the text of the case's cell in the matrix.
     pub(crate) fn label(&self) -> String {
         match self.finding {
-            Some(number) => format!("{} {number}", self.verdict.label()),
+            Some(_) => format!("{} {}", self.verdict.label(), list(&self.findings)),
             None if self.accepted => "accepted".to_owned(),
             None => self.verdict.label().to_owned(),
         }
@@ -224,6 +235,8 @@ pub(crate) struct Exploration {
     pub(crate) reasons: Vec<String>,
     /// Remarks that do not affect the result.
     pub(crate) notes: Vec<String>,
+    /// Each pattern, fault and accepted finding that the options name, and whether it matched anything.
+    pub(crate) selectors: BTreeMap<String, bool>,
     /// The number of runs of the command.
     pub(crate) runs: usize,
     /// The total duration, in milliseconds.

@@ -45,6 +45,8 @@ pub(crate) struct Exchange {
     pub(crate) at: Duration,
     /// The ID that an SDK gives to a call and to all of its retries.
     pub(crate) invocation: Option<String>,
+    /// The hash of the request's body. It covers secrets, and is never shown.
+    pub(crate) body_hash: Vec<u8>,
     /// The connection, if the client is an SDK that keeps it open.
     pub(crate) connection: Option<u64>,
     /// Equal for all calls between two resets of the cluster.
@@ -68,6 +70,17 @@ impl ObservedCall {
     /// Returns whether another call has exactly the same parameters.
     pub(crate) fn has_parameters_of(&self, other: &Self) -> bool {
         self.is_retried_by(other) && self.parameters == other.parameters
+    }
+
+    /// Returns whether this call certainly does the work of an earlier one. Equal requests to generate or create
+    /// something have different results, so only the SDK's ID shows that one of them is a retry.
+    pub(crate) fn repeats(&self, earlier: &Self) -> bool {
+        let (own, operation) = (&self.exchange, &self.summary.operation);
+        let has_new_result = operation.starts_with("Generate") && operation != "GenerateMac"
+            || operation == "CreateKey";
+        self.is_retried_by(earlier)
+            && (own.invocation.is_some() && own.invocation == earlier.exchange.invocation
+                || !has_new_result && own.body_hash == earlier.exchange.body_hash)
     }
 
     /// Returns whether another call is a retry of this one.

@@ -12,11 +12,12 @@ use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{self, HeaderValue};
 use hyper::{Request, Response};
+use keyrum_control::api::parse_call_filter;
 use keyrum_control::controller::LocalCluster;
 use keyrum_control::faults::{FaultInjector, FaultRequest, FaultSpec, OutageMode};
 use keyrum_control::http::{HttpError, parse_body, respond};
 use keyrum_control::propagation;
-use keyrum_endpoint::api_faults::ApiFaultEffect;
+use keyrum_endpoint::api_faults::{ApiFaultEffect, CallLog};
 use keyrum_endpoint::hook_response;
 use keyrum_lab::experiment::is_write;
 use keyrum_lab::runner::recording_endpoint::{body_bytes, credentials, operation};
@@ -24,6 +25,9 @@ use keyrum_lab::workload::recorder::Recorder;
 use keyrum_runtime::{BoxFuture, World, lock};
 use keyrum_server::http::client::exchange;
 use keyrum_server::http::{Breakage, Handler, IncomingRequest, build_response, cancellable};
+use keyrum_server::protocol::model::Model;
+use keyrum_server::sigv4::SignatureClaim;
+use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -49,6 +53,16 @@ const FAULT_NUMBER: u64 = 0;
 #[serde(deny_unknown_fields)]
 struct SetupRequest {
     active: bool,
+}
+
+/// The body of `POST /_keyrum/explore/failure`, with which a test package reports why a test has failed.
+#[derive(Deserialize)]
+#[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
+enum FailureReport {
+    /// A condition that must hold even when KMS fails does not hold.
+    Violation { invariant: String },
+    /// The test has either detected harm, or merely expects success.
+    Unclear,
 }
 
 /// The HTTP handler for one run.
@@ -78,6 +92,8 @@ pub(crate) struct Effects {
     disabled_key: Mutex<Option<Operator>>,
     /// The response that a short page has replaced.
     complete_page: Mutex<Option<Value>>,
+    /// The calls since the last reset. The cluster's own log lacks those that the explorer fails, and has the operator's.
+    log: CallLog,
     /// Becomes true when the command has ended. No later call gets a fault.
     has_ended: watch::Sender<bool>,
 }
@@ -135,6 +151,16 @@ impl Interceptor {
             let header = request.parts.headers.entry("x-keyrum-consistency");
             header.or_insert(HeaderValue::from_static("linearizable"));
         }
+        let ticket = Model::get().operation(operation).map(|operation| {
+            let claim = SignatureClaim::parse(&request.parts).ok().flatten();
+            let region = observed.summary.region.parse().ok();
+            self.effects
+                .log
+                .begin(operation, region.as_ref(), &request.body, claim.as_ref())
+        });
+        if let (Some(ticket), Action::Inject(Fault::Silence)) = (ticket, action) {
+            self.effects.log.set_fault(ticket, FAULT_NUMBER);
+        }
         let mut call = KmsCall {
             interceptor: self,
             request,
@@ -153,6 +179,9 @@ impl Interceptor {
             Action::Inject(fault) => self.execute_with_fault(&call, fault).await,
         };
         call.has_response = true;
+        if let Some(ticket) = ticket {
+            self.effects.log.end(ticket, &response);
+        }
         let (status, body) = (response.status(), json_body(&response).await);
         let error = body["__type"].as_str().unwrap_or(status.as_str());
         let error = (!status.is_success()).then(|| error.to_owned());
@@ -183,6 +212,7 @@ impl Interceptor {
         let keeps_connection = invocation.is_some() && !observed.agent.contains("aws-cli/");
         observed.exchange.connection = connection.filter(|_| keeps_connection);
         observed.exchange.invocation = invocation.map(str::to_owned);
+        observed.exchange.body_hash = digest(&SHA256, &request.body).as_ref().to_vec();
         observed.exchange.at = self.started_at.elapsed();
         observed
     }
@@ -411,7 +441,16 @@ impl Interceptor {
         let path = request.parts.uri.path();
         let ok = || hook_response(respond(Ok(json!({ "status": "ok" }))));
         match (request.parts.method.as_str(), path) {
-            ("GET", "/_keyrum/calls") => lock(&self.observations).mark_counted(),
+            ("GET", "/_keyrum/calls") => {
+                let mut observations = lock(&self.observations);
+                observations.mark_counted();
+                // Until the explorer interferes, the cluster's log is right, and knows more about the command's own faults.
+                if observations.has_fault_since_reset() {
+                    let filter = parse_call_filter(request.parts.uri.query().unwrap_or_default());
+                    let list = filter.map(|filter| json!(self.effects.log.list(&filter)));
+                    return hook_response(respond(list));
+                }
+            }
             (method @ ("POST" | "DELETE"), "/_keyrum/faults") => {
                 lock(&self.observations).has_own_fault = method == "POST"
             }
@@ -422,6 +461,22 @@ impl Interceptor {
                 }
                 Err(error) => return hook_response(respond(Err(error))),
             },
+            ("POST", "/_keyrum/explore/failure") => {
+                let mut observations = lock(&self.observations);
+                match parse_body(&request.body) {
+                    Ok(FailureReport::Violation { invariant }) => {
+                        observations.violations.push(invariant)
+                    }
+                    Ok(FailureReport::Unclear) => observations.has_unclear_failure = true,
+                    Err(error) => return hook_response(respond(Err(error))),
+                }
+                return ok();
+            }
+            // A test is about to check its invariants.
+            ("POST", "/_keyrum/explore/heal") => {
+                self.heal().await;
+                return ok();
+            }
             ("POST", "/_keyrum/reset" | "/_localstack/state/reset") => {
                 let (reset_sender, reset_finished) = oneshot::channel();
                 *self.effects.cluster_fault.lock().await = None;
@@ -432,12 +487,16 @@ impl Interceptor {
                     ))));
                 }
                 lock(&self.observations).reset();
+                self.effects.log.clear();
                 return ok();
             }
             // The command waits for propagation, so a lag or a slow transition ends here.
             ("POST", _) if path == "/_keyrum/settle" || path.starts_with("/_keyrum/snapshots") => {
                 self.clear_fault().await;
                 lock(&self.observations).tracker.mark_propagated();
+                if path.ends_with("/restore") {
+                    self.effects.log.clear();
+                }
             }
             // The command advances time, or holds messages itself.
             ("POST", "/_keyrum/clock/advance" | "/_keyrum/step")

@@ -32,6 +32,7 @@ mod page;
 mod pattern;
 mod plan;
 mod runner;
+mod selectors;
 mod session;
 mod verdict;
 

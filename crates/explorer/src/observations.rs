@@ -70,6 +70,10 @@ pub(crate) struct RunObservations {
     pub(crate) is_setup: bool,
     /// Whether a fault that the command injected itself may be active.
     pub(crate) has_own_fault: bool,
+    /// The invariants that a test has reported as violated.
+    pub(crate) violations: Vec<String>,
+    /// Whether a test has reported a failure that may or may not be harm.
+    pub(crate) has_unclear_failure: bool,
     /// The position of the first call since the command last reset the cluster.
     test_start: usize,
     /// When the last call arrived or ended.
@@ -121,6 +125,13 @@ impl RunObservations {
     /// Returns the run's first fault. Only that one can be a stale read or a slow transition.
     pub(crate) fn first_fault(&self) -> Option<Fault> {
         self.faults.first().map(|state| state.case.fault)
+    }
+
+    /// Returns whether a call since the last reset got a fault.
+    pub(crate) fn has_fault_since_reset(&self) -> bool {
+        self.faults
+            .iter()
+            .any(|state| state.position >= Some(self.test_start))
     }
 
     /// Counts the pause before a call. Returns whether the stale read or the transient state ends before this call.

@@ -128,6 +128,11 @@ impl AcceptRule {
         Ok(rules)
     }
 
+    /// Returns the rule as a line of the file.
+    pub(crate) fn text(&self) -> String {
+        format!("{} {}", self.call, self.fault.map_or("*", Fault::name))
+    }
+
     pub(crate) fn matches(&self, id: &str, fault: Fault) -> bool {
         self.call.matches(id) && self.fault.is_none_or(|accepted| accepted == fault)
     }

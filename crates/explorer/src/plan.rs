@@ -66,8 +66,10 @@ pub(crate) struct Planner<'r> {
     options: &'r ExploreOptions,
     stable_values: Arc<StableValues>,
     /// The calls of the baseline, and those that have been planned since.
-    pub(crate) known: BTreeSet<CallShape>,
+    known: BTreeSet<CallShape>,
     ids: BTreeSet<String>,
+    /// The IDs of all calls that the options could have selected.
+    pub(crate) candidates: BTreeSet<String>,
     /// The connections that get a silence, by Region, access key and user agent.
     silenced: BTreeMap<[String; 3], BTreeSet<Option<u64>>>,
     /// The keys that get a rotation, by the name that the command uses.
@@ -84,9 +86,23 @@ impl<'r> Planner<'r> {
             options,
             stable_values,
             ids: BTreeSet::new(),
+            candidates: BTreeSet::new(),
             silenced: BTreeMap::new(),
             rotated: BTreeSet::new(),
         }
+    }
+
+    /// Returns the calls of the baseline, each with its number of successes in the run that has fewer.
+    pub(crate) fn usual_calls(&self) -> BTreeMap<CallShape, usize> {
+        let mut successes: BTreeMap<CallShape, [usize; 2]> = BTreeMap::new();
+        for (index, run) in self.baselines.iter().enumerate() {
+            for call in *run {
+                let counts = successes.entry(self.stable_values.shape(call)).or_default();
+                counts[index] += usize::from(call.exchange.succeeded);
+            }
+        }
+        let fewer = |(shape, [first, second]): (_, [usize; 2])| (shape, first.min(second));
+        successes.into_iter().map(fewer).collect()
     }
 
     /// Returns the selected calls of the baseline.
@@ -110,9 +126,14 @@ impl<'r> Planner<'r> {
                     _ if exchange.is_self_managed => break,
                     _ if repetition <= repeats => (format!(".{repetition}"), &Fault::ALL),
                     _ if is_new_client => (format!("-client{}", connections.len()), &Fault::ALL),
-                    // A check can see what a failure in the middle of a loop leaves behind.
-                    2 if self.options.check.is_some() => {
-                        (".2".to_owned(), &[Fault::Burst, Fault::Outage])
+                    // A failure in the middle of a loop can leave other harm than one at its start.
+                    2 if self.options.check.is_some()
+                        || is_cryptographic(&call.matcher.identity.operation) =>
+                    {
+                        (
+                            ".2".to_owned(),
+                            &[Fault::KeyDisabled, Fault::Burst, Fault::Outage],
+                        )
                     }
                     _ => continue,
                 };
@@ -189,6 +210,7 @@ impl<'r> Planner<'r> {
         only: &[Fault],
     ) -> Option<PlannedCall> {
         let (options, id) = (self.options, format!("{}{suffix}", call.id));
+        self.candidates.insert(id.clone());
         let is_selected = options.calls.is_empty() || any_matches(&options.calls, &id);
         if !is_selected || any_matches(&options.exclude, &id) {
             return None;

@@ -42,7 +42,7 @@ pub(crate) struct CaseRunner<'o> {
 /// The result of a case.
 pub(crate) struct CaseOutcome {
     pub(crate) verdict: Verdict,
-    pub(crate) cause: Option<Cause>,
+    pub(crate) causes: Vec<Cause>,
     /// Whether the case did not pass, and the `--accept` file lists it.
     pub(crate) accepted: bool,
     /// Whether the service behind the command still fails without faults, so that no other case can run.
@@ -61,7 +61,7 @@ impl CaseRunner<'_> {
             .run_until_reached(session, case, self.echo_output)
             .await?;
         // A request that stayed open until the timeout needs no confirmation.
-        let is_certain = outcome.is_service_down || outcome.cause == Some(Cause::NoTimeout);
+        let is_certain = outcome.is_service_down || outcome.causes.contains(&Cause::NoTimeout);
         if outcome.verdict.status() == Status::Failed && !outcome.accepted && !is_certain {
             let echo_output = false;
             let second = self.run_until_reached(session, case, echo_output).await?;
@@ -95,13 +95,17 @@ impl CaseRunner<'_> {
         loop {
             attempts += 1;
             let run = session.run(&options.command, settings).await?;
-            let (mut verdict, mut cause) = self.rules.verdict(&run, case);
+            let (mut verdict, mut causes) = self.rules.verdict(&run, case);
             let is_service_down = options.has_service() && !self.recovers(session).await?;
             match verdict {
                 Verdict::NotReached if is_optional => verdict = Verdict::NoEffect,
                 Verdict::NotReached if attempts < REACH_ATTEMPTS && !is_service_down => continue,
-                _ if is_service_down && verdict.status() == Status::Passed => {
-                    (verdict, cause) = (Verdict::Harm, Some(Cause::NoRecovery));
+                Verdict::NotReached => {}
+                _ if is_service_down => {
+                    if causes.is_empty() {
+                        verdict = Verdict::Harm;
+                    }
+                    causes.push(Cause::NoRecovery);
                 }
                 _ => {}
             }
@@ -110,7 +114,7 @@ impl CaseRunner<'_> {
                 verdict.status() != Status::Passed && self.accepted.iter().any(is_listed);
             return Ok(CaseOutcome {
                 verdict,
-                cause,
+                causes,
                 accepted,
                 is_service_down,
                 run,

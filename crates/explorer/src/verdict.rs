@@ -1,10 +1,12 @@
 //! Decides whether a run with a fault passed, failed safely or did harm.
 //!
 //! A command must survive a fault that a retry or a wait cures. Under a lasting fault it may fail, but must do no harm.
-//! The user's `--check` defines harm. Without a check, the explorer infers it from the calls, and gives the command the
-//! benefit of the doubt.
+//! The user's check, the invariants of a test and the calls themselves can each show harm.
+//!
+//! Evidence only adds up: each source of evidence contributes its own causes, and none of them looks at whether another
+//! source is in use. A stricter exploration therefore has all findings of a less strict one.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyrum_lab::experiment::is_write;
@@ -28,61 +30,63 @@ const KEPT_RUNNING: Duration = Duration::from_secs(1);
 /// Like [`KEPT_RUNNING`], for a call outside a loop. It is longer, because the command may have had no more calls to make.
 const STAYED_DOWN: Duration = Duration::from_secs(5);
 
-/// The errors that show that a command used another key than the one that produced its data.
-const WRONG_KEY_ERRORS: [&str; 4] = [
-    "IncorrectKeyException",
-    "InvalidCiphertextException",
-    "KMSInvalidMacException",
-    "KMSInvalidSignatureException",
-];
-
 /// Decides the verdict of a run by comparing it with the runs without faults.
 pub(crate) struct VerdictRules<'o> {
     pub(crate) options: &'o ExploreOptions,
     /// The keys and grants that the command leaves behind without faults.
     pub(crate) leftovers: Leftovers,
-    /// The calls that the command makes without faults.
-    pub(crate) usual_calls: BTreeSet<CallShape>,
+    /// The calls that the command makes without faults, and how often each succeeds at least.
+    pub(crate) usual_calls: BTreeMap<CallShape, usize>,
     /// How long the command runs after its last call, without faults.
     pub(crate) usual_tail: Duration,
 }
 
 impl VerdictRules<'_> {
-    /// Returns the verdict on a run, and its cause if the run is a finding.
-    pub(crate) fn verdict(&self, run: &CommandRun, case: &PlannedCase) -> (Verdict, Option<Cause>) {
+    /// Returns the verdict on a run, and its causes if the run is a finding. The first cause determines the verdict.
+    pub(crate) fn verdict(&self, run: &CommandRun, case: &PlannedCase) -> (Verdict, Vec<Cause>) {
         let (observations, fault) = (&run.observations, case.fault);
-        let operation = case.call.matcher.identity.operation.clone();
         let (Some(faulted), None) = (observations.faulted_call, &observations.injection_error)
         else {
-            return (Verdict::NotReached, None);
+            return (Verdict::NotReached, Vec::new());
         };
         if observations.inapplicable.is_some() {
-            return (Verdict::NoEffect, None);
+            return (Verdict::NoEffect, Vec::new());
         }
-        if run.failed_check.is_some() {
-            return (Verdict::Harm, Some(Cause::CheckFailed(operation)));
-        }
-        if run.status.is_none()
-            && let Some(cause) = self.endless_wait(run, fault, faulted)
-        {
-            return (Verdict::Hung, Some(cause));
-        }
-        let cause = Cause::diagnose(run, &case.call, fault, self.leftovers);
-        if let Some(cause) = cause.filter(|cause| self.is_finding(cause, run, case)) {
-            return (cause.verdict(run), Some(cause));
-        }
-        if self.options.check.is_none()
-            && let Some(cause) = self.visible_harm(run, case, faulted)
-        {
-            return (Verdict::Harm, Some(cause));
-        }
-        let verdict = match fault {
+        // A second fault does not make the harm of the first one a new finding.
+        let first_case = case.call.parent.as_ref().unwrap_or(case);
+        let operation = || first_case.call.matcher.identity.operation.clone();
+        let failed_check = run
+            .failed_check
+            .as_ref()
+            .map(|_| Cause::CheckFailed(operation()));
+        let violations = observations.violations.iter().cloned().map(Cause::Violated);
+        let endless_wait = self.endless_wait(run, fault, faulted);
+        let endless_wait = endless_wait.filter(|_| run.status.is_none());
+        let failure = Cause::diagnose(run, &case.call, fault, self.leftovers).filter(|cause| {
+            // An endless wait is the exact reason for a hang.
+            let is_explained = matches!(cause, Cause::Hang(_)) && endless_wait.is_some();
+            !is_explained && self.is_finding(cause, run, case)
+        });
+        let harm = |cause| (Verdict::Harm, cause);
+        let mut found: Vec<_> = failed_check
+            .into_iter()
+            .chain(violations)
+            .map(harm)
+            .collect();
+        found.extend(endless_wait.map(|cause| (Verdict::Hung, cause)));
+        found.extend(failure.map(|cause| (cause.verdict(run), cause)));
+        found.extend(self.visible_harm(run, case, faulted).map(harm));
+        let verdict = match (found.first(), fault) {
+            (Some((verdict, _)), _) => *verdict,
+            _ if observations.has_unclear_failure && !observations.errors.is_empty() => {
+                Verdict::Unclear
+            }
             _ if !run.succeeded() && is_in_outage(case) => Verdict::NoFailover,
             _ if !run.succeeded() => Verdict::FailedSafely,
-            Fault::SlowTransition if !observations.saw_transient_state => Verdict::NoEffect,
+            (None, Fault::SlowTransition) if !observations.saw_transient_state => Verdict::NoEffect,
             _ => Verdict::Passed,
         };
-        (verdict, None)
+        (verdict, found.into_iter().map(|(_, cause)| cause).collect())
     }
 
     /// Returns why a command that exceeded the timeout would have waited forever, if its calls show that.
@@ -117,15 +121,6 @@ impl VerdictRules<'_> {
             // `error-after` already reports the duplicates of a write whose response is lost.
             (None, Fault::Slow | Fault::Silence | Fault::KeyDisabled) if run.succeeded() => false,
             (None, fault) if fault.is_lasting() => must_fail_over(case),
-            // A test may assert which key an alias names. A signature, however, can be verified without KMS.
-            (None, Fault::AliasMoved) => {
-                let mut errors = run.observations.errors.iter();
-                errors.any(|(_, error)| WRONG_KEY_ERRORS.contains(&error.as_str()))
-                    || matches!(
-                        case.call.matcher.identity.operation.as_str(),
-                        "Sign" | "GetPublicKey"
-                    )
-            }
             (None, _) => true,
         }
     }
@@ -160,15 +155,36 @@ impl VerdictRules<'_> {
             stable_values.shape(&calls[faulted]),
         );
         let is_substitute = |(position, other): (usize, &ObservedCall)| {
-            let shape = stable_values.shape(other);
             let is_elsewhere =
                 other.summary.operation == own.operation && other.summary.region != own.region;
-            // A cache can reuse an earlier result, except for the encryption of other data.
-            let is_same = shape == own_shape && (position >= faulted || own.operation != "Encrypt");
-            let is_fallback = position > faulted && !self.usual_calls.contains(&shape);
-            other.exchange.succeeded && (is_elsewhere || is_same || is_fallback)
+            let is_fallback =
+                position > faulted && !self.usual_calls.contains_key(&stable_values.shape(other));
+            other.exchange.succeeded && (is_elsewhere || is_fallback)
         };
-        if !call.succeeded || calls.iter().enumerate().any(is_substitute) {
+        // The calls of a loop have one shape, so the success of one says nothing about another. A failed call is lost if
+        // it was never repeated successfully. A repetition can have other data, such as a new nonce, so the command must
+        // also have fewer successes than without faults.
+        let has_own_shape = |other: &ObservedCall| stable_values.shape(other) == own_shape;
+        let is_lost = |position: usize| {
+            let (failed, mut later) = (&calls[position], calls[position..].iter());
+            !later.any(|other| other.exchange.succeeded && other.repeats(failed))
+                && has_own_shape(failed)
+        };
+        let successes = calls
+            .iter()
+            .filter(|other| other.exchange.succeeded && has_own_shape(other));
+        let usual_successes = self
+            .usual_calls
+            .get(&own_shape)
+            .copied()
+            .unwrap_or(0)
+            .max(1);
+        if !call.succeeded
+            || !(faulted..calls.len())
+                .any(|position| !calls[position].exchange.succeeded && is_lost(position))
+            || successes.count() >= usual_successes
+            || calls.iter().enumerate().any(is_substitute)
+        {
             return false;
         }
         let is_key_use =

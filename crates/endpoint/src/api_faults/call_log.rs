@@ -116,7 +116,7 @@ impl CallFilter {
 impl CallLog {
     /// Logs the start of a call, and returns a ticket for [`Self::end`]. A ticket is the call's position since the
     /// endpoint started, so unlike the call's number it stays unique across resets.
-    pub(super) fn begin(
+    pub fn begin(
         &self,
         operation: &Operation,
         region: Option<&Region>,
@@ -177,7 +177,7 @@ impl CallLog {
     }
 
     /// Logs the response to a call.
-    pub(super) fn end(&self, ticket: u64, response: &Response<Full<Bytes>>) {
+    pub fn end(&self, ticket: u64, response: &Response<Full<Bytes>>) {
         let is_sent = response.extensions().get() != Some(&Breakage::Reset);
         let fault = response.headers().get(FAULT_HEADER);
         let fault = fault.and_then(|number| number.to_str().ok()?.parse().ok());
@@ -192,7 +192,7 @@ impl CallLog {
     }
 
     /// Logs the fault that withholds the response to a call.
-    pub(super) fn set_fault(&self, ticket: u64, fault: u64) {
+    pub fn set_fault(&self, ticket: u64, fault: u64) {
         self.edit(ticket, |call| call.fault = Some(fault));
     }
 

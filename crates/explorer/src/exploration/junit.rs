@@ -22,20 +22,22 @@ impl Exploration {
         cases += "</testcase>\n";
         let (mut failures, mut skipped) = (0, 0);
         for (call, fault, case) in self.cases() {
-            let result = match self
+            let findings = case
                 .findings
                 .iter()
-                .find(|finding| Some(finding.number) == case.finding)
-            {
-                Some(finding) => {
+                .map(|number| &self.findings[number - 1]);
+            let details = findings.map(|finding| {
+                format!(
+                    "{}\n{}\n",
+                    finding.explanation,
+                    finding.evidence().join("\n")
+                )
+            });
+            let result = match case.finding {
+                Some(number) => {
                     failures += 1;
-                    let details = format!(
-                        "{}\n{}\nReplay: {}",
-                        finding.explanation,
-                        finding.evidence().join("\n"),
-                        case.replay
-                    );
-                    element("failure", &finding.title, &details)
+                    let details = format!("{}Replay: {}", String::from_iter(details), case.replay);
+                    element("failure", &self.findings[number - 1].title, &details)
                 }
                 None if matches!(case.verdict, Verdict::Passed | Verdict::FailedSafely) => {
                     String::new()
