@@ -32,7 +32,7 @@ def _calls(cluster: Cluster) -> str:
 
 def _call(call: Call) -> str:
     context = json.dumps(call["encryption_context"]) if call["encryption_context"] else None
-    fault = None if call["fault"] is None else f"(fault {call['fault']})"
+    fault = None if call["fault"] is None else f"(fault {call['fault'] or 'of the explorer'})"
     request = [call["region"], call["operation"], call["key"], context]
     role = call.get("undeclared_role")
     response = [call["status"] or "no response", call["error"], fault, role and f"(undeclared role {role})"]

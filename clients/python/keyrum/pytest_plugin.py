@@ -14,12 +14,13 @@ from . import _diagnostics
 from ._attach import explorer_facts
 from ._program import KeyrumError
 from ._pytest_cluster import ClusterPlugin
+from ._pytest_failures import ReportFailures, invariant_decorator
 from ._pytest_region import SupplyRegion
 from ._pytest_rerun import ExcludeFixtureCalls, configure_rerun
 from ._pytest_settings import MARKER_HELP, USED, add_options
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import Callable, Generator
 
     from .cluster import Cluster
 
@@ -57,6 +58,7 @@ def pytest_configure(config: pytest.Config) -> None:
         raise pytest.UsageError(str(error)) from error
     if explorer:
         config.pluginmanager.register(ExcludeFixtureCalls(explorer["endpoint"]), "keyrum-fixture-calls")
+        config.pluginmanager.register(ReportFailures(), "keyrum-failures")
     elif config.getoption("keyrum_explore"):
         if not hasattr(pytest, "version_tuple"):
             raise pytest.UsageError(f"--keyrum-explore requires pytest 7 or newer, but this is {pytest.__version__}")
@@ -89,6 +91,16 @@ def keyrum_module_cluster(pytestconfig: pytest.Config) -> Cluster:
 def keyrum_session_cluster(pytestconfig: pytest.Config) -> Cluster:
     """Return the Keyrum cluster for the session's fixtures and tests. It is not reset before each test."""
     return _plugin(pytestconfig).use()
+
+
+@pytest.fixture
+def keyrum_invariant(request: pytest.FixtureRequest) -> Callable[[Callable[[], object]], Callable[[], object]]:
+    """Return a decorator for a function that must pass even when KMS fails.
+
+    The function runs after the test, whatever its outcome. It fails by raising, or by returning a false value other
+    than None. Under the explorer, KMS is healthy again by then, and a failure is a finding.
+    """
+    return invariant_decorator(request.node)
 
 
 @pytest.hookimpl(hookwrapper=True)
