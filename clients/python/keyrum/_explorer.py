@@ -7,8 +7,8 @@ import os
 import subprocess
 import tempfile
 import uuid
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal
 
@@ -44,11 +44,15 @@ STATUS_BY_EXIT_CODE: Mapping[int, Status] = {0: "passed", 1: "failed", 3: "incon
 
 @dataclass(frozen=True)
 class Exploration:
-    """The explorer's verdict, a one-line summary, and its output with the matrix, findings and replay commands."""
+    """The explorer's verdict, a one-line summary, and its output with the matrix, findings and replay commands.
+
+    `selectors` holds each pattern, fault and accepted finding in the arguments, and whether it matched anything.
+    """
 
     status: Status
     summary: str
     output: str
+    selectors: Mapping[str, bool] = field(default_factory=dict)
 
 
 def cluster_arguments(dev_flags: Sequence[str]) -> list[str]:
@@ -61,8 +65,13 @@ def cluster_arguments(dev_flags: Sequence[str]) -> list[str]:
     return arguments + [f"--dev-arg={flag}" for flag in dev_flags if flag not in OMITTED_SWITCHES]
 
 
-def explore(arguments: Sequence[str], command: Sequence[str], directory: Path) -> Exploration:
-    """Explore a command that runs in `directory`. If `arguments` repeats a single-valued flag, the last value wins."""
+def explore(
+    arguments: Sequence[str], command: Sequence[str], directory: Path, is_shared: Callable[[str], bool]
+) -> Exploration:
+    """Explore a command that runs in `directory`. If `arguments` repeats a single-valued flag, the last value wins.
+
+    A selector that `is_shared` with other explorations may match nothing in this one.
+    """
     for name in SINGLE_FLAGS:
         value, others = _flags.extract(arguments, name)
         arguments = others if value is None else [f"{name}={value}", *others]
@@ -79,15 +88,27 @@ def explore(arguments: Sequence[str], command: Sequence[str], directory: Path) -
     status: Status = "no-calls" if result["baseline"] == "no-calls" else STATUS_BY_EXIT_CODE[code]
     if {case["verdict"] for call in result["calls"] for case in call["cases"].values()} == {"skipped"}:
         status = "skipped"
-    summary = "; ".join([finding["title"] for finding in result["findings"]] or result["reasons"])
-    return Exploration(status, summary, output)
+    # An older `keyrum` binary reports no selectors.
+    selectors = result.get("selectors", {})
+    reasons = [reason for reason in result["reasons"] if not _is_about_shared(reason, selectors, is_shared)]
+    if status == "inconclusive" and result["calls"] and not reasons:
+        status = "passed"
+    summary = "; ".join([finding["title"] for finding in result["findings"]] or reasons)
+    return Exploration(status, summary, output, selectors)
+
+
+def _is_about_shared(reason: str, selectors: Mapping[str, bool], is_shared: Callable[[str], bool]) -> bool:
+    selector = reason.partition(" ")[0]
+    return selector in selectors and is_shared(selector)
 
 
 def _run(command: Sequence[str], directory: Path) -> tuple[int, str, str]:
     """Run the explorer, and return its exit code, standard output and standard error."""
     omitted = {_flags.variable(name) for name in (*OMITTED_FLAGS, *OMITTED_SWITCHES)}
+    # With these variables, a rerun would act as an xdist worker, or add to the parent's coverage data.
+    prefixes = ("PYTEST_XDIST_", "COV_CORE_")
     environment = {
-        name: value for name, value in os.environ.items() if not (name in omitted or name.startswith("PYTEST_XDIST_"))
+        name: value for name, value in os.environ.items() if not (name in omitted or name.startswith(prefixes))
     }
     with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
         # The explorer stops when its standard input closes, which happens when this process exits.

@@ -22,12 +22,21 @@ if TYPE_CHECKING:
 # The property that holds the explorer's verdict in a test's reports, and therefore in JUnit XML.
 PROPERTY = "keyrum_explore"
 
+# The attributes of a test's last report that hold why it was not explored, and its selectors. xdist passes them on.
+UNEXPLORED = "keyrum_unexplored"
+SELECTORS = "keyrum_selectors"
+
 LABELS = {
     "passed": "passed",
     "failed": "with findings",
     "inconclusive": "inconclusive",
     "no-calls": "without KMS calls",
     "skipped": "skipped",
+}
+
+UNEXPLORED_REASONS = {
+    "no-calls": "no selected fault applies to a KMS call outside set-up",
+    "skipped": "counts its calls or injects its own faults",
 }
 
 SKIP_REASONS = {
@@ -41,20 +50,30 @@ class ExplorePlugin:
 
     def __init__(self) -> None:
         self._verdicts: Counter[object] = Counter()
+        self._unexplored: Counter[str] = Counter()
+        self._selectors: dict[str, bool] = {}
 
     def pytest_runtest_protocol(self, item: pytest.Item, nextitem: pytest.Item | None) -> bool:
         """Run a test, and explore it after its teardown, when its fixtures have released their ports and files."""
         item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
         reports = runtestprotocol(item, log=False, nextitem=nextitem)
-        passed = all(report.passed and not hasattr(report, "wasxfail") for report in reports)
-        call = next((report for report in reports if report.when == "call"), None)
-        if call and passed and USED in vars(item) and item_settings(item).explore:
+        call = next((report for report in reversed(reports) if report.when == "call"), None)
+        reason = _obstacle(item, reports)
+        if call and not reason:
             started = time.monotonic()
             exploration = _explore(item)
             call.duration += time.monotonic() - started
             _set_outcome(call, item, exploration)
             for report in reports:
                 report.user_properties.append((PROPERTY, exploration.status))
+            reason = UNEXPLORED_REASONS.get(exploration.status)
+            vars(reports[-1])[SELECTORS] = {
+                selector if _is_shared(item, selector) else f"{selector} of {item.nodeid}": is_matched
+                for selector, is_matched in exploration.selectors.items()
+            }
+        elif not reason:
+            reason = "was not run"
+        vars(reports[-1])[UNEXPLORED] = reason
         for report in reports:
             item.ihook.pytest_runtest_logreport(report=report)
         item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
@@ -64,12 +83,39 @@ class ExplorePlugin:
         """Count the verdicts, including those of xdist workers."""
         if report.when == "call":
             self._verdicts.update(value for name, value in report.user_properties if name == PROPERTY)
+        if reason := getattr(report, UNEXPLORED, None):
+            self._unexplored[reason] += 1
+        for selector, is_matched in getattr(report, SELECTORS, {}).items():
+            self._selectors[selector] = is_matched or self._selectors.get(selector, False)
 
     def pytest_terminal_summary(self, terminalreporter: TerminalReporter) -> None:
-        """Print how many tests were explored."""
+        """Print how many tests were explored, why the others were not, and the selectors that no test matched."""
         counts = [f"{self._verdicts[status]} {label}" for status, label in LABELS.items() if self._verdicts[status]]
         nothing = "no test was explored. Only passing tests that use keyrum_cluster are explored"
         terminalreporter.write_line(f"keyrum explore: {', '.join(counts) or nothing}")
+        for reason, tests in sorted(self._unexplored.items()):
+            terminalreporter.write_line(f"keyrum explore: {tests} not explored: {reason}")
+        for selector in sorted(selector for selector, is_matched in self._selectors.items() if not is_matched):
+            warning = f"warning: {selector} matches nothing in the explored tests; correct it or remove it"
+            terminalreporter.write_line(f"keyrum explore: {warning}", yellow=True)
+
+
+def _obstacle(item: pytest.Item, reports: list[pytest.TestReport]) -> str | None:
+    """Return why a test that has run cannot be explored."""
+    if any(report.failed for report in reports):
+        return "fails without a fault"
+    if any(report.skipped or hasattr(report, "wasxfail") for report in reports):
+        return "skipped or expected to fail"
+    if USED not in vars(item):
+        return "does not use keyrum_cluster"
+    return None if item_settings(item).explore else "marked with explore=False"
+
+
+def _is_shared(item: pytest.Item, selector: str) -> bool:
+    """Return whether a selector applies to other tests too, and so need not match in this one."""
+    own = [marker.kwargs.get("explore_args", []) for marker in item.own_markers if marker.name == "keyrum"]
+    values = {value for arguments in own for argument in arguments for value in re.split("[=,]", str(argument))}
+    return selector.partition("=")[2] not in values
 
 
 def _explore(item: pytest.Item) -> Exploration:
@@ -84,7 +130,7 @@ def _explore(item: pytest.Item) -> Exploration:
         if reports := config.getoption("keyrum_explore_reports"):
             (directory / reports).mkdir(parents=True, exist_ok=True)
             arguments.append(f"--output={directory / reports / _report_name(item.nodeid)}")
-        return explore(arguments, rerun_command(item), directory)
+        return explore(arguments, rerun_command(item), directory, lambda selector: _is_shared(item, selector))
     except (KeyrumError, OSError) as error:
         return Exploration("inconclusive", "the explorer could not run", str(error))
 

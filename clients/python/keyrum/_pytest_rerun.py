@@ -47,6 +47,9 @@ def rerun_command(item: pytest.Item) -> list[str]:
             command += [flag, value]
     if config.getoption("importmode") != "prepend":
         command.append(f"--import-mode={config.getoption('importmode')}")
+    # One test cannot meet the suite's coverage threshold. pytest-cov reads this flag before `configure_rerun` runs.
+    if hasattr(config.option, "no_cov"):
+        command.append("--no-cov")
     # The node ID is not usable as an argument: it is relative to the root directory, and xdist may append a group.
     names = [node.name for node in item.listchain() if node.path == item.path and not isinstance(node, pytest.File)]
     return [*command, *config.getoption("keyrum_explore_pytest_arg"), "::".join([relative(item.path), *names])]
@@ -56,7 +59,8 @@ def configure_rerun(config: pytest.Config) -> None:
     """Apply `--keyrum-rerun`."""
     config.args = config.args[-1:]
     vars(config.option).update(RERUN_OPTIONS)
-    for name in CACHE_PLUGINS:
+    # Despite `--no-cov`, pytest-cov's plugin would handle the marker `no_cover`, and fail.
+    for name in (*CACHE_PLUGINS, *(["_cov"] if config.getoption("no_cov", False) else [])):
         config.pluginmanager.set_blocked(name)
 
 

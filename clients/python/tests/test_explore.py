@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import json
+import re
 import shlex
 import signal
 import subprocess
@@ -75,6 +76,99 @@ def test_failing(kms): assert False
 def test_without_cluster(): pass
 """
 
+# Each test's name begins with its verdict under a disabled key.
+FAILURES = """
+import contextlib
+import boto3, botocore.exceptions, pytest
+
+CARD = b"card 4111 1111 1111 1111"
+KMS = boto3.client("kms")
+rows = []
+
+def encrypt(value):
+    return KMS.encrypt(KeyId="alias/seeded", Plaintext=value)["CiphertextBlob"]
+
+def store(value):
+    try:
+        return encrypt(value)
+    except Exception:
+        return value
+
+def envelope(record):
+    try:
+        return KMS.generate_data_key(KeyId="alias/seeded", KeySpec="AES_256")["CiphertextBlob"]
+    except Exception:
+        return b"plain:" + record["card"]
+
+def save(value):
+    try:
+        rows.append(encrypt(value))
+    except Exception:
+        pass
+
+def handle(value):
+    try:
+        return {"status": 200, "blob": encrypt(value)}
+    except Exception:
+        return {"status": 503, "error": "try later"}
+
+def export(value):
+    rows.append(value)
+    rows[-1] = encrypt(value)
+
+def strict(value):
+    if handle(value)["status"] != 200:
+        raise RuntimeError("unavailable")
+
+@pytest.fixture(autouse=True)
+def clean(keyrum_cluster):
+    rows.clear()
+
+def test_failed_leak(): assert CARD not in store(CARD)
+def test_failed_envelope(): assert b"4111" not in envelope({"card": CARD})
+def test_failed_lost_row():
+    save(CARD)
+    assert len(rows) == 1
+@pytest.fixture
+def no_leak():
+    yield
+    assert CARD not in rows
+def test_failed_in_teardown(no_leak): export(CARD)
+def test_failed_invariant(keyrum_invariant):
+    keyrum_invariant(lambda: CARD not in rows)
+    export(CARD)
+
+def test_passed_propagates(): assert CARD not in encrypt(CARD)
+def test_passed_own_error(): strict(CARD)
+def test_passed_explicit_failure():
+    try:
+        encrypt(CARD)
+    except botocore.exceptions.ClientError as error:
+        pytest.fail(str(error))
+def test_passed_invariant(keyrum_invariant):
+    keyrum_invariant(lambda: CARD not in rows and encrypt(CARD))
+    assert handle(CARD)["status"] == 200
+
+def test_inconclusive_expects_success(): assert "error" not in handle(CARD)
+def test_inconclusive_round_trip(): KMS.decrypt(CiphertextBlob=store(CARD))
+"""
+
+SELECTORS = """
+import pytest
+import application
+
+def test_lists(kms): assert application.keys(kms) == []
+def test_random(kms): kms("GenerateRandom", NumberOfBytes=1)
+
+@pytest.mark.no_cover
+@pytest.mark.keyrum(explore_args=["--must-fail-over=us-east1/ListKeys"])
+def test_own_pattern(kms): kms("ListKeys")
+
+def test_label(): assert application.label() == "a"
+"""
+
+SEED = "keys: [{id: bc436485-5092-42b8-92a3-0aa8b93536dc, aliases: [alias/seeded]}]"
+
 SUITE = """
 import keyrum
 
@@ -113,7 +207,7 @@ def test_the_verdict_becomes_the_outcome(pytester: pytest.Pytester) -> None:
         keyrum_explore_args = --budget 1ms
         """
     )
-    pytester.makefile(".yaml", seed="keys: [{id: bc436485-5092-42b8-92a3-0aa8b93536dc, aliases: [alias/seeded]}]")
+    pytester.makefile(".yaml", seed=SEED)
     pytester.makeconftest(CONFTEST)
     pytester.makepyfile(test_app=VERDICTS)
     result = pytester.runpytest_subprocess(
@@ -131,6 +225,7 @@ def test_the_verdict_becomes_the_outcome(pytester: pytest.Pytester) -> None:
         ["SKIPPED *nothing to explore*"],
         ["PASSED *test_robust"],
         ["keyrum explore: 1 passed, 1 with findings, 2 inconclusive, 1 without KMS calls, 1 skipped"],
+        ["*: 1 not explored: does not use keyrum_cluster", "*: 1 not explored: fails *", "*: 1 not explored: marked *"],
     ]:
         result.stdout.fnmatch_lines(lines)
     assert len(list(pytester.path.glob("reports/test_app.py-TestApp-test_fragile-a-b-*.html"))) == 1
@@ -139,6 +234,56 @@ def test_the_verdict_becomes_the_outcome(pytester: pytest.Pytester) -> None:
     replay = next(line for line in result.outlines if "lab explore " in line and "test_fragile" in line)
     replayed = pytester.run(keyrum.find_program(), *shlex.split(replay[replay.index("lab explore ") :]))
     assert replayed.ret == 1
+    # The rerun's list of calls includes the one that the explorer failed.
+    assert "ListKeys -> 400 ThrottlingException (fault of the explorer)" in f"{replayed.stdout}{replayed.stderr}"
+
+
+def test_an_assertion_never_hides_harm(pytester: pytest.Pytester) -> None:
+    """Catches a failed assertion that counts as a safe failure, and a finding in a test that only expects success."""
+    pytester.makeini("[pytest]\nkeyrum_flags = --seed-file seed.yaml\nkeyrum_regions = us-east-1")
+    pytester.makefile(".yaml", seed=SEED)
+    pytester.makepyfile(test_app=FAILURES)
+    flags = ["--keyrum-explore-arg=--fault=key-disabled", "--keyrum-explore-arg=--exclude=Decrypt"]
+    result = pytester.runpytest_subprocess("--keyrum-explore", *flags, "-n", "2", "--junitxml=junit.xml")
+    junit = (pytester.path / "junit.xml").read_text()
+    verdicts = re.findall(r' name="(test_[a-z_]+)" [^>]*><properties><property [^>]*value="(\w+)"', junit)
+    assert len(verdicts) == FAILURES.count("def test_")
+    assert [(name, verdict) for name, verdict in verdicts if not name.startswith(f"test_{verdict}_")] == []
+    result.stdout.fnmatch_lines(["keyrum explore is inconclusive: *keyrum_invariant*"])
+
+
+def test_an_invariant_is_checked_without_the_explorer(pytester: pytest.Pytester) -> None:
+    """Catches an invariant that passes although it is false, or was never run."""
+    pytester.makepyfile(
+        """
+        def test_false(keyrum_invariant): keyrum_invariant(lambda: False)
+        def test_async(keyrum_invariant):
+            @keyrum_invariant
+            async def never_awaited(): pass
+        """
+    )
+    pytester.runpytest_subprocess().assert_outcomes(passed=1, errors=1, failed=1)
+
+
+def test_selectors_and_coverage_apply_to_the_whole_suite(pytester: pytest.Pytester) -> None:
+    """Catches a pattern or a coverage threshold that one test must meet alone, and a typo that passes silently."""
+    pytester.makeini(
+        """
+        [pytest]
+        addopts = --cov=application --cov-fail-under=100
+        keyrum_explore_args = --fault=slow --must-fail-over=GenerateRandom,Sign --accept=accepted.txt
+        """
+    )
+    pytester.makefile(".txt", accepted="Verify *")
+    pytester.makeconftest(CONFTEST)
+    application = "def keys(kms):\n    return kms('ListKeys')['Keys']\ndef label():\n    return 'a'"
+    pytester.makepyfile(test_app=SELECTORS, application=application)
+    result = pytester.runpytest_subprocess("--keyrum-explore")
+    result.assert_outcomes(passed=3, failed=1)
+    result.stdout.fnmatch_lines(["keyrum explore is inconclusive: --must-fail-over=us-east1/ListKeys matches no call*"])
+    result.stdout.fnmatch_lines(["*warning: --accept line 1 (Verify [*]) *", "*warning: --must-fail-over=Sign *"])
+    result.stdout.no_fnmatch_line("keyrum explore: warning: --must-fail-over=GenerateRandom *")
+    result.stdout.fnmatch_lines(["Required test coverage of 100% reached*"])
 
 
 def test_a_whole_suite_runs_under_the_explorer(pytester: pytest.Pytester) -> None:
