@@ -207,9 +207,9 @@ async fn check_api_faults(cluster: &ControlledCluster) {
         .await;
 }
 
-/// Catches a fault for a misspelled key that is injected without a warning, and a warning about a key that exists.
+/// Catches a misspelled key or Region that selects nothing without a warning, and a warning about one that exists.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fault_for_an_unknown_key_warns() {
+async fn a_selector_that_matches_nothing_warns() {
     let cluster = ControlledCluster::start(RunMode::Dev).await;
     let key = cluster.call_until_ok("CreateKey", &json!({})).await;
     let arn = key["KeyMetadata"]["Arn"].as_str().unwrap();
@@ -233,6 +233,12 @@ async fn a_fault_for_an_unknown_key_warns() {
     ] {
         let printed = cluster.run(&format!("fault {fault}")).await;
         assert_eq!(printed.contains("\nwarning: "), warns, "{fault}: {printed}");
+    }
+    for (region, warns) in [(FIRST_REGION, false), ("us-west-2", true)] {
+        let printed = cluster
+            .run(&format!("test calls --json --region {region}"))
+            .await;
+        assert_eq!(printed.contains("\"warning\""), warns, "{printed}");
     }
 }
 

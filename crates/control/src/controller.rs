@@ -298,16 +298,18 @@ impl Controller {
         match self {
             Self::Local(local) => {
                 // An AWS Region may still start on first use, but any other unknown name is a mistake.
-                if let Some(region) = filter
-                    .region
-                    .as_ref()
-                    .filter(|name| Region::from_aws_name(name.as_str()).is_none())
+                let mut warning = None;
+                if let Some(region) = &filter.region
+                    && let Err(error) = local.find().await?.check_region(region)
                 {
-                    local.find().await?.check_region(region)?;
+                    if Region::from_aws_name(region.as_str()).is_none() {
+                        return Err(error.into());
+                    }
+                    warning = Some(error.to_string());
                 }
                 let request = ApiFaultRequest::Calls(filter);
                 match local.request(Request::ApiFaults { request }).await? {
-                    Reply::Calls(calls) => Ok(calls),
+                    Reply::Calls(calls) => Ok(CallList { warning, ..calls }),
                     other => Err(ControlError::Conflict(
                         other.into_message().unwrap_or_else(|cause| cause),
                     )),

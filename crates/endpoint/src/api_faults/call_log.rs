@@ -81,6 +81,9 @@ pub struct CallList {
     pub calls: Vec<LoggedCall>,
     /// How many older calls matched, but no longer fit into memory.
     pub dropped: u64,
+    /// Why the filter cannot match any call.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// The call log of one endpoint.
@@ -217,6 +220,7 @@ impl CallLog {
         CallList {
             calls: retained.cloned().collect(),
             dropped: dropped.map(|(_, count)| count).sum(),
+            warning: None,
         }
     }
 

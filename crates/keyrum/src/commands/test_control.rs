@@ -31,6 +31,9 @@ pub(crate) async fn run(command: cli::Test) -> Result<ExitCode, Failure> {
         }) => {
             let filter = CallFilter { operation, region };
             let calls = controller(&cluster).await?.calls(filter).await?;
+            if let Some(warning) = &calls.warning {
+                output::print_stderr(&format!("keyrum: warning: {warning}"));
+            }
             (table(&calls), json!(calls))
         }
         cli::Test::Snapshot(cluster) => {
