@@ -181,3 +181,72 @@ async fn iam_uses_the_partition_of_the_request() {
         assert_eq!(response.status, status, "{region}");
     }
 }
+
+/// Catches a Deny that a caller evades by signing for another partition.
+#[tokio::test]
+async fn a_deny_applies_in_every_partition() {
+    let dev = small_cluster(&[]).await;
+    let ada = create_user(&dev, "ada").await;
+    put_policy(&dev, "all", &allow("*", "*")).await;
+    put_policy(
+        &dev,
+        "deny",
+        &allow("iam:*", "arn:aws:iam::000000000000:user/ada").replace("Allow", "Deny"),
+    )
+    .await;
+    let response = send_signed(
+        &dev,
+        &ada,
+        ("cn-north-1", "iam"),
+        RawRequest::sts("Action=GetUser"),
+    )
+    .await;
+    assert_eq!(response.status, 403);
+}
+
+/// Catches a Region that treats a role as undeclared because it was created while the Region was down, and one that
+/// serves no undeclared role after it has recovered and the first Region has failed.
+#[tokio::test]
+async fn a_region_learns_the_roles_that_it_missed() {
+    let (dev, region) = (small_cluster(&[]).await, "eu-west-1");
+    let assume = async |name| {
+        let form = format!(
+            "AssumeRole&RoleSessionName=test&RoleArn=arn:aws:iam::000000000000:role/{name}"
+        );
+        credentials_in(&sts_as(&dev, &root(), region, &form).await.text())
+    };
+    control(
+        &dev,
+        "POST",
+        "faults",
+        json!({ "fault": "kill", "node": "eu-west-1/1" }),
+    )
+    .await;
+    iam(
+        &dev,
+        &format!("CreateRole&RoleName=new&AssumeRolePolicyDocument={TRUST}"),
+    )
+    .await;
+    control(&dev, "DELETE", "faults", json!({})).await;
+    let session = assume("new").await;
+    assert_eq!(
+        call_as(&dev, &session, region, "ListKeys", &json!({}))
+            .await
+            .status,
+        400
+    );
+    control(
+        &dev,
+        "POST",
+        "faults",
+        json!({ "fault": "outage", "region": DEFAULT_REGION }),
+    )
+    .await;
+    let session = assume("undeclared").await;
+    assert_eq!(
+        call_as(&dev, &session, region, "ListKeys", &json!({}))
+            .await
+            .status,
+        200
+    );
+}

@@ -349,6 +349,26 @@ impl Run {
         self.write(role).await;
         self.assume(role, region, made_up).await;
         let newest_session = self.callers.last().unwrap().clone();
+        // The outage moves to the home Region before the role can arrive.
+        let faults = self.control("GET", "faults", json!({})).await;
+        self.control(
+            "POST",
+            "faults",
+            json!({ "fault": "outage", "region": HOME }),
+        )
+        .await;
+        self.control(
+            "DELETE",
+            &format!("faults/{}", faults["faults"][0]["number"]),
+            json!({}),
+        )
+        .await;
+        let response = call_as(&self.dev, &newest_session.1, region, "ListKeys", &json!({})).await;
+        self.judge(
+            "ListKeys in both outages".to_owned(),
+            response.status == 200,
+            self.may_allow(newest_session.0, region),
+        );
         self.heal().await;
         self.use_credentials(region, earlier_session).await;
         self.use_credentials(region, newest_session).await;

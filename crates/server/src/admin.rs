@@ -329,7 +329,12 @@ impl Admin {
                 Ok(json!(self.service.propagation(&parse_body(body)?).await?))
             }
             (&Method::DELETE, "/faults") => {
-                faults::clear(self.faults.as_ref(), request.parts.uri.query())
+                faults::clear(
+                    &self.service,
+                    self.faults.as_ref(),
+                    request.parts.uri.query(),
+                )
+                .await
             }
             (&Method::POST, "/uses") => empty_response(self.service.commit_uses().await),
             (&Method::POST, "/snapshot") => match timeout(SNAPSHOT_TIMEOUT, group.snapshot()).await

@@ -51,10 +51,10 @@ pub enum ServiceError {
         /// The cause and the remedy, starting with "because".
         why: String,
     },
-    /// An injected outage keeps the Region from serving the request.
+    /// An outage or a loss keeps the Region from serving a request that involves identities.
     #[error("{why}")]
-    Outage {
-        /// How the outage affects the request.
+    Unavailable {
+        /// The cause and the remedy.
         why: String,
     },
 

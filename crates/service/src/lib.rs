@@ -23,7 +23,7 @@ mod seed;
 #[cfg(test)]
 mod testing;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ use keyrum_peers::faults::Faults;
 use keyrum_runtime::{Span, World};
 use keyrum_state::{
     AUTHORIZATION_LEVEL, Caller, CallerDetails, Command, ENFORCE_IAM, ENFORCEMENT_LEVEL,
-    Enforcement, Event, Key, KeyRef, Refusal, SEED_FILE, State, decide, permit_key,
+    Enforcement, Event, Key, KeyRef, Refusal, State, decide, permit_key,
 };
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{LogIndex, Region};
@@ -193,8 +193,8 @@ struct Inner {
     couriers: Couriers,
     /// Whether the Region has the identities that it needs to authorize requests; see `request::admission`.
     is_admitted: AtomicBool,
-    /// The number of outages after which this node has received the identities that it missed.
-    outages_caught_up: AtomicU64,
+    /// The last absence after which this node has received the identities that it missed; see `identities::fallback`.
+    caught_up_after: tokio::sync::watch::Sender<u64>,
     backups: backup::Backups,
     pending_uses: PendingUses,
     /// Implements [`Settings::hold_transient`].
@@ -255,7 +255,7 @@ impl Service {
             materials: MaterialCache::new(MATERIALS_MAX, MATERIALS_BYTES_MAX),
             couriers: Couriers::new(neighbours),
             is_admitted: AtomicBool::new(true),
-            outages_caught_up: AtomicU64::new(0),
+            caught_up_after: tokio::sync::watch::Sender::new(identities::fallback::FIRST_ABSENCE),
             backups: backup::Backups::default(),
             pending_uses: PendingUses::default(),
             due_work_lock: tokio::sync::Mutex::default(),
@@ -405,10 +405,7 @@ impl Service {
             // Some nodes may run an older binary that cannot decode the details.
             caller.details = CallerDetails::default();
         }
-        // Seed keys are created before the IAM API can create the roles that their policies name.
-        if self.enforcement() == Enforcement::AllAccounts
-            && !caller.conditions.contains_key(SEED_FILE)
-        {
+        if self.enforcement() == Enforcement::AllAccounts {
             caller.conditions.insert(ENFORCE_IAM.to_owned(), Vec::new());
         }
         caller

@@ -60,7 +60,7 @@ pub(crate) fn set_level(state: &mut State, level: u32) {
     let may_lack_tombstones = state.feature_level() < REVOCATION_LEVEL
         && state.identity_replication().is_some()
         || state.identity_table().deleted_count() >= DELETED_IDENTITIES_MAX
-        || state.log_loss().is_some();
+        || state.awaits_reconciliation();
     if state.feature_level() < ENFORCEMENT_LEVEL
         && level >= ENFORCEMENT_LEVEL
         && may_lack_tombstones

@@ -41,7 +41,9 @@ pub fn check_for_iam(text: &str, document: IamDocument) -> Result<(), String> {
         let texts = |names| values(statement, names).filter_map(Json::text);
         texts(&["Action", "NotAction"]).try_for_each(|action| check_action(action, document))?;
         texts(&["Resource", "NotResource"]).try_for_each(check_resource)?;
-        values(statement, &["Principal"]).try_for_each(check_trusted_principal)?;
+        if texts(&["Effect"]).eq(["Allow"]) {
+            values(statement, &["Principal"]).try_for_each(check_trusted_principal)?;
+        }
     }
     Ok(())
 }
@@ -83,7 +85,9 @@ fn check_resource(resource: &str) -> Result<(), String> {
     // IAM completes a partial ARN with wildcards.
     let [partition, service, region, account, path] =
         [1, 2, 3, 4, 5].map(|at| *parts.get(at).unwrap_or(&"*"));
-    if !has_wildcard(partition) && !Region::is_partition(partition) {
+    if !has_wildcard(partition) && !Region::is_partition(partition)
+        || resource.starts_with("arn:${")
+    {
         return Err(format!(
             "Partition \"{partition}\" is not valid for resource \"{resource}\"."
         ));
@@ -169,7 +173,7 @@ mod tests {
         for resource in valid.split(' ') {
             assert_eq!(check_resource(resource), Ok(()), "{resource}");
         }
-        let invalid = "arn:amazon:kms:*:*:key/* arn:aws arn:aws::::a arn:aws:k*:*:*:* arn:aws:s3::a \
+        let invalid = "arn:amazon:kms:*:*:key/* arn:${aws:Partition}:s3:::a arn:aws arn:aws::::a arn:aws:k*:*:*:* arn:aws:s3::a \
             arn:aws:s3:eu-west-1::a arn:aws:iam:eu-west-1:1:role/a arn:aws:iam::1:a arn:aws:iam::1:roles/a";
         for resource in invalid.split(' ') {
             assert!(check_resource(resource).is_err(), "{resource}");
@@ -202,7 +206,7 @@ mod tests {
                 false,
             ),
         ] {
-            let text = format!(r#"{{"Statement":[{{{statement}}}]}}"#);
+            let text = format!(r#"{{"Statement":[{{"Effect":"Allow",{statement}}}]}}"#);
             assert_eq!(check_for_iam(&text, document).is_ok(), is_valid, "{text}");
         }
     }

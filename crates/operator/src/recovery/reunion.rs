@@ -43,10 +43,10 @@ pub async fn run(cluster: RunningCluster, region: &Region) -> Result<(), Failure
         .clone();
     reconciler.removed.extend(removed);
     failures.extend(reunite(reconciler, region, &cluster.order).await?);
-    output::print(&format!(
-        "Writes that {region} lost and that no other Region received remain lost. Review the keys and identities \
-         that changed around the time of the loss; docs/guides/recovery.md lists what may differ\n"
-    ))?;
+    output::print(
+        "Lost writes that no other Region received remain lost. Review the keys and identities that changed around the \
+         time of the loss; docs/guides/recovery.md lists what may differ\n",
+    )?;
     crate::combine_failures(failures)
 }
 

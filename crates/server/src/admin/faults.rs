@@ -3,15 +3,20 @@
 //! Only the nodes of a test cluster have [`Faults`]. Other nodes respond with status 403.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use keyrum_peers::faults::{ActiveNodeFault, Faults, InjectFaultError, NodeFaultRequest};
+use keyrum_peers::faults::{ActiveNodeFault, Fault, Faults, InjectFaultError, NodeFaultRequest};
 use keyrum_service::Service;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use super::bodies::FaultsResponse;
 use super::{AdminError, HostRouteHandler, parse_body};
 
 /// Returns the node's faults, or an error if the node is not in a test cluster.
+/// How long the end of an outage waits for the identities that the node has missed.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
 fn require_faults<T>(faults: Option<&T>) -> Result<&T, AdminError> {
     faults.ok_or_else(|| {
         AdminError(
@@ -61,7 +66,8 @@ pub(super) async fn apply_rules(handler: Option<&HostRouteHandler>) -> Result<Va
 }
 
 /// Clears the fault that the query `number=N` selects, or all faults. Returns the cleared faults and their effects.
-pub(super) fn clear(
+pub(super) async fn clear(
+    service: &Service,
     faults: Option<&Arc<Faults>>,
     query: Option<&str>,
 ) -> Result<Value, AdminError> {
@@ -78,5 +84,10 @@ pub(super) fn clear(
             })?)
         }
     };
-    Ok(faults_json(faults.clear(number)))
+    let cleared = faults.clear(number);
+    // A test may take the home Region down next, after which this node could not learn that it has missed nothing.
+    if cleared.iter().any(|active| active.fault == Fault::Outage) {
+        let _ = timeout(CATCH_UP_TIMEOUT, service.wait_for_missed_identities()).await;
+    }
+    Ok(faults_json(cleared))
 }

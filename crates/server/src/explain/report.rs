@@ -67,7 +67,7 @@ pub(super) fn explanation(
 fn qualified_action(evidence: &Evidence) -> String {
     format!(
         "{}:{}",
-        keyrum_authz::service_of(&evidence.action),
+        keyrum_authz::service_of(evidence.action),
         evidence.action
     )
 }

@@ -49,7 +49,7 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
                 context.operation
             ),
         ),
-        ServiceError::Outage { why } => ApiError::outage(&why),
+        ServiceError::Unavailable { why } => ApiError::unavailable(&why),
         // Keyrum's own message.
         ServiceError::CustomTag { why } => ApiError::validation(why),
         // Keyrum's own message.

@@ -105,7 +105,7 @@ impl Backend for Service {
 
     fn check_iam_writable(&self) -> Result<(), ApiError> {
         self.check_no_outage()
-            .map_err(|error| ApiError::outage(&error.to_string()))
+            .map_err(|error| ApiError::unavailable(&error.to_string()))
     }
 
     fn is_lagging(&self) -> bool {

@@ -49,11 +49,9 @@ impl ApiError {
         Self::client("SerializationException", message)
     }
 
-    /// Returns the error for a request that an injected outage keeps from being served.
-    pub fn outage(why: &str) -> Self {
-        let message = format!(
-            "The service is unavailable: {why}. Nothing was changed. `keyrum fault heal` ends an outage."
-        );
+    /// Returns the error for a request that an outage or a loss keeps from being served.
+    pub fn unavailable(why: &str) -> Self {
+        let message = format!("The service is unavailable: {why}. Nothing was changed.");
         Self {
             status: 503,
             ..Self::server("ServiceUnavailable", message)

@@ -1,26 +1,31 @@
 //! Applies the rule for falling back to a root user ([`State::fallback`]) to the roles that requests name.
 //!
-//! The rule is only as good as the state that it sees. A request's own view may be stale on purpose, and a Region that
-//! was in an outage may lack new roles, so this module finds the newest identities that the node can get.
+//! The rule is only as good as the state that it sees. A request's own view may be stale on purpose, and a Region may have
+//! missed new roles while it was down, in an outage, or through a log loss. A role falls back only once the node has the
+//! newest identities that it can get.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyrum_consensus::IdentityProgress;
 use keyrum_runtime::lock;
 use keyrum_state::{ClaimedName, Enforcement, NoFallback, Refusal, State};
 use keyrum_types::AccountId;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::{RequestContext, Service, ServiceError};
 
-/// How long a request waits for the identities that its Region has missed during an outage.
+/// How long a request waits for the identities that its Region has missed. A node that has just started waits half as
+/// long for the home Region to respond.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(3);
 
-/// The time between two queries to the home Region.
-const QUERY_INTERVAL: Duration = Duration::from_millis(10);
+/// The initial and the maximum backoff between two queries to the home Region.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// The number of a node's first *absence*, the time before its start. Each outage is a further one.
+pub(crate) const FIRST_ABSENCE: u64 = 1;
 
 /// The maximum number of roles about which a process warns.
 const WARNINGS_MAX: usize = 100;
@@ -29,8 +34,8 @@ const WARNINGS_MAX: usize = 100;
 pub(crate) fn explain_unknown_role(name: &str, reason: NoFallback) -> String {
     let (cause, remedy) = match reason {
         NoFallback::Exists => (
-            "exists, but not with this path, spelling or unique ID",
-            "Assume it by the ARN that GetRole returns",
+            "exists with another path or spelling, or was created after this session",
+            "Assume it again, by the ARN that GetRole returns",
         ),
         NoFallback::Deleted => ("has been deleted", "Create it again with CreateRole"),
         NoFallback::AccountDeclared => (
@@ -97,59 +102,112 @@ impl Service {
     ) -> Result<Result<(), NoFallback>, ServiceError> {
         let rule =
             |state: &State| state.fallback(ClaimedName::Role(account, name), self.enforcement());
-        let local = rule(&self.inner.group.state());
-        if local.is_ok()
-            && (self.catch_up_after_outage().await? || self.stale_state(ctx.mode).is_some())
-        {
+        let state = self.inner.group.state();
+        if let Err(reason) = rule(&state) {
+            return Ok(Err(reason));
+        }
+        if state.awaits_reconciliation() {
+            let region = self.region();
+            let why = format!(
+                "{region} may have lost roles with its log. Run `keyrum cluster reconcile {region}`"
+            );
+            return Err(ServiceError::Unavailable { why });
+        }
+        if self.wait_for_missed_identities().await? || self.stale_state(ctx.mode).is_some() {
             return Ok(rule(&*self.newest_state().await));
         }
-        Ok(local)
+        Ok(Ok(()))
     }
 
-    /// Waits for the identities that this Region has missed during an outage. Returns `false` if it cannot have missed
-    /// any.
-    ///
-    /// If the home Region does not respond, this Region is really cut off. It then goes by the identities that it has,
-    /// so that a failover still works.
-    async fn catch_up_after_outage(&self) -> Result<bool, ServiceError> {
+    /// Returns the number of this node's latest absence.
+    fn latest_absence(&self) -> u64 {
         let faults = self.inner.settings.faults.as_ref();
-        let outages = faults.map_or(0, |faults| faults.outage_count());
-        if outages <= self.inner.outages_caught_up.load(Ordering::Relaxed) {
+        FIRST_ABSENCE + faults.map_or(0, |faults| faults.outage_count())
+    }
+
+    /// Waits briefly for the identities that this node has missed during an absence. Returns whether it had to wait.
+    pub async fn wait_for_missed_identities(&self) -> Result<bool, ServiceError> {
+        let is_caught_up = |absence: &u64| *absence >= self.latest_absence();
+        if is_caught_up(&self.inner.caught_up_after.borrow()) {
             return Ok(false);
         }
-        let home = self.identity_home();
-        if home == *self.region() {
+        let (region, home) = (self.region(), self.identity_home());
+        if home == *region {
             return Ok(false);
         }
-        let unavailable = || ServiceError::Outage {
-            why: format!(
-                "{} may have missed new roles during its outage",
-                self.region()
-            ),
-        };
-        if self.has_outage() {
-            return Err(unavailable());
+        let mut caught_up = self.inner.caught_up_after.subscribe();
+        if !self.has_outage()
+            && timeout(CATCH_UP_WAIT, caught_up.wait_for(is_caught_up))
+                .await
+                .is_ok()
+        {
+            return Ok(true);
         }
-        let mut has_response = false;
-        let caught_up = async {
-            loop {
-                let progress = self.query_progress(&home).await;
-                has_response |= progress.is_some();
-                let cursor = self.inner.group.state().channel(&home).cursor;
-                match progress {
-                    Some(IdentityProgress::NoneDeclared) => break,
-                    Some(IdentityProgress::SentThrough(last)) if cursor >= last => break,
-                    Some(IdentityProgress::SentThrough(_) | IdentityProgress::NotSent) | None => {
-                        sleep(QUERY_INTERVAL).await;
-                    }
-                }
+        let why = format!(
+            "{region} may have missed new roles from {home}. Try again once both can be reached; `keyrum fault heal` \
+             ends an outage"
+        );
+        Err(ServiceError::Unavailable { why })
+    }
+
+    /// Runs until it is dropped. After each absence, it records when this node has the identities that it missed.
+    pub(crate) async fn catch_up_after_absences(&self) {
+        let faults = self.inner.settings.faults.as_ref();
+        let mut fault_changes = faults.map(|faults| faults.changes());
+        loop {
+            let absence = self.latest_absence();
+            if absence > *self.inner.caught_up_after.borrow() && !self.has_outage() {
+                self.receive_missed_identities(absence).await;
+                self.inner.caught_up_after.send_replace(absence);
             }
-        };
-        if timeout(CATCH_UP_WAIT, caught_up).await.is_err() && has_response {
-            return Err(unavailable());
+            let Some(changes) = &mut fault_changes else {
+                return;
+            };
+            if changes.changed().await.is_err() {
+                return;
+            }
         }
-        (self.inner.outages_caught_up).fetch_max(outages, Ordering::Relaxed);
-        Ok(true)
+    }
+
+    /// Waits until the home Region has no identities queued for this Region.
+    ///
+    /// A node that has just started gives up if the home Region never responds. Its Region is then really cut off, and
+    /// must be able to serve a failover.
+    async fn receive_missed_identities(&self, absence: u64) {
+        let mut give_up_at = (absence == FIRST_ABSENCE).then(|| Instant::now() + CATCH_UP_WAIT / 2);
+        let mut pause = PAUSE_MIN;
+        loop {
+            let home = self.identity_home();
+            if home == *self.region() {
+                return;
+            }
+            let query = self.query_progress(&home);
+            let progress = match give_up_at {
+                Some(deadline) if Instant::now() >= deadline => return,
+                Some(deadline) => timeout_at(deadline, query).await.unwrap_or(None),
+                None => query.await,
+            };
+            match progress {
+                Some(IdentityProgress::NoneDeclared) => return,
+                Some(IdentityProgress::SentThrough(last)) => {
+                    let (group, mut applied) = (&self.inner.group, self.inner.group.applied());
+                    let has_arrived = |_: &_| {
+                        group.state().channel(&home).cursor >= last || self.identity_home() != home
+                    };
+                    // A home Region that has lost its log may never send that number, so query it again now and then.
+                    if timeout(CATCH_UP_WAIT, applied.wait_for(has_arrived))
+                        .await
+                        .is_ok()
+                    {
+                        return;
+                    }
+                    give_up_at = None;
+                }
+                Some(IdentityProgress::NotSent) | None => {}
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
     }
 }
 

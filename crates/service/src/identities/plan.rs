@@ -314,6 +314,10 @@ impl Service {
         plan: &[AccountPlan],
         replace: bool,
     ) -> Result<IdentityReport, IdentityError> {
+        // Other Regions would treat the new roles as undeclared. A cluster must still start with its file.
+        if replace {
+            self.check_no_outage()?;
+        }
         self.wait_until_identities_writable().await?;
         if plan.iter().any(|account| account.organization.is_some()) {
             self.wait_for_feature_level(ORGANIZATIONS_LEVEL).await;

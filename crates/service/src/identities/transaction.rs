@@ -80,19 +80,40 @@ impl<'a> IamTransaction<'a> {
             resource: DeniedResource::Arn(resource.to_owned()),
             reason: DeniedReason::NoIdentityBasedPolicy,
         })?;
-        let request = AuthorizationRequest {
-            requester: resolved.requester(),
-            service: "iam",
-            action,
-            resource,
-            context: &IamConditions {
-                state,
-                caller,
-                conditions,
-            },
-            revised_rules: true,
+        let context = IamConditions {
+            state,
+            caller,
+            conditions,
         };
-        decide(&request, &resolved.identity_policies(), &ResourceSide::None).map(drop)
+        let decide_on = |resource| {
+            let request = AuthorizationRequest {
+                requester: resolved.requester(),
+                service: "iam",
+                action,
+                resource,
+                context: &context,
+                revised_rules: true,
+            };
+            decide(&request, &resolved.identity_policies(), &ResourceSide::None).map(drop)
+        };
+        // The entity is the same in every partition, so signing for another one must not evade a Deny.
+        let in_own_partition = resource.replacen(
+            state.region().partition(),
+            self.service.region().partition(),
+            1,
+        );
+        if in_own_partition != resource
+            && let Err(denied) = decide_on(&in_own_partition)
+            && matches!(
+                denied.reason,
+                DeniedReason::DeniedByIdentityPolicy
+                    | DeniedReason::DeniedByPermissionsBoundary
+                    | DeniedReason::DeniedBySessionPolicy
+            )
+        {
+            return Err(denied);
+        }
+        decide_on(resource)
     }
 
     /// Returns the accounts that the node enforces.
@@ -144,8 +165,11 @@ impl Service {
     /// Rejects an IAM write during an outage of this Region, because no other Region could learn of it.
     pub fn check_no_outage(&self) -> Result<(), ServiceError> {
         if self.has_outage() {
-            let why = format!("{}, which commits IAM writes, has an outage", self.region());
-            return Err(ServiceError::Outage { why });
+            let why = format!(
+                "{}, which commits IAM writes, has an outage; `keyrum fault heal` ends it",
+                self.region()
+            );
+            return Err(ServiceError::Unavailable { why });
         }
         Ok(())
     }

@@ -35,8 +35,10 @@ const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 impl Service {
     /// Makes this node reject requests, and returns the task that admits the node once its Region can authorize them.
+    /// The task then keeps track of the identities that the node misses.
     pub fn start_admission(&self) -> impl Future<Output = ()> + use<> {
         self.inner.is_admitted.store(false, Ordering::Relaxed);
+        self.inner.caught_up_after.send_replace(0);
         self.update_admission();
         let service = self.clone();
         async move {
@@ -46,6 +48,7 @@ impl Service {
                 _ = applied.wait_for(|_| service.update_admission()) => {}
                 () = service.complete_join() => {}
             }
+            service.catch_up_after_absences().await;
         }
     }
 

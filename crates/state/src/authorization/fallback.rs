@@ -11,7 +11,7 @@
 
 use keyrum_types::AccountId;
 
-use crate::records::caller::{Caller, ENFORCE_IAM};
+use crate::records::caller::{Caller, ENFORCE_IAM, SEED_FILE};
 use crate::records::feature_level::ENFORCEMENT_LEVEL;
 use crate::records::identity::IdentityName;
 use crate::state::State;
@@ -30,6 +30,9 @@ pub enum Enforcement {
     DeclaredAccounts,
     /// Every account, as with `--enforce-iam`.
     AllAccounts,
+    /// The declared accounts, and any principal counts as existing in the others. Seed keys are created before the IAM
+    /// API can create the roles that they name, and a seed file must not stop a cluster from starting later.
+    SeedFile,
 }
 
 /// A name that a request uses for its caller or for a principal.
@@ -82,7 +85,8 @@ impl State {
                 is_issued || self.access_key_deletion(id).is_some(),
                 has_token && self.accounts().next().is_some(),
                 enforces_all
-                    && id != EXAMPLE_ACCESS_KEY
+                    // With a token, the example key is a session that another emulator has issued.
+ && (has_token || id != EXAMPLE_ACCESS_KEY)
                     && ISSUED_PREFIXES.iter().any(|prefix| id.starts_with(prefix)),
             ),
             ClaimedName::User(account, name) | ClaimedName::Role(account, name) => {
@@ -110,7 +114,10 @@ impl State {
 
     /// Returns the enforcement that applies to a caller's command.
     pub(crate) fn enforcement_for(&self, caller: &Caller) -> Enforcement {
-        if self.feature_level() >= ENFORCEMENT_LEVEL && caller.conditions.contains_key(ENFORCE_IAM)
+        if caller.conditions.contains_key(SEED_FILE) {
+            Enforcement::SeedFile
+        } else if self.feature_level() >= ENFORCEMENT_LEVEL
+            && caller.conditions.contains_key(ENFORCE_IAM)
         {
             Enforcement::AllAccounts
         } else {
@@ -147,7 +154,9 @@ impl State {
         if !self.allows_partition(partition) {
             return false;
         }
-        if self.feature_level() < ENFORCEMENT_LEVEL && !self.account_is_declared(account) {
+        let is_lenient =
+            self.feature_level() < ENFORCEMENT_LEVEL || enforcement == Enforcement::SeedFile;
+        if is_lenient && !self.account_is_declared(account) {
             return true;
         }
         let falls_back = |claimed| self.fallback(claimed, enforcement).is_ok();

@@ -63,7 +63,7 @@ fn require_home_region(state: &State) -> Result<(), Refusal> {
 /// on top of an incomplete history would have to be merged with the missing ones, which could undo a revocation.
 fn require_writable(state: &State) -> Result<(), Refusal> {
     require_home_region(state)?;
-    if state.feature_level() >= ENFORCEMENT_LEVEL && state.log_loss().is_some() {
+    if state.feature_level() >= ENFORCEMENT_LEVEL && state.awaits_reconciliation() {
         let region = state.region().clone();
         return Err(Refusal::NotReconciled { region });
     }

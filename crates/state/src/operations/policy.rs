@@ -45,8 +45,7 @@ pub(crate) fn accept_seeded(state: &State, key: KeyRef, text: &str) -> Result<St
     let (no_caller, bypass_lockout_check) = ("", true);
     match state.feature_level() < AUTHORIZATION_LEVEL {
         true => check_legacy(state, no_caller, key, text, bypass_lockout_check)?,
-        // Seed keys are created before the IAM API can create the roles that their policies name.
-        false => drop(parse(state, text, Enforcement::DeclaredAccounts)?),
+        false => drop(parse(state, text, Enforcement::SeedFile)?),
     }
     Ok(stored_text(state, text))
 }

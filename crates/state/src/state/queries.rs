@@ -564,6 +564,11 @@ impl State {
         self.is_new_region
     }
 
+    /// Returns whether this Region has lost part of its log, and has not been compared with every other Region since.
+    pub fn awaits_reconciliation(&self) -> bool {
+        self.log_loss.is_some()
+    }
+
     /// Returns whether an earlier release may have deleted an identity without leaving a tombstone in every Region.
     pub(crate) fn may_lack_tombstones(&self) -> bool {
         self.may_lack_tombstones
