@@ -54,8 +54,8 @@ const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("openraft-rt", &["consensus"]),
     // Only `store` accesses the database on disk.
     ("sled", &["store"]),
-    // `types` encodes the data that is stored or sent between nodes. One module in each of the others decodes it.
-    ("bincode", &["types", "state", "peers", "tests"]),
+    // `types` encodes the data that is stored or sent between nodes, and decodes it with a size limit.
+    ("bincode", &["types", "tests"]),
     // `server`, `endpoint` and `xks` serve HTTP, `sigv4` signs its headers, and the rest are clients.
     (
         "hyper",

@@ -77,13 +77,26 @@ pub fn decode_as<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Result<T, Cod
     if found != format {
         return Err(CodecError::Format { found });
     }
-    let (value, used) = bincode::serde::decode_from_slice(body, bincode::config::standard())
-        .map_err(|error| CodecError::Corrupt(error.to_string()))?;
-    if used != body.len() {
+    let (value, rest) = record::decode_prefix(body).map_err(CodecError::Corrupt)?;
+    if !rest.is_empty() {
         return Err(CodecError::Corrupt(format!(
             "{} unexpected bytes at the end",
-            body.len() - used
+            rest.len()
         )));
     }
     Ok(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Catches a decoder that allocates a corrupt length, which aborts the process.
+    #[test]
+    fn a_corrupt_length_is_rejected() {
+        // The byte 253 announces a length of 8 bytes.
+        let record = [&[FORMAT, 253][..], &(1_u64 << 60).to_le_bytes()].concat();
+        assert!(decode::<String>(&record).is_err());
+        assert!(decode::<Vec<u64>>(&record).is_err());
+    }
 }

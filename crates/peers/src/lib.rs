@@ -18,7 +18,7 @@ mod tls_credentials;
 
 pub use domain_key::{DomainKeyChecker, DomainKeyIdentity, DomainKeyMismatch};
 pub use latency::SimulatedLink;
-pub use links::{Links, Purpose};
+pub use links::{Handshake, Links, Purpose};
 pub use node_name::{InvalidNodeName, NodeName};
 pub use operator::OperatorConnector;
 pub use revocation::RemovedNodes;

@@ -72,7 +72,7 @@ pub enum Purpose {
 
 /// The peer handshake, which is the first record in each direction.
 #[derive(Debug, Serialize, Deserialize)]
-struct Handshake {
+pub struct Handshake {
     cluster_id: String,
     region: String,
     node: NodeId,

@@ -7,6 +7,7 @@
 pub(crate) mod encoding;
 mod snapshot;
 
+use keyrum_types::record;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -20,17 +21,6 @@ pub use self::snapshot::{StateDecoder, encode_state};
 ///
 /// Builds that support only feature level 1 cannot read this format, so it is written only in Regions above that level.
 const FORMAT_VERSION_WITH_DETAILS: u8 = 2;
-
-/// The size limit for decoding one record or chunk, in bytes. A command holds at most a 32 KiB policy, a description
-/// and 50 tags. A snapshot chunk has at most about 1 MiB.
-pub const RECORD_BYTES_MAX: usize = 16 * 1024 * 1024;
-
-/// The configuration that decodes the output of [`append`]. Its limit keeps a corrupt length from exhausting memory.
-const READ_CONFIG: bincode::config::Configuration<
-    bincode::config::LittleEndian,
-    bincode::config::Varint,
-    bincode::config::Limit<RECORD_BYTES_MAX>,
-> = bincode::config::standard().with_limit::<RECORD_BYTES_MAX>();
 
 /// An error in decoding a record or a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -95,13 +85,7 @@ fn strip_version(bytes: &[u8]) -> Result<&[u8], CodecError> {
 
 /// Decodes one value from the start of `bytes`, and returns it with the remaining bytes.
 fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), CodecError> {
-    let (record, consumed) =
-        bincode::serde::decode_from_slice(bytes, READ_CONFIG).map_err(|error| {
-            CodecError::Malformed {
-                reason: error.to_string(),
-            }
-        })?;
-    Ok((record, &bytes[consumed..]))
+    record::decode_prefix(bytes).map_err(|reason| CodecError::Malformed { reason })
 }
 
 /// Decodes a record that [`encode`] produced.

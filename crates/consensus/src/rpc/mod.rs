@@ -5,3 +5,4 @@ pub(crate) mod handler;
 pub(crate) mod pacer;
 pub(crate) mod peer_directory;
 pub(crate) mod raft_client;
+pub(crate) mod records;

@@ -31,7 +31,7 @@ type TransferError = Box<dyn Error + Send + Sync>;
 
 /// The first message of a transfer. If the value `true` follows it, chunks travel as [`Piece`]s.
 #[derive(Serialize, Deserialize)]
-struct TransferHeader {
+pub(crate) struct TransferHeader {
     #[serde(with = "format")]
     vote: Vote,
     #[serde(with = "format")]
@@ -41,7 +41,7 @@ struct TransferHeader {
 
 /// A part of a chunk.
 #[derive(Serialize, Deserialize)]
-struct Piece {
+pub(crate) struct Piece {
     #[serde(with = "byte_string")]
     bytes: Arc<[u8]>,
     ends_chunk: bool,

@@ -1,0 +1,40 @@
+//! Lists the records that this crate decodes from peers and from disk, for the fuzz target `records`.
+
+use std::collections::BTreeSet;
+
+use keyrum_peers::{Handshake, codec};
+use keyrum_store::LogRow;
+use keyrum_types::{NodeId, SealedMaterial};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
+};
+
+use crate::bootstrap::{PresenceRequest, PresenceResponse};
+use crate::membership::{MembershipChange, MembershipResponse};
+use crate::propose::ProposeResponse;
+use crate::raft::format;
+use crate::raft::types::{EncodedProposal, Entry, TypeConfig};
+use crate::reads::{ReadRequest, ReadResponse};
+use crate::snapshot::SnapshotHeader;
+use crate::snapshot::transfer::{Piece, TransferHeader};
+use crate::state_machine::digest_check::DigestResponse;
+use crate::{Delivery, HistoryEntry, HistoryPart, IdentityProgress, Receipt};
+
+/// Decodes `bytes` as every kind of record, and discards the results.
+pub fn decode_as_every_record(bytes: &[u8]) {
+    macro_rules! decode_with {
+        ($module:ident: $($record:ty),+) => {$(let _ = $module::decode::<$record>(bytes);)+};
+    }
+    decode_with!(
+        codec: Handshake, PresenceRequest, PresenceResponse, MembershipChange, MembershipResponse, BTreeSet<NodeId>,
+        (EncodedProposal, String), ProposeResponse, ReadRequest, ReadResponse, DigestResponse, Option<SealedMaterial>,
+        (TransferHeader, bool), Piece, SnapshotHeader, HistoryPart, Delivery, Receipt, IdentityProgress
+    );
+    decode_with!(
+        format: Entry, AppendEntriesRequest<TypeConfig>, AppendEntriesResponse<TypeConfig>, VoteRequest<TypeConfig>,
+        VoteResponse<TypeConfig>, TransferLeaderRequest<TypeConfig>, TransferLeaderResponse<TypeConfig>
+    );
+    let bytes = bytes.to_vec().into();
+    let _ = HistoryEntry::from_row(&LogRow { index: 0, bytes });
+}
