@@ -3,7 +3,7 @@
 //! **Question.** How long do an online backup and a restore take, and how much memory do the commands need?
 //!
 //! **Estimate.** A key is 170 bytes of state. A backup encodes, transfers and encrypts that at 100 MB/s, after 0.2 s
-//! for Argon2, and holds it in memory once. A restore also decodes the state, at 3 µs and 0.5 KB for each key.
+//! for Argon2, which needs 64 MiB. Both commands hold the encoded state in memory once, and verify it row by row.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -92,22 +92,22 @@ async fn back_up_and_restore(
         return Err(format!("the restored cluster has {keys:?} keys").into());
     }
 
+    let mib = file.metadata()?.len() >> 20;
     for (label, (seconds, peak_kib)) in [("Online backup", backup), ("Restore", restore)] {
         report.row(&Row {
             label: &format!("{label} of {count} keys, encrypted"),
             setup: "1 node, restored as 3",
             target: "",
             result: format!(
-                "{seconds:.2} s, peak {} MiB; snapshot: {baseline:.2} s",
+                "{seconds:.2} s, peak {} MiB for a file of {mib} MiB; snapshot: {baseline:.2} s",
                 peak_kib >> 10
             ),
             ratio: format!("{:.1}x", seconds / baseline),
             verdict: Verdict::Reference,
         });
     }
-    let mib = file.metadata()?.len() >> 20;
     report.detail(format!(
-        "The backup of {count} keys has {mib} MiB; the three restored nodes were ready after {:.2} s",
+        "With {count} keys, the three restored nodes were ready after {:.2} s",
         start_time.as_secs_f64()
     ));
     remove_dir(&dir);

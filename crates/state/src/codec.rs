@@ -15,7 +15,7 @@ use self::encoding::append;
 use crate::{Applied, CallerDetails, Digest, Event, Proposal};
 
 pub use self::encoding::FORMAT_VERSION;
-pub use self::snapshot::{StateDecoder, encode_state};
+pub use self::snapshot::{StateDecoder, StateOutline, encode_state};
 
 /// The format version of a proposal whose caller has [`CallerDetails`]. The details follow the version 1 encoding.
 ///

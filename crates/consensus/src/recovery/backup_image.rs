@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_peers::codec;
-use keyrum_state::codec::{StateDecoder, decode_proposal, encode_state};
+use keyrum_state::codec::{StateDecoder, StateOutline, decode_proposal, encode_state};
 use keyrum_state::recovery::log_loss_commands;
 use keyrum_state::{Digest, State, apply_command};
 use keyrum_store::Store;
@@ -124,20 +124,34 @@ impl StateImage {
         Ok(Self::of(&state, self.summary.index))
     }
 
-    /// Decodes every row, and fails unless the result is this Region's state with the recorded digest.
-    pub fn decode(&self, region: &Region) -> Result<State, String> {
+    /// Decodes the state, and fails unless it is this Region's state with the recorded digest.
+    fn decode(&self, region: &Region) -> Result<State, String> {
         let mut decoder = StateDecoder::new();
         let decoded = self.chunks.iter().try_for_each(|chunk| decoder.push(chunk));
         let state = decoded
             .and_then(|()| decoder.finish())
             .map_err(|error| error.to_string())?;
+        self.check(region, &state, state.digest())?;
+        Ok(state)
+    }
+
+    /// Verifies every row without holding the keys in memory, and fails unless the rows are this Region's state with
+    /// the recorded digest.
+    pub fn outline(&self, region: &Region) -> Result<StateOutline, String> {
+        let outline = StateOutline::decode(self.chunks.iter().map(Vec::as_slice));
+        let outline = outline.map_err(|error| error.to_string())?;
+        self.check(region, &outline.state, outline.digest)?;
+        Ok(outline)
+    }
+
+    fn check(&self, region: &Region, state: &State, digest: Digest) -> Result<(), String> {
         if state.feature_level() > keyrum_state::FEATURE_LEVEL_SUPPORTED {
             return Err("a newer version of Keyrum wrote it".to_owned());
         }
-        match state.region() == region && state.digest() == self.summary.digest {
-            true => Ok(state),
-            false => Err("it is not the state that was saved".to_owned()),
+        if state.region() != region || digest != self.summary.digest {
+            return Err("it is not the state that was saved".to_owned());
         }
+        Ok(())
     }
 
     /// Writes this image as the first snapshot of a node that has never run, in a group with these voters.

@@ -4,12 +4,16 @@
 //! format version followed by rows. The last chunk ends with a marker that holds the row count and the state digest, so
 //! the decoder detects missing chunks and modified rows.
 
+use std::collections::BTreeMap;
+
+use keyrum_types::SealedMaterial;
 use keyrum_types::planted::{self, Bug};
 use serde::{Deserialize, Serialize};
 
 use super::{CodecError, FORMAT_VERSION, append, decode, decode_prefix, strip_version};
+use crate::digest::RowHash;
 use crate::records::row::{Registers, Row};
-use crate::{Digest, Outcome, State};
+use crate::{Digest, Outcome, SecretBinding, State};
 
 /// A chunk ends once it has reached this size, in bytes. The largest row, a recorded request outcome, is well below 512
 /// KiB, so no chunk exceeds 1 MiB.
@@ -59,6 +63,8 @@ pub struct StateDecoder {
     rows: u64,
     /// The row count and the digest from the end marker, once it has been decoded.
     end: Option<(u64, Digest)>,
+    /// The digest of the rows that were left out of `state`.
+    skipped: Digest,
 }
 
 impl StateDecoder {
@@ -69,6 +75,15 @@ impl StateDecoder {
 
     /// Decodes the next chunk.
     pub fn push(&mut self, chunk: &[u8]) -> Result<(), CodecError> {
+        self.push_if(chunk, &mut |_| true)
+    }
+
+    /// Decodes the next chunk, and adds the rows for which `keeps` returns true to the state.
+    fn push_if(
+        &mut self,
+        chunk: &[u8],
+        keeps: &mut dyn FnMut(&Row) -> bool,
+    ) -> Result<(), CodecError> {
         let mut rest = strip_version(chunk)?;
         while !rest.is_empty() {
             let item;
@@ -77,7 +92,11 @@ impl StateDecoder {
                 return Err(not_a_state("there is data after the snapshot's end marker"));
             }
             match item {
-                Item::Row(row) => self.push_row(row)?,
+                Item::Row(row) if keeps(&row) => self.push_row(row)?,
+                Item::Row(row) => {
+                    self.rows += 1;
+                    self.skipped.add(RowHash::of(&row));
+                }
                 Item::End { rows, digest } => self.end = Some((rows, digest)),
             }
         }
@@ -124,13 +143,68 @@ impl StateDecoder {
         if rows != self.rows {
             return Err(not_a_state("rows are missing from the snapshot"));
         }
-        // Every row went through `put`, so this digest was computed from the decoded rows. A duplicated row changes
-        // either the digest or the row count.
-        let computed = state.digest();
+        // This digest was computed from the decoded rows. A duplicated row changes either the digest or the row count.
+        let computed = Digest(state.digest().0.wrapping_add(self.skipped.0));
         if computed != recorded && !planted::is(Bug::DigestSkipped) {
             return Err(CodecError::DigestDiffers { recorded, computed });
         }
         Ok(state)
+    }
+}
+
+/// A verified snapshot without its keys and the rows that belong to them, so that its size does not grow with the
+/// number of keys.
+#[derive(Debug)]
+pub struct StateOutline {
+    /// The remaining rows, such as the channels and the domain key's versions.
+    pub state: State,
+    /// The digest of the whole state.
+    pub digest: Digest,
+    /// One secret of the whole state for each domain key version under which any secret is sealed.
+    pub samples: BTreeMap<u32, (SecretBinding, SealedMaterial)>,
+}
+
+impl StateOutline {
+    /// Decodes and verifies every row of the chunks of [`encode_state`].
+    pub fn decode<'c>(chunks: impl IntoIterator<Item = &'c [u8]>) -> Result<Self, CodecError> {
+        let (mut decoder, mut samples) = (StateDecoder::new(), BTreeMap::new());
+        let mut keeps = |row: &Row| {
+            let (key, materials) = match row {
+                Row::Key(key) => (key.reference(), key.materials.iter().collect()),
+                Row::Rotation { key, rotation } => (
+                    *key,
+                    Vec::from_iter(rotation.pending.as_ref().map(|pending| &pending.material)),
+                ),
+                Row::Imports { key, imports } => (*key, Vec::from_iter(&imports.pending)),
+                Row::Alias { .. }
+                | Row::Family { .. }
+                | Row::MemberTombstone { .. }
+                | Row::LastUse { .. }
+                | Row::Grant(_)
+                | Row::BackingKeyLink { .. } => return false,
+                _ => return true,
+            };
+            for material in materials {
+                if let Some(version) = material.sealed.domain_key_version() {
+                    let binding = SecretBinding::Material(key, material.id);
+                    samples
+                        .entry(version)
+                        .or_insert_with(|| (binding, material.sealed.clone()));
+                }
+            }
+            false
+        };
+        for chunk in chunks {
+            decoder.push_if(chunk, &mut keeps)?;
+        }
+        let (_, digest) = decoder.end.unwrap_or_default();
+        let state = decoder.finish()?;
+        samples.extend(state.sealed_samples());
+        Ok(Self {
+            state,
+            digest,
+            samples,
+        })
     }
 }
 

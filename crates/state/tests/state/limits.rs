@@ -4,7 +4,7 @@
 //! repeats a line for the keys 1 to 9, and `request=NODE/BOOT/SEQUENCE` sets the request ID. A `Tick` command deletes
 //! the keys and expires the material that are due.
 
-use keyrum_state::codec::{StateDecoder, encode_state};
+use keyrum_state::codec::{StateDecoder, StateOutline, encode_state};
 use keyrum_state::{
     Command, DueRotation, Event, Proposal, ROTATE_KEYS_MAX, RequestId, State, TICK_ALIASES_MAX,
     TICK_KEYS_MAX, WINDOWS_MAX, apply,
@@ -203,12 +203,13 @@ fn stored_outcomes_are_bounded_in_bytes() {
     assert!(!is_rejected && lines[0] == "(repeated)", "{lines:?}");
 }
 
-/// Catches a snapshot whose chunks are larger than 1 MiB, or that loses a chunk unnoticed.
+/// Catches a snapshot whose chunks are larger than 1 MiB, or that loses a chunk unnoticed. Also catches an outline that
+/// holds the keys in memory, or skips them without verifying them and sampling their secrets.
 #[test]
 fn large_snapshots_are_split_into_chunks() {
     let script = script_after(&[
         START_CLOCK,
-        "CreateKey K{1..12000} policy=full description=some-words",
+        "CreateKey K{1..12000} policy=full description=some-words sealed=1",
     ]);
     let chunks: Vec<_> = encode_state(&script.state).collect();
     assert!(chunks.len() > 2);
@@ -222,6 +223,19 @@ fn large_snapshots_are_split_into_chunks() {
     let mut without_second = chunks.clone();
     without_second.remove(1);
     assert!(decode(&without_second).is_err());
+
+    let outline = |chunks: &[Vec<u8>]| StateOutline::decode(chunks.iter().map(Vec::as_slice));
+    let intact = outline(&chunks).unwrap();
+    assert_eq!(
+        (intact.state.total_keys(), intact.digest),
+        (0, script.state.digest())
+    );
+    assert!(!intact.samples.is_empty());
+    assert_eq!(intact.samples, script.state.sealed_samples());
+    let mut modified = chunks.clone();
+    let description = modified[1].windows(4).position(|word| word == b"some");
+    modified[1][description.unwrap()] = b'S';
+    assert!(outline(&modified).is_err());
 }
 
 /// Catches a limit on rotations to imported material that differs from the limit for other keys.

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use keyrum_consensus::StateImage;
 use keyrum_crypto::{DomainKeyContents, KeyName, parse_region_public_key};
+use keyrum_state::codec::StateOutline;
 use keyrum_state::{Channel, SecretBinding};
 use keyrum_types::{Fingerprint, Region, SealedMaterial};
 
@@ -49,10 +50,9 @@ pub struct Verification {
 impl Requirements {
     /// Decodes a Region's state, and fails unless it matches its digest.
     pub fn of(region: &Region, image: &StateImage) -> Result<Self, String> {
-        let state = image.decode(region);
-        let state =
-            state.map_err(|problem| format!("the state of {region} cannot be read: {problem}"))?;
-        let samples = state.sealed_samples();
+        let StateOutline { state, samples, .. } = image
+            .outline(region)
+            .map_err(|problem| format!("the state of {region} cannot be read: {problem}"))?;
         let in_use = samples
             .keys()
             .copied()
