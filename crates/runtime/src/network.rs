@@ -5,7 +5,9 @@ use std::any::Any;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
@@ -91,6 +93,7 @@ impl Network for Tcp {
                 _ => TcpStream::connect(addr).await?,
             };
             stream.set_nodelay(true)?;
+            SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
             Ok(Box::new(stream) as BoxStream)
         })
     }
@@ -101,6 +104,13 @@ impl Network for Tcp {
 /// start together can fill.
 const BACKLOG: u32 = 4096;
 
+/// Makes the kernel close a connection whose other end has been gone for 30 seconds. A side that only reads would never
+/// notice that the other side gave up during a network outage. The kernel of a paused process still responds.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(10))
+    .with_interval(Duration::from_secs(5))
+    .with_retries(4);
+
 fn listen_at(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = match addr {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
@@ -109,6 +119,8 @@ fn listen_at(addr: SocketAddr) -> io::Result<TcpListener> {
     // This lets a restarted server bind without waiting for the previous server's connections to time out.
     #[cfg(not(windows))]
     socket.set_reuseaddr(true)?;
+    // Accepted connections inherit this setting.
+    SockRef::from(&socket).set_tcp_keepalive(&KEEPALIVE)?;
     socket.bind(addr)?;
     socket.listen(BACKLOG)
 }
@@ -137,8 +149,6 @@ impl Listener for TcpAcceptor {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::world::World;
 
@@ -179,5 +189,22 @@ mod tests {
         let connected = futures_util::future::try_join_all(connecting);
         let connected = tokio::time::timeout(Duration::from_secs(30), connected).await;
         assert_eq!(connected.unwrap().unwrap().len(), clients);
+    }
+
+    /// Catches a connection that stays open forever after its other end has vanished.
+    #[tokio::test]
+    async fn both_ends_probe_an_idle_connection() {
+        let network = World::real().network;
+        let mut listener = network.listen("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap().to_string();
+        let connected = network.connect(&addr).await.unwrap();
+        let (accepted, _) = listener.accept().await.unwrap();
+        for stream in [connected, accepted] {
+            let stream: &dyn Any = &*stream;
+            let socket = SockRef::from(stream.downcast_ref::<TcpStream>().unwrap());
+            assert!(socket.keepalive().unwrap());
+            #[cfg(target_os = "linux")]
+            assert_eq!(socket.tcp_keepalive_time().unwrap().as_secs(), 10);
+        }
     }
 }
