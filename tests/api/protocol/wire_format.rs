@@ -326,3 +326,11 @@ async fn dev_serves_its_health_endpoint() {
         (200, &"ok".into())
     );
 }
+
+/// Catches a limit on the number of headers that is below the documented one.
+#[tokio::test]
+async fn a_thousand_headers_are_accepted() {
+    let request = RawRequest::kms("ListKeys", "{}");
+    let request = (0..990).fold(request, |request, _| request.header("x-filler", "1"));
+    assert_eq!(send(&request).await.status, 200);
+}

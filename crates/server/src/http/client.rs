@@ -36,6 +36,7 @@ where
 {
     let (sender, connection) = Builder::new()
         .preserve_header_case(preserve_header_case)
+        .max_headers(super::HEADERS_MAX)
         .handshake(TokioIo::new(stream))
         .await?;
     spawn(async move {

@@ -42,8 +42,8 @@ use super::forwarder::Destination;
 use super::hangup::ReadAhead;
 use super::request_uid::UidSource;
 use super::{
-    IncomingRequest, ServerStage, Shared, Tls, browser, client_info, error_response, event_stream,
-    forwarder, header_case,
+    HEADERS_MAX, IncomingRequest, ServerStage, Shared, Tls, browser, client_info, error_response,
+    event_stream, forwarder, header_case,
 };
 use crate::paths::{LIVENESS_PATH, READINESS_PATH, RESOLVE_NAMES_HEADER};
 use crate::protocol::error::ApiError;
@@ -155,6 +155,7 @@ pub(super) async fn serve(
         .header_read_timeout(None)
         .preserve_header_case(shared.forwarder.is_some())
         .max_buf_size(limits.head_bytes_max)
+        .max_headers(HEADERS_MAX)
         // `hung_up` below handles the end of the input.
         .half_close(!shared.drops_abandoned);
     builder

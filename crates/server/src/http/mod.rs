@@ -96,6 +96,10 @@ impl<H: Handler + ?Sized> Handler for Arc<H> {
     }
 }
 
+/// The most header fields in an HTTP/1 message: the documented 1,000, and room for those that the proxy adds. hyper's
+/// default is 100. It allocates 64 bytes for each permitted field whenever it parses a message.
+const HEADERS_MAX: usize = 1024;
+
 /// Limits on the memory, connections and time that clients can use.
 #[derive(Debug, Clone)]
 pub struct Limits {
