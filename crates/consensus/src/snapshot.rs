@@ -53,19 +53,32 @@ pub(crate) enum SnapshotSource {
 }
 
 impl SnapshotSource {
-    /// Opens the latest snapshot file, and returns its metadata, digest and reader. It may be newer than the snapshot
-    /// that openraft requested.
-    pub(crate) fn open(&self) -> Result<(SnapshotMeta, Digest, SnapshotReader), io::Error> {
+    /// Opens the latest snapshot file, and returns its header and reader. It may be newer than the snapshot that
+    /// openraft requested.
+    pub(crate) async fn open(
+        &self,
+        blocking: Blocking,
+    ) -> Result<(SnapshotHeader, SnapshotReader), io::Error> {
         let Self::Stored(store) = self else {
             return Err(io::Error::other(
                 "a received snapshot can only be installed, not sent",
             ));
         };
-        let latest = store.latest_snapshot().map_err(io::Error::other)?;
-        let reader = latest.ok_or_else(|| io::Error::other("the snapshot no longer exists"))?;
-        let header: SnapshotHeader = codec::decode(reader.meta())?;
-        Ok((header.meta, header.digest, reader))
+        let latest = open_latest(store.clone(), blocking).await?;
+        latest.ok_or_else(|| io::Error::other("the snapshot no longer exists"))
     }
+}
+
+/// Opens a store's latest snapshot file, if it has one, and returns its header and reader.
+pub(crate) async fn open_latest(
+    store: Store,
+    blocking: Blocking,
+) -> Result<Option<(SnapshotHeader, SnapshotReader)>, io::Error> {
+    let latest = blocking.run(move || store.latest_snapshot()).await;
+    let Some(reader) = latest.map_err(io::Error::other)? else {
+        return Ok(None);
+    };
+    Ok(Some((codec::decode(reader.meta())?, reader)))
 }
 
 /// Writes a copy of the state to a snapshot file, while the state machine continues to apply entries.

@@ -22,7 +22,9 @@ use openraft::{EntryPayload, Membership, OptionalSend};
 
 use crate::history::{EntryContext, encode_history_row};
 use crate::raft::types::{ApplyResult, LogId, Peer, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::snapshot::{Snapshot, SnapshotBuilder, SnapshotHeader, SnapshotSource, read_state};
+use crate::snapshot::{
+    Snapshot, SnapshotBuilder, SnapshotHeader, SnapshotSource, open_latest, read_state,
+};
 use shared::{LiveState, SharedState};
 
 /// The most entries that are applied before readers and proposers are served. A batch takes about half a millisecond.
@@ -304,8 +306,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let state = match snapshot {
             SnapshotSource::Received(state) => *state,
             SnapshotSource::Stored(_) => {
-                let (_, _, mut reader) = snapshot.open()?;
-                read_state(&mut reader)?
+                let (_, mut reader) = snapshot.open(self.blocking).await?;
+                self.blocking.run(move || read_state(&mut reader)).await?
             }
         };
         let builder = SnapshotBuilder {
@@ -349,10 +351,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        let Some(reader) = self.store.latest_snapshot().map_err(io::Error::other)? else {
+        let Some((header, _)) = open_latest(self.store.clone(), self.blocking).await? else {
             return Ok(None);
         };
-        let header: SnapshotHeader = codec::decode(reader.meta())?;
         let snapshot = SnapshotSource::Stored(self.store.clone());
         Ok(Some(Snapshot {
             meta: header.meta,

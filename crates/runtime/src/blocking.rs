@@ -5,6 +5,7 @@
 //! - [`Blocking::compute_on_new_thread`] is for longer computations.
 //! - [`Blocking::spawn_precomputation`] is for optional work that no caller waits for.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,6 +15,12 @@ use tokio::sync::{Semaphore, oneshot};
 
 use crate::priority::lower_thread_priority;
 use crate::slow_work::SlowWorkLimiter;
+use crate::task_group::TaskGroup;
+
+thread_local! {
+    /// Whether the simulation's thread is running the work of [`Blocking::run`].
+    static IS_BLOCKING_WORK: Cell<bool> = const { Cell::new(false) };
+}
 
 /// The current latency of a simulated host's disk.
 #[derive(Debug, Default)]
@@ -25,6 +32,16 @@ pub struct SimulatedDiskLatency {
 }
 
 impl SimulatedDiskLatency {
+    /// Delays a read of a file. Within [`Blocking::run`], the caller has already waited. Any other read blocks the
+    /// async thread, and so stalls every task of the simulated process.
+    pub fn delay_read(&self) {
+        if !IS_BLOCKING_WORK.get()
+            && let Some(delay) = self.next_delay()
+        {
+            TaskGroup::stall_current(delay);
+        }
+    }
+
     /// Returns the delay for one operation and counts it, or `None` if the disk is not slow.
     fn next_delay(&self) -> Option<Duration> {
         match self.ms.load(Ordering::Relaxed) {
@@ -86,7 +103,10 @@ impl Blocking {
                 if let Some(wait) = latency.next_delay() {
                     tokio::time::sleep(wait).await;
                 }
-                work()
+                IS_BLOCKING_WORK.set(true);
+                let result = work();
+                IS_BLOCKING_WORK.set(false);
+                result
             }
         }
     }

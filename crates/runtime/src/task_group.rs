@@ -7,7 +7,10 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
-use std::task::Poll;
+use std::task::{Poll, ready};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
 
 use crate::lock::lock;
 use crate::tasks::BoxFuture;
@@ -27,6 +30,8 @@ struct GroupState {
     next_task_id: AtomicU64,
     /// Whether any code of the group has run since the last call of [`TaskGroup::take_has_run`].
     has_run: AtomicBool,
+    /// The end of the group's latest stall.
+    stalled_until: Mutex<Option<Instant>>,
 }
 
 /// Removes a task from its group when the task ends or is aborted.
@@ -75,6 +80,14 @@ impl TaskGroup {
         self.0.has_run.swap(false, Relaxed)
     }
 
+    /// Keeps all tasks of the current group from running for `delay` longer, as a blocked thread would.
+    pub(crate) fn stall_current(delay: Duration) {
+        if let Some(group) = CURRENT.with_borrow(Clone::clone) {
+            let (mut until, now) = (lock(&group.0.stalled_until), Instant::now());
+            *until = Some(until.map_or(now, |until| until.max(now)) + delay);
+        }
+    }
+
     /// Makes a future that is about to be spawned a member of the current group, if there is one.
     pub(crate) fn adopt<T: 'static>(future: BoxFuture<'static, T>) -> BoxFuture<'static, T> {
         let Some(group) = CURRENT.with_borrow(Clone::clone) else {
@@ -86,9 +99,16 @@ impl TaskGroup {
         let killer_slot = slot.clone();
         lock(&group.0.killers).insert(task_id, Box::new(move || drop(lock(&killer_slot).take())));
         let membership = Membership { group, task_id };
-        Box::pin(std::future::poll_fn(move |cx| match &mut *lock(&slot) {
-            Some(future) => membership.group().enter(|| future.as_mut().poll(cx)),
-            None => Poll::Pending,
+        let mut stall = None;
+        Box::pin(std::future::poll_fn(move |cx| {
+            let stalled_until = *lock(&membership.group().0.stalled_until);
+            if let Some(until) = stalled_until.filter(|until| *until > Instant::now()) {
+                ready!(stall.insert(Box::pin(sleep_until(until))).as_mut().poll(cx));
+            }
+            match &mut *lock(&slot) {
+                Some(future) => membership.group().enter(|| future.as_mut().poll(cx)),
+                None => Poll::Pending,
+            }
         }))
     }
 }

@@ -185,6 +185,29 @@ impl Store {
         to_exclusive: LogIndex,
         bytes_max: usize,
     ) -> Result<Vec<LogRow>, StoreError> {
+        let may_block = true;
+        let rows = self.read_rows(from, to_exclusive, bytes_max, may_block)?;
+        Ok(rows.expect("a read that may block returns rows"))
+    }
+
+    /// Returns the same rows as [`read_log`](Self::read_log), or `None` if one is no longer in memory. Never blocks.
+    pub fn read_cached_log(
+        &self,
+        from: LogIndex,
+        to_exclusive: LogIndex,
+        bytes_max: usize,
+    ) -> Result<Option<Vec<LogRow>>, StoreError> {
+        let may_block = false;
+        self.read_rows(from, to_exclusive, bytes_max, may_block)
+    }
+
+    fn read_rows(
+        &self,
+        from: LogIndex,
+        to_exclusive: LogIndex,
+        bytes_max: usize,
+        may_block: bool,
+    ) -> Result<Option<Vec<LogRow>>, StoreError> {
         let shared = &self.inner.shared;
         let mut rows: Vec<LogRow> = Vec::new();
         let mut bytes = 0;
@@ -205,6 +228,9 @@ impl Store {
             let end = view.last_index().map_or(0, |index| index + 1);
             let (from, to) = (from.max(begin), to_exclusive.min(end));
             let recent_from = view.recent.front().map_or(to, |row| row.index).min(to);
+            if from < recent_from && !may_block {
+                return Ok(None);
+            }
             let skip = usize::try_from(from.saturating_sub(recent_from)).unwrap_or(usize::MAX);
             let selected = view.recent.iter().skip(skip);
             let mut recent_bytes = 0;
@@ -237,7 +263,7 @@ impl Store {
                 "the following rows are missing, although they existed when the store was opened";
             return Err(StoreError::corrupt(&file, row, what));
         }
-        Ok(rows)
+        Ok(Some(rows))
     }
 
     /// Queues rows for appending to the log. `last_id` is the log ID of the last row.

@@ -58,6 +58,27 @@ impl LogStorage {
         self.simulated_sync_until
     }
 
+    /// Returns the entries in `from..to`, as far as they fit in `bytes_max`. Only cached entries are read on the
+    /// calling thread, because that thread also sends the heartbeats.
+    async fn read_entries(
+        &self,
+        from: u64,
+        to: u64,
+        bytes_max: usize,
+    ) -> Result<Vec<Entry>, io::Error> {
+        let cached = self.store.read_cached_log(from, to, bytes_max);
+        let rows = match cached.map_err(io::Error::other)? {
+            Some(rows) => rows,
+            None => {
+                self.blocking(move |store| store.read_log(from, to, bytes_max))
+                    .await?
+            }
+        };
+        rows.iter()
+            .map(|row| format::decode(&row.bytes).map_err(io::Error::from))
+            .collect()
+    }
+
     /// Runs a blocking store operation without stalling other tasks.
     async fn blocking<T: Send + 'static>(
         &self,
@@ -90,14 +111,7 @@ impl RaftLogReader<TypeConfig> for LogStorage {
             Bound::Excluded(&after) => after,
             Bound::Unbounded => u64::MAX,
         };
-        // Recent rows are in memory, so reading them here costs less than switching to another thread.
-        let rows = self
-            .store
-            .read_log(from, to, usize::MAX)
-            .map_err(io::Error::other)?;
-        rows.iter()
-            .map(|row| format::decode(&row.bytes).map_err(io::Error::from))
-            .collect()
+        self.read_entries(from, to, usize::MAX).await
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -114,13 +128,7 @@ impl RaftLogReader<TypeConfig> for LogStorage {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let rows = self
-            .store
-            .read_log(start, end, BATCH_BYTES_MAX)
-            .map_err(io::Error::other)?;
-        rows.iter()
-            .map(|row| format::decode(&row.bytes).map_err(io::Error::from))
-            .collect()
+        self.read_entries(start, end, BATCH_BYTES_MAX).await
     }
 }
 

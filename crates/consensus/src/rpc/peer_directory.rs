@@ -55,7 +55,7 @@ pub(crate) struct PeerDirectory {
     /// peer's address, and would take this node's handshake for proof that its own domain key is wrong.
     closed: AtomicBool,
     pub(crate) links: Links,
-    world: World,
+    pub(crate) world: World,
     weak_self: std::sync::Weak<PeerDirectory>,
 }
 

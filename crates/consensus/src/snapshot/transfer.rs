@@ -22,7 +22,7 @@ use crate::raft::format::Format;
 use crate::raft::types::{SnapshotMeta, TypeConfig, Vote};
 use crate::rpc::pacer::Pacer;
 use crate::rpc::peer_directory::PeerDirectory;
-use crate::snapshot::{Snapshot, SnapshotSource};
+use crate::snapshot::{Snapshot, SnapshotHeader, SnapshotSource};
 
 /// How long one piece of a snapshot, or its installation, may take.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -54,7 +54,8 @@ pub(crate) async fn send(
     vote: Vote,
     source: SnapshotSource,
 ) -> Result<SnapshotResponse<TypeConfig>, TransferError> {
-    let (meta, digest, mut chunks) = source.open()?;
+    let blocking = directory.world.blocking;
+    let (SnapshotHeader { meta, digest, .. }, mut reader) = source.open(blocking).await?;
     let header = TransferHeader { vote, meta, digest };
     // Offer to send pieces. An older version rejects the extra `true`, so begin again without it.
     let in_pieces = match peer
@@ -73,7 +74,10 @@ pub(crate) async fn send(
     // The guard postpones log compaction until the transfer ends.
     let _transfer = directory.snapshot_transfers.register_transfer();
     let (mut pacer, kind) = (Pacer::new(), RpcKind::SnapshotChunk);
-    while let Some(chunk) = chunks.next_chunk()? {
+    loop {
+        let chunk;
+        (chunk, reader) = blocking.run(move || (reader.next_chunk(), reader)).await;
+        let Some(chunk) = chunk? else { break };
         if !in_pieces {
             () = pacer
                 .call(peer, kind, &chunk, chunk.len(), STEP_TIMEOUT)

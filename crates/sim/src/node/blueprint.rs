@@ -27,6 +27,10 @@ use crate::key_stores::MockKeyStores;
 use crate::network::SimNetwork;
 use crate::{ADMIN_PORT, API_PORT, PEER_PORT, cluster};
 
+/// The size of a node's cache of log entries. It is small, so that a follower's catch-up reads the leader's disk even
+/// in a short run.
+const LOG_CACHE_BYTES: usize = 16 << 10;
+
 /// The number of a node's last start. It survives crashes, as the synced file of a real node does.
 #[derive(Default)]
 pub(crate) struct LastStart(AtomicU64);
@@ -144,7 +148,8 @@ impl Machine {
             }),
         };
         let key_stores = self.cluster.key_stores.as_ref();
-        let disk = self.disk.borrow().shared();
+        let latency = self.disk_latency;
+        let disk = self.disk.borrow().observing_reads(|| latency.delay_read());
         let listen_on = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
         Ok(Blueprint {
             name: NodeName {
@@ -152,10 +157,13 @@ impl Machine {
                 id: self.location.node,
             },
             process_id: None,
-            storage: Storage::simulated(disk, host.into(), world.blocking),
+            storage: Storage::simulated(disk.shared(), host.into(), world.blocking),
             peers_world: world.clone(),
             world,
-            store: StoreConfig::default(),
+            store: StoreConfig {
+                recent_bytes_max: LOG_CACHE_BYTES,
+                ..StoreConfig::default()
+            },
             restored_state: None,
             start_record: self.last_start.borrow().clone(),
             is_only_node: current_nodes.nodes_in(self.location.region).len() == 1,

@@ -48,6 +48,17 @@ pub struct CrashEffects {
 #[derive(Debug, Clone, Default)]
 pub struct SimDisk {
     state: Arc<Mutex<DiskState>>,
+    on_read: Option<ReadObserver>,
+}
+
+/// A callback that runs before each read of a file.
+#[derive(Clone)]
+struct ReadObserver(Arc<dyn Fn() + Send + Sync>);
+
+impl std::fmt::Debug for ReadObserver {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ReadObserver")
+    }
 }
 
 #[derive(Debug, Default)]
@@ -141,6 +152,14 @@ impl SimDisk {
         Arc::new(self.clone())
     }
 
+    /// Returns a handle to the same disk that calls `on_read` before each read of a file.
+    pub fn observing_reads(&self, on_read: impl Fn() + Send + Sync + 'static) -> Self {
+        Self {
+            state: self.state.clone(),
+            on_read: Some(ReadObserver(Arc::new(on_read))),
+        }
+    }
+
     /// Simulates a crash, and applies `mode` to the unsynced writes. Every store that is open on this disk becomes
     /// unusable: its writes fail and change nothing. The directories can then be opened again.
     pub fn crash(&self, mode: CrashMode) -> CrashEffects {
@@ -171,6 +190,7 @@ impl SimDisk {
         };
         let copy = Self {
             state: Arc::new(Mutex::new(state)),
+            on_read: None,
         };
         // Release the directories' locks, because no store is open on the copy.
         copy.crash(CrashMode::KeepAll);
@@ -616,6 +636,9 @@ impl DiskFile for SimFile {
     }
 
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<usize> {
+        if let Some(ReadObserver(on_read)) = &self.handle.disk.on_read {
+            on_read();
+        }
         self.with_inode(|file| {
             let from = usize::try_from(offset).unwrap_or(usize::MAX);
             let available = file.bytes.get(from..).unwrap_or_default();
