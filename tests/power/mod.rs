@@ -3,6 +3,7 @@
 //!
 //! A preloaded library (`tests/powerloss`) simulates the power loss, and a `PowerSwitch` controls when it happens.
 
+mod audit;
 mod library;
 mod nodes;
 mod reset;

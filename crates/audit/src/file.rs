@@ -5,6 +5,10 @@
 //! After a crash, only the records after that position need to be read. The checkpoint is written only after the
 //! records that it covers have been synced.
 //!
+//! Linux reports a writeback error only once, and marks the affected pages as clean, so a later sync succeeds without
+//! writing them. The writer therefore keeps its unsynced records in memory, and writes them again after a failed sync.
+//! Appends and checkpoints fail until that has succeeded.
+//!
 //! The current file may be removed, renamed or truncated while the node runs. Before and after each append, the writer
 //! checks that the path still refers to the open file. If it does not, the writer appends the records to the file that
 //! is then at that path.
@@ -12,7 +16,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use keyrum_types::LogIndex;
@@ -20,6 +24,9 @@ use serde::{Deserialize, Serialize};
 
 /// How many times an append is attempted if the file is removed or truncated during the write.
 const APPEND_ATTEMPTS_MAX: usize = 3;
+
+/// The size of the unsynced records at which the file is synced, which limits the memory for them.
+const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 
 /// The limits on the size and number of a trail's files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,13 +86,43 @@ pub(crate) struct TrailFile {
     rotation: Rotation,
     /// Whether every append is synced to disk.
     sync: bool,
+    /// Whether the current file is a pipe or a device.
+    is_stream: bool,
+    /// The end of the current file that no successful sync has covered.
+    unsynced: Vec<u8>,
+    /// Whether `unsynced` must be written again, because a sync may have failed.
+    needs_rewrite: bool,
+    /// Whether the directory entries of the trail's files are durable.
+    is_directory_synced: bool,
 }
 
 impl TrailFile {
     /// Opens the trail called `name`, and removes any incomplete last line that a crash left behind.
     pub(crate) fn open(dir: &Path, name: &str, rotation: Rotation, sync: bool) -> io::Result<Self> {
+        let absolute = std::path::absolute(dir)?;
+        let missing = absolute.ancestors().take_while(|dir| !dir.exists()).count();
         fs::create_dir_all(dir)?;
-        Self::open_in_existing_directory(dir, name, rotation, sync)
+        absolute
+            .ancestors()
+            .skip(1)
+            .take(missing)
+            .try_for_each(sync_directory)?;
+        let mut trail = Self::open_in_existing_directory(dir, name, rotation, sync)?;
+        // A sync of the previous process may have failed, so the records after the checkpoint count as unsynced.
+        let checkpoint = trail
+            .read_checkpoint()
+            .map(|checkpoint| checkpoint.position);
+        let checkpoint = checkpoint.filter(|position| position.file == trail.position.file);
+        let synced_bytes = checkpoint.map_or(0, |position| position.bytes);
+        let length = trail.position.bytes.saturating_sub(synced_bytes);
+        if length > 0 {
+            trail.file.seek(SeekFrom::Start(synced_bytes))?;
+            (&trail.file)
+                .take(length)
+                .read_to_end(&mut trail.unsynced)?;
+            trail.needs_rewrite = true;
+        }
+        Ok(trail)
     }
 
     /// Opens the current file in a directory that must already exist. A directory that disappears while the node runs
@@ -115,6 +152,7 @@ impl TrailFile {
         Ok(Self {
             directory: dir.to_owned(),
             name: name.to_owned(),
+            is_stream: !file.metadata()?.is_file(),
             file,
             position: TrailPosition {
                 file: newest + 1,
@@ -122,6 +160,9 @@ impl TrailFile {
             },
             rotation,
             sync,
+            unsynced: Vec::new(),
+            needs_rewrite: false,
+            is_directory_synced: false,
         })
     }
 
@@ -135,14 +176,7 @@ impl TrailFile {
     /// trail's path, even if the previous file was removed, renamed or truncated.
     pub(crate) fn append(&mut self, lines: &[u8]) -> io::Result<()> {
         for _ in 0..APPEND_ATTEMPTS_MAX {
-            match self.file_status()? {
-                FileStatus::Intact => {}
-                FileStatus::Truncated(bytes) => {
-                    self.position.bytes = bytes;
-                    self.reset_checkpoint_position()?;
-                }
-                FileStatus::Replaced => self.reopen()?,
-            }
+            self.follow_path()?;
             self.append_to_open_file(lines)?;
             // If the file was removed or truncated during the write, the lines may have gone with it.
             if self.file_status()? == FileStatus::Intact {
@@ -150,6 +184,21 @@ impl TrailFile {
             }
         }
         Err(io::Error::other("the audit file keeps being removed"))
+    }
+
+    /// Continues at the end of the file at the trail's path, if the open file was removed, renamed or truncated.
+    fn follow_path(&mut self) -> io::Result<()> {
+        match self.file_status()? {
+            FileStatus::Intact => Ok(()),
+            FileStatus::Truncated(bytes) => {
+                let removed = usize::try_from(self.position.bytes - bytes).unwrap_or(usize::MAX);
+                self.unsynced
+                    .truncate(self.unsynced.len().saturating_sub(removed));
+                self.position.bytes = bytes;
+                self.reset_checkpoint_position(self.position)
+            }
+            FileStatus::Replaced => self.reopen(),
+        }
     }
 
     /// Checks whether the open file was removed, renamed or truncated.
@@ -174,27 +223,33 @@ impl TrailFile {
         )
     }
 
-    /// Opens the file that is at the trail's path, and creates it if necessary.
+    /// Opens the file that is at the trail's path, and creates it if necessary. Records that cannot be synced in the
+    /// previous file are repeated in the new one.
     fn reopen(&mut self) -> io::Result<()> {
-        *self = Self::open_in_existing_directory(
+        self.needs_rewrite = self.needs_rewrite || self.file.sync_data().is_err();
+        let mut next = Self::open_in_existing_directory(
             &self.directory,
             &self.name,
             self.rotation,
             self.sync,
         )?;
+        let start = next.position;
+        if self.needs_rewrite {
+            next.write(&self.unsynced)?;
+        }
+        *self = next;
         tracing::warn!(
             file = %self.current_path().display(),
             "the audit file was removed or renamed; starting a new one"
         );
-        self.reset_checkpoint_position()
+        self.reset_checkpoint_position(start)
     }
 
-    /// Moves the checkpoint's position to the current position, because the records after the old position are no
-    /// longer in this file.
-    fn reset_checkpoint_position(&self) -> io::Result<()> {
+    /// Moves the checkpoint's position, because the records after the old position are no longer in this file.
+    fn reset_checkpoint_position(&self, position: TrailPosition) -> io::Result<()> {
         match self.read_checkpoint() {
             Some(checkpoint) => self.write_checkpoint(&Checkpoint {
-                position: self.position,
+                position,
                 ..checkpoint
             }),
             None => Ok(()),
@@ -207,34 +262,65 @@ impl TrailFile {
 
     /// Appends to the open file, after rotating it if it is full.
     fn append_to_open_file(&mut self, lines: &[u8]) -> io::Result<()> {
+        if self.needs_rewrite || self.unsynced.len() >= UNSYNCED_BYTES_MAX {
+            self.sync_records()?;
+        }
         if self.position.bytes >= self.rotation.file_bytes_max {
             self.rotate()?;
         }
-        if let Err(error) = self.write(lines) {
-            // A partial write would leave a broken line. If the truncation also fails, the next append starts after the
-            // fragment, and a reader sees one invalid line.
-            let _ = self.file.set_len(self.position.bytes);
-            return Err(error);
-        }
-        self.position.bytes += lines.len() as u64;
-        Ok(())
+        self.write(lines)
     }
 
+    /// Writes all of the lines at the end of the open file, or none of them.
     fn write(&mut self, lines: &[u8]) -> io::Result<()> {
-        self.file.write_all(lines)?;
-        if self.sync {
-            self.file.sync_data()?;
+        let (bytes, unsynced_bytes) = (self.position.bytes, self.unsynced.len());
+        let mut written = self.file.write_all(lines);
+        self.position.bytes += lines.len() as u64;
+        self.unsynced.extend_from_slice(lines);
+        if written.is_ok() && self.sync {
+            written = self.sync_records();
         }
+        if written.is_err() {
+            // A partial write would leave a broken line. If the truncation also fails, the next append starts after the
+            // fragment, and a reader sees one invalid line.
+            let _ = self.file.set_len(bytes);
+            self.position.bytes = bytes;
+            self.unsynced.truncate(unsynced_bytes);
+        }
+        written
+    }
+
+    /// Makes the open file's records and its directory entry durable.
+    fn sync_records(&mut self) -> io::Result<()> {
+        if !self.is_directory_synced {
+            sync_directory(&self.directory)?;
+            self.is_directory_synced = true;
+        }
+        if self.needs_rewrite {
+            // In append mode, Linux ignores the offset of a write, so this needs another descriptor.
+            let file = OpenOptions::new().write(true).open(self.current_path())?;
+            let offset = self.position.bytes - self.unsynced.len() as u64;
+            file.write_all_at(&self.unsynced, offset)?;
+        }
+        let synced = self.file.sync_data();
+        // A pipe or a device cannot be synced, and need not be.
+        self.needs_rewrite = synced.is_err() && !self.is_stream;
+        if self.needs_rewrite {
+            return synced;
+        }
+        self.unsynced.clear();
+        self.unsynced.shrink_to(UNSYNCED_BYTES_MAX);
         Ok(())
     }
 
     /// Renames the current file to its rotated name, starts a new current file, and deletes the oldest rotated files
     /// beyond `files_max`.
     fn rotate(&mut self) -> io::Result<()> {
-        self.file.sync_data()?;
+        self.sync_records()?;
         let current = self.current_path();
         fs::rename(&current, self.rotated_path(self.position.file))?;
         self.file = open_locked(&current)?;
+        (self.is_stream, self.is_directory_synced) = (false, false);
         self.position = TrailPosition {
             file: self.position.file + 1,
             bytes: 0,
@@ -258,8 +344,11 @@ impl TrailFile {
     }
 
     /// Syncs the appended records, and then saves a checkpoint for the log index `through` at the current position.
-    pub(crate) fn save_checkpoint(&self, cluster: &str, through: LogIndex) -> io::Result<()> {
-        self.file.sync_data()?;
+    pub(crate) fn save_checkpoint(&mut self, cluster: &str, through: LogIndex) -> io::Result<()> {
+        if self.needs_rewrite {
+            self.follow_path()?;
+        }
+        self.sync_records()?;
         self.write_checkpoint(&Checkpoint {
             cluster: cluster.to_owned(),
             through,
@@ -267,7 +356,7 @@ impl TrailFile {
         })
     }
 
-    /// Replaces the checkpoint file atomically.
+    /// Replaces the checkpoint file atomically and durably.
     fn write_checkpoint(&self, checkpoint: &Checkpoint) -> io::Result<()> {
         let mut line = serde_json::to_vec(checkpoint)?;
         line.push(b'\n');
@@ -275,7 +364,8 @@ impl TrailFile {
         let mut file = File::create(&temporary_path)?;
         file.write_all(&line)?;
         file.sync_data()?;
-        fs::rename(temporary_path, self.checkpoint_path())
+        fs::rename(temporary_path, self.checkpoint_path())?;
+        sync_directory(&self.directory)
     }
 
     fn checkpoint_path(&self) -> PathBuf {
@@ -311,6 +401,10 @@ impl TrailFile {
         }
         Ok(ids)
     }
+}
+
+fn sync_directory(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
 }
 
 /// Opens a file for appending, with an exclusive lock so that no other process can use it as its trail.
@@ -506,5 +600,39 @@ mod tests {
                 .len(),
             3
         );
+    }
+
+    /// Catches a checkpoint that covers records whose sync failed and that were not written again, whether the writer
+    /// continues, restarts or gets a new file.
+    #[test]
+    fn records_are_written_again_after_a_failed_sync() {
+        for case in ["continues", "restarts", "new file"] {
+            let dir = tempfile::tempdir().unwrap();
+            let current = dir.path().join("n.jsonl");
+            let open = || TrailFile::open(dir.path(), "n", Rotation::default(), NO_SYNC).unwrap();
+            let mut trail = open();
+            trail.append(b"1\n").unwrap();
+            trail.save_checkpoint("c", 1).unwrap();
+            trail.append(b"2\n").unwrap();
+            // The sync of a pipe fails.
+            let pipe = std::os::fd::OwnedFd::from(io::pipe().unwrap().1);
+            let file = std::mem::replace(&mut trail.file, pipe.into());
+            trail.save_checkpoint("c", 2).unwrap_err();
+            trail.file = file;
+            assert_eq!(trail.read_checkpoint().unwrap().through, 1);
+            if case == "restarts" {
+                drop(trail);
+                trail = open();
+            }
+            // The disk never received the second record.
+            fs::write(&current, b"1\n\0\0").unwrap();
+            let mut expected = "1\n2\n";
+            if case == "new file" {
+                fs::remove_file(&current).unwrap();
+                expected = "2\n";
+            }
+            trail.save_checkpoint("c", 2).unwrap();
+            assert_eq!(fs::read_to_string(&current).unwrap(), expected, "{case}");
+        }
     }
 }

@@ -21,7 +21,7 @@ pub(crate) trait TrailStorage: Send + 'static {
     fn append(&mut self, lines: &[u8]) -> io::Result<()>;
 
     /// Saves a checkpoint, which states that the records up to the log index `through` have been appended.
-    fn save_checkpoint(&self, cluster: &str, through: LogIndex) -> io::Result<()>;
+    fn save_checkpoint(&mut self, cluster: &str, through: LogIndex) -> io::Result<()>;
 
     /// Returns the point from which auditing resumes after a restart.
     fn resume(&self) -> io::Result<ResumePoint>;
@@ -32,7 +32,7 @@ impl TrailStorage for TrailFile {
         TrailFile::append(self, lines)
     }
 
-    fn save_checkpoint(&self, cluster: &str, through: LogIndex) -> io::Result<()> {
+    fn save_checkpoint(&mut self, cluster: &str, through: LogIndex) -> io::Result<()> {
         TrailFile::save_checkpoint(self, cluster, through)
     }
 
@@ -72,7 +72,7 @@ impl TrailStorage for MemoryTrail {
         Ok(())
     }
 
-    fn save_checkpoint(&self, cluster: &str, through: LogIndex) -> io::Result<()> {
+    fn save_checkpoint(&mut self, cluster: &str, through: LogIndex) -> io::Result<()> {
         let mut contents = lock(&self.0);
         let checkpoint = Checkpoint {
             cluster: cluster.to_owned(),

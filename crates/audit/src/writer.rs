@@ -260,12 +260,12 @@ impl Trail {
     /// Saves a checkpoint, which states that the records up to the log index `through` have been written.
     pub(crate) async fn save_checkpoint(&self, cluster: &str, through: LogIndex) {
         let (storage, cluster) = (self.shared.storage.clone(), cluster.to_owned());
-        let save = move || match &*lock(&storage) {
+        let save = move || match &mut *lock(&storage) {
             Some(storage) => storage.save_checkpoint(&cluster, through),
             None => Ok(()),
         };
         if let Err(error) = self.shared.blocking.run(save).await {
-            // The only consequence is that the next start reads more of the trail than necessary.
+            // The previous checkpoint remains. If the records could not be synced, the next append retries that.
             tracing::warn!(%error, "cannot save the Raft log index up to which audit records have been written");
         }
     }
