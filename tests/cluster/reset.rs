@@ -100,3 +100,20 @@ async fn a_reset_without_a_restart_reaches_the_disks() {
     assert_eq!(listed.keys(), []);
     assert!(!run(&dev, &["log", "show", "--region", FIRST_REGION]).contains(&key));
 }
+
+/// Catches errors in the output of a healthy cluster, whose reset overtakes a message between Regions.
+#[tokio::test(flavor = "multi_thread")]
+async fn resets_log_no_errors() {
+    // With persistent data, every reset restarts the nodes.
+    let data = tempfile::tempdir().unwrap();
+    let dev = Dev::start(&["--nodes", "1", "--data", data.path().to_str().unwrap()]).await;
+    let kms = sdk::client(&dev.ready.endpoint, FIRST_REGION, "test");
+    for _ in 0..10 {
+        let key = kms.create_key().multi_region(true).send().await.unwrap();
+        let replicate = kms.replicate_key().key_id(key.key_metadata.unwrap().key_id);
+        replicate.replica_region("eu-west-1").send().await.unwrap();
+        let reset = RawRequest::keyrum_route("POST", "reset");
+        assert_eq!(reset.send(&dev.ready.endpoint).await.unwrap().status, 200);
+    }
+    assert!(!dev.output().contains("ERROR"), "{}", dev.output());
+}

@@ -266,6 +266,15 @@ impl Inner {
         self.stop.borrow().as_ref().map(|reason| reason.0.clone())
     }
 
+    /// Returns why this node can no longer change the log, if it has stopped itself or is shutting down.
+    pub(crate) fn stop_or_shutdown_reason(&self) -> Option<String> {
+        let shutdown = || {
+            self.is_closing()
+                .then(|| "the node is shutting down".to_owned())
+        };
+        self.stop_reason().or_else(shutdown)
+    }
+
     /// Returns a receiver that changes when this node stops itself.
     pub(crate) fn stop_watch(&self) -> watch::Receiver<Option<StopReason>> {
         self.stop.subscribe()

@@ -33,7 +33,7 @@ pub enum MembershipError {
          cluster status`"
     )]
     NoQuorum,
-    /// The leader rejected the change.
+    /// The leader rejected the change, or this node has stopped.
     #[error("{reason}")]
     Refused {
         /// The cause, as text for the operator.
@@ -76,6 +76,13 @@ impl Group {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         let mut leaders = self.inner.leader.subscribe();
         while Instant::now() < deadline {
+            if let Some(reason) = self.inner.stop_or_shutdown_reason() {
+                let node = self.node();
+                let reason = format!(
+                    "node {node} stopped during the membership change, which may still take effect: {reason}"
+                );
+                return Err(MembershipError::Refused { reason });
+            }
             let leader = *leaders.borrow_and_update();
             let attempt = async {
                 let leader = leader?;

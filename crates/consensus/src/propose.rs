@@ -312,7 +312,7 @@ impl Group {
         let mut leaders = self.inner.leader.subscribe();
         let mut pause = FIRST_RETRY_PAUSE;
         loop {
-            if let Some(reason) = self.inner.stop_reason() {
+            if let Some(reason) = self.inner.stop_or_shutdown_reason() {
                 return Err(unknown_if_sent(*sent, ProposeError::Stopped { reason }));
             }
             if Instant::now() >= deadline {

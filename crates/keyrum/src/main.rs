@@ -199,10 +199,11 @@ fn run_command(command: CliCommand) -> Result<ExitCode, Failure> {
 }
 
 /// Sends log output to standard error. `KEYRUM_LOG` sets the filter, such as `info` or `keyrum_consensus=debug`. The
-/// default filter shows all errors, and the warnings of Keyrum's own crates.
+/// default filter shows the warnings of Keyrum's own crates, and all errors except openraft's.
 fn init_logging() {
-    // Heartbeat logging is off, because openraft logs an error for a heartbeat that is in flight when its node stops.
-    const DEFAULT_FILTER: &str = "error,keyrum=warn,openraft::core::heartbeat=off";
+    // openraft logs an error for any call or message that is in flight when a node shuts down. It also returns its
+    // fatal errors, and the node logs those when it stops.
+    const DEFAULT_FILTER: &str = "error,keyrum=warn,openraft=off";
     let filter = tracing_subscriber::EnvFilter::try_from_env("KEYRUM_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new(DEFAULT_FILTER));
     let colours = output::colour::is_enabled(&std::io::stderr());

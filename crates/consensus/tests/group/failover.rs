@@ -177,3 +177,18 @@ async fn leadership_is_handed_over_on_slow_links() {
     old_leader.shutdown().await;
     wait_for_successor(&followers).await;
 }
+
+/// Catches a node that keeps retrying a write or a membership change after its shutdown has begun.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_has_shut_down_rejects_changes() {
+    let cluster = Cluster::with_nodes(1);
+    let group = cluster.start_all().await.remove(0);
+    group.shutdown().await;
+    let reason = "the node is shutting down".to_owned();
+    let removal = group.remove(ABSENT_NODE).await.unwrap_err();
+    assert!(removal.to_string().contains(&reason), "{removal}");
+    assert_eq!(
+        create_key(&group, 1).await,
+        Err(ProposeError::Stopped { reason })
+    );
+}
