@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use keyrum_console::Access;
@@ -364,14 +365,29 @@ impl Session<'_> {
                 false => std::future::pending().await,
             }
         });
-        let addresses = tokio::select! {
-            started = self.start(listeners) => started?,
-            () = self.wait_for_interrupt(signals) => return Ok(match self.command.is_empty() {
-                true => ExitCode::SUCCESS,
-                // The command never ran, so do not report success.
-                false => ExitCode::from(INTERRUPTED),
-            }),
-            () = &mut stdin_closed => return Ok(ExitCode::SUCCESS),
+        // If the command never runs, do not report success.
+        let interrupted = Ok(if self.command.is_empty() {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::from(INTERRUPTED)
+        });
+        let addresses = {
+            let has_signal = AtomicBool::new(false);
+            let mut interrupt = pin!(self.supervisor.wait_for_interrupt(async || {
+                signals.next().await;
+                has_signal.store(true, Ordering::Relaxed);
+            }));
+            let addresses = tokio::select! {
+                started = self.start(listeners) => started?,
+                () = &mut interrupt => return interrupted,
+                () = &mut stdin_closed => return Ok(ExitCode::SUCCESS),
+            };
+            // The start may finish while the key files are checked after a signal, which must not be lost.
+            if has_signal.load(Ordering::Relaxed) {
+                interrupt.await;
+                return interrupted;
+            }
+            addresses
         };
         let client_env = ClientEnvironment {
             endpoint: addresses.endpoint,
@@ -386,7 +402,9 @@ impl Session<'_> {
         let command = async {
             match &self.command[..] {
                 [] => {
-                    self.wait_for_interrupt(signals).await;
+                    self.supervisor
+                        .wait_for_interrupt(async || signals.next().await)
+                        .await;
                     Ok(ExitCode::SUCCESS)
                 }
                 command => command::run(command, &client_env, signals).await,
@@ -396,11 +414,6 @@ impl Session<'_> {
             code = command => Ok(code?),
             () = &mut stdin_closed => Ok(ExitCode::SUCCESS),
         }
-    }
-
-    async fn wait_for_interrupt(&self, signals: &mut Signals) {
-        let interrupted = async || signals.next().await;
-        self.supervisor.wait_for_interrupt(interrupted).await;
     }
 
     /// Starts the nodes, runs the init scripts, writes the ready file, and prints the banner unless there is a command.
