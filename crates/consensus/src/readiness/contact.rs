@@ -39,6 +39,10 @@ pub(super) async fn watch(inner: &Inner) {
     let mut backoff = BACKOFF_MIN;
     let mut is_first_success = true;
     loop {
+        // The store also writes in the background. openraft would notice such a failure only at the next log entry.
+        if let Some(failure) = inner.store.failure().filter(|_| !inner.is_closing()) {
+            return inner.stop(failure.to_string());
+        }
         let leader = *leaders.borrow_and_update();
         let result = tokio::select! {
             biased;

@@ -85,3 +85,14 @@ async fn a_follower_needs_inbound_connections() {
     })
     .await;
 }
+
+/// Catches an idle node that stays ready although a background write of its store has failed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_background_write_stops_an_idle_node() {
+    let cluster = Cluster::with_nodes(1);
+    let group = cluster.start_all().await.remove(0);
+    // The store syncs its mark a second after an append. The fault may also hit the append, which proves nothing.
+    cluster.inject(1, Fault::SyncFails { after: 1 });
+    let _ = create_key(&group, 1).await;
+    eventually("the node stops", async || group.not_ready().is_some()).await;
+}
