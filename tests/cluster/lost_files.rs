@@ -166,3 +166,32 @@ async fn dev_rewrites_a_lost_cluster_record() {
     assert_eq!(fs::read(&files[0]).unwrap(), record);
     drop(dev);
 }
+
+/// Catches a founding node that is mistaken for one that lost its data because it missed the bootstrap, and one that is
+/// admitted again after it has lost its files.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_founding_node_may_miss_the_first_start() {
+    let mut cluster = Cluster::prepare(&ClusterSpec::one_region(3));
+    // A dangling link keeps the node from creating its store.
+    let node_dir = cluster.data().join("us-east-1/node-3");
+    fs::create_dir_all(&node_dir).unwrap();
+    std::os::unix::fs::symlink("missing/store", node_dir.join("store")).unwrap();
+    cluster.start().await;
+    assert!(cluster.status().await[2].status.is_none());
+    fs::remove_file(node_dir.join("store")).unwrap();
+    cluster.command(&["restart", "us-east-1/3"]).await;
+    cluster.wait_for_agreement().await;
+
+    // `cluster.json` does not list the node as started, so only its peers know that it has run.
+    cluster.command(&["kill", "us-east-1/3"]).await;
+    fs::remove_dir_all(node_dir.join("store")).unwrap();
+    fs::remove_file(node_dir.join("started")).unwrap();
+    fs::remove_file(node_dir.with_extension("start")).unwrap();
+    cluster.try_command(&["restart", "us-east-1/3"]).await;
+    wait::until_true("the node's rejection", wait::SHORT, async || {
+        cluster
+            .node_output("us-east-1/3")
+            .contains("is a voter in its Region but has no data")
+    })
+    .await;
+}

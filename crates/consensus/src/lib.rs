@@ -35,7 +35,7 @@ pub use multi_region::wire_types::{Delivery, IdentityProgress, Receipt, Receiver
 pub use propose::{ProposalResult, ProposeError};
 pub use reads::{ReadError, ReadMode};
 pub use recovery::backup_image::{StateImage, StateSummary};
-pub use recovery::data_loss::{clear_unreliable_marker, has_unreliable_marker};
+pub use recovery::data_loss::{clear_unreliable_marker, has_unreliable_marker, mark_admitted};
 pub use recovery::quorum_loss::{StoredGroupInfo, force_single_member, read_group_info};
 pub use rewind::RewindPoint;
 pub use rpc::records::decode_as_every_record;

@@ -20,6 +20,7 @@
 //!                               is restored
 //! DIR/<region>/node-<id>/store/          the node's log, snapshots and history
 //! DIR/<region>/node-<id>/started         exists once the node has had a store
+//! DIR/<region>/node-<id>/founder         exists until a founding node first starts, which may be after the bootstrap
 //! DIR/<region>/node-<id>/restored.state  the Region's state from a backup, until the node first starts
 //! DIR/<region>/node-<id>/admin.token     the token for the node's admin API
 //! DIR/<region>/node-<id>/output          the output of the node's process under `cluster up`
@@ -305,6 +306,16 @@ impl DataDir {
     pub fn prepare_node(&self, node: &NodeName, entropy: &dyn Entropy) -> Result<(), DataError> {
         let node_dir = self.node_dir(node);
         files::create_private_dir(&node_dir).map_err(io_at(&node_dir))?;
+        // On several hosts, a Region cannot bootstrap without one of its nodes.
+        let is_founder = !self.record.is_multi_host()
+            && self
+                .region(&node.region)
+                .is_some_and(|region| !region.bootstrapped);
+        if is_founder && !self.has_store(node) && !self.has_lost_data(node) {
+            // The file needs no sync, because losing it cannot admit a node.
+            let marker = self.founder_marker_file(node);
+            files::create(&marker).map_err(io_at(&marker))?;
+        }
         let token = self.admin_token_file(node);
         if !token.exists() {
             let mut random = [0; 32];

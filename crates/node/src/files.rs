@@ -28,26 +28,31 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}.tmp", std::process::id()));
     let temporary = path.with_file_name(name);
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temporary)?;
-    file.write_all(bytes)?;
-    durability::sync(|| file.sync_all())?;
-    std::fs::rename(&temporary, path)?;
+    let mut file = create(&temporary)?;
+    file.write_all(bytes)
+        .and_then(|()| durability::sync(|| file.sync_all()))
+        .and_then(|()| std::fs::rename(&temporary, path))
+        .inspect_err(|_| drop(std::fs::remove_file(&temporary)))?;
     sync_parent_dir(path)
 }
 
-/// Creates a file if it is missing, and syncs it even if it already existed.
+/// Gives a finished file or directory its final name, durably. After a failure it has its previous name, so that the
+/// operation can be repeated.
+pub(crate) fn publish(staging: &Path, to: &Path) -> io::Result<()> {
+    std::fs::rename(staging, to)?;
+    sync_parent_dir(to).inspect_err(|_| drop(std::fs::rename(to, staging)))
+}
+
+/// Creates an empty file, or empties an existing one. Nothing is synced.
+pub(crate) fn create(path: &Path) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(true);
+    options.mode(0o600).open(path)
+}
+
+/// Creates an empty file, and syncs it even if it already existed.
 pub fn touch(path: &Path) -> io::Result<()> {
-    let file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600)
-        .open(path)?;
+    let file = create(path)?;
     durability::sync(|| file.sync_all())?;
     sync_parent_dir(path)
 }

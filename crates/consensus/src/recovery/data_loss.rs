@@ -11,7 +11,8 @@
 //! - A *newcomer*, a node without data, queries its peers before it takes part in Raft. If it is already a voter, it
 //!   must have had data before. Otherwise it records that it is *admitted*, and so does a node that bootstraps its
 //!   group. An admitted node skips this check, because it may be restarted before it receives any entry. A node that
-//!   has only the state from a backup counts as a node without data.
+//!   has only the state from a backup counts as a node without data. An initial member that missed the bootstrap is a
+//!   voter without data too, so on a single host its directory holds a marker that admits it once.
 //! - Outside this crate, the node's *start number*, which grows with each start, is stored both in the data directory
 //!   and in a file next to it. A directory that was restored from a backup has a lower number than that file.
 //!
@@ -101,8 +102,8 @@ pub(crate) fn is_admitted(store: &Store) -> Result<bool, StartError> {
     Ok(store.meta(ADMITTED_KEY)?.is_some())
 }
 
-/// Records that the node is admitted.
-pub(crate) fn mark_admitted(store: &Store) -> Result<(), StartError> {
+/// Records that the node is admitted. The caller must know that the node has never participated in Raft.
+pub fn mark_admitted(store: &Store) -> Result<(), StartError> {
     Ok(store.put_meta(ADMITTED_KEY, &[])?)
 }
 

@@ -300,7 +300,7 @@ impl Supervisor {
     }
 
     /// Waits until the nodes of the Regions that are bootstrapping respond. A quorum elects a leader without a slow
-    /// node, which would consider its data lost if it first started after the bootstrap was recorded.
+    /// node, and the record of the bootstrap should list that node as started too.
     async fn wait_for_first_starts(&self) {
         let mut nodes = self.node_names();
         nodes.retain(|node| {

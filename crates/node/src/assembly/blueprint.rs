@@ -36,6 +36,8 @@ pub struct Blueprint {
     pub store: StoreConfig,
     /// The file with the initial state of a node that was restored from a backup.
     pub restored_state: Option<PathBuf>,
+    /// The file that shows that this founding node has never participated in Raft, if it exists.
+    pub founder_marker: Option<PathBuf>,
     /// The record of the node's starts, which is kept outside the store.
     pub start_record: Arc<dyn StartRecord>,
     /// Whether the node is the only node of its Region.

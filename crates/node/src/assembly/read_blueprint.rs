@@ -144,6 +144,7 @@ pub(super) fn read(
         storage,
         store: store_config(topology.history, data_dir.record().bounded_history),
         restored_state: Some(data_dir.restored_state_file(name)).filter(|file| file.exists()),
+        founder_marker: Some(data_dir.founder_marker_file(name)).filter(|file| file.exists()),
         start_record: Arc::new(StartFiles {
             store_marker: data_dir.store_marker_file(name),
             number_file: data_dir.last_start_file(name),

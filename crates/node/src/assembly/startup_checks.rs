@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use keyrum_consensus::{check_owner, is_new, last_start};
+use keyrum_consensus::{check_owner, is_new, last_start, mark_admitted};
 use keyrum_crypto::{DomainKeyring, Fingerprint};
 use keyrum_store::{Store, StoreError};
 use tokio::time::{Instant, sleep};
@@ -81,7 +81,22 @@ pub(super) async fn open_checked(blueprint: &Blueprint) -> Result<Store, NodeErr
             file: blueprint.start_record.location(),
         });
     }
+    admit_founder(blueprint, &store).await?;
     Ok(store)
+}
+
+/// Lets a founding node participate in Raft although its Region may already count it as a voter. The marker is
+/// deleted before the node can vote, so it admits the node only once.
+async fn admit_founder(blueprint: &Blueprint, store: &Store) -> Result<(), NodeError> {
+    let Some(marker) = blueprint.founder_marker.clone() else {
+        return Ok(());
+    };
+    let store = store.clone();
+    let admit = move || {
+        mark_admitted(&store)?;
+        Ok(files::remove_all(&marker).map_err(io_at(&marker))?)
+    };
+    blueprint.world.blocking.run(admit).await
 }
 
 /// Installs the state from a backup in the store of a restored node, and then deletes the state's file.

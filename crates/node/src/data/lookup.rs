@@ -78,6 +78,12 @@ impl DataDir {
         self.node_dir(node).join("started")
     }
 
+    /// Returns the path of the marker file that shows that a founding node has never participated in Raft. The node
+    /// deletes the file before it does, and a lost directory takes the file with it.
+    pub fn founder_marker_file(&self, node: &NodeName) -> PathBuf {
+        self.node_dir(node).join("founder")
+    }
+
     /// Returns the path of the file with a restored node's initial state. The node deletes the file once it has
     /// installed that state.
     pub fn restored_state_file(&self, node: &NodeName) -> PathBuf {

@@ -165,6 +165,7 @@ impl Machine {
                 ..StoreConfig::default()
             },
             restored_state: None,
+            founder_marker: None,
             start_record: self.last_start.borrow().clone(),
             is_only_node: current_nodes.nodes_in(self.location.region).len() == 1,
             keyring: self.stored_keyring(),
