@@ -44,7 +44,7 @@ test-all: tools
 # everything, and the optimized packages, including the size limits of the container images.
 test-long: tools
 	$(CARGO) build --workspace
-	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored cluster:: power::nodes:: regions:: lab::families::
+	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored cluster:: power::nodes:: power::full_disk:: regions:: lab::families::
 	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored --nocapture lab::parity::
 	$(BUILT) $(CARGO) test --workspace --test procedures -- --ignored --nocapture
 	$(BUILT) clients/test.sh 20

@@ -85,7 +85,7 @@ async fn a_failed_addition_is_rolled_back() {
     assert!(!cluster.data().join(FIRST_REGION).join("node-4").exists());
     create_keys(&kms, 1).await;
 
-    // This time no voter is running to roll the addition back, so the cluster must remember the learner.
+    // This time the voters fail and the new node keeps running, so the cluster must remember the learner.
     make_unreachable(&cluster, 5);
     let kill = async {
         let leader = wait_for_learner(&cluster, 5).await;
@@ -96,13 +96,7 @@ async fn a_failed_addition_is_rolled_back() {
         }
     };
     let (added, ()) = tokio::join!(cluster.try_command(&["add", "us-east-1/5"]), kill);
-    assert_fails_with(
-        &added,
-        &[
-            "no node of us-east-1 responds",
-            "cluster remove us-east-1/5",
-        ],
-    );
+    assert_fails_with(&added, &["only partly added", "cluster remove us-east-1/5"]);
     for id in 1..=3 {
         let node = format!("{FIRST_REGION}/{id}");
         cluster.command(&["restart", &node]).await;

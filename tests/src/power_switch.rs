@@ -11,6 +11,7 @@ const POWER_OFF_OFFSET: u64 = 0;
 const CHANGE_COUNTDOWN_OFFSET: u64 = 4;
 const SYNC_COUNTDOWN_OFFSET: u64 = 8;
 const TEAR_SEED_OFFSET: u64 = 12;
+const FULL_DISK_COUNTDOWN_OFFSET: u64 = 16;
 
 /// The power switch of all processes that are started with [`Self::environment`].
 #[derive(Debug)]
@@ -105,6 +106,22 @@ impl PowerSwitch {
     /// Makes a power loss tear unsynced writes at random instead of undoing them completely. `seed` must not be 0.
     pub fn set_tear_seed(&self, seed: u32) {
         self.write_word(TEAR_SEED_OFFSET, seed);
+    }
+
+    /// Fills the disk at the `syncs`-th sync from now, which fails, or at once for 0. Files then cannot grow.
+    pub fn fill_disk_at_sync(&self, syncs: u32) {
+        self.write_word(FULL_DISK_COUNTDOWN_OFFSET, syncs + 1);
+    }
+
+    /// Returns whether the disk is full.
+    pub fn is_disk_full(&self) -> bool {
+        let words = std::fs::read(&self.file).expect("the switch file exists");
+        words[FULL_DISK_COUNTDOWN_OFFSET as usize..][..4] == 1_u32.to_ne_bytes()
+    }
+
+    /// Frees the disk, or keeps it from filling.
+    pub fn free_disk(&self) {
+        self.write_word(FULL_DISK_COUNTDOWN_OFFSET, 0);
     }
 
     /// Returns one report for each process that lost power.

@@ -1,7 +1,7 @@
 //! The supervisor, which runs all nodes of a cluster on one machine for `keyrum dev` and `keyrum cluster up`.
 //!
 //! The supervisor restarts a node only on request, because users who study faults want to see their effects. The one
-//! exception is a node whose disk was full, which restarts automatically once there is free space.
+//! exception is a node whose disk was full, which restarts automatically once there is free space: see `full_disk`.
 //!
 //! A [`NodeHost`] runs the nodes, as child processes or in this process, and the supervisor tracks each node in a
 //! separately locked *slot*. It publishes the cluster's addresses in `run.json` for other `keyrum` commands, and in the
@@ -13,6 +13,7 @@ mod copy;
 pub(crate) mod error;
 mod fault_rules;
 mod file_faults;
+mod full_disk;
 mod node_changes;
 pub mod protocol;
 mod region_changes;
@@ -23,7 +24,7 @@ mod startup;
 mod stop_checks;
 mod test_snapshots;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -48,6 +49,7 @@ pub use copy::{describe_copy, start_command};
 pub use stop_checks::keys_in_memory_message;
 
 use error::SupervisorError;
+use full_disk::UnfinishedReset;
 use rewind::RewindCache;
 use slot::NodeSlot;
 
@@ -106,6 +108,14 @@ pub struct Supervisor {
     /// Whether `run.json` and the ready file have been written, and so must be kept up to date.
     has_run_file: AtomicBool,
     has_ready_file: AtomicBool,
+    /// Whether the last update of one of these files failed.
+    has_stale_addresses: AtomicBool,
+    /// The nodes whose addition has begun and not finished.
+    unfinished_additions: Mutex<BTreeSet<NodeName>>,
+    /// The reset or restore that a full disk has interrupted.
+    unfinished_reset: Mutex<Option<UnfinishedReset>>,
+    /// Held while work is resumed after a full disk.
+    resume_lock: tokio::sync::Mutex<()>,
     /// Serializes adding a Region, removing a Region and copying the cluster.
     region_change_lock: tokio::sync::Mutex<()>,
     /// A reset holds this lock exclusively. Other changes to nodes hold it shared.
@@ -142,6 +152,10 @@ impl Supervisor {
             ready: AtomicBool::new(false),
             has_run_file: AtomicBool::new(false),
             has_ready_file: AtomicBool::new(false),
+            has_stale_addresses: AtomicBool::new(false),
+            unfinished_additions: Mutex::default(),
+            unfinished_reset: Mutex::default(),
+            resume_lock: tokio::sync::Mutex::new(()),
             region_change_lock: tokio::sync::Mutex::new(()),
             reset_lock: RwLock::new(()),
             lab_socket: Mutex::default(),
@@ -174,7 +188,8 @@ impl Supervisor {
         if let Some(file) = &self.settings.ready_file
             && self.has_ready_file.load(Ordering::SeqCst)
         {
-            addresses.write_ready_file(file)?;
+            let written = addresses.write_ready_file(file);
+            written.inspect_err(|_| self.has_stale_addresses.store(true, Ordering::SeqCst))?;
         }
         Ok(addresses)
     }
@@ -198,7 +213,9 @@ impl Supervisor {
             pid,
         );
         let socket = listeners.socket.as_deref();
-        addresses.write_run_file(&data_dir.run_file(), socket, self.settings.first_use)?;
+        let written =
+            addresses.write_run_file(&data_dir.run_file(), socket, self.settings.first_use);
+        written.inspect_err(|_| self.has_stale_addresses.store(true, Ordering::SeqCst))?;
         self.has_run_file.store(true, Ordering::SeqCst);
         Ok(addresses)
     }

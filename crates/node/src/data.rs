@@ -242,6 +242,19 @@ impl DataDir {
         Ok(())
     }
 
+    /// Creates the missing files of recorded nodes, and saves the record, so that a failed addition can be resumed.
+    pub fn prepare_nodes(
+        &self,
+        nodes: &[NodeName],
+        entropy: &dyn Entropy,
+    ) -> Result<(), DataError> {
+        self.ensure_certs()?;
+        nodes
+            .iter()
+            .try_for_each(|node| self.prepare_node(node, entropy))?;
+        self.ensure_record_saved().map(drop)
+    }
+
     /// Creates any missing certificates for this host's nodes.
     pub fn ensure_certs(&self) -> Result<(), DataError> {
         self.ensure_certs_of(&self.own_nodes())
@@ -328,7 +341,6 @@ impl DataDir {
 
     /// Records that every Region has been bootstrapped, and which nodes have data.
     pub fn record_bootstrapped(&mut self) -> Result<(), DataError> {
-        let before = self.record.clone();
         // `nodes` lists the nodes in the same order in which the loop below visits them.
         let has_store: Vec<bool> = self
             .nodes()
@@ -342,11 +354,8 @@ impl DataDir {
                 node.started |= has_store.next().unwrap_or(false);
             }
         }
-        if self.record == before {
-            Ok(())
-        } else {
-            self.save()
-        }
+        // A failure leaves the change in memory, because nodes may already have read it from the file.
+        self.ensure_record_saved().map(drop)
     }
 
     /// Deletes all keys and history, as if the cluster had never been started. The cluster keeps its IDs, ports and
@@ -466,9 +475,13 @@ impl DataDir {
         for port in record.ports_mut() {
             *port = self.ports.allocate(ip, entropy)?;
         }
-        let region = self.region_mut(&node.region)?;
-        region.nodes.push(record.clone());
-        self.save()?;
+        self.commit(|data_dir| {
+            data_dir
+                .region_mut(&node.region)?
+                .nodes
+                .push(record.clone());
+            Ok(())
+        })?;
         Ok(record)
     }
 
@@ -476,10 +489,12 @@ impl DataDir {
     pub fn remove_node(&mut self, node: &NodeName) -> Result<(), DataError> {
         let left_file = self.left_file(node);
         files::touch(&left_file).map_err(io_at(&left_file))?;
-        let region = self.region_mut(&node.region)?;
-        region.nodes.retain(|record| record.id != node.id);
-        region.removed.push(node.id);
-        self.save()
+        self.commit(|data_dir| {
+            let region = data_dir.region_mut(&node.region)?;
+            region.nodes.retain(|record| record.id != node.id);
+            region.removed.push(node.id);
+            Ok(())
+        })
     }
 
     /// Deletes a node that never joined its Raft group, and its files. The node's ID can be used again.
@@ -507,6 +522,17 @@ impl DataDir {
         region.ok_or_else(|| DataError::NoSuchRegion {
             region: name.clone(),
         })
+    }
+
+    /// Changes the record and saves it. If that fails, the record in memory stays as it was, so that the operation can
+    /// be repeated.
+    fn commit(
+        &mut self,
+        change: impl FnOnce(&mut Self) -> Result<(), DataError>,
+    ) -> Result<(), DataError> {
+        let before = self.record.clone();
+        let saved = change(self).and_then(|()| self.save());
+        saved.inspect_err(|_| self.record = before)
     }
 
     fn save(&self) -> Result<(), DataError> {

@@ -284,7 +284,14 @@ impl PendingLock {
             }
             share_files.push(file);
         }
-        files::sync_dir(out).map_err(io_at(out))?;
+        let remove_all = |_: &_| {
+            share_files
+                .iter()
+                .for_each(|path| drop(std::fs::remove_file(path)))
+        };
+        files::sync_dir(out)
+            .inspect_err(remove_all)
+            .map_err(io_at(out))?;
         Ok(share_files)
     }
 }
@@ -297,9 +304,11 @@ fn write_secret_file(path: &Path, line: &[u8]) -> std::io::Result<()> {
         .create_new(true)
         .mode(0o600)
         .open(path)?;
-    file.write_all(line)?;
-    file.write_all(b"\n")?;
-    file.sync_all()
+    // A partial file would make a rerun fail, because a share is never overwritten.
+    file.write_all(line)
+        .and_then(|()| file.write_all(b"\n"))
+        .and_then(|()| file.sync_all())
+        .inspect_err(|_| drop(std::fs::remove_file(path)))
 }
 
 /// Removes the lock from the key files, which leaves them unencrypted.
@@ -415,9 +424,13 @@ pub async fn back_up(
         ),
         Some(pending_lock) => (Some(pending_lock.lock), pending_lock.requirement),
     };
+    let is_new_file = to.symlink_metadata().is_err();
     let versions = backup.write(lock, to, &*world.entropy);
-    // The shares are useless if the backup was not written, so delete them.
+    // Delete the shares and a file that is not durable, so that the command can be rerun.
     let versions = versions.inspect_err(|_| {
+        if is_new_file {
+            let _ = std::fs::remove_file(to);
+        }
         let share_files = share_files.iter().flatten();
         share_files.for_each(|path| drop(std::fs::remove_file(path)));
     })?;

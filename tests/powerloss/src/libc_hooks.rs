@@ -38,12 +38,23 @@ fn track_change(
     let Some(stat) = undo_log::file_stat(fd) else {
         return real_call();
     };
-    log.record_change(stat.id, range_of(&stat), stat.size);
+    let range = range_of(&stat);
+    if machine.is_disk_full() && range.offset + range.length > stat.size {
+        return no_space().into();
+    }
+    log.record_change(stat.id, range, stat.size);
     let result = real_call();
     if result < 0 {
         log.discard_last_change(stat.id);
     }
     result
+}
+
+/// Returns the result of a call that fails because the disk is full.
+fn no_space() -> c_int {
+    // SAFETY: the pointer refers to this thread's `errno`.
+    unsafe { *libc::__errno_location() = libc::ENOSPC };
+    -1
 }
 
 /// Counts a change that is about to happen. Does not return if the power is off, or if this change cuts it.
@@ -249,6 +260,9 @@ fn sync(fd: RawFd, syscall_number: c_long) -> c_int {
         };
         if log.has_unsynced(&target) && !machine.count_sync() {
             undo_log::lose_power(machine, &mut log);
+        }
+        if log.has_unsynced(&target) && machine.fills_disk() {
+            return no_space();
         }
         (target, log.latest_sequence())
     };
@@ -617,7 +631,7 @@ fn abort_if_tracked(fd: RawFd, name: &str) {
     }
 }
 
-/// Replaces `copy_file_range`. Aborts if the destination is a tracked file, which is not modelled.
+/// Replaces `copy_file_range`. Aborts on an explicit offset in a tracked file, which is not modelled.
 ///
 /// # Safety
 ///
@@ -631,10 +645,12 @@ unsafe extern "C" fn copy_file_range(
     length: size_t,
     flags: c_uint,
 ) -> ssize_t {
-    abort_if_tracked(to, "copy_file_range");
+    if !to_offset.is_null() {
+        abort_if_tracked(to, "copy_file_range with an offset");
+    }
     let syscall_number = libc::SYS_copy_file_range;
     // SAFETY: the caller's arguments are forwarded unchanged.
-    unsafe {
+    let real_call = || unsafe {
         libc::syscall(
             syscall_number,
             from,
@@ -643,8 +659,13 @@ unsafe extern "C" fn copy_file_range(
             to_offset,
             length,
             flags,
-        ) as ssize_t
-    }
+        )
+    };
+    let available = undo_log::file_stat(from).map_or(0, |stat| stat.size);
+    let range_of = |stat: &undo_log::FileStat| {
+        ChangedRange::write(write_offset(to, stat.size), available.min(length as u64))
+    };
+    track_change(to, range_of, real_call) as ssize_t
 }
 
 /// Replaces `mmap`. Aborts on a shared, writable mapping of a tracked file, which is not modelled.

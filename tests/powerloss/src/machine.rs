@@ -23,12 +23,13 @@ pub(crate) struct Machine {
 }
 
 /// The words of the switch file. The constants below are their indexes.
-type SwitchWords = [AtomicU32; 4];
+type SwitchWords = [AtomicU32; 5];
 /// The word that is 0 while the power is on.
 const POWER_OFF: usize = 0;
 const CHANGE_COUNTDOWN: usize = 1;
 const SYNC_COUNTDOWN: usize = 2;
 const TEAR_SEED: usize = 3;
+const FULL_DISK_COUNTDOWN: usize = 4;
 
 static MACHINE: OnceLock<Machine> = OnceLock::new();
 
@@ -127,6 +128,18 @@ impl Machine {
     /// happen.
     pub(crate) fn count_sync(&self) -> bool {
         self.count_down(&self.switch[SYNC_COUNTDOWN])
+    }
+
+    /// Returns whether the disk is full.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.switch[FULL_DISK_COUNTDOWN].load(Ordering::SeqCst) == 1
+    }
+
+    /// Counts a sync that is about to happen, and returns whether it fills the disk.
+    pub(crate) fn fills_disk(&self) -> bool {
+        let decrement = |left: u32| (left > 1).then(|| left - 1);
+        self.switch[FULL_DISK_COUNTDOWN].fetch_update(Ordering::SeqCst, Ordering::SeqCst, decrement)
+            == Ok(2)
     }
 
     /// Decrements an active countdown, and cuts the power when it reaches 0. Returns whether the power is on.

@@ -71,6 +71,15 @@ pub enum SupervisorError {
         "nothing was changed: nodes were added or removed after this snapshot; take a new snapshot"
     )]
     SnapshotOfOtherNodes,
+    #[error(
+        "nothing was changed: a reset or restore is unfinished, because the disk is full; free some space, and it \
+         finishes automatically"
+    )]
+    ResetAwaitsSpace,
+    #[error(
+        "no snapshot was taken: {0}; the nodes restart automatically once their disk has free space"
+    )]
+    SnapshotFailed(Failure),
     #[error("the reset failed: {0}")]
     Reset(Failure),
     #[error("the endpoint that clients use does not respond: {0}")]
@@ -165,8 +174,8 @@ pub enum SupervisorError {
         START_TIMEOUT.as_secs())]
     BootstrapTimedOut { region: Region },
     #[error(
-        "{cause}. Removing the partly added Region {region} also failed ({removal}), so it will be bootstrapped \
-         when the cluster next starts"
+        "{cause}. Removing the partly added Region {region} also failed ({removal}); run the command again to \
+         finish adding it"
     )]
     RegionRollbackFailed {
         region: Region,

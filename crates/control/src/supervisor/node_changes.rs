@@ -1,16 +1,25 @@
 //! Adds and removes nodes in a running cluster, including starting and stopping their processes.
 //!
 //! A membership change cannot finish without a quorum, so each operation checks for one before it changes anything. A
-//! failed addition is rolled back. A node is *recorded* once the data directory's `cluster.json` lists it, which
-//! happens before it joins its Raft group.
+//! failed addition is rolled back, or else can be finished by repeating it. A node is *recorded* once the data
+//! directory's `cluster.json` lists it, which happens before it joins its Raft group.
 
 use keyrum_node::data::NodeRecord;
+use keyrum_node::output;
 use keyrum_peers::NodeName;
+use keyrum_runtime::lock;
 use keyrum_types::Region;
 
 use super::Supervisor;
 use super::error::SupervisorError;
 use crate::membership::{GroupStatus, check_not_last};
+
+fn partly_added(node: &NodeName, cause: SupervisorError) -> SupervisorError {
+    SupervisorError::PartlyAdded {
+        node: node.clone(),
+        cause: Box::new(cause),
+    }
+}
 
 impl Supervisor {
     /// Starts a new node and makes it a voter. If the node is already recorded, resumes its interrupted addition.
@@ -20,69 +29,71 @@ impl Supervisor {
             return Err(SupervisorError::Busy);
         }
         let existing = self.data_dir().node(node);
-        if let Some(record) = existing {
-            return self.finish_adding(node, record).await;
+        match existing {
+            Some(record) => self.finish_adding(node, record).await?,
+            None => self.add_new_node(node).await?,
         }
+        lock(&self.unfinished_additions).remove(node);
+        Ok(())
+    }
+
+    /// Records a node and starts it, then adds it to the group.
+    async fn add_new_node(&self, node: &NodeName) -> Result<(), SupervisorError> {
         self.data_dir().check_unused(node)?;
         let (new_nodes, existing_nodes) = (1, self.nodes_of(&node.region).len());
         self.check_descriptors(new_nodes, existing_nodes)?;
         self.group_with_quorum(&node.region, None).await?;
-        // Record the node and start it, then add it to the group.
-        let record = {
-            let mut data_dir = self.data_dir();
-            let record = data_dir.add_node(node, &*self.world.entropy)?;
-            data_dir.ensure_certs()?;
-            data_dir.prepare_node(node, &*self.world.entropy)?;
-            record
-        };
-        let ready = async {
-            self.start_nodes(std::slice::from_ref(node)).await?;
-            self.wait_until_up(node).await?;
-            Ok(self.group_status(&node.region).await)
-        };
-        let group = match ready.await {
-            Ok(group) => group,
-            Err(error) => {
-                // The Raft group does not know the node yet, so undo the addition completely. After a timeout, keep the
-                // node's directory, because the error message refers to its output file.
-                let keeps_output = matches!(error, SupervisorError::StartTimedOut { .. });
-                match keeps_output {
-                    true => self.retire_node(node).await?,
-                    false => self.undo_add_node(node).await?,
-                }
-                return Err(error);
+        let record = self.data_dir().add_node(node, &*self.world.entropy)?;
+        lock(&self.unfinished_additions).insert(node.clone());
+        if let Err(error) = self.start_added_node(node).await {
+            // The Raft group does not know the node yet, so undo the addition completely. After a timeout, keep the
+            // node's directory, because the error message refers to its output file.
+            if matches!(error, SupervisorError::StartTimedOut { .. }) {
+                self.retire_node(node).await?;
+            } else {
+                self.undo_add_node(node).await?;
             }
-        };
-        match self.join(node, record, &group).await {
-            Ok(()) => Ok(()),
-            Err(cause) => Err(self.roll_back_node(node, cause).await),
+            return Err(error);
         }
+        let group = self.group_status(&node.region).await;
+        let Err(cause) = self.join(node, record, &group).await else {
+            return Ok(());
+        };
+        Err(self.roll_back_node(node, cause).await)
     }
 
-    /// Resumes an interrupted addition of a node that is recorded but is not a voter yet.
+    /// Creates the missing files of a recorded node, starts the node unless it runs, and waits until it responds.
+    async fn start_added_node(&self, node: &NodeName) -> Result<(), SupervisorError> {
+        let nodes = std::slice::from_ref(node);
+        self.data_dir().prepare_nodes(nodes, &*self.world.entropy)?;
+        if self.check_process(node).await.is_err() {
+            self.start_nodes(nodes).await?;
+        }
+        self.wait_until_up(node).await
+    }
+
+    /// Resumes an interrupted addition of a node that is recorded.
     async fn finish_adding(
         &self,
         node: &NodeName,
         record: NodeRecord,
     ) -> Result<(), SupervisorError> {
-        let group = self.group_with_quorum(&node.region, None).await?;
-        group.check_can_join(node)?;
+        // A promotion may have taken effect, wholly or in part, although its command failed. Repeating it is harmless.
+        let is_unfinished = lock(&self.unfinished_additions).contains(node);
+        let check_can_join = |group: &GroupStatus| match group.check_can_join(node) {
+            Err(SupervisorError::AlreadyVoter { .. }) if is_unfinished => Ok(()),
+            checked => checked,
+        };
+        check_can_join(&self.group_with_quorum(&node.region, None).await?)?;
         let finished = async {
-            if self.check_process(node).await.is_err() {
-                self.slot(node)?.lock().await.restart().await?;
-                self.write_run_file()?;
-            }
-            self.wait_until_up(node).await?;
+            self.start_added_node(node).await?;
             let group = self.group_status(&node.region).await;
-            group.check_can_join(node)?;
+            check_can_join(&group)?;
             self.join(node, record, &group).await
         };
         finished.await.map_err(|cause| match cause {
             SupervisorError::HasLeft { .. } => cause,
-            cause => SupervisorError::PartlyAdded {
-                node: node.clone(),
-                cause: Box::new(cause),
-            },
+            cause => partly_added(node, cause),
         })
     }
 
@@ -102,8 +113,13 @@ impl Supervisor {
 
     /// Rolls back an addition that failed while the node was joining its group. Returns the error to report.
     async fn roll_back_node(&self, node: &NodeName, cause: SupervisorError) -> SupervisorError {
-        // The node may be a member despite the error: a learner that never catches up is a member, and a response can
-        // be lost.
+        // A rollback uses up the node's ID, so the command could not be repeated. Keep the node unless it has failed
+        // for a reason of its own.
+        if self.check_process(node).await.is_ok() || self.is_disk_full() {
+            self.host.update_routes(&self.data_dir());
+            return partly_added(node, cause);
+        }
+        // The node may already be a learner or a voter.
         let removed = async {
             let group = self.group_with_quorum(&node.region, Some(node)).await?;
             group.remove(node).await
@@ -136,18 +152,21 @@ impl Supervisor {
         self.retire_node(node).await
     }
 
-    /// Stops a node and records it as removed. Its ID cannot be used again.
+    /// Records a node as removed and stops it. Its ID cannot be used again. If the record cannot be saved, the node
+    /// keeps running, so that the removal can be repeated.
     async fn retire_node(&self, node: &NodeName) -> Result<(), SupervisorError> {
-        self.stop_and_drop_slot(node).await?;
         self.data_dir().remove_node(node)?;
-        self.publish_nodes()
+        let stopped = self.stop_and_drop_slot(node).await;
+        self.publish_nodes();
+        stopped
     }
 
     /// Stops a node that never joined its group, and erases it from the data directory as if it had never been added.
     async fn undo_add_node(&self, node: &NodeName) -> Result<(), SupervisorError> {
         self.stop_and_drop_slot(node).await?;
-        self.data_dir().undo_add_node(node)?;
-        self.publish_nodes()
+        let undone = self.data_dir().undo_add_node(node);
+        self.publish_nodes();
+        Ok(undone?)
     }
 
     /// Stops a node gracefully and removes its slot, the supervisor's entry for the node.
@@ -159,11 +178,13 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Updates the endpoint's routes and `run.json` after the set of nodes has changed.
-    pub(super) fn publish_nodes(&self) -> Result<(), SupervisorError> {
+    /// Updates the endpoint's routes and the files that locate the cluster after the set of nodes has changed. That
+    /// change is complete, so a failed write is only reported, and retried later.
+    pub(super) fn publish_nodes(&self) {
         self.host.update_routes(&self.data_dir());
-        self.write_run_file()?;
-        Ok(())
+        if let Err(error) = self.write_address_files() {
+            output::print_stderr(&format!("keyrum: {error}; retrying"));
+        }
     }
 
     /// Returns the status of a Region's Raft group if its membership can change. That requires a quorum of voters that

@@ -95,7 +95,8 @@ impl Supervisor {
         if !is_bootstrapped && let Err(cause) = self.bootstrap_region(region).await {
             return Err(self.roll_back_region(region.clone(), cause).await);
         }
-        let unnotified = self.finish_joining().await?;
+        // An earlier attempt may have recorded the bootstrap, and failed before it notified the other Regions.
+        let unnotified = self.finish_joining(Some(region)).await?;
         self.write_address_files()?;
         self.wait_for_readiness(self.nodes_of(region)).await;
         Ok(unnotified)
@@ -130,7 +131,7 @@ impl Supervisor {
         for node in self.nodes_of(region) {
             self.stop_and_drop_slot(&node).await?;
         }
-        self.write_address_files()?;
+        self.publish_nodes();
         Ok(())
     }
 
@@ -139,6 +140,8 @@ impl Supervisor {
         self.set_joining_region(Some(region)).await?;
         let nodes = self.data_dir().nodes().into_iter();
         let nodes: Vec<_> = nodes.filter(|node| node.region == *region).collect();
+        self.data_dir()
+            .prepare_nodes(&nodes, &*self.world.entropy)?;
         self.start_nodes(&nodes).await?;
         for node in &nodes {
             self.wait_until_up(node)
@@ -169,8 +172,9 @@ impl Supervisor {
             for node in self.nodes_of(&region) {
                 self.stop_and_drop_slot(&node).await?;
             }
-            self.data_dir().undo_add_region(&region)?;
-            self.publish_nodes()
+            let undone = self.data_dir().undo_add_region(&region);
+            self.publish_nodes();
+            undone.map_err(SupervisorError::from)
         };
         match rollback.await {
             Ok(()) => cause,
@@ -182,15 +186,18 @@ impl Supervisor {
         }
     }
 
-    /// Records that the new Regions have bootstrapped, and notifies all nodes of them. Returns the nodes that could not
-    /// be notified, each with the reason. Background tasks keep retrying for those nodes. The caller updates
-    /// the routes.
-    pub(super) async fn finish_joining(self: &Arc<Self>) -> Result<Vec<String>, SupervisorError> {
+    /// Records that the new Regions have bootstrapped, and notifies all nodes of them and of `added`. Returns the nodes
+    /// that could not be notified, each with the reason. Background tasks keep retrying for those nodes. The caller
+    /// updates the routes.
+    pub(super) async fn finish_joining(
+        self: &Arc<Self>,
+        added: Option<&Region>,
+    ) -> Result<Vec<String>, SupervisorError> {
         let new_regions: Vec<Region> = {
             let data_dir = self.data_dir();
             let names = data_dir.record().regions.iter().map(|region| &region.name);
             names
-                .filter(|name| data_dir.is_joining(name))
+                .filter(|name| data_dir.is_joining(name) || added == Some(name))
                 .cloned()
                 .collect()
         };

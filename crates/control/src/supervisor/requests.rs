@@ -31,7 +31,9 @@ impl RequestHandler for Supervisor {
                 Ok(reply) => reply,
                 Err(SupervisorError::Busy) => Reply::Busy,
                 Err(SupervisorError::NoSuchSnapshot) => Reply::NoSuchSnapshot,
-                Err(error @ SupervisorError::Reset(_)) => Reply::ResetFailed(error.to_string()),
+                Err(error @ (SupervisorError::Reset(_) | SupervisorError::SnapshotFailed(_))) => {
+                    Reply::ResetFailed(error.to_string())
+                }
                 Err(error) => Reply::Failed(error.to_string()),
             }
         })
@@ -51,6 +53,7 @@ impl Supervisor {
             result = self.report_exits() => result,
             () = serving => Ok(()),
             () = self.restore_lost_files() => Ok(()),
+            () = self.resume_periodically() => Ok(()),
             () = self.stop_requested.notified() => Ok(()),
         }
     }
@@ -78,6 +81,13 @@ impl Supervisor {
         request: Request,
         abandoned: &CancelFlag,
     ) -> Result<Reply, SupervisorError> {
+        let changes_cluster = !matches!(
+            request,
+            Request::Processes | Request::Stop | Request::ApiFaults { .. }
+        );
+        if changes_cluster {
+            self.resume_after_full_disk().await?;
+        }
         // A reset, snapshot or restore takes this lock exclusively itself. The other exempt requests must work during a
         // reset.
         let _no_reset = match request {
@@ -201,8 +211,9 @@ impl Supervisor {
             }
             Request::Remove { node } => {
                 let name = self.parse_node(&node)?;
-                // Fail early if the node does not exist.
-                self.slot(&name)?;
+                if self.data_dir().node(&name).is_none() {
+                    return Err(self.no_such_node(&node));
+                }
                 self.remove_node(&name).await?;
                 let data = self.data_dir().node_dir(&name);
                 format!("{name} is removed; its data remains in {}", data.display())

@@ -1,9 +1,11 @@
 //! Tracks the lifecycle of one node for the supervisor, whether the node runs as a child process or in this process.
 
 use std::io;
+use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
 use keyrum_peers::NodeName;
+use keyrum_store::RealDisk;
 
 use super::error::SupervisorError;
 use crate::host::child::power_loss_unavailable;
@@ -21,10 +23,19 @@ pub(super) struct NodeSlot {
     /// Increases with every operation, so that the timer of a time-limited fault can detect that the node was changed
     /// since.
     pub(super) generation: u64,
+    /// The node's directory.
+    dir: PathBuf,
+    /// Whether the node is down although it should run, and starts once its disk has free space.
+    awaits_space: bool,
+}
+
+/// Returns whether the disk of a directory has the space that a node needs to start.
+pub(super) fn has_free_space(dir: &Path) -> bool {
+    RealDisk::shared().has_free_space(dir)
 }
 
 impl NodeSlot {
-    pub(super) fn new(name: NodeName, node: Box<dyn HostedNode>) -> Self {
+    pub(super) fn new(name: NodeName, node: Box<dyn HostedNode>, dir: PathBuf) -> Self {
         Self {
             name,
             node,
@@ -32,6 +43,8 @@ impl NodeSlot {
             kills: 0,
             pauses: 0,
             generation: 0,
+            dir,
+            awaits_space: false,
         }
     }
 
@@ -40,7 +53,23 @@ impl NodeSlot {
     pub(super) fn poll_exit(&mut self) -> Option<ExitStatus> {
         let status = self.node.poll_exit()?;
         self.state = ProcessState::Exited(status);
+        // The node's own message is no evidence, because it cannot be written to a full disk.
+        self.awaits_space = status.code().is_some() && !has_free_space(&self.dir);
         Some(status)
+    }
+
+    /// Makes a node that is down start once its disk has free space, whatever the cause of its failure.
+    pub(super) fn await_space_if_down(&mut self) {
+        self.poll_exit();
+        self.awaits_space = !self.state.is_up();
+    }
+
+    /// Starts the node if it awaits free space and has it now, and returns the result of that start.
+    pub(super) async fn start_if_space_was_freed(&mut self) -> Option<Result<(), SupervisorError>> {
+        if !self.awaits_space || !has_free_space(&self.dir) {
+            return None;
+        }
+        Some(self.restart().await)
     }
 
     /// Returns the node's last error, formatted to follow its exit status.
@@ -70,6 +99,7 @@ impl NodeSlot {
     pub(super) async fn restart(&mut self) -> Result<(), SupervisorError> {
         self.stop().await?;
         if let Err(error) = self.node.start().await {
+            self.awaits_space = !has_free_space(&self.dir);
             let node = self.name.clone();
             return Err(SupervisorError::StartFailed { node, error });
         }
@@ -79,6 +109,7 @@ impl NodeSlot {
 
     pub(super) async fn stop(&mut self) -> io::Result<()> {
         self.generation += 1;
+        self.awaits_space = false;
         if self.state.is_up() {
             self.node.stop().await?;
             self.state = ProcessState::Stopped;
@@ -89,6 +120,7 @@ impl NodeSlot {
     pub(super) async fn kill(&mut self) -> io::Result<()> {
         self.generation += 1;
         self.poll_exit();
+        self.awaits_space = false;
         self.node.kill().await?;
         self.kills += u64::from(self.state.is_up());
         self.state = ProcessState::Killed;

@@ -103,6 +103,10 @@ impl Supervisor {
             return Err(SupervisorError::Busy);
         }
         let outcome = self.stop_and_start(mode).await;
+        if !*self.is_shutting_down.borrow() {
+            let unfinished = self.plan_resumption(mode, outcome.is_err()).await;
+            *lock(&self.unfinished_reset) = unfinished;
+        }
         // Mark the cluster as ready even after a failure, so that the reset can be retried.
         self.ready.store(true, Ordering::SeqCst);
         outcome.map_err(SupervisorError::Reset)
@@ -229,8 +233,10 @@ impl Supervisor {
             let starts = group.into_iter().map(|node| {
                 let mut slots = self.slots();
                 let slot = slots.entry(node.clone()).or_insert_with(|| {
-                    let hosted = self.host.clone().create(&self.data_dir(), node);
-                    Arc::new(tokio::sync::Mutex::new(NodeSlot::new(node.clone(), hosted)))
+                    let data_dir = self.data_dir();
+                    let hosted = self.host.clone().create(&data_dir, node);
+                    let slot = NodeSlot::new(node.clone(), hosted, data_dir.node_dir(node));
+                    Arc::new(tokio::sync::Mutex::new(slot))
                 });
                 let slot = slot.clone();
                 async move { slot.lock().await.restart().await }
@@ -245,7 +251,7 @@ impl Supervisor {
     }
 
     /// Stops all nodes gracefully. Each node first *drains*: it finishes the work that needs a quorum.
-    async fn stop_nodes(&self) {
+    pub(super) async fn stop_nodes(&self) {
         let slots = self.all_slots();
         // No node stops before all have drained, because draining needs a quorum.
         let drains = slots.iter().map(|slot| async move {
@@ -278,7 +284,7 @@ impl Supervisor {
         self.wait_for_leaders(&regions).await?;
         self.wait_for_first_starts().await;
         // Announce any newly added Region whose addition was interrupted.
-        self.finish_joining().await?;
+        self.finish_joining(None).await?;
         self.host.update_routes(&self.data_dir());
         if matches!(mode, RestartMode::Keep | RestartMode::Erase) {
             // Provisioning goes through the nodes of the first Region.

@@ -57,8 +57,15 @@ impl Supervisor {
         let mut random = [0; 12];
         self.world.entropy.fill(&mut random);
         let handle = hex(&random);
-        self.restart_all(RestartMode::Save(&handle)).await?;
-        Ok(handle)
+        match self.restart_all(RestartMode::Save(&handle)).await {
+            Ok(()) => Ok(handle),
+            Err(SupervisorError::Reset(cause)) => {
+                // The caller never receives the handle.
+                let _ = self.discard(&handle);
+                Err(SupervisorError::SnapshotFailed(cause))
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Restores the cluster to a snapshot, and clears all faults.

@@ -431,7 +431,14 @@ impl DataDir {
     /// the process that holds the directory's lock changes the record, so the record in memory is authoritative.
     pub fn ensure_record_saved(&self) -> Result<bool, DataError> {
         match read_record(&self.root) {
-            Ok(Some(stored)) if stored == self.record => Ok(false),
+            Ok(Some(stored)) if stored == self.record => {
+                // The spare copy is behind if only its write failed. Nothing depends on it yet, so an error is ignored.
+                let spare = read_file(self.root.join(SPARE_RECORD_FILE));
+                if spare.is_ok_and(|spare| spare.is_some_and(|spare| spare != stored)) {
+                    let _ = self.save();
+                }
+                Ok(false)
+            }
             _ => self.save().map(|()| true),
         }
     }

@@ -126,8 +126,10 @@ impl DataDir {
 
     /// Records that a Region was removed, in a directory that this process has locked. The Region's files are kept.
     pub fn remove_region(&mut self, name: &Region) -> Result<(), DataError> {
-        self.record.remove_region(name);
-        self.save()
+        self.commit(|data_dir| {
+            data_dir.record.remove_region(name);
+            Ok(())
+        })
     }
 
     /// Records that a Region was removed, in a directory that no supervisor has locked.

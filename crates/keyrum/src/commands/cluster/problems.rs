@@ -29,7 +29,9 @@ fn describe_backlog(region: &Region, channel: &ChannelStatus) -> String {
 
 /// Returns the problems that the table does not show, one per line.
 pub(super) fn describe_problems(reports: &[NodeReport], now: UnixMillis) -> String {
-    describe_node_problems(reports, now) + &describe_region_problems(reports)
+    describe_node_problems(reports, now)
+        + &describe_region_problems(reports)
+        + &describe_non_voters(reports)
 }
 
 /// Describes why nodes have exited or are not ready, clock jumps, and problems with key files and certificates.
@@ -72,7 +74,7 @@ fn describe_node_problems(reports: &[NodeReport], now: UnixMillis) -> String {
     text
 }
 
-/// Describes undelivered messages between Regions, Regions in which no node responds, and nodes that are not voters.
+/// Describes undelivered messages between Regions, and Regions in which no node responds.
 fn describe_region_problems(reports: &[NodeReport]) -> String {
     let (mut text, mut seen_broken_channels) = (String::new(), BTreeSet::new());
     let regions: BTreeSet<Region> = reports
@@ -80,14 +82,7 @@ fn describe_region_problems(reports: &[NodeReport]) -> String {
         .filter_map(|report| report.region().parse().ok())
         .collect();
     for region in &regions {
-        let in_region = |status: &&NodeStatus| status.region == region.as_str();
-        // Use the status of the leader in the highest term. If no such leader responds, another node of that term
-        // stands in for it.
-        let leader = reports
-            .iter()
-            .filter_map(|report| report.status.as_ref())
-            .filter(in_region)
-            .max_by_key(|status| (status.term, status.leader == Some(status.node), status.node));
+        let leader = leader_status(reports, region);
         let channels = leader.map_or(&[][..], |status| &status.channels);
         for channel in channels {
             if channel.waiting > 0 {
@@ -102,34 +97,43 @@ fn describe_region_problems(reports: &[NodeReport]) -> String {
                 text.push_str(&format!("{region} and {}: {reason}\n", channel.to));
             }
         }
-        let Some(leader) = leader else {
+        if leader.is_none() {
             text.push_str(&format!("{region}: no node responds\n"));
-            continue;
-        };
-        // The set of voters is not known until there is a leader.
-        let nodes = reports.iter().filter_map(|report| report.node.parse().ok());
-        for node in nodes.filter(|node: &NodeName| node.region == *region) {
-            if leader.leader.is_none() || leader.voters.contains(&node.id) {
-                continue;
-            }
-            let mut node_reports = reports
-                .iter()
-                .filter(|report| report.node == node.to_string());
-            let has_left = node_reports.any(|report| {
-                let status = report.status.as_ref();
-                status.is_some_and(|status| membership::has_left(status, leader))
-            });
-            text.push_str(&match has_left {
-                true => format!(
-                    "{node}: has left its Region's Raft group; run `keyrum cluster remove {node}` to remove it from \
-                     the cluster\n"
-                ),
-                false => format!(
-                    "{node}: is not a voter in its Region's Raft group; run `keyrum cluster add {node}` to finish \
-                     adding it, or `keyrum cluster remove {node}` to remove it\n"
-                ),
-            });
         }
     }
     text
+}
+
+/// Returns the status of a Region's leader in the highest term. If no such leader responds, another node of that term
+/// stands in for it.
+fn leader_status<'r>(reports: &'r [NodeReport], region: &Region) -> Option<&'r NodeStatus> {
+    reports
+        .iter()
+        .filter_map(|report| report.status.as_ref())
+        .filter(|status| status.region == region.as_str())
+        .max_by_key(|status| (status.term, status.leader == Some(status.node), status.node))
+}
+
+/// Describes the nodes that are not voters, because their addition or removal is unfinished.
+pub(super) fn describe_non_voters(reports: &[NodeReport]) -> String {
+    let describe = |report: &NodeReport| {
+        let node: NodeName = report.node.parse().ok()?;
+        let leader = leader_status(reports, &node.region)?;
+        // The set of voters is not known until there is a leader.
+        if leader.leader.is_none() || leader.voters.contains(&node.id) {
+            return None;
+        }
+        let status = report.status.as_ref();
+        if status.is_some_and(|status| membership::has_left(status, leader)) {
+            return Some(format!(
+                "{node}: has left its Region's Raft group; run `keyrum cluster remove {node}` to remove it from the \
+                 cluster\n"
+            ));
+        }
+        Some(format!(
+            "{node}: is not a voter in its Region's Raft group; run `keyrum cluster add {node}` to finish adding it, \
+             or `keyrum cluster remove {node}` to remove it\n"
+        ))
+    };
+    reports.iter().filter_map(describe).collect()
 }

@@ -8,7 +8,7 @@ use keyrum_control::status::NodeReport;
 use keyrum_node::output;
 use keyrum_runtime::World;
 
-use super::problems::describe_problems;
+use super::problems::{describe_non_voters, describe_problems};
 use super::{live_status, readiness};
 use crate::{Failure, cli, selection};
 
@@ -17,7 +17,7 @@ const COMPARISON_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the comparison of the Regions may take with `--check`.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Prints the status. With `check`, fails unless every node is ready and the Regions agree.
+/// Prints the status. With `check`, fails unless every node is a ready voter and the Regions agree.
 pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> {
     let controller = selection::controller(&args.cluster).await?;
     if args.watch {
@@ -48,7 +48,11 @@ pub(super) async fn run(args: &cli::Status, check: bool) -> Result<(), Failure> 
     }
     if check {
         ready?;
-        if let Some(problem) = region_differences.first() {
+        let non_voters = describe_non_voters(&reports);
+        let mut problems = non_voters
+            .lines()
+            .chain(region_differences.iter().map(String::as_str));
+        if let Some(problem) = problems.next() {
             return Err(format!("every node is ready, but the check failed: {problem}").into());
         }
     }

@@ -252,9 +252,7 @@ impl PendingCopy {
         warnings.extend(self.uncopied_file_warnings());
 
         self.check_not_cancelled()?;
-        fs::rename(&self.copy.root, &self.to).map_err(not_copied(&self.to))?;
-        let parent = self.to.parent().unwrap_or(Path::new("/"));
-        files::sync_dir(parent).map_err(not_copied(parent))?;
+        files::publish(&self.copy.root, &self.to).map_err(not_copied(&self.to))?;
         Ok(warnings)
     }
 

@@ -225,10 +225,8 @@ impl ClusterImage {
             key,
             cancel,
         );
-        let written = written.and_then(|()| fs::rename(&staging, to).map_err(not_copied(to)));
-        written.inspect_err(|_| drop(files::remove_all(&staging)))?;
-        let parent = to.parent().unwrap_or(Path::new("/"));
-        files::sync_dir(parent).map_err(not_copied(parent))
+        let written = written.and_then(|()| files::publish(&staging, to).map_err(not_copied(to)));
+        written.inspect_err(|_| drop(files::remove_all(&staging)))
     }
 }
 

@@ -52,10 +52,8 @@ impl ClusterImage {
         let written = self.write_files(&mut data_dir, layout, entropy, cancel);
         // The rename can replace only an empty directory.
         crate::data::gitignore::remove_if_alone(&to);
-        let written = written.and_then(|()| fs::rename(&staging, &to).map_err(not_copied(&to)));
+        let written = written.and_then(|()| files::publish(&staging, &to).map_err(not_copied(&to)));
         written.inspect_err(|_| drop(files::remove_all(&staging)))?;
-        let parent = to.parent().unwrap_or(Path::new("/"));
-        files::sync_dir(parent).map_err(not_copied(parent))?;
         DataDir::read(&to)
     }
 
