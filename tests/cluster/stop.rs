@@ -259,11 +259,11 @@ async fn a_killed_cluster_is_not_reported_as_running() {
 /// Catches a Ctrl-C just before the end of the start of `keyrum dev` that is lost, or that logs errors.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_early_interrupt_stops_the_cluster_quietly() {
-    // An init script is the last step of the start.
+    // An init script is the last step of the start. With many nodes, checking their key files takes longer than that.
     let scripts = tempfile::tempdir().unwrap();
     std::fs::write(scripts.path().join("interrupt.sh"), "kill -INT $PPID\n").unwrap();
     let mut dev = tokio::process::Command::new(keyrum());
-    dev.args(["dev", "--ephemeral", "--port", "0", "--init"]);
+    dev.args(["dev", "--ephemeral", "--nodes=9", "--port=0", "--init"]);
     let output = dev.arg(scripts.path()).kill_on_drop(true).output();
     let output = tokio::time::timeout(wait::LONG, output).await;
     let output = output.expect("the signal is not lost").unwrap();
