@@ -31,6 +31,8 @@ impl Supervisor {
         let nodes = self.node_names();
         let checks = nodes.iter().map(|node| async move {
             self.process_state(node).await == Some(ProcessState::Running)
+                // A node does not respond while it restarts itself after a full disk.
+                && self.wait_until_up(node).await.is_ok()
                 && self
                     .admin(node)
                     .faults()
