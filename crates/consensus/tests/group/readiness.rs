@@ -91,8 +91,11 @@ async fn a_follower_needs_inbound_connections() {
 async fn a_failed_background_write_stops_an_idle_node() {
     let cluster = Cluster::with_nodes(1);
     let group = cluster.start_all().await.remove(0);
-    // The store syncs its mark a second after an append. The fault may also hit the append, which proves nothing.
+    // The first write also confirms the clock, which takes another append.
+    create_key(&group, 0).await.unwrap();
+    // The next append is synced, but the sync of the store's mark, which follows within a second, fails.
     cluster.inject(1, Fault::SyncFails { after: 1 });
     let _ = create_key(&group, 1).await;
-    eventually("the node stops", async || group.not_ready().is_some()).await;
+    let stopped = timeout(Duration::from_secs(20), group.stopped()).await;
+    stopped.expect("the node stops without another write");
 }
