@@ -369,15 +369,16 @@ impl DataDir {
     /// Records the reset before anything is deleted. A partial deletion would otherwise look like nodes that lost their
     /// data.
     fn begin_reset(&mut self) -> Result<(), DataError> {
-        self.record.resetting = true;
-        for region in &mut self.record.regions {
-            region.bootstrapped = false;
-            region
-                .nodes
-                .iter_mut()
-                .for_each(|node| node.started = false);
-        }
-        self.save()
+        self.commit(|data_dir| {
+            data_dir.record.resetting = true;
+            for region in &mut data_dir.record.regions {
+                region.bootstrapped = false;
+                for node in &mut region.nodes {
+                    node.started = false;
+                }
+            }
+            Ok(())
+        })
     }
 
     /// Deletes the data that remains, and then initializes the cluster again.

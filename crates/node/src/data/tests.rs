@@ -457,6 +457,19 @@ fn data_without_a_record_is_left_alone() {
     assert!(claim(root.path(), &requested).is_ok());
 }
 
+/// Catches a reset or restore that failed before it began, but erases the data once the record is saved again.
+#[test]
+fn a_reset_that_cannot_be_recorded_changes_nothing() {
+    let root = tempfile::tempdir().unwrap();
+    let (mut data_dir, _) = used_data_dir(root.path(), &topology(&["us-east-1"], 1));
+    let before = data_dir.record().clone();
+    let record = root.path().join("cluster.json");
+    std::fs::remove_file(&record).unwrap();
+    std::fs::create_dir(&record).unwrap();
+    data_dir.reset(&CountingEntropy).unwrap_err();
+    assert_eq!(*data_dir.record(), before);
+}
+
 /// Catches an interrupted reset that leaves a Region without a domain key, or leaves any old data. Also catches a node
 /// that starts during a reset.
 #[test]
