@@ -350,6 +350,13 @@ fn harm_is_a_finding_and_its_repair_is_not() {
             r#"for text in YQ== Yg==; do retry Encrypt "{\"KeyId\":\"alias/app\",\"Plaintext\":\"$text\"}"; done"#,
             "the command reports success although Encrypt never succeeded",
         ),
+        // The error handler only looks the key up. Its repair does the work another way.
+        (
+            &["--fault=throttle", "--call=Encrypt"],
+            r#"encrypt || kms DescribeKey '{"KeyId":"alias/app"}'"#,
+            "encrypt || data_key",
+            "the command reports success although Encrypt never succeeded",
+        ),
         // Only the second of two identical calls is swallowed.
         (
             &["--fault=key-disabled"],

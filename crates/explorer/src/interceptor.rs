@@ -128,10 +128,12 @@ type HttpResponse = Response<Full<Bytes>>;
 impl Interceptor {
     /// Handles a KMS call: records it, forwards it to the cluster, and injects a fault if one is due.
     async fn handle_kms(&self, operation: &str, mut request: IncomingRequest) -> HttpResponse {
-        let input = self
-            .recorder
-            .redact(&serde_json::from_slice(&request.body).unwrap_or_default());
-        let observed = self.observe(operation, &request, &input);
+        let body: Value = serde_json::from_slice(&request.body).unwrap_or_default();
+        let input = self.recorder.redact(&body);
+        let mut observed = self.observe(operation, &request, &input);
+        let data = body["Plaintext"].as_str().or(body["Message"].as_str());
+        observed.exchange.data_hash =
+            data.map(|data| digest(&SHA256, data.as_bytes()).as_ref().to_vec());
         let is_setup = observed.agent.contains(SETUP_AGENT) || *self.effects.has_ended.borrow();
         let (mut position, mut action, mut ends_transient) = (None, Action::Forward, false);
         let first_fault = {

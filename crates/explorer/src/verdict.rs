@@ -154,11 +154,22 @@ impl VerdictRules<'_> {
             &calls[faulted].summary,
             stable_values.shape(&calls[faulted]),
         );
+        let is_key_use =
+            |operation: &str| is_cryptographic(operation) && operation != "GenerateRandom";
         let is_substitute = |(position, other): (usize, &ObservedCall)| {
-            let is_elsewhere =
-                other.summary.operation == own.operation && other.summary.region != own.region;
-            let is_fallback =
-                position > faulted && !self.usual_calls.contains_key(&stable_values.shape(other));
+            let operation = other.summary.operation.as_str();
+            let is_new = !self.usual_calls.contains_key(&stable_values.shape(other));
+            // A call that the command always makes in another Region is a redundant copy only if it has the same data.
+            let is_elsewhere = operation == own.operation
+                && other.summary.region != own.region
+                && (is_new || other.exchange.data_hash == calls[faulted].exchange.data_hash);
+            // A lookup in an error handler does not do the work of a cryptographic operation or of a write.
+            let can_do_work = match own.operation.as_str() {
+                own if is_key_use(own) => is_key_use(operation) || operation == "GetPublicKey",
+                own if is_write(own) => is_write(operation) || is_key_use(operation),
+                _ => true,
+            };
+            let is_fallback = position > faulted && is_new && can_do_work;
             other.exchange.succeeded && (is_elsewhere || is_fallback)
         };
         // The calls of a loop have one shape, so the success of one says nothing about another. A failed call is lost if
@@ -187,8 +198,6 @@ impl VerdictRules<'_> {
         {
             return false;
         }
-        let is_key_use =
-            |operation: &str| is_cryptographic(operation) && operation != "GenerateRandom";
         match own.operation.as_str() {
             operation if is_key_use(operation) => true,
             // The other calls of error handling, such as a cleanup, are often only an attempt.
