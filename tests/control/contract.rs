@@ -219,6 +219,9 @@ async fn a_selector_that_matches_nothing_warns() {
         ("answer reset --key alias/apps", false),
         ("answer reset --key alias/app", true),
         ("answer reset --key alias/aws/s3", false),
+        ("answer reset --key alias/aws/s4", true),
+        ("answer reset Decrypt --key alias/apps", false),
+        ("answer reset ListKeys --key alias/apps", true),
         (&format!("answer reset --key {arn}"), false),
         (
             &format!(

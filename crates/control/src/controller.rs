@@ -305,7 +305,7 @@ impl Controller {
                     if Region::from_aws_name(region.as_str()).is_none() {
                         return Err(error.into());
                     }
-                    warning = Some(error.to_string());
+                    warning = Some(error.cause());
                 }
                 let request = ApiFaultRequest::Calls(filter);
                 match local.request(Request::ApiFaults { request }).await? {

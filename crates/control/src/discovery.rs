@@ -62,10 +62,18 @@ impl From<ConnectError> for ControlError {
 
 /// The error for a request that names a node or Region that the cluster does not have.
 #[derive(Debug, thiserror::Error)]
-#[error("nothing was changed: there is no {target}; the cluster has {existing}")]
+#[error("nothing was changed: {}", self.cause())]
 pub struct NoSuchTarget {
     target: String,
     existing: String,
+}
+
+impl NoSuchTarget {
+    /// Says what is missing, and what the cluster has instead.
+    pub(crate) fn cause(&self) -> String {
+        let Self { target, existing } = self;
+        format!("there is no {target}; the cluster has {existing}")
+    }
 }
 
 impl From<NoSuchTarget> for ControlError {

@@ -1,4 +1,4 @@
-//! Warns about a fault for a key that does not exist, which is usually a misspelled alias.
+//! Warns about a fault whose key selects nothing, which is usually a misspelled alias.
 //!
 //! Such a fault is still injected, because a test may create the key or alias afterwards.
 
@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use keyrum_types::Region;
+use keyrum_endpoint::api_faults::{can_name_key, operation_named};
+use keyrum_types::{AliasName, ManagedService, Region};
 use keyrum_xks::KeyStoreFault;
 use tokio::time::timeout;
 
@@ -16,10 +17,25 @@ use super::request::FaultSpec;
 /// How long to wait for a node's list of keys. A paused node never responds.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Returns a warning if the fault selects a key that is known not to exist.
+/// Returns a warning if the fault selects a key that is known not to exist, or that the fault cannot affect.
 pub(super) async fn warning(injector: &FaultInjector, spec: &FaultSpec) -> Option<String> {
     let (key, region) = match spec {
-        FaultSpec::Answer { key, region, .. } => (key.clone()?, region.as_ref()),
+        FaultSpec::Answer {
+            key,
+            region,
+            operations,
+            ..
+        } => {
+            let key = key.clone()?;
+            let has_no_key =
+                |name: &&String| operation_named(name).is_ok_and(|known| !can_name_key(known));
+            if let Some(operation) = operations.iter().find(has_no_key) {
+                return Some(format!(
+                    "{operation} names no key, so the fault never affects it; use a fault without a key for it"
+                ));
+            }
+            (key, region.as_ref())
+        }
         FaultSpec::Hold { key } => (key.clone()?.into(), None),
         FaultSpec::Store {
             fault: KeyStoreFault::StoreForgets { key } | KeyStoreFault::StoreRotates { key },
@@ -32,14 +48,19 @@ pub(super) async fn warning(injector: &FaultInjector, spec: &FaultSpec) -> Optio
         }
         _ => return None,
     };
-    // An AWS managed key is created on first use.
-    if key.contains("alias/aws/") || may_exist(injector, &key, region).await {
+    if is_created_on_first_use(&key) || may_exist(injector, &key, region).await {
         return None;
     }
     let place = region.map_or("any Region", Region::as_str);
     Some(format!(
         "{key} matches no key in {place}, so the fault has no effect yet; check the name, or create the key first"
     ))
+}
+
+/// Returns whether a name or an ARN is the alias of an AWS managed key.
+fn is_created_on_first_use(key: &str) -> bool {
+    let name = key.rsplit_once(':').map_or(key, |(_, name)| name);
+    AliasName::new(name).is_ok_and(|alias| ManagedService::from_alias(&alias).is_some())
 }
 
 /// Returns whether a node has the key, or a Region has no node that responds. A follower may lack a new key.

@@ -3,6 +3,7 @@
 use keyrum_server::Backend;
 use keyrum_server::protocol::fields::Fields;
 use keyrum_server::protocol::json::Value;
+use keyrum_server::protocol::model::{Model, Operation};
 use keyrum_service::RequestContext;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,12 @@ const KEY_MEMBERS: [&str; 5] = [
     "TargetKeyId",
     "AliasName",
 ];
+
+/// Returns whether a request for this operation can name a key.
+pub fn can_name_key(operation: &Operation) -> bool {
+    let mut members = Model::get().members(operation.input).iter();
+    members.any(|member| KEY_MEMBERS.contains(&member.name))
+}
 
 /// All names of a request's keys (IDs, ARNs and aliases) and of its caller (ARN, account and access key ID).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

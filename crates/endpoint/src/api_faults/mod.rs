@@ -35,6 +35,7 @@ pub use definition::{
 };
 pub(crate) use intercept::intercept;
 pub(crate) use key_and_caller::KeyAndCallerNames;
+pub use key_and_caller::can_name_key;
 
 /// The response header that marks an injected response. Its value is the fault's number.
 pub const FAULT_HEADER: &str = "x-keyrum-fault";
