@@ -232,8 +232,12 @@ impl Service {
             ));
         }
         let source_identity = options.source_identity.clone();
-        let state = self.read_for_session(ctx).await?;
+        let mut state = self.read_for_session(ctx).await?;
         let fallback = self.role_fallback(ctx, account, name).await?;
+        // The role may have arrived while the node waited for the identities that it had missed.
+        if fallback == Err(NoFallback::Exists) && !state.role_is_declared(account, name) {
+            state = self.read(ctx).await?;
+        }
         // Under `--enforce-iam`, a role that only the other emulator has still gets a session for that emulator's
         // services. Its name does not fall back, so the session gives no access here.
         let is_for_upstream =
