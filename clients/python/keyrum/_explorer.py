@@ -38,6 +38,13 @@ SINGLE_FLAGS = (
     "--timeout",
 )
 
+# The explorer's own advice for an `unclear` case does not help a test that already has an invariant.
+UNCLEAR_REMEDY = (
+    "State each invariant before the test's first KMS call. An invariant excuses only an assertion that plainly "
+    "expects success, such as `status == 200`, so move every other check into an invariant: one with a negation, "
+    "a helper, or a check in `finally` or a teardown. If the failure is harmless, accept the case."
+)
+
 Status = Literal["passed", "failed", "inconclusive", "no-calls", "skipped"]
 STATUS_BY_EXIT_CODE: Mapping[int, Status] = {0: "passed", 1: "failed", 3: "inconclusive"}
 
@@ -86,7 +93,8 @@ def explore(
     finally:
         result_file.unlink(missing_ok=True)
     status: Status = "no-calls" if result["baseline"] == "no-calls" else STATUS_BY_EXIT_CODE[code]
-    if {case["verdict"] for call in result["calls"] for case in call["cases"].values()} == {"skipped"}:
+    verdicts = {case["verdict"] for call in result["calls"] for case in call["cases"].values()}
+    if verdicts == {"skipped"}:
         status = "skipped"
     # An older `keyrum` binary reports no selectors.
     selectors = result.get("selectors", {})
@@ -94,6 +102,8 @@ def explore(
     if status == "inconclusive" and result["calls"] and not reasons:
         status = "passed"
     summary = "; ".join([finding["title"] for finding in result["findings"]] or reasons)
+    if status == "inconclusive" and "unclear" in verdicts:
+        summary += f" {UNCLEAR_REMEDY}"
     return Exploration(status, summary, output, selectors)
 
 

@@ -2,21 +2,20 @@
 
 The first rule that applies decides:
 
-1. An assertion that forbids the data of a failed KMS call, such as `CARD not in store(CARD)`, is a violation.
+1. An assertion that finds the plaintext of a failed KMS call, such as `CARD not in store(CARD)`, is a violation.
 2. The failure is safe if the KMS error reached the test, as itself or as an exception of the code under test.
-3. An assertion that fails after the code has discarded the error, with no way to report it, is a violation.
-4. Anything else is unclear: `assert save(CARD) == 200` may detect harm, or merely expect success. A test that states
-   its invariants has said what harm is, so its other failures are safe.
+3. An assertion that plainly expects success, such as `save(CARD) == 200`, is safe if the test has an invariant, because
+   the test has then said what harm is.
+4. Anything else is unclear, because it may have detected harm.
 """
 
 from __future__ import annotations
 
-import ast
 import contextlib
 import functools
 import importlib.util
 import inspect
-import linecache
+import itertools
 import traceback
 import urllib.error
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping
@@ -27,6 +26,7 @@ from unittest import mock
 
 import pytest
 
+from ._assertions import expects_success, is_from_cleanup, only_passes_on, package
 from ._attach import explorer_facts
 from ._control import ControlApi, ControlError
 
@@ -39,7 +39,7 @@ VIOLATED = "_keyrum_violated"
 # The error codes of the faults under which a test may fail.
 INJECTED_CODES = ("ThrottlingException", "ServiceUnavailable", "DisabledException", "KMSInternalException")
 
-# The packages whose own handlers and arguments say nothing about the code under test.
+# The packages whose own handlers say nothing about the code under test.
 CLIENT_PACKAGES = ("aiobotocore", "botocore", "urllib")
 
 # A shorter text occurs in other data by chance.
@@ -86,7 +86,6 @@ class FailedCall:
     error: BaseException
     frames: list[FrameType]
     plaintexts: list[bytes]
-    arguments: list[bytes]
 
 
 class ReportFailures:
@@ -98,8 +97,16 @@ class ReportFailures:
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_runtest_call(self, item: pytest.Item) -> Generator[None, object, None]:
+        """Record the errors in the test."""
+        yield from self._record_errors(_test_code(item))
+
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_runtest_teardown(self) -> Generator[None, object, None]:
+        """Record the errors in the teardown, which a lasting fault can also reach."""
+        yield from self._record_errors(None)
+
+    def _record_errors(self, test: CodeType | None) -> Generator[None, object, None]:
         """Record each error that a client creates, because the code under test may catch it."""
-        test = getattr(inspect.unwrap(getattr(item, "function", id)), "__code__", None)
 
         def recording(create: Callable[..., None]) -> Callable[..., None]:
             @functools.wraps(create)
@@ -132,36 +139,82 @@ class ReportFailures:
     def _report(self, item: pytest.Item, error: BaseException, *, is_teardown: bool) -> None:
         # The client retries some errors itself.
         calls = [failed for failed in self._calls if not _is_caught_by_client(failed.error)]
-        is_assertion = isinstance(error, (AssertionError, pytest.fail.Exception))
-        # A cleanup can fail because the test did not finish.
-        if is_teardown and not is_assertion:
-            return
-        is_leak = is_assertion and any(
-            _forbids_data(failed, *values) for failed in calls for values in self._comparisons
-        )
-        if not is_leak and self._has_reached_test(error, calls, is_assertion=is_assertion):
-            return
-        if is_leak or (is_assertion and any(map(_is_discarded, calls))):
+        test = _test_code(item)
+        failures = list(_failures(error, test))
+        if any(map(_is_assertion, failures)) and any(
+            _finds_plaintext(failed, *values) for failed in calls for values in self._comparisons
+        ):
             _notify_explorer("failure", {"kind": "violation", "invariant": f"an assertion in {item.name}"})
-        elif HAS_INVARIANT not in vars(item):
+            return
+
+        def is_safe(failure: BaseException) -> bool:
+            if _is_kms_error(failure, calls):
+                return True
+            if is_teardown or is_from_cleanup(failure, _frames_from(test, failure)):
+                return False
+            if not _is_assertion(failure):
+                return _is_raised_by_caller(failure, calls, test)
+            if only_passes_on(failure):
+                # The context is among the failures, and is judged on its own.
+                return failure.__context__ in failures
+            return expects_success(failure) and (HAS_INVARIANT in vars(item) or self._expects_other_error(calls, test))
+
+        if not all(map(is_safe, failures)):
             _notify_explorer("failure", {"kind": "unclear"})
 
-    def _has_reached_test(self, error: BaseException, calls: list[FailedCall], *, is_assertion: bool) -> bool:
-        causes = list(_causes(error))
-        is_caused = any(failed.error is cause for failed in calls for cause in causes)
-        if not is_assertion:
-            # Another client's errors are not recorded. The code may also raise its own error after the handler.
-            raising = {frame for cause in causes for frame, _ in traceback.walk_tb(cause.__traceback__)}
-            return is_caused or not calls or any(raising.intersection(failed.frames) for failed in calls)
-        if is_caused:
-            # `pytest.fail` in a handler only passes the error on, but an assertion in `finally` checks something.
-            *_, (frame, line) = traceback.walk_tb(error.__traceback__)
-            checks = [node for node in _enclosing(frame, line) if isinstance(node, ast.Assert)]
-            if all(isinstance(node.test, ast.Constant) for node in checks):
-                return True
-        # The test expects another error code.
-        compared = [text for op, *values in self._comparisons if op in ("==", "in") for text in _texts(values, 1)]
-        return any(code.encode() in text for code in INJECTED_CODES for text in compared)
+    def _expects_other_error(self, calls: list[FailedCall], test: CodeType | None) -> bool:
+        """Return whether the test has caught a KMS error, and compared its code or message."""
+        caught = [failed.error for failed in calls if _frames_from(test, failed.error)]
+        texts = [text for error in caught for text in (_code(error), str(error))]
+        return any(isinstance(value, str) and value in texts for _, *values in self._comparisons for value in values)
+
+
+def _test_code(item: pytest.Item) -> CodeType | None:
+    return getattr(inspect.unwrap(getattr(item, "function", id)), "__code__", None)
+
+
+def _is_assertion(error: BaseException) -> bool:
+    return isinstance(error, (AssertionError, pytest.fail.Exception))
+
+
+def _frames_from(test: CodeType | None, error: BaseException) -> list[FrameType]:
+    """Return the frames of an error's traceback from the test inwards. Empty if the error did not reach the test."""
+    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    return list(itertools.dropwhile(lambda frame: frame.f_code is not test, frames))
+
+
+def _failures(error: BaseException, test: CodeType | None) -> Iterator[BaseException]:
+    """Yield an error or the members of its group, and the earlier errors in the test that these have replaced."""
+    pending, seen = [error], set()
+    while pending:
+        error = pending.pop()
+        if id(error) not in seen:
+            seen.add(id(error))
+            if isinstance(members := getattr(error, "exceptions", None), tuple):
+                pending += members
+            else:
+                yield error
+            # A client's own errors can lie between the two.
+            earlier = error.__context__
+            while earlier and not _frames_from(test, earlier):
+                earlier = earlier.__context__
+            pending += [earlier] if earlier else []
+
+
+def _is_kms_error(error: BaseException, calls: list[FailedCall]) -> bool:
+    # Only botocore's connection errors are recorded.
+    is_unrecorded = not calls and isinstance(error, (ConnectionError, urllib.error.URLError))
+    return is_unrecorded or any(failed.error is error for failed in calls)
+
+
+def _is_raised_by_caller(error: BaseException, calls: list[FailedCall], test: CodeType | None) -> bool:
+    """Return whether an error came out of a function, other than the test, that had made a failed call."""
+    callers = {frame for failed in calls for frame in failed.frames}
+    # An error from another thread or task passes through further frames.
+    callers.update(frame for failed in calls for frame, _ in traceback.walk_tb(failed.error.__traceback__))
+    # The members of a group have no frame of the test.
+    frames = _frames_from(test, error)[1:] or [frame for frame, _ in traceback.walk_tb(error.__traceback__)][-1:]
+    return any(frame in callers and frame.f_code is not test for frame in frames)
 
 
 def _error_types() -> list[type[BaseException]]:
@@ -178,7 +231,7 @@ def _code(error: BaseException) -> object:
 
 
 def _is_in_client(frame: FrameType) -> bool:
-    return str(frame.f_globals.get("__name__")).partition(".")[0] in CLIENT_PACKAGES
+    return package(frame) in CLIENT_PACKAGES
 
 
 def _is_caught_by_client(error: BaseException) -> bool:
@@ -187,7 +240,7 @@ def _is_caught_by_client(error: BaseException) -> bool:
 
 def _failed_call(error: BaseException, test: CodeType | None) -> FailedCall:
     """Describe the call that is creating `error`, from the current stack."""
-    call = FailedCall(error, [], [], [])
+    call = FailedCall(error, [], [])
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
         if frame.f_code is test:
             break
@@ -195,10 +248,7 @@ def _failed_call(error: BaseException, test: CodeType | None) -> FailedCall:
             parameters = frame.f_locals.get("api_params")
             call.plaintexts.extend(_texts(parameters.get("Plaintext")) if isinstance(parameters, dict) else [])
         elif frame.f_globals is not globals():
-            code = frame.f_code
-            names = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
             call.frames.append(frame)
-            call.arguments.extend(_texts([frame.f_locals.get(name) for name in names]))
     return call
 
 
@@ -214,63 +264,14 @@ def _texts(value: object, depth: int = 3) -> list[bytes]:
     return []
 
 
-def _forbids_data(call: FailedCall, op: str, left: Any, right: Any) -> bool:
-    """Return whether a comparison failed because it found data that the call was meant to protect."""
+def _finds_plaintext(call: FailedCall, op: str, left: Any, right: Any) -> bool:
+    """Return whether a comparison failed because it found the plaintext that the call was meant to encrypt."""
     if op not in ("not in", "!=") or not isinstance(left, (str, bytes)) or len(left) < TEXT_LENGTH_MIN:
         return False
     # pytest also reports the comparisons that held before an `and`.
     if not (left == right if op == "!=" else isinstance(right, Collection) and left in right):
         return False
-    # An argument in a list may be the name of an item that is reported as failed.
-    data = call.plaintexts + (call.arguments if isinstance(right, (str, bytes, bytearray)) else [])
-    return any(_texts(left)[0] in text for text in data)
-
-
-def _causes(error: BaseException) -> Iterator[BaseException]:
-    """Yield an exception, and all exceptions that it groups or that led to it."""
-    pending, seen = [error], set()
-    while pending:
-        error = pending.pop()
-        if id(error) not in seen:
-            seen.add(id(error))
-            yield error
-            grouped = getattr(error, "exceptions", ())
-            related = [error.__cause__, error.__context__, *(grouped if isinstance(grouped, tuple) else ())]
-            pending += [other for other in related if isinstance(other, BaseException)]
-
-
-def _enclosing(frame: FrameType, line: int) -> list[ast.stmt]:
-    """Return the statements that contain a line of a frame's file, outermost first. Empty without the source."""
-    try:
-        nodes = ast.walk(ast.parse("".join(linecache.getlines(frame.f_code.co_filename))))
-    except SyntaxError:
-        return []
-    return [node for node in nodes if isinstance(node, ast.stmt) and node.lineno <= line <= (node.end_lineno or 0)]
-
-
-def _is_discarded(call: FailedCall) -> bool:
-    """Return whether an empty handler caught the call's error, and no function up to the test can report a failure."""
-    caught = call.error.__traceback__
-    if caught is None or not _has_empty_handler(caught.tb_frame, caught.tb_lineno):
-        return False
-    callers = call.frames[call.frames.index(caught.tb_frame) :] if caught.tb_frame in call.frames else []
-    return not any(map(_can_report, callers))
-
-
-def _has_empty_handler(frame: FrameType, line: int) -> bool:
-    for node in reversed(_enclosing(frame, line)):
-        if isinstance(node, ast.With) and any("suppress(" in ast.unparse(item) for item in node.items):
-            return True
-        if isinstance(node, ast.Try) and node.handlers:
-            handling = [statement for handler in node.handlers for statement in handler.body]
-            return all(isinstance(statement, (ast.Pass, ast.Continue)) for statement in handling)
-    return False
-
-
-def _can_report(frame: FrameType) -> bool:
-    """Return whether a frame's function has a result. A function without source may have one."""
-    statements = _enclosing(frame, frame.f_lineno)
-    functions = [node for node in statements if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef))]
-    return not functions or any(
-        isinstance(node, (ast.Return, ast.Yield)) and node.value is not None for node in ast.walk(functions[-1])
-    )
+    # A part of the plaintext, such as a name, may also appear in an error message.
+    forbidden = _texts(left)[0]
+    found = [forbidden, *_texts(right)]
+    return any(forbidden in plaintext and plaintext in text for plaintext in call.plaintexts for text in found)

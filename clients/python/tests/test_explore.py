@@ -78,7 +78,7 @@ def test_without_cluster(): pass
 
 # Each test's name begins with its verdict under a disabled key.
 FAILURES = """
-import contextlib
+import unittest
 import boto3, botocore.exceptions, pytest
 
 CARD = b"card 4111 1111 1111 1111"
@@ -120,15 +120,26 @@ def strict(value):
     if handle(value)["status"] != 200:
         raise RuntimeError("unavailable")
 
+def check():
+    if CARD in rows:
+        raise ValueError("plaintext")
+
+def greet(name):
+    return "saved" if handle(name.encode() + CARD)["status"] == 200 else f"could not save {name}"
+
+@pytest.fixture
+def checked():
+    yield
+    check()
+
+@pytest.fixture
+def unrelated(keyrum_invariant): keyrum_invariant(lambda: True)
+
 @pytest.fixture(autouse=True)
 def clean(keyrum_cluster):
     rows.clear()
 
 def test_failed_leak(): assert CARD not in store(CARD)
-def test_failed_envelope(): assert b"4111" not in envelope({"card": CARD})
-def test_failed_lost_row():
-    save(CARD)
-    assert len(rows) == 1
 @pytest.fixture
 def no_leak():
     yield
@@ -151,6 +162,85 @@ def test_passed_invariant(keyrum_invariant):
 
 def test_inconclusive_expects_success(): assert "error" not in handle(CARD)
 def test_inconclusive_round_trip(): KMS.decrypt(CiphertextBlob=store(CARD))
+"""
+
+# More tests of the same application. They share one run under a disabled key, because an exploration takes seconds.
+MORE_FAILURES = """
+def test_failed_part(unrelated): assert b"4111" not in store(CARD)
+def test_failed_behind_cleanup():
+    try: assert store(CARD) != CARD
+    finally: encrypt(CARD)
+
+def test_passed_other_message():
+    with pytest.raises(botocore.exceptions.ClientError, match="InvalidCiphertext"): encrypt(CARD)
+def test_passed_other_code():
+    with pytest.raises(botocore.exceptions.ClientError) as caught: encrypt(CARD)
+    assert caught.value.response["Error"]["Code"] == "InvalidCiphertextException"
+def test_passed_unittest(unrelated): unittest.TestCase().assertEqual(handle(CARD)["status"], 200)
+@pytest.fixture
+def cleanup():
+    yield
+    encrypt(CARD)
+def test_passed_kms_error_in_teardown(cleanup): encrypt(CARD)
+
+def test_inconclusive_finally_unittest():
+    try: export(CARD)
+    finally: unittest.TestCase().assertNotIn(CARD, rows)
+def test_inconclusive_finally_fail():
+    try: export(CARD)
+    finally:
+        if CARD in rows: pytest.fail("plaintext")
+def test_inconclusive_finally_helper(unrelated):
+    try: export(CARD)
+    finally: check()
+def test_inconclusive_handler_helper():
+    try: export(CARD)
+    except Exception: check()
+def test_inconclusive_handler_fail():
+    try: export(CARD)
+    except Exception:
+        if CARD in rows: pytest.fail("plaintext")
+def test_inconclusive_teardown_helper(checked, unrelated): export(CARD)
+def test_inconclusive_code_in_result(): assert [CARD in store(CARD), "DisabledException"] == [False, None]
+
+def test_inconclusive_not(unrelated): assert not store(CARD).startswith(CARD)
+def test_inconclusive_comprehension(unrelated): assert all(CARD not in blob for blob in [store(CARD)])
+def test_inconclusive_list(unrelated): assert b"plain:" + CARD not in [envelope({"card": CARD})]
+def test_inconclusive_find(unrelated): assert store(CARD).find(CARD) == -1
+def test_inconclusive_predicate(unrelated): assert (lambda blob: CARD not in blob)(store(CARD))
+def test_inconclusive_not_in(unrelated): unittest.TestCase().assertNotIn(CARD, store(CARD))
+
+def test_inconclusive_discarded():
+    save(CARD)
+    assert len(rows) == 1
+def test_inconclusive_name(): assert "alice" not in greet("alice")
+def test_inconclusive_kept_argument(): assert envelope({"card": CARD}) != b"plain:" + CARD
+"""
+
+# Disables the key in place of the explorer, and records the verdict that each test's reports would lead to.
+RECORD_VERDICTS = """
+import json, pathlib
+import pytest
+from keyrum import _pytest_failures
+
+verdicts = {}
+
+def pytest_configure(config):
+    config.pluginmanager.register(_pytest_failures.ReportFailures())
+
+def pytest_runtest_setup(item):
+    def notify(route, body=None):
+        if body and verdicts[item.name] != "failed":
+            verdicts[item.name] = {"violation": "failed", "unclear": "inconclusive"}[body["kind"]]
+    verdicts[item.name], _pytest_failures._notify_explorer = "passed", notify
+
+@pytest.fixture(autouse=True)
+def disabled(keyrum_cluster):
+    from test_app import KMS
+    KMS.disable_key(KeyId=KMS.describe_key(KeyId="alias/seeded")["KeyMetadata"]["KeyId"])
+
+def pytest_unconfigure():
+    pathlib.Path("verdicts.json").write_text(json.dumps(verdicts))
 """
 
 SELECTORS = """
@@ -249,7 +339,21 @@ def test_an_assertion_never_hides_harm(pytester: pytest.Pytester) -> None:
     verdicts = re.findall(r' name="(test_[a-z_]+)" [^>]*><properties><property [^>]*value="(\w+)"', junit)
     assert len(verdicts) == FAILURES.count("def test_")
     assert [(name, verdict) for name, verdict in verdicts if not name.startswith(f"test_{verdict}_")] == []
-    result.stdout.fnmatch_lines(["keyrum explore is inconclusive: *keyrum_invariant*"])
+    result.stdout.fnmatch_lines(["keyrum explore is inconclusive: *keyrum_invariant*move every other check*"])
+
+
+def test_only_a_certain_outcome_is_safe_or_harm(pytester: pytest.Pytester) -> None:
+    """Catches a leak that a cleanup or an unrelated invariant hides, and harm in a test that only expects success."""
+    pytester.makeini("[pytest]\nkeyrum_flags = --seed-file seed.yaml\nkeyrum_regions = us-east-1")
+    pytester.makefile(".yaml", seed=SEED)
+    pytester.makepyfile(conftest=RECORD_VERDICTS, test_app=FAILURES + MORE_FAILURES)
+    result = pytester.runpytest_subprocess("--tb=no")
+    assert "passed" not in result.parseoutcomes()
+    verdicts = json.loads((pytester.path / "verdicts.json").read_text())
+    assert len(verdicts) == (FAILURES + MORE_FAILURES).count("def test_")
+    # The key stays disabled, so an invariant that calls KMS fails.
+    del verdicts["test_passed_invariant"]
+    assert {name: verdict for name, verdict in verdicts.items() if not name.startswith(f"test_{verdict}_")} == {}
 
 
 def test_an_invariant_is_checked_without_the_explorer(pytester: pytest.Pytester) -> None:
