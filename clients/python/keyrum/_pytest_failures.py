@@ -6,7 +6,8 @@ The first rule that applies decides:
 2. The failure is safe if the KMS error reached the test, as itself or as an exception of the code under test.
 3. An assertion that plainly expects success, such as `save(CARD) == 200`, is safe if the test has an invariant, because
    the test has then said what harm is.
-4. Anything else is unclear, because it may have detected harm.
+4. Anything else is unclear, because it may have detected harm. So is a test that ends before it has stated all of its
+   invariants.
 """
 
 from __future__ import annotations
@@ -14,12 +15,14 @@ from __future__ import annotations
 import contextlib
 import functools
 import importlib.util
+import hashlib
 import inspect
 import itertools
 import traceback
 import urllib.error
-from collections.abc import Callable, Collection, Generator, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Generator, Iterator, Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any, TypeVar
 from unittest import mock
@@ -32,8 +35,8 @@ from ._control import ControlApi, ControlError
 
 F = TypeVar("F", bound=Callable[[], object])
 
-# The attributes that mark a test item as having stated an invariant, and as having violated one.
-HAS_INVARIANT = "_keyrum_has_invariant"
+# The attributes of a test item that count its invariants, and mark it as having violated one.
+INVARIANTS = "_keyrum_invariants"
 VIOLATED = "_keyrum_violated"
 
 # The error codes of the faults under which a test may fail.
@@ -54,22 +57,35 @@ def invariant_decorator(item: pytest.Item) -> Callable[[F], F]:
         name = getattr(condition, "__name__", "the invariant")
         try:
             result = condition()
-            if result is not None and not result:
+            is_undecided = _is_undecided(result)
+            if not is_undecided and result is not None and not result:
                 pytest.fail(f"the invariant {name} returned {result!r}")
         except (Exception, pytest.fail.Exception):
             vars(item)[VIOLATED] = True
             _notify_explorer("failure", {"kind": "violation", "invariant": f"{name} in {item.name}"})
             raise
+        if is_undecided:
+            if inspect.iscoroutine(result):
+                result.close()
+            kind = type(result).__name__
+            raise TypeError(f"the invariant {name} returned a {kind}, which is always true: use all() or asyncio.run()")
 
     def state(condition: F) -> F:
         if inspect.iscoroutinefunction(condition) or inspect.isgeneratorfunction(condition):
             raise TypeError("an invariant must be a plain function: call asyncio.run in it to await a result")
-        vars(item)[HAS_INVARIANT] = True
+        vars(item)[INVARIANTS] = vars(item).get(INVARIANTS, 0) + 1
         # Finalizers run in reverse order, so the test's fixtures are still set up.
         item.addfinalizer(lambda: check(condition))
         return condition
 
     return state
+
+
+def _is_undecided(result: object) -> bool:
+    """Return whether an invariant's result is true whatever its conditions are."""
+    if isinstance(result, (list, tuple, set)):
+        return any(isinstance(value, bool) for value in result)
+    return isinstance(result, (Iterator, AsyncIterator)) or inspect.isawaitable(result)
 
 
 def _notify_explorer(route: str, body: Mapping[str, object] | None = None) -> None:
@@ -91,7 +107,9 @@ class FailedCall:
 class ReportFailures:
     """A plugin that records the KMS errors and the failed comparisons of a test, and reports why it failed."""
 
-    def __init__(self) -> None:
+    def __init__(self, directory: Path) -> None:
+        """`directory` lasts for all runs of an exploration, and is removed after it."""
+        self._directory = directory
         self._calls: list[FailedCall] = []
         self._comparisons: list[tuple[str, Any, Any]] = []
 
@@ -135,6 +153,16 @@ class ReportFailures:
         elif report.failed and call.excinfo and VIOLATED not in vars(item):
             self._report(item, call.excinfo.value, is_teardown=call.when == "teardown")
             self._comparisons = []
+        if call.when == "teardown" and self._has_missed_invariant(item):
+            _notify_explorer("failure", {"kind": "unclear"})
+
+    def _has_missed_invariant(self, item: pytest.Item) -> bool:
+        """Return whether a test has stated fewer invariants than in an earlier run. The first runs have no faults."""
+        record = self._directory / f"invariants-{hashlib.sha256(item.nodeid.encode()).hexdigest()}"
+        stated, usual = int(vars(item).get(INVARIANTS, 0)), int(record.read_text()) if record.exists() else 0
+        if stated > usual:
+            record.write_text(str(stated))
+        return stated < usual
 
     def _report(self, item: pytest.Item, error: BaseException, *, is_teardown: bool) -> None:
         # The client retries some errors itself.
@@ -157,7 +185,7 @@ class ReportFailures:
             if only_passes_on(failure):
                 # The context is among the failures, and is judged on its own.
                 return failure.__context__ in failures
-            return expects_success(failure) and (HAS_INVARIANT in vars(item) or self._expects_other_error(calls, test))
+            return expects_success(failure) and (INVARIANTS in vars(item) or self._expects_other_error(calls, test))
 
         if not all(map(is_safe, failures)):
             _notify_explorer("failure", {"kind": "unclear"})

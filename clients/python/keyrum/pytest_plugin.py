@@ -6,12 +6,14 @@ pytest loads this module in every run once the package is installed, so it must 
 
 from __future__ import annotations
 
+import os
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
 from . import _diagnostics
-from ._attach import explorer_facts
+from ._attach import READY_FILE_VARIABLE, explorer_facts
 from ._program import KeyrumError
 from ._pytest_cluster import ClusterPlugin
 from ._pytest_failures import ReportFailures, invariant_decorator
@@ -58,7 +60,8 @@ def pytest_configure(config: pytest.Config) -> None:
         raise pytest.UsageError(str(error)) from error
     if explorer:
         config.pluginmanager.register(ExcludeFixtureCalls(explorer["endpoint"]), "keyrum-fixture-calls")
-        config.pluginmanager.register(ReportFailures(), "keyrum-failures")
+        directory = Path(os.environ[READY_FILE_VARIABLE]).parent
+        config.pluginmanager.register(ReportFailures(directory), "keyrum-failures")
     elif config.getoption("keyrum_explore"):
         if not hasattr(pytest, "version_tuple"):
             raise pytest.UsageError(f"--keyrum-explore requires pytest 7 or newer, but this is {pytest.__version__}")

@@ -162,6 +162,9 @@ def test_passed_invariant(keyrum_invariant):
 
 def test_inconclusive_expects_success(): assert "error" not in handle(CARD)
 def test_inconclusive_round_trip(): KMS.decrypt(CiphertextBlob=store(CARD))
+def test_inconclusive_late_invariant(unrelated, keyrum_invariant):
+    export(CARD)
+    keyrum_invariant(lambda: CARD not in rows)
 """
 
 # More tests of the same application. They share one run under a disabled key, because an exploration takes seconds.
@@ -226,7 +229,7 @@ from keyrum import _pytest_failures
 verdicts = {}
 
 def pytest_configure(config):
-    config.pluginmanager.register(_pytest_failures.ReportFailures())
+    config.pluginmanager.register(_pytest_failures.ReportFailures(config.rootpath))
 
 def pytest_runtest_setup(item):
     def notify(route, body=None):
@@ -329,7 +332,7 @@ def test_the_verdict_becomes_the_outcome(pytester: pytest.Pytester) -> None:
 
 
 def test_an_assertion_never_hides_harm(pytester: pytest.Pytester) -> None:
-    """Catches a failed assertion that counts as a safe failure, and a finding in a test that only expects success."""
+    """Catches a failed assertion or a missed invariant that counts as safe, and a finding that is not certain."""
     pytester.makeini("[pytest]\nkeyrum_flags = --seed-file seed.yaml\nkeyrum_regions = us-east-1")
     pytester.makefile(".yaml", seed=SEED)
     pytester.makepyfile(test_app=FAILURES)
@@ -351,8 +354,8 @@ def test_only_a_certain_outcome_is_safe_or_harm(pytester: pytest.Pytester) -> No
     assert "passed" not in result.parseoutcomes()
     verdicts = json.loads((pytester.path / "verdicts.json").read_text())
     assert len(verdicts) == (FAILURES + MORE_FAILURES).count("def test_")
-    # The key stays disabled, so an invariant that calls KMS fails.
-    del verdicts["test_passed_invariant"]
+    # These need the explorer, which enables the key for the invariants, and makes a run without faults.
+    del verdicts["test_passed_invariant"], verdicts["test_inconclusive_late_invariant"]
     assert {name: verdict for name, verdict in verdicts.items() if not name.startswith(f"test_{verdict}_")} == {}
 
 
@@ -361,12 +364,17 @@ def test_an_invariant_is_checked_without_the_explorer(pytester: pytest.Pytester)
     pytester.makepyfile(
         """
         def test_false(keyrum_invariant): keyrum_invariant(lambda: False)
+        def test_generator(keyrum_invariant): keyrum_invariant(lambda: (False for _ in "a"))
+        def test_iterator(keyrum_invariant): keyrum_invariant(lambda: map(bool, [0]))
+        def test_list(keyrum_invariant): keyrum_invariant(lambda: [False])
+        async def false(): return False
+        def test_awaitable(keyrum_invariant): keyrum_invariant(lambda: false())
         def test_async(keyrum_invariant):
             @keyrum_invariant
             async def never_awaited(): pass
         """
     )
-    pytester.runpytest_subprocess().assert_outcomes(passed=1, errors=1, failed=1)
+    pytester.runpytest_subprocess().assert_outcomes(passed=5, errors=5, failed=1)
 
 
 def test_selectors_and_coverage_apply_to_the_whole_suite(pytester: pytest.Pytester) -> None:
