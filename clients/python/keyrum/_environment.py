@@ -27,6 +27,9 @@ CREDENTIAL_SETTINGS = (
     "sso_start_url",
 )
 
+# The access keys for a process that has no credentials. They act as the root user.
+ROOT_KEYS = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test"}
+
 # Settings with which an SDK ignores or rejects an endpoint URL.
 CONFLICTING_SETTINGS = ("ignore_configured_endpoint_urls", "use_dualstack_endpoint", "use_fips_endpoint")
 
@@ -67,21 +70,24 @@ def client_variables(endpoint: str, region: str) -> dict[str, str | None]:
     if not (os.environ.get("AWS_DEFAULT_REGION") or profile.get("region")):
         # boto3 reads only AWS_DEFAULT_REGION, and most other SDKs read only AWS_REGION.
         variables["AWS_REGION"] = variables["AWS_DEFAULT_REGION"] = os.environ.get("AWS_REGION") or region
-    has_credentials = (
-        (os.environ.get("AWS_ACCESS_KEY_ID") and os.environ.get("AWS_SECRET_ACCESS_KEY"))
-        or any(os.environ.get(name) for name in CREDENTIAL_VARIABLES)
-        or profile_has_credentials()
-    )
-    if not has_credentials:
-        variables |= dict.fromkeys(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"], "test")
+    has_keys = os.environ.get("AWS_ACCESS_KEY_ID") and os.environ.get("AWS_SECRET_ACCESS_KEY")
+    if not (has_keys or selects_identity(os.environ)):
+        variables |= ROOT_KEYS
         variables |= {name: None for name in ["AWS_SESSION_TOKEN", "AWS_SECURITY_TOKEN"] if name in os.environ}
     return variables
 
 
-def profile_has_credentials() -> bool:
-    """Return whether the selected profile has a source of credentials."""
-    profile = _profile()
-    return any(profile.get(name) for name in CREDENTIAL_SETTINGS)
+def selects_identity(environment: Mapping[str, str]) -> bool:
+    """Return whether an environment or its profile has a source of credentials, apart from access key variables."""
+    profile = _profile(environment)
+    return any(map(environment.get, CREDENTIAL_VARIABLES)) or any(map(profile.get, CREDENTIAL_SETTINGS))
+
+
+def identity_variables(environment: Mapping[str, str]) -> list[str | None]:
+    """Return the values of the variables with which a test can select an identity."""
+    return [
+        environment.get(name) for name in ("AWS_DEFAULT_PROFILE", "AWS_PROFILE", "AWS_ROLE_ARN", *CREDENTIAL_VARIABLES)
+    ]
 
 
 def configured_endpoints() -> set[str]:
@@ -136,21 +142,21 @@ def _set(name: str, value: str | None) -> None:
         os.environ[name] = value
 
 
-def _profile() -> dict[str, str]:
+def _profile(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
     """Return the settings of the selected profile, from the shared config and credentials files."""
-    name = os.environ.get("AWS_DEFAULT_PROFILE") or os.environ.get("AWS_PROFILE") or "default"
+    name = environment.get("AWS_DEFAULT_PROFILE") or environment.get("AWS_PROFILE") or "default"
     settings: dict[str, str] = {}
-    for title, section in _read("AWS_CONFIG_FILE", "~/.aws/config").items():
+    for title, section in _read("AWS_CONFIG_FILE", "~/.aws/config", environment).items():
         with contextlib.suppress(ValueError):
             if title == name == "default" or shlex.split(title) == ["profile", name]:
                 settings |= section
-    return settings | _read("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials").get(name, {})
+    return settings | _read("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials", environment).get(name, {})
 
 
-def _read(variable: str, default: str) -> dict[str, dict[str, str]]:
+def _read(variable: str, default: str, environment: Mapping[str, str] = os.environ) -> dict[str, dict[str, str]]:
     """Return the sections of a shared file. A missing or malformed file has none; the SDK reports the latter."""
     parser = configparser.RawConfigParser()
     with contextlib.suppress(configparser.Error, UnicodeDecodeError, RuntimeError):
-        parser.read(Path(os.path.expandvars(os.environ.get(variable, default))).expanduser())
+        parser.read(Path(os.path.expandvars(environment.get(variable, default))).expanduser())
         return {title: dict(parser[title]) for title in parser.sections()}
     return {}

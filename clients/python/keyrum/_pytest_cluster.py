@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import importlib.util
+import os
 from collections.abc import Generator
 from dataclasses import dataclass
 from typing import Any
@@ -17,10 +18,17 @@ import pytest
 
 from ._attach import explorer_facts
 from ._credentials import ClusterCredentials
-from ._environment import Override, client_variables, configured_endpoints, has_iam_endpoint, isolated_default_session
+from ._environment import (
+    Override,
+    client_variables,
+    configured_endpoints,
+    has_iam_endpoint,
+    identity_variables,
+    isolated_default_session,
+)
 from ._program import KeyrumError
 from ._pytest_settings import USED, dev_flags, first_region, item_settings, uses_cluster, xdist_worker
-from ._redirect import default_region, is_aws, is_moto_active, prefer_profile, redirect_clients
+from ._redirect import default_region, is_aws, is_moto_active, prefer_selected_identity, redirect_clients
 from ._types import Snapshot
 from .cluster import Cluster
 
@@ -49,6 +57,7 @@ class ClusterPlugin:
         self._running: SharedFixture | None = None
         # Whether a test has used the cluster since the last set-up of a shared fixture.
         self._has_test_changes = False
+        self._initial_identity = identity_variables(os.environ)
         self._item: Any = None
         self._is_redirecting = False
         self._is_prepared = False
@@ -223,8 +232,11 @@ class ClusterPlugin:
         if self._cluster.is_running:
             variables = client_variables(self._endpoint(), self._cluster.regions[0])
             stack.callback(Override(variables).undo)
-            if "AWS_ACCESS_KEY_ID" in variables and importlib.util.find_spec("botocore"):
-                stack.enter_context(prefer_profile())
+            if "AWS_ACCESS_KEY_ID" in variables:
+                stack.enter_context(prefer_selected_identity())
+            elif explorer_facts():
+                # The explorer has supplied the same keys.
+                stack.enter_context(prefer_selected_identity(self._initial_identity))
             stack.enter_context(isolated_default_session())
 
     def _endpoint(self) -> str:

@@ -14,8 +14,8 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import importlib.util
 import hashlib
+import importlib.util
 import inspect
 import itertools
 import traceback

@@ -10,15 +10,19 @@ aiobotocore replaces the patched methods with coroutines that do not call them, 
 from __future__ import annotations
 
 import contextlib
+import functools
+import importlib.util
+import multiprocessing.process
 import os
 import re
+import subprocess
 import sys
 import urllib.parse
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any, Callable
 
 from ._credentials import ClusterCredentials
-from ._environment import profile_has_credentials
+from ._environment import ROOT_KEYS, Override, identity_variables, selects_identity
 
 SERVICES = ("kms", "sts", "iam")
 
@@ -29,6 +33,9 @@ AWS_HOST = re.compile(
 
 # The member of botocore's request context that marks a request as redirected.
 REDIRECTED = "keyrum_redirected"
+
+# The functions that start a child process. asyncio and `os.popen` use the first.
+PROCESS_STARTERS = ((subprocess.Popen, "__init__"), (multiprocessing.process.BaseProcess, "start"), (os, "system"))
 
 
 def is_aws(url: str) -> bool:
@@ -43,14 +50,16 @@ def is_moto_active() -> bool:
 
 
 @contextlib.contextmanager
-def _patched(owner: type, name: str, value: object) -> Iterator[None]:
-    """Replace an attribute of a class for the duration of a `with` block."""
+def _patched(owner: object, name: str, value: object) -> Iterator[None]:
+    """Replace an attribute of a class or module for the duration of a `with` block."""
     original = vars(owner)[name]
     setattr(owner, name, value)
     try:
         yield
     finally:
-        setattr(owner, name, original)
+        # An outer `monkeypatch` may already have restored an earlier value.
+        if vars(owner)[name] is value:
+            setattr(owner, name, original)
 
 
 def _async_class(module: str, name: str) -> Any:
@@ -120,12 +129,58 @@ def redirect_clients(
 
 
 @contextlib.contextmanager
-def prefer_profile() -> Iterator[None]:
-    """Let a profile that a test selects with AWS_PROFILE take precedence over the fixture's access key variables."""
-    from botocore.credentials import EnvProvider
+def prefer_selected_identity(initial: list[str | None] | None = None) -> Iterator[None]:
+    """Let a profile or role that a test selects take precedence over `ROOT_KEYS`, also in child processes.
 
-    def is_overridden() -> bool:
-        return os.environ.get("AWS_ACCESS_KEY_ID") == "test" and profile_has_credentials()
+    `initial` holds `identity_variables` that are not the test's choice.
+    """
+
+    def is_overridden(environment: Mapping[str, str] = os.environ) -> bool:
+        has_root_keys = all(environment.get(name) == value for name, value in ROOT_KEYS.items())
+        return has_root_keys and identity_variables(environment) != initial and selects_identity(environment)
+
+    def without_root_keys(start: Callable[..., Any]) -> Callable[..., Any]:
+        def start_child(*arguments: Any, **keywords: Any) -> Any:
+            if (given := keywords.get("env")) and is_overridden(given):
+                keywords["env"] = {name: value for name, value in given.items() if name not in ROOT_KEYS}
+            override = Override(dict.fromkeys(ROOT_KEYS) if is_overridden() else {})
+            try:
+                return start(*arguments, **keywords)
+            finally:
+                override.undo()
+
+        return functools.wraps(start)(start_child)
+
+    with contextlib.ExitStack() as patches:
+        for owner, name in PROCESS_STARTERS:
+            patches.enter_context(_patched(owner, name, without_root_keys(vars(owner)[name])))
+        if importlib.util.find_spec("botocore"):
+            patches.enter_context(_ignore_key_variables(is_overridden))
+        if importlib.util.find_spec("boto3"):
+            patches.enter_context(_bypass_default_session(is_overridden))
+        yield
+
+
+@contextlib.contextmanager
+def _bypass_default_session(is_overridden: Callable[[], bool]) -> Iterator[None]:
+    """Make `boto3.client` use a new session while `is_overridden()`, if the default one has cached the keys."""
+    import boto3
+
+    default_session = boto3._get_default_session
+
+    def current_session() -> Any:
+        session = default_session()
+        is_stale = getattr(session._session._credentials, "method", None) == "env" and is_overridden()
+        return boto3.Session(region_name=session.region_name) if is_stale else session
+
+    with _patched(boto3, "_get_default_session", current_session):
+        yield
+
+
+@contextlib.contextmanager
+def _ignore_key_variables(is_overridden: Callable[[], bool]) -> Iterator[None]:
+    """Make new botocore and aiobotocore sessions ignore the access key variables while `is_overridden()`."""
+    from botocore.credentials import EnvProvider
 
     def load_unless_overridden(provider: Any) -> Any:
         return None if is_overridden() else load(provider)

@@ -199,6 +199,30 @@ def test_it(keyrum_cluster):
     keyrum_cluster.client().list_keys()
 """
 
+SELECTED_ROLE = """
+import os, subprocess, sys
+import boto3, pytest
+
+def test_it(keyrum_cluster, monkeypatch, tmp_path):
+    show = "echo ${AWS_ACCESS_KEY_ID:-none}"
+    assert subprocess.getoutput(show) == "test"
+    assert subprocess.check_output(show, shell=True, env={**os.environ, "AWS_PROFILE": "app"}) == b"none\\n"
+    assert boto3.client("sts").get_caller_identity()["Arn"].endswith(":root")
+    with monkeypatch.context() as patch:
+        patch.setenv("AWS_PROFILE", "app")
+        assert ":assumed-role/app/" in boto3.client("sts").get_caller_identity()["Arn"]
+        child = "import boto3; print(boto3.client('sts').get_caller_identity()['Arn'])"
+        assert b":assumed-role/app/" in subprocess.check_output([sys.executable, "-c", child])
+        assert os.system('test -z "$AWS_ACCESS_KEY_ID"') == 0
+    assert subprocess.getoutput(show) == "test"
+
+    (tmp_path / "token").write_text("token")
+    monkeypatch.setenv("AWS_ROLE_ARN", "arn:aws:iam::000000000000:role/web")
+    monkeypatch.setenv("AWS_WEB_IDENTITY_TOKEN_FILE", str(tmp_path / "token"))
+    assert boto3.Session().get_credentials().method == "assume-role-with-web-identity"
+    assert subprocess.getoutput(show) == "none"
+"""
+
 WITHOUT_REGION = """
 import pytest
 from application import kms
@@ -279,6 +303,17 @@ def test_blocking_and_async_clients_keep_their_roles(
     pytester.makepyfile(ROLES)
     pytester.runpytest_subprocess().assert_outcomes(passed=8)
     pytester.runpytest_subprocess(pytester.makepyfile(late=LATE_IMPORT)).assert_outcomes(passed=1)
+
+
+def test_a_role_that_the_test_selects_replaces_the_supplied_keys(
+    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Catches a child process or a web identity that acts as root, because AWS_ACCESS_KEY_ID takes precedence."""
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(pytester.makefile(".ini", aws=ROLE_CONFIG)))
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
+    pytester.makepyfile(SELECTED_ROLE)
+    # The test is skipped only if it passes both alone and under the explorer, because it makes no KMS call.
+    pytester.runpytest_subprocess("--keyrum-explore").assert_outcomes(skipped=1)
 
 
 def test_enforcement_applies_to_the_fixture_and_to_the_explorer(
