@@ -54,12 +54,14 @@ class Exploration:
     """The explorer's verdict, a one-line summary, and its output with the matrix, findings and replay commands.
 
     `selectors` holds each pattern, fault and accepted finding in the arguments, and whether it matched anything.
+    `required` holds each `--must-fail-over` selector with a pattern, and whether it matched a call.
     """
 
     status: Status
     summary: str
     output: str
     selectors: Mapping[str, bool] = field(default_factory=dict)
+    required: Mapping[str, bool] = field(default_factory=dict)
 
 
 def cluster_arguments(dev_flags: Sequence[str]) -> list[str]:
@@ -104,7 +106,17 @@ def explore(
     summary = "; ".join([finding["title"] for finding in result["findings"]] or reasons)
     if status == "inconclusive" and "unclear" in verdicts:
         summary += f" {UNCLEAR_REMEDY}"
-    return Exploration(status, summary, output, selectors)
+    # A selector that matches a call, but none of the selected faults, is only a warning and has no reason.
+    matched = selectors.keys() - {reason.partition(" ")[0] for reason in result["reasons"]}
+    required = {selector: selector in matched for selector in required_selectors(arguments)}
+    return Exploration(status, summary, output, selectors, required)
+
+
+def required_selectors(arguments: Sequence[str]) -> list[str]:
+    """Return a selector for each `--must-fail-over` pattern that has to match a call."""
+    flag = "--must-fail-over="
+    values = [argument.removeprefix(flag) for argument in arguments if argument.startswith(flag)]
+    return [flag + pattern for value in values for pattern in value.split(",") if pattern != "cryptographic"]
 
 
 def _is_about_shared(reason: str, selectors: Mapping[str, bool], is_shared: Callable[[str], bool]) -> bool:

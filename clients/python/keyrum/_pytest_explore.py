@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 import pytest
 from _pytest.runner import runtestprotocol
 
-from ._explorer import Exploration, cluster_arguments, explore
+from ._explorer import Exploration, cluster_arguments, explore, required_selectors
 from ._program import KeyrumError
 from ._pytest_rerun import rerun_command
-from ._pytest_settings import USED, dev_flags, item_settings
+from ._pytest_settings import USED, dev_flags, item_settings, session_explore_args, xdist_worker
 
 if TYPE_CHECKING:
     from _pytest.terminal import TerminalReporter
@@ -25,6 +25,7 @@ PROPERTY = "keyrum_explore"
 # The attributes of a test's last report that hold why it was not explored, and its selectors. xdist passes them on.
 UNEXPLORED = "keyrum_unexplored"
 SELECTORS = "keyrum_selectors"
+REQUIRED = "keyrum_required"
 
 LABELS = {
     "passed": "passed",
@@ -48,10 +49,13 @@ SKIP_REASONS = {
 class ExplorePlugin:
     """Explores each passing test that uses `keyrum_cluster`, and reports the verdict as the test's outcome."""
 
-    def __init__(self) -> None:
+    def __init__(self, config: pytest.Config) -> None:
         self._verdicts: Counter[object] = Counter()
         self._unexplored: Counter[str] = Counter()
         self._selectors: dict[str, bool] = {}
+        # Whether each `--must-fail-over` pattern has matched a call. A session that only collects tests needs no match.
+        arguments = [] if config.getoption("collectonly") else session_explore_args(config)
+        self._required = dict.fromkeys(required_selectors(arguments), False)
 
     def pytest_runtest_protocol(self, item: pytest.Item, nextitem: pytest.Item | None) -> bool:
         """Run a test, and explore it after its teardown, when its fixtures have released their ports and files."""
@@ -71,6 +75,7 @@ class ExplorePlugin:
                 selector if _is_shared(item, selector) else f"{selector} of {item.nodeid}": is_matched
                 for selector, is_matched in exploration.selectors.items()
             }
+            vars(reports[-1])[REQUIRED] = dict(exploration.required)
         elif not reason:
             reason = "was not run"
         vars(reports[-1])[UNEXPLORED] = reason
@@ -87,6 +92,14 @@ class ExplorePlugin:
             self._unexplored[reason] += 1
         for selector, is_matched in getattr(report, SELECTORS, {}).items():
             self._selectors[selector] = is_matched or self._selectors.get(selector, False)
+        for selector, is_matched in getattr(report, REQUIRED, {}).items():
+            self._required[selector] = is_matched or self._required.get(selector, False)
+
+    def pytest_sessionfinish(self, session: pytest.Session) -> None:
+        """Fail the session if a required failover was never tested. An xdist worker sees only some of the tests."""
+        is_untested = not all(self._required.values()) and not xdist_worker(session.config)
+        if is_untested and session.exitstatus == pytest.ExitCode.OK:
+            session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
     def pytest_terminal_summary(self, terminalreporter: TerminalReporter) -> None:
         """Print how many tests were explored, why the others were not, and the selectors that no test matched."""
@@ -95,7 +108,11 @@ class ExplorePlugin:
         terminalreporter.write_line(f"keyrum explore: {', '.join(counts) or nothing}")
         for reason, tests in sorted(self._unexplored.items()):
             terminalreporter.write_line(f"keyrum explore: {tests} not explored: {reason}")
-        for selector in sorted(selector for selector, is_matched in self._selectors.items() if not is_matched):
+        untested = {selector for selector, is_matched in self._required.items() if not is_matched}
+        for selector in sorted(untested):
+            error = f"inconclusive: {selector} matches no call in the explored tests; correct it or remove it"
+            terminalreporter.write_line(f"keyrum explore: {error}", red=True)
+        for selector in sorted({name for name, is_matched in self._selectors.items() if not is_matched} - untested):
             warning = f"warning: {selector} matches nothing in the explored tests; correct it or remove it"
             terminalreporter.write_line(f"keyrum explore: {warning}", yellow=True)
 

@@ -92,6 +92,11 @@ def dev_flags(config: pytest.Config) -> list[str]:
     return flags
 
 
+def session_explore_args(config: pytest.Config) -> list[str]:
+    """Return the explorer arguments that apply to every test."""
+    return [*config.getini("keyrum_explore_args"), *config.getoption("keyrum_explore_arg")]
+
+
 @dataclass(frozen=True)
 class ItemSettings:
     """The settings of one test."""
@@ -105,7 +110,7 @@ def item_settings(item: pytest.Item) -> ItemSettings:
     """Return a test's settings. A marker overrides the options, and a closer marker overrides a more distant one."""
     config = item.config
     environment, explore = config.getini("keyrum_environment"), True
-    explore_args = [*config.getini("keyrum_explore_args"), *config.getoption("keyrum_explore_arg")]
+    explore_args = session_explore_args(config)
     for marker in [marker for node in item.listchain() for marker in node.own_markers if marker.name == "keyrum"]:
         values = dict(marker.kwargs)
         environment = values.pop("environment", environment)

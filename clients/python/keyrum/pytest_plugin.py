@@ -68,7 +68,7 @@ def pytest_configure(config: pytest.Config) -> None:
         # This module uses pytest's internals, so only sessions that need it import it.
         from ._pytest_explore import ExplorePlugin
 
-        config.pluginmanager.register(ExplorePlugin(), "keyrum-explore")
+        config.pluginmanager.register(ExplorePlugin(config), "keyrum-explore")
 
 
 def _plugin(config: pytest.Config) -> ClusterPlugin:

@@ -393,9 +393,19 @@ def test_selectors_and_coverage_apply_to_the_whole_suite(pytester: pytest.Pytest
     result = pytester.runpytest_subprocess("--keyrum-explore")
     result.assert_outcomes(passed=3, failed=1)
     result.stdout.fnmatch_lines(["keyrum explore is inconclusive: --must-fail-over=us-east1/ListKeys matches no call*"])
-    result.stdout.fnmatch_lines(["*warning: --accept line 1 (Verify [*]) *", "*warning: --must-fail-over=Sign *"])
-    result.stdout.no_fnmatch_line("keyrum explore: warning: --must-fail-over=GenerateRandom *")
+    result.stdout.fnmatch_lines(["*inconclusive: --must-fail-over=Sign *", "*warning: --accept line 1 (Verify [*]) *"])
+    result.stdout.no_fnmatch_line("keyrum explore: *: --must-fail-over=GenerateRandom *")
     result.stdout.fnmatch_lines(["Required test coverage of 100% reached*"])
+
+
+@pytest.mark.parametrize(("pattern", "status"), [("us-east1/ListKeys", 1), ("us-east-1/ListKeys", 0)])
+def test_a_required_failover_must_match_a_call(pytester: pytest.Pytester, pattern: str, status: int) -> None:
+    """Catches a session that succeeds although its `--must-fail-over` pattern matches no call of any test."""
+    pytester.makeini(f"[pytest]\nkeyrum_explore_args = --fault=error-after --must-fail-over={pattern}")
+    pytester.makeconftest(CONFTEST)
+    pytester.makepyfile("def test_it(kms): kms('ListKeys')")
+    result = pytester.runpytest_subprocess("--keyrum-explore")
+    assert (result.ret, "failed" in result.parseoutcomes()) == (status, False)
 
 
 def test_a_whole_suite_runs_under_the_explorer(pytester: pytest.Pytester) -> None:
