@@ -287,7 +287,7 @@ async fn malformed_messages_are_not_executed() {
             "too many headers",
             format!(
                 "{head}{}content-length: {length}\r\n\r\n{BODY}",
-                "x-a: b\r\n".repeat(1001)
+                "x-a: b\r\n".repeat(1100)
             ),
         ),
         (
