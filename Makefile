@@ -41,7 +41,7 @@ test-all: tools
 	CARGO=$(CARGO) xtask/run.sh all
 
 # Runs the long fault-injection tests, and simulates new seeds. Also tests `cargo install` from a git URL, which rebuilds
-# everything, and the optimized packages, including the size limits of the container images.
+# everything, forwarding, every release's data 400 days later, and the optimized packages and container images.
 test-long: tools
 	$(CARGO) build --workspace
 	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored cluster:: power::nodes:: power::full_disk:: regions:: lab::families::
@@ -51,7 +51,9 @@ test-long: tools
 	$(CARGO) test --workspace --test sim -- --ignored many_ planted::sweep
 	$(TARGET)/debug/keyrum lab sim --seed 11 --seeds 30
 	$(TARGET)/debug/keyrum lab sim --seed "$$(date +%s)" --seeds $(SEEDS)
-	$(call PIP,boto3) boto3
+	$(MAKE) test-forward KEYRUM=$(TARGET)/debug/keyrum
+	$(call PIP,boto3) boto3 cryptography
+	$(BUILT) PYTHONPATH=$(TARGET)/boto3 tests/released/check.sh all
 	PYTHONPATH=$(TARGET)/boto3 python3 packages/try.py source
 	packages/dist.sh
 	PYTHONPATH=$(TARGET)/boto3 python3 packages/try.py

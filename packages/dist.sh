@@ -4,6 +4,7 @@
 # The first run installs the packaging tools into target/tools, which takes a few minutes.
 #
 # If you pass the path of a binary, the script packages it instead of building one. Use this only to test packaging.
+# With `--wheel` as the first argument, it builds only the Python package.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -15,6 +16,12 @@ fail() {
 need() {
   command -v "$1" >/dev/null || fail "$1 was not found; $2"
 }
+
+only_wheel=false
+if [[ ${1-} == --wheel ]]; then
+  only_wheel=true
+  shift
+fi
 
 need cargo 'install a Rust toolchain (https://rustup.rs)'
 need cc 'install a C compiler, for example with: apt-get install build-essential'
@@ -61,7 +68,7 @@ if ! cmp -s packages/requirements.txt "$tools/requirements.txt"; then
   cp packages/requirements.txt "$tools"
 fi
 PATH=$tools/bin:$PATH
-if [[ $os == linux && ! -x $tools/bin/cargo-deb ]]; then
+if [[ $os == linux && $only_wheel == false && ! -x $tools/bin/cargo-deb ]]; then
   # A debug build of cargo-deb takes half the time.
   cargo install --quiet --debug --locked --no-default-features --root "$tools" "cargo-deb@$cargo_deb"
 fi
@@ -101,18 +108,6 @@ for shell in bash zsh fish; do
   "$binary" completions $shell >"$beside/completions/keyrum.$shell"
 done
 
-echo 'make dist: building the tar archive'
-mkdir "$work/$name"
-cp -R "$binary" "$beside/THIRD-PARTY-LICENSES" "$beside/completions" LICENSE README.md CHANGELOG.md docs cluster-config \
-  "$work/$name"
-tar -czf "$out/$name.tar.gz" "${nobody[@]}" -C "$work" "$name"
-(cd "$out" && "${checksum[@]}" "$name.tar.gz" >"$name.tar.gz.sha256")
-
-if [[ $os == linux ]]; then
-  echo 'make dist: building the Debian package'
-  cargo deb --quiet --no-build --no-strip --profile dist --target "$triple" --package keyrum --output "$out"
-fi
-
 # Copy the client packages without the files that their tests generate.
 tar -cf - --exclude node_modules --exclude '*.egg-info' --exclude __pycache__ -C clients python node |
   tar -xf - -C "$work"
@@ -130,6 +125,19 @@ sed -i.old -e "s/^Tag: .*/Tag: py3-none-$wheel/" -e 's/^Root-Is-Purelib: .*/Root
   "$inside"/*.dist-info/WHEEL
 rm "$inside"/*.dist-info/*.old
 wheel pack --dest-dir "$out" "$inside" >/dev/null
+[[ $only_wheel == false ]] || exit 0
+
+echo 'make dist: building the tar archive'
+mkdir "$work/$name"
+cp -R "$binary" "$beside/THIRD-PARTY-LICENSES" "$beside/completions" LICENSE README.md CHANGELOG.md docs cluster-config \
+  "$work/$name"
+tar -czf "$out/$name.tar.gz" "${nobody[@]}" -C "$work" "$name"
+(cd "$out" && "${checksum[@]}" "$name.tar.gz" >"$name.tar.gz.sha256")
+
+if [[ $os == linux ]]; then
+  echo 'make dist: building the Debian package'
+  cargo deb --quiet --no-build --no-strip --profile dist --target "$triple" --package keyrum --output "$out"
+fi
 
 echo 'make dist: building the npm package'
 mkdir -p "$work/node/bin"

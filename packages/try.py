@@ -2,6 +2,7 @@
 """Install each package from target/dist outside the checkout, and test that the installed Keyrum serves requests.
 
     python3 packages/try.py             # tests the packages that `make dist` built
+    python3 packages/try.py python      # tests one of them: archive, debian, python or npm
     python3 packages/try.py source      # tests `cargo install` of the latest commit from its git URL
 
 Needs boto3. The Debian package is tested only as root and only if it is not installed yet. It is removed afterwards.
@@ -162,7 +163,11 @@ def source(folder: pathlib.Path) -> None:
 
 def main() -> None:
     """Test each package in its own temporary directory."""
-    for way in [source] if sys.argv[1:] == ["source"] else [archive, debian, python, npm]:
+    ways = {way.__name__: way for way in [archive, debian, python, npm, source]}
+    names = sys.argv[1:] or [name for name in ways if name != "source"]
+    if unknown := [name for name in names if name not in ways]:
+        sys.exit(f"try.py: there is no package {unknown[0]}; choose from {', '.join(ways)}")
+    for way in map(ways.__getitem__, names):
         with tempfile.TemporaryDirectory(prefix="keyrum-") as folder:
             print(f"try.py: {way.__name__}", flush=True)
             way(pathlib.Path(folder))

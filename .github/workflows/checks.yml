@@ -35,7 +35,7 @@ jobs:
         run: |
           apt-get update -q
           apt-get install -qy --no-install-recommends python3-pip python3-venv procps xz-utils \
-            iproute2 nftables podman runc netavark iptables
+            iproute2 nftables podman runc netavark iptables curl
           rustup component add clippy rustfmt
           cargo install --locked cargo-nextest
           git config --global --add safe.directory "$PWD"
