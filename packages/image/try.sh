@@ -175,8 +175,7 @@ test_size() {
   local size most_mb=200
   [[ $variant == default ]] || most_mb=50
   size=$(engine image inspect --format '{{.Size}}' "$image")
-  # The limits allow 40 MB for the binary. An unoptimized binary is larger.
-  ((size <= (most_mb - 40 + ${BINARY_MB:-40}) * 1000000)) || fail "the image is too large: $((size / 1000000)) MB"
+  ((size <= most_mb * 1000000)) || fail "the image is too large: $((size / 1000000)) MB"
 }
 
 test_localstack_endpoints() {
