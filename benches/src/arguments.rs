@@ -14,7 +14,6 @@ Parts (all of them, unless some are named):
   create      CreateKey on three nodes, against puts to three etcd members
   encrypt     Encrypt on a leader and through the endpoint, against a bare server and HAProxy
   work        instructions, allocations and system calls per request
-  release     the binary of `make run` against the binary of the packages
   failover    how long writes stall when a leader is killed
   handover    how long writes stall when a leader is stopped gracefully
   dev         `keyrum dev` with 2 and 36 Regions: start, restart and idle cost
@@ -26,14 +25,7 @@ Parts (all of them, unless some are named):
   history     queries of the event history, and the cost of its index
   changes     how fast a change of a multi-Region key reaches three Regions
   rotations   rotation of 10,000 multi-Region keys, and its effect on Encrypt
-  missed      catch-up of a Region after 100,000 missed messages
-  outside     Encrypt through an external key store, against its proxy alone
-  hsm         Encrypt in a PKCS#11 token with 500 keys, against a token with one
-  authorize   CPU time of authorization
-  sigv4       CPU time of signature verification
-  spans       CPU time of disabled tracing
-  sim         simulated time per second of `lab sim`, against a released binary
-  primitives  each algorithm against its library and openssl, and through the API
+  sim         calls per CPU second of `lab sim`, against a released binary
 
 Options:
 
@@ -46,8 +38,6 @@ Options:
   --commit REV    the commit that the binary in --keyrum was built from [default: unknown]
   --etcd FILE     another etcd to compare with, besides the one on PATH; may be repeated
   --released FILE the released keyrum binary that `sim` compares with
-  --release-build FILE
-                  the binary that `release` measures [default: build it, unless --keyrum is given]
 
 Comparisons with a baseline that is not installed are skipped. See benches/README.md.
 ";
@@ -58,35 +48,26 @@ pub(crate) enum Part {
     Encrypt,
     Create,
     Instructions,
-    ReleaseBuild,
     Failover,
     Handover,
     Keys,
-    Primitives,
     Propagation,
     Rotations,
-    CatchUp,
     Dev,
     Fixture,
     Backup,
     History,
     OtherEmulators,
-    Authorize,
-    Sigv4,
     SecurityOverhead,
-    ExternalKeyStore,
-    Hsm,
-    Spans,
     Sim,
 }
 
 impl Part {
     /// All parts in the order of a full run, which is also the order of the headline rows.
-    pub(crate) const ALL: [Self; 23] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::Create,
         Self::Encrypt,
         Self::Instructions,
-        Self::ReleaseBuild,
         Self::Failover,
         Self::Handover,
         Self::Dev,
@@ -98,14 +79,7 @@ impl Part {
         Self::History,
         Self::Propagation,
         Self::Rotations,
-        Self::CatchUp,
-        Self::ExternalKeyStore,
-        Self::Hsm,
-        Self::Authorize,
-        Self::Sigv4,
-        Self::Spans,
         Self::Sim,
-        Self::Primitives,
     ];
 }
 
@@ -115,25 +89,17 @@ impl fmt::Display for Part {
             Self::Encrypt => "encrypt",
             Self::Create => "create",
             Self::Instructions => "work",
-            Self::ReleaseBuild => "release",
             Self::Failover => "failover",
             Self::Handover => "handover",
             Self::Keys => "keys",
-            Self::Primitives => "primitives",
             Self::Propagation => "changes",
             Self::Rotations => "rotations",
-            Self::CatchUp => "missed",
             Self::Dev => "dev",
             Self::Fixture => "fixture",
             Self::Backup => "backup",
             Self::History => "history",
             Self::OtherEmulators => "peers",
-            Self::Authorize => "authorize",
-            Self::Sigv4 => "sigv4",
             Self::SecurityOverhead => "guarded",
-            Self::ExternalKeyStore => "outside",
-            Self::Hsm => "hsm",
-            Self::Spans => "spans",
             Self::Sim => "sim",
         })
     }
@@ -151,7 +117,6 @@ pub(crate) struct Arguments {
     pub(crate) commit: Option<String>,
     pub(crate) etcds: Vec<PathBuf>,
     pub(crate) released: Option<PathBuf>,
-    pub(crate) release_build: Option<PathBuf>,
 }
 
 impl Arguments {
@@ -167,7 +132,6 @@ impl Arguments {
             commit: None,
             etcds: Vec::new(),
             released: None,
-            release_build: None,
         };
         let mut rest = args.iter();
         while let Some(argument) = rest.next() {
@@ -179,7 +143,6 @@ impl Arguments {
                 "--keyrum" => arguments.keyrum = Some(value()?.into()),
                 "--commit" => arguments.commit = Some(value()?.clone()),
                 "--released" => arguments.released = Some(value()?.into()),
-                "--release-build" => arguments.release_build = Some(value()?.into()),
                 "--etcd" => arguments.etcds.push(value()?.into()),
                 "--seconds" => {
                     let seconds = value()?.parse().ok().filter(|s| (0.1..=600.0).contains(s));

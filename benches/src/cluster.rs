@@ -47,8 +47,6 @@ pub(crate) struct Node {
 pub(crate) struct Cluster {
     supervisor: ChildGuard,
     ready: ReadyFile,
-    keyrum: PathBuf,
-    data: PathBuf,
 }
 
 impl Cluster {
@@ -114,7 +112,7 @@ impl Cluster {
         std::fs::write(&topology, text)?;
         let mut command = settings.server_command(&settings.keyrum);
         command.args(["cluster", "up", "--config"]).arg(topology);
-        Self::start(settings, command, dir).await
+        Self::start(command, dir).await
     }
 
     /// Runs `keyrum dev` in `dir` with three nodes in each of `regions`, and waits until it is ready.
@@ -137,15 +135,11 @@ impl Cluster {
         let mut command = settings.server_command(&settings.keyrum);
         command.args(["dev", "--port", "0", "--regions", &regions.join(",")]);
         command.args(["--nodes", &nodes.to_string()]);
-        Self::start(settings, command, dir).await
+        Self::start(command, dir).await
     }
 
     /// Runs a command that starts a cluster, and waits for its ready file.
-    pub(crate) async fn start(
-        settings: &RunSettings,
-        mut command: Command,
-        dir: &Path,
-    ) -> Result<Self, Failure> {
+    pub(crate) async fn start(mut command: Command, dir: &Path) -> Result<Self, Failure> {
         let ready_file = dir.join("ready.json");
         let _ = std::fs::remove_file(&ready_file);
         let output = dir.join("output");
@@ -166,8 +160,6 @@ impl Cluster {
                 return Ok(Self {
                     supervisor,
                     ready: serde_json::from_slice(&line)?,
-                    keyrum: settings.keyrum.clone(),
-                    data,
                 });
             }
             let read_output = || std::fs::read_to_string(&output).unwrap_or_default();
@@ -213,26 +205,6 @@ impl Cluster {
         let regions = self.ready.regions.values();
         let nodes = regions.flat_map(|region| &region.nodes);
         nodes.map(|node| node.pid).collect()
-    }
-
-    /// Runs a `keyrum cluster` subcommand, such as `kill`, for all nodes of a Region concurrently.
-    pub(crate) async fn run_on_each_node(
-        &self,
-        subcommand: &str,
-        region: &str,
-    ) -> Result<(), Failure> {
-        let mut running = Vec::new();
-        for id in 1..=self.nodes_of(region).len() {
-            let mut command = Command::new(&self.keyrum);
-            command.args(["cluster", subcommand, &format!("{region}/{id}"), "--data"]);
-            command.arg(&self.data).stdin(Stdio::null());
-            command.stdout(Stdio::null());
-            running.push(ChildGuard::start(&mut command)?);
-        }
-        for command in running {
-            command.wait_for_success().await?;
-        }
-        Ok(())
     }
 
     /// Waits for a leader in a cluster that has only one Region, and returns it.

@@ -42,7 +42,7 @@ use report::Report;
 use results::{Build, Ending, PartResult, Results, Run, files, markdown};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// The allocator of `keyrum`, so that the bare server and the in-process benchmarks do not pay for a slower one.
+/// The allocator of `keyrum`, so that the bare server does not pay for a slower one.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -64,8 +64,6 @@ struct RunSettings {
     etcds: Vec<etcd::EtcdBinary>,
     /// A released `keyrum` binary to compare with.
     released: Option<PathBuf>,
-    /// The same source as `keyrum` with the `release` profile, if it is available.
-    release_build: Option<PathBuf>,
     /// The words that precede the command line of a cluster or of the bare server, to run it under a profiler.
     launcher: Vec<OsString>,
 }
@@ -119,16 +117,9 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         Some(path) => Binary::from_path(path, arguments.commit.as_deref())?,
         None => Binary::build(&binary::own_profile()?)?,
     };
-    let release_build = match (&arguments.release_build, &arguments.keyrum) {
-        (None, None) if arguments.parts.contains(&Part::ReleaseBuild) => {
-            Some(Binary::build("release")?.0)
-        }
-        (path, _) => path.clone(),
-    };
     let settings = RunSettings {
         etcds,
         released: arguments.released.clone(),
-        release_build,
         launcher: Vec::new(),
         keyrum,
         data_dir: temp_dir.path().to_owned(),
@@ -265,26 +256,17 @@ async fn measure(part: Part, settings: &RunSettings, report: &mut Report) -> Res
         Part::Encrypt => parts::encrypt::run(settings, report).await,
         Part::Create => parts::create_key::run(settings, report).await,
         Part::Instructions => parts::instructions::run(settings, report).await,
-        Part::ReleaseBuild => parts::release_build::run(settings, report).await,
         Part::Failover => parts::failover::run(settings, report).await,
         Part::Handover => parts::handover::run(settings, report).await,
         Part::Keys => parts::many_keys::run(settings, report).await,
-        Part::Primitives => parts::primitives::run(settings, report).await,
         Part::Propagation => parts::multi_region::propagation::run(settings, report).await,
         Part::Rotations => parts::multi_region::rotations::run(settings, report).await,
-        Part::CatchUp => parts::multi_region::catch_up::run(settings, report).await,
         Part::Fixture => parts::test_fixture::run(settings, report).await,
         Part::Backup => parts::backup::run(settings, report).await,
         Part::History => parts::history::run(settings, report).await,
         Part::Dev => parts::dev::run(settings, report).await,
         Part::OtherEmulators => parts::other_emulators::run(settings, report).await,
-        Part::Authorize => parts::components::authorize::run(report)
-            .and_then(|()| parts::components::authorize_grants::run(report)),
-        Part::Sigv4 => parts::components::sigv4::run(settings, report),
         Part::SecurityOverhead => parts::security_overhead::run(settings, report).await,
-        Part::ExternalKeyStore => parts::external_key_store::run(settings, report).await,
-        Part::Hsm => parts::hsm::run(settings, report).await,
-        Part::Spans => parts::components::spans::run(settings, report),
         Part::Sim => parts::sim::run(settings, report),
     }
 }

@@ -9,7 +9,6 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use rustix::time::{ClockId, clock_gettime};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::Failure;
@@ -135,16 +134,24 @@ fn stat(pid: u32) -> Result<Vec<String>, Failure> {
 
 /// Returns the total CPU time that these processes have used, in all their threads, at a resolution of one tick.
 fn cpu_time(pids: &[u32]) -> Result<Duration, Failure> {
-    let mut ticks = 0;
-    for &pid in pids {
-        let fields = stat(pid)?;
-        // proc(5) numbers utime and stime as fields 14 and 15, and `fields` starts with field 3.
-        for index in [11, 12] {
-            let field = fields
-                .get(index)
-                .ok_or("/proc/<pid>/stat has too few fields")?;
-            ticks += field.parse::<u64>()?;
-        }
+    // proc(5) numbers utime and stime as fields 14 and 15.
+    pids.iter().map(|&pid| sum_of_ticks(pid, [14, 15])).sum()
+}
+
+/// Returns the total CPU time of this process's children that have exited, at a resolution of one tick.
+pub(crate) fn cpu_time_of_children() -> Result<Duration, Failure> {
+    // proc(5) numbers cutime and cstime as fields 16 and 17.
+    sum_of_ticks(std::process::id(), [16, 17])
+}
+
+fn sum_of_ticks(pid: u32, numbers: [usize; 2]) -> Result<Duration, Failure> {
+    let (fields, mut ticks) = (stat(pid)?, 0);
+    for number in numbers {
+        // `fields` starts with field 3.
+        let field = fields.get(number - 3);
+        ticks += field
+            .ok_or("/proc/<pid>/stat has too few fields")?
+            .parse::<u64>()?;
     }
     Ok(Duration::from_millis(ticks * TICK_MS))
 }
@@ -263,15 +270,6 @@ fn field<'a>(text: &'a str, name: &str) -> Result<&'a str, Failure> {
         .next()
         .unwrap_or_default()
         .trim())
-}
-
-/// Returns the CPU time of this thread. It times work that never blocks, regardless of background load.
-pub(crate) fn thread_cpu_time() -> Duration {
-    let time = clock_gettime(ClockId::ThreadCPUTime);
-    Duration::new(
-        time.tv_sec.unsigned_abs(),
-        u32::try_from(time.tv_nsec).unwrap_or(0),
-    )
 }
 
 #[cfg(test)]

@@ -1,82 +1,48 @@
-//! The table rows and details that one part (one benchmark) reports. *Headline* rows form the summary table of all
-//! parts, and the plot.
+//! The table rows and details that one part (one benchmark) reports. Only *headline* rows have a target. They form the
+//! summary table of all parts, and the plot.
 
 use serde::{Deserialize, Serialize};
-
-/// How a result compares with its target.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Verdict {
-    Met,
-    Missed,
-    /// There is no target.
-    Reference,
-    /// A baseline is not installed.
-    Skipped,
-}
-
-impl Verdict {
-    /// Returns `Met` or `Missed`.
-    pub(crate) fn from_met(met: bool) -> Self {
-        if met { Self::Met } else { Self::Missed }
-    }
-
-    /// Returns the verdict's text for a Markdown table.
-    pub(crate) fn markdown(self) -> &'static str {
-        match self {
-            Self::Met => "met",
-            Self::Missed => "**missed**",
-            Self::Reference => "reference",
-            Self::Skipped => "**skipped**",
-        }
-    }
-}
 
 /// A table row, as a part reports it.
 pub(crate) struct Row<'r> {
     pub(crate) label: &'r str,
     /// The cluster size and durability, such as `3 nodes, fsynced`.
     pub(crate) setup: &'static str,
-    pub(crate) target: &'r str,
     /// The measured value, followed by the baseline's if there is one.
     pub(crate) result: String,
-    /// The result relative to its baseline or target.
+    /// The result relative to its baseline, or else to its target.
     pub(crate) ratio: String,
-    pub(crate) verdict: Verdict,
 }
 
-/// A row whose target is that a cost stays within a multiple of a baseline from the same run.
-pub(crate) struct CostRow<'r> {
-    pub(crate) label: &'r str,
-    pub(crate) setup: &'static str,
-    pub(crate) result: String,
-    /// The cost divided by the baseline.
-    pub(crate) ratio: f64,
-    /// The largest acceptable ratio, and the words that name the baseline after it, such as `a new cluster`.
-    pub(crate) target: (f64, &'r str),
+/// The target of a headline row, and how the result compares with it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Target {
+    pub(crate) text: String,
+    /// How many times better than the target the result is.
+    pub(crate) score: f64,
+}
+
+impl Target {
+    /// Returns whether the result meets the target.
+    pub(crate) fn is_met(&self) -> bool {
+        self.score >= 1.0
+    }
 }
 
 /// A table row, as it is stored in `results.json`. See [`Row`] for the columns.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct StoredRow {
-    #[serde(rename = "what")]
     pub(crate) label: String,
-    #[serde(rename = "group")]
     pub(crate) setup: String,
-    pub(crate) target: String,
-    #[serde(rename = "figure")]
     pub(crate) result: String,
     pub(crate) ratio: String,
-    pub(crate) verdict: Verdict,
-    /// How many times better than its target the result is. A score below 1 is a miss. Only headline rows have a score.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) score: Option<f64>,
+    pub(crate) target: Option<Target>,
 }
 
 /// The results of one part.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Report {
-    #[serde(rename = "lines")]
     pub(crate) rows: Vec<StoredRow>,
     pub(crate) details: Vec<String>,
     /// The name and version of each baseline.
@@ -86,55 +52,28 @@ pub(crate) struct Report {
 impl Report {
     /// Adds a row to the part's section.
     pub(crate) fn row(&mut self, row: &Row<'_>) {
-        self.row_with_score(row, None);
+        self.add(row, None);
     }
 
-    /// Adds a row to the headline table and the plot. See [`StoredRow::score`].
-    pub(crate) fn headline(&mut self, row: &Row<'_>, score: f64) {
-        self.row_with_score(row, Some(score));
-    }
-
-    /// Adds the row of a cost to the part's section.
-    pub(crate) fn cost(&mut self, row: CostRow<'_>) {
-        self.cost_with_score(row, None);
-    }
-
-    /// Adds the row of a cost to the headline table and the plot.
-    pub(crate) fn headline_cost(&mut self, row: CostRow<'_>) {
-        let score = row.target.0 / row.ratio;
-        self.cost_with_score(row, Some(score));
-    }
-
-    fn cost_with_score(&mut self, row: CostRow<'_>, score: Option<f64>) {
-        let (limit, baseline) = row.target;
-        let row = Row {
-            label: row.label,
-            setup: row.setup,
-            target: &format!("<= {limit}x {baseline}"),
-            result: row.result,
-            ratio: format!("{:.2}x", row.ratio),
-            // A cost of zero means that nothing was measured.
-            verdict: Verdict::from_met(0.0 < row.ratio && row.ratio <= limit),
+    /// Adds a row to the headline table and the plot. See [`Target::score`].
+    pub(crate) fn headline(&mut self, row: &Row<'_>, target: String, score: f64) {
+        let target = Target {
+            text: target,
+            // Capped because a cost of zero scores infinity, which JSON lacks. Rounded down to three decimals.
+            score: (score.min(1e6) * 1e3).floor() / 1e3,
         };
-        self.row_with_score(&row, score);
+        self.add(row, Some(target));
     }
 
-    /// Adds a row, which is a headline row if it has a score, and prints it to standard error.
-    pub(crate) fn row_with_score(&mut self, row: &Row<'_>, score: Option<f64>) {
-        let verdict = row.verdict.markdown();
-        eprintln!(
-            "| {} | {} | {} | {} | {verdict} |",
-            row.label, row.result, row.ratio, row.target
-        );
+    /// Adds a row, and prints it to standard error.
+    fn add(&mut self, row: &Row<'_>, target: Option<Target>) {
+        eprintln!("| {} | {} | {} |", row.label, row.result, row.ratio);
         self.rows.push(StoredRow {
             label: row.label.to_owned(),
             setup: row.setup.to_owned(),
-            target: row.target.to_owned(),
             result: row.result.clone(),
             ratio: row.ratio.clone(),
-            verdict: row.verdict,
-            // Capped because a cost of zero scores infinity, which JSON lacks. Rounded down to three decimals.
-            score: score.map(|score| (score.min(1e6) * 1e3).floor() / 1e3),
+            target,
         });
     }
 
@@ -143,10 +82,8 @@ impl Report {
         self.row(&Row {
             label,
             setup: "",
-            target: "",
-            result: reason.to_owned(),
+            result: format!("**skipped**: {reason}"),
             ratio: String::new(),
-            verdict: Verdict::Skipped,
         });
     }
 

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::arguments::Part;
 use crate::binary::{Binary, BinarySource};
-use crate::report::{Report, StoredRow};
+use crate::report::{Report, StoredRow, Target};
 
 /// The binary, profile and machine that all rows of the results share.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,9 +168,10 @@ impl Results {
             .filter_map(|part| Some((part, self.part(part)?)))
     }
 
-    /// Returns the headline rows with their scores.
-    fn headlines(&self) -> Vec<(&StoredRow, f64)> {
+    /// Returns the headline rows with their targets.
+    fn headlines(&self) -> Vec<(&StoredRow, &Target)> {
         let rows = self.in_order().flat_map(|(_, part)| &part.report.rows);
-        rows.filter_map(|row| Some((row, row.score?))).collect()
+        rows.filter_map(|row| Some((row, row.target.as_ref()?)))
+            .collect()
     }
 }

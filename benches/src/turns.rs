@@ -73,8 +73,6 @@ pub(crate) struct Series {
     name: String,
     /// The requests per second of each turn.
     rates: Vec<f64>,
-    /// The responding processes' CPU time per request in each turn, in microseconds.
-    cpu_us: Vec<f64>,
     requests: u64,
     responding_cpu: Duration,
     all_cpu: Duration,
@@ -91,7 +89,6 @@ impl Series {
         Self {
             name: name.to_owned(),
             rates: Vec::new(),
-            cpu_us: Vec::new(),
             requests: 0,
             responding_cpu: Duration::ZERO,
             all_cpu: Duration::ZERO,
@@ -116,8 +113,6 @@ impl Series {
         let load = load::run(clients, Duration::from_secs_f64(seconds)).await?;
         let responding_cpu = responding.read()?;
         self.responding_cpu += responding_cpu;
-        self.cpu_us
-            .push(per_request_us(responding_cpu, load.requests));
         self.all_cpu += all.read()?;
         self.load_cpu += load_generator.read()?;
         self.rates.push(load.rate());
@@ -164,17 +159,6 @@ impl Series {
     /// Returns the CPU time per request of all processes of the service, in microseconds.
     pub(crate) fn total_cpu_us(&self) -> f64 {
         per_request_us(self.all_cpu, self.requests)
-    }
-
-    /// Returns the median over turns of the responding processes' CPU time per request minus `baseline_us`, which has
-    /// one value per turn. The unit is microseconds.
-    pub(crate) fn cpu_us_above(&self, baseline_us: &[f64]) -> f64 {
-        let turns = self.cpu_us.iter().zip(baseline_us);
-        median(
-            turns
-                .map(|(this, baseline_us)| this - baseline_us)
-                .collect(),
-        )
     }
 
     /// Returns a quantile of the latency, in milliseconds.
@@ -259,7 +243,5 @@ mod tests {
         let mut other = Series::new("other");
         (this.rates, other.rates) = (vec![5.0, 50.0, 1.0], vec![10.0, 100.0, 1.0]);
         assert_eq!(this.rate_against(&other), 0.5);
-        this.cpu_us = vec![12.0, 30.0, 21.0];
-        assert_eq!(this.cpu_us_above(&[2.0, 10.0, 20.0]), 10.0);
     }
 }

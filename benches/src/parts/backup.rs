@@ -16,7 +16,7 @@ use crate::cluster::Cluster;
 use crate::parts::encrypt::remove_dir;
 use crate::parts::many_keys::create_keys;
 use crate::process::wait_until_idle;
-use crate::report::{Report, Row, Verdict};
+use crate::report::{Report, Row};
 use crate::{Failure, RunSettings};
 
 /// The number of keys that is measured first, if `--keys` is larger.
@@ -97,13 +97,11 @@ async fn back_up_and_restore(
         report.row(&Row {
             label: &format!("{label} of {count} keys, encrypted"),
             setup: "1 node, restored as 3",
-            target: "",
             result: format!(
                 "{seconds:.2} s, peak {} MiB for a file of {mib} MiB; snapshot: {baseline:.2} s",
                 peak_kib >> 10
             ),
             ratio: format!("{:.1}x", seconds / baseline),
-            verdict: Verdict::Reference,
         });
     }
     report.detail(format!(

@@ -14,7 +14,7 @@ use crate::cluster::{Cluster, THREE_NODES};
 use crate::etcd::{self, EtcdCluster};
 use crate::load::{CLIENTS, LoadClient};
 use crate::parts::encrypt::remove_dir;
-use crate::report::{Report, Row, Verdict};
+use crate::report::{Report, Row};
 use crate::turns::{self, MeasuredPids, Series};
 use crate::{Failure, RunSettings};
 
@@ -154,29 +154,24 @@ fn report_spread(report: &mut Report, label: &str, keyrum: &Series, etcd: &str, 
     let row = Row {
         label,
         setup: THREE_NODES,
-        target: &format!(">= {TARGET_RATIO}x etcd's puts"),
         result: format!("{:.0}/s; {etcd}: {:.0}/s", keyrum.rate(), baseline.rate()),
         ratio: format!("{ratio:.2}x"),
-        verdict: Verdict::from_met(ratio >= TARGET_RATIO),
     };
-    report.headline(&row, ratio / TARGET_RATIO);
+    let target = format!(">= {TARGET_RATIO}x etcd's puts");
+    report.headline(&row, target, ratio / TARGET_RATIO);
     let (ours, theirs) = (keyrum.latency_ms(0.99), baseline.latency_ms(0.99));
     report.row(&Row {
         label: &format!("{label}: p99"),
         setup: THREE_NODES,
-        target: "<= etcd's",
         result: format!("{ours:.1} ms; {etcd}: {theirs:.1} ms"),
         ratio: format!("{:.2}x", ours / theirs),
-        verdict: Verdict::from_met(ours <= theirs),
     });
     let (ours, theirs) = (keyrum.total_cpu_us(), baseline.total_cpu_us());
     report.row(&Row {
         label: &format!("{label}: CPU per request, all nodes"),
         setup: THREE_NODES,
-        target: "",
         result: format!("{ours:.1} µs; {etcd}: {theirs:.1} µs"),
         ratio: format!("{:.2}x", ours / theirs),
-        verdict: Verdict::Reference,
     });
 }
 
@@ -199,10 +194,8 @@ fn report_on_leader(
     report.row(&Row {
         label,
         setup: THREE_NODES,
-        target: ">= 1.5x etcd's puts, p99 no worse",
         result: format!("{}; {etcd}: {}", summary(keyrum), summary(baseline)),
         ratio: format!("{ratio:.2}x, p99 {p99_ratio:.2}x"),
-        verdict: Verdict::from_met(ratio >= 1.5 && p99_ratio <= 1.0),
     });
 }
 
@@ -217,10 +210,8 @@ fn report_single_client(
     report.row(&Row {
         label,
         setup: THREE_NODES,
-        target: "p50 <= 1.5x etcd's",
         result: format!("p50 {ours:.3} ms; {etcd}: {theirs:.3} ms"),
         ratio: format!("{:.2}x", ours / theirs),
-        verdict: Verdict::from_met(ours <= 1.5 * theirs),
     });
 }
 

@@ -17,7 +17,7 @@ use crate::client::KmsRequest;
 use crate::cluster::{Cluster, time_to_first_success};
 use crate::parts::encrypt::remove_dir;
 use crate::process::{cpu_during, resident_bytes, threads, written_bytes};
-use crate::report::{CostRow, Report, Row, Verdict};
+use crate::report::{Report, Row};
 use crate::turns::median;
 use crate::{Failure, RunSettings};
 
@@ -29,8 +29,8 @@ const WATCH_SLICES: f64 = 10.0;
 
 const STARTS: usize = 5;
 
-/// The target for starting and for restarting six nodes in two Regions.
-const START_TARGET: (f64, &str) = (6.0, "one node");
+/// The target for restarting six nodes in two Regions, as a multiple of the time for one node.
+const RESTART_TARGET: f64 = 6.0;
 
 const TWO_REGIONS: [&str; 2] = ["us-east-1", "eu-west-1"];
 
@@ -120,12 +120,10 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
         let row = Row {
             label: &format!("`keyrum dev`, {regions}: {label}"),
             setup,
-            target: &format!("<= {max} {unit}"),
             result: format!("{value:.decimals$} {unit}"),
             ratio: format!("{:.2} of the limit", value / max),
-            verdict: Verdict::from_met(value <= max),
         };
-        report.headline(&row, max / value);
+        report.headline(&row, format!("<= {max} {unit}"), max / value);
     };
     let (small, large) = (
         ("2 Regions", TWO_REGIONS_SETUP),
@@ -161,24 +159,25 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
         large_idle.threads,
         Limit::whole(100.0, "threads"),
     );
-    let start_row = |label, ms: f64, one_node_ms: f64| CostRow {
+    let start_row = |label, ms: f64, one_node_ms: f64| Row {
         label,
         setup: TWO_REGIONS_SETUP,
         result: format!("{ms:.0} ms; one node: {one_node_ms:.0} ms"),
-        ratio: ms / one_node_ms,
-        target: START_TARGET,
+        ratio: format!("{:.2}x", ms / one_node_ms),
     };
     let label = "`keyrum dev`, 2 Regions: restart to first write";
-    report.headline_cost(start_row(label, restart_ms, one_node_restart_ms));
+    report.headline(
+        &start_row(label, restart_ms, one_node_restart_ms),
+        format!("<= {RESTART_TARGET}x one node"),
+        RESTART_TARGET * one_node_restart_ms / restart_ms,
+    );
     let label = "`keyrum dev`, 2 Regions: start to first write";
-    report.cost(start_row(label, fresh_ms, one_node_fresh_ms));
+    report.row(&start_row(label, fresh_ms, one_node_fresh_ms));
     report.row(&Row {
         label: "`keyrum dev`, 2 Regions: idle disk writes",
         setup: TWO_REGIONS_SETUP,
-        target: "0 B",
         result: format!("{} B", small_idle.written_bytes),
         ratio: String::new(),
-        verdict: Verdict::from_met(small_idle.written_bytes == 0),
     });
     Ok(())
 }

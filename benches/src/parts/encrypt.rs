@@ -25,7 +25,7 @@ use crate::client::{self, KmsRequest};
 use crate::cluster::{Cluster, THREE_NODES};
 use crate::haproxy::{self, Haproxy};
 use crate::load::connect_clients;
-use crate::report::{Report, Row, Verdict};
+use crate::report::{Report, Row};
 use crate::turns::{self, MeasuredPids, Series};
 use crate::{Failure, RunSettings, versions};
 
@@ -124,7 +124,7 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
 }
 
 /// Reports a headline row with a rate as a share of a named baseline's.
-pub(crate) fn report_share(
+fn report_share(
     report: &mut Report,
     label: &str,
     series: &Series,
@@ -135,12 +135,11 @@ pub(crate) fn report_share(
     let row = Row {
         label,
         setup: THREE_NODES,
-        target: &format!(">= {:.0} % of the baseline", 100.0 * target),
         result: format!("{:.0}/s; {name}: {:.0}/s", series.rate(), baseline.rate()),
         ratio: format!("{:.1} %", 100.0 * share),
-        verdict: Verdict::from_met(share >= target),
     };
-    report.headline(&row, share / target);
+    let text = format!(">= {:.0} % of the baseline", 100.0 * target);
+    report.headline(&row, text, share / target);
 }
 
 /// Deletes a part's directory, to free disk space for the next part.

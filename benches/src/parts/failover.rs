@@ -19,7 +19,7 @@ use crate::cluster::{Cluster, THREE_NODES};
 use crate::etcd::{self, EtcdBinary, EtcdCluster};
 use crate::parts::encrypt::remove_dir;
 use crate::process::signal;
-use crate::report::{Report, Row, Verdict};
+use crate::report::{Report, Row};
 use crate::turns::{format_list, maximum, median};
 use crate::{Failure, RunSettings};
 
@@ -69,19 +69,20 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     }
     let (longest, ms) = (maximum(&ours), median(ours));
     let mut result = format!("median {ms:.0} ms, max {longest:.0} ms");
-    if let Some((etcd, ms)) = medians.iter().min_by(|a, b| a.1.total_cmp(&b.1)) {
-        result.push_str(&format!("; {etcd}: median {ms:.0} ms"));
-    }
     let limit = VOTE_LEASE_MS + MARGIN_MS;
+    let mut ratio = format!("{:.2} of the limit", ms / limit);
+    if let Some((etcd, etcd_ms)) = medians.iter().min_by(|a, b| a.1.total_cmp(&b.1)) {
+        result.push_str(&format!("; {etcd}: median {etcd_ms:.0} ms"));
+        ratio = format!("{:.2}x", ms / etcd_ms);
+    }
     let row = Row {
         label: "Leader killed: time to the next write",
         setup: THREE_NODES,
-        target: &format!("<= {limit} ms (vote lease + {MARGIN_MS} ms)"),
         result,
-        ratio: format!("{:.2} of the limit", ms / limit),
-        verdict: Verdict::from_met(ms <= limit),
+        ratio,
     };
-    report.headline(&row, limit / ms);
+    let target = format!("<= {limit} ms (vote lease + {MARGIN_MS} ms)");
+    report.headline(&row, target, limit / ms);
     Ok(())
 }
 

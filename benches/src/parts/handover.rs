@@ -19,7 +19,7 @@ use crate::cluster::{Cluster, THREE_NODES};
 use crate::load::LoadClient;
 use crate::parts::encrypt::remove_dir;
 use crate::process::{POLL_INTERVAL, signal, wait_for_exit};
-use crate::report::{Report, Row, Verdict};
+use crate::report::{Report, Row};
 use crate::turns::{format_list, maximum, median};
 use crate::{Failure, RunSettings};
 
@@ -79,16 +79,20 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     let row = Row {
         label: "Leader stopped gracefully: longest write stall",
         setup: THREE_NODES,
-        target: &format!("<= {TARGET}x the stall before, no failed request"),
         result: format!(
             "max {longest:.1} ms, median {:.1} ms; {} failed requests; before the stop: {before:.1} ms",
             median(stalls),
             failures.len()
         ),
         ratio: format!("{ratio:.2}x"),
-        verdict: Verdict::from_met(ratio <= TARGET && failures.is_empty()),
     };
-    report.headline(&row, TARGET / ratio);
+    let target = format!("<= {TARGET}x the stall before, no failed request");
+    let score = if failures.is_empty() {
+        TARGET / ratio
+    } else {
+        0.0
+    };
+    report.headline(&row, target, score);
     Ok(())
 }
 

@@ -17,7 +17,7 @@ use crate::cluster::{Cluster, THREE_NODES};
 use crate::load::{self, CLIENTS, LoadClient};
 use crate::parts::encrypt::remove_dir;
 use crate::process::resident_bytes;
-use crate::report::{Report, Row, Verdict};
+use crate::report::{Report, Row};
 use crate::turns::{MeasuredPids, Series, TURNS, median};
 use crate::{Failure, RunSettings};
 
@@ -65,10 +65,8 @@ async fn measure_queries(settings: &RunSettings, report: &mut Report) -> Result<
     report.row(&Row {
         label: &format!("Query for one key's {QUERIED_KEY_ENTRIES} of {LARGE_EVENTS} events"),
         setup: "1 node, fsynced",
-        target: &format!("<= 2x the time with {SMALL_EVENTS} events"),
         result: format!("p50 {large_ms:.2} ms; with {SMALL_EVENTS} events: {small_ms:.2} ms"),
         ratio: format!("{:.2}x", large_ms / small_ms),
-        verdict: Verdict::from_met(large_ms <= 2.0 * small_ms),
     });
     // Compare the size of the index with that of the history.
     let status = large.nodes()[0].status().await?;
@@ -88,7 +86,6 @@ async fn measure_queries(settings: &RunSettings, report: &mut Report) -> Result<
     report.row(&Row {
         label: &format!("Index build, {LARGE_EVENTS} events"),
         setup: "1 node, fsynced",
-        target: "",
         result: format!(
             "{build_seconds:.1} s, {} MiB of files, {} MiB more memory; the history has {} MiB; first query after a clean restart {reopened:.2} s",
             index_bytes >> 20,
@@ -96,7 +93,6 @@ async fn measure_queries(settings: &RunSettings, report: &mut Report) -> Result<
             history_bytes >> 20
         ),
         ratio: format!("{:.0} % of the history's size", index_bytes as f64 * 100.0 / history_bytes as f64),
-        verdict: Verdict::Reference,
     });
     remove_dir(&dir);
     Ok(())
@@ -218,14 +214,12 @@ async fn measure_writes(settings: &RunSettings, report: &mut Report) -> Result<(
         report.row(&Row {
             label: &format!("CreateKey {label}, 64 clients"),
             setup: THREE_NODES,
-            target: "> 97 % of a cluster without an index",
             result: format!(
                 "{:.0}/s; without an index: {:.0}/s",
                 series.rate(),
                 baseline.rate()
             ),
             ratio: format!("{:.1} %", share * 100.0),
-            verdict: Verdict::from_met(share > 0.97),
         });
     }
     for Contestant {

@@ -20,15 +20,12 @@ use crate::cluster::{Cluster, THREE_NODES};
 use crate::load::{CLIENTS, LoadClient};
 use crate::parts::security_overhead::SecuredCluster;
 use crate::parts::{create_key, encrypt};
-use crate::report::{Report, Row, Verdict};
+use crate::report::{Report, Row};
 use crate::turns::{maximum, median};
 use crate::{Failure, RunSettings, binary};
 
 /// How many times each load is counted.
 const REPETITIONS: usize = 3;
-
-/// The target: how far a repetition's instructions may be from the median, in percent.
-const DEVIATION_PERCENT_MAX: f64 = 1.0;
 
 /// Under callgrind, a node can pause for longer than the default election timeout.
 const SLOW_NODES: &str = "election_timeout = \"10s\"\n";
@@ -187,12 +184,10 @@ impl Counter<'_> {
         self.report.row(&Row {
             label: load.label,
             setup: if load.name == "bare" { "" } else { THREE_NODES },
-            target: &format!("repeats within {DEVIATION_PERCENT_MAX} %"),
             result: format!(
                 "{instructions:.0} instructions ±{deviation:.1} %, {allocations}, {system_calls:.1} system calls"
             ),
             ratio: format!("{:.2}x the bare server", instructions / baseline),
-            verdict: Verdict::from_met(deviation <= DEVIATION_PERCENT_MAX),
         });
         Ok(())
     }

@@ -24,7 +24,7 @@ use crate::cluster::{Cluster, Node, THREE_NODES, time_to_first_success};
 use crate::load::{self, LatencyHistogram};
 use crate::parts::encrypt::remove_dir;
 use crate::process::{resident_bytes, wait_until_idle};
-use crate::report::{CostRow, Report, Row, Verdict};
+use crate::report::{Report, Row};
 use crate::turns::{median, quantile_ms};
 use crate::{Failure, RunSettings};
 
@@ -40,15 +40,6 @@ const SNAPSHOTS: usize = 5;
 
 /// How long a cluster is left alone before its memory is read.
 const SETTLE: Duration = Duration::from_secs(2);
-
-/// The target for the memory of one key on one node.
-const KEY_BYTES_MAX: u64 = 2_000;
-
-/// The target for the p99 latency of reads during a snapshot, relative to the p99 between snapshots.
-const READ_TARGET: f64 = 4.0;
-
-/// The target for the time of a restart, relative to the time that one node takes to build a snapshot.
-const RESTART_TARGET: f64 = 1.4;
 
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     let dir = settings.data_dir.join("keys");
@@ -93,42 +84,37 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
             .map(|(now, fresh)| now.saturating_sub(*fresh) / count as u64);
         costs.max().unwrap_or(0)
     };
-    let worst = per_key(&filled).max(per_key(&restarted));
     report.row(&Row {
         label: &format!("Memory per key, {count} keys"),
         setup: THREE_NODES,
-        target: "<= 2 KB on each node",
         result: format!(
             "{} B after creation, {} B after a restart (worst node)",
             per_key(&filled),
             per_key(&restarted)
         ),
-        ratio: format!("{:.2} of the limit", worst as f64 / KEY_BYTES_MAX as f64),
-        verdict: Verdict::from_met(worst <= KEY_BYTES_MAX),
+        ratio: String::new(),
     });
     let [killed_seconds, stopped_seconds] =
         [&killed, &stopped].map(|times| times.all_nodes.as_secs_f64());
-    report.cost(CostRow {
+    report.row(&Row {
         label: &format!("Restart of all nodes, {count} keys"),
         setup: THREE_NODES,
         result: format!(
             "{killed_seconds:.2} s after SIGKILL, {stopped_seconds:.2} s after a graceful stop; one snapshot: \
              {snapshot_seconds:.2} s"
         ),
-        ratio: killed_seconds.max(stopped_seconds) / snapshot_seconds,
-        target: (RESTART_TARGET, "a snapshot"),
+        ratio: format!("{:.2}x", killed_seconds.max(stopped_seconds) / snapshot_seconds),
     });
     let [p99, other_p99] =
         [&during_snapshots, &between_snapshots].map(|latency| quantile_ms(latency, 0.99));
-    report.cost(CostRow {
+    report.row(&Row {
         label: &format!("DescribeKey during a snapshot of {count} keys, 8 clients"),
         setup: THREE_NODES,
         result: format!(
             "p99 {p99:.2} ms of {} requests; otherwise {other_p99:.2} ms",
             during_snapshots.len()
         ),
-        ratio: p99 / other_p99,
-        target: (READ_TARGET, "the p99 otherwise"),
+        ratio: format!("{:.2}x", p99 / other_p99),
     });
     let mib = |bytes: &[u64]| {
         bytes

@@ -2,21 +2,16 @@
 //! question that it measures and an estimate made beforehand.
 
 pub(crate) mod backup;
-pub(crate) mod components;
 pub(crate) mod create_key;
 pub(crate) mod dev;
 pub(crate) mod encrypt;
-pub(crate) mod external_key_store;
 pub(crate) mod failover;
 pub(crate) mod handover;
 pub(crate) mod history;
-pub(crate) mod hsm;
 pub(crate) mod instructions;
 pub(crate) mod many_keys;
 pub(crate) mod multi_region;
 pub(crate) mod other_emulators;
-pub(crate) mod primitives;
-pub(crate) mod release_build;
 pub(crate) mod security_overhead;
 pub(crate) mod sim;
 pub(crate) mod test_fixture;

@@ -22,7 +22,7 @@ use crate::cluster::Cluster;
 use crate::load::LoadClient;
 use crate::parts::encrypt::remove_dir;
 use crate::process::{ChildGuard, POLL_INTERVAL};
-use crate::report::{Report, Row, Verdict};
+use crate::report::{Report, Row};
 use crate::turns::{MeasuredPids, Series, TURNS};
 use crate::{Failure, RunSettings, versions};
 
@@ -131,7 +131,6 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
                     other.name
                 ),
                 setup: "2 x 3 nodes in one process, fsynced; baseline in memory",
-                target: "",
                 result: format!(
                     "{:.0}/s; {}: {:.0}/s",
                     keyrum.rate(),
@@ -139,7 +138,6 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
                     baseline.rate()
                 ),
                 ratio: format!("{:.1}x", keyrum.rate_against(baseline)),
-                verdict: Verdict::Reference,
             });
         }
     }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::client::{self, Connection};
 use crate::cluster::Cluster;
 use crate::parts::encrypt::remove_dir;
-use crate::report::{CostRow, Report, Row, Verdict};
+use crate::report::{Report, Row};
 use crate::turns::median;
 use crate::{Failure, RunSettings};
 
@@ -28,8 +28,6 @@ const REPEATS: usize = 31;
 const STARTS: usize = 5;
 const KEYS: usize = 100;
 const SEEDED_KEYS: usize = 10_000;
-
-const JOBS_TARGET_RATIO: f64 = 1.0 / 3.0;
 
 const THREE_NODES: &str = "2 x 3 nodes in one process, ephemeral";
 
@@ -50,16 +48,11 @@ done; sleep 0.5"#;
 pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(), Failure> {
     let dir = settings.data_dir.join("fixture");
     std::fs::create_dir_all(&dir)?;
-    // The targets for a reset, a restore and the explorer's overhead are multiples of the time for a new cluster.
-    for (nodes, setup, targets) in [
-        (
-            "1",
-            "2 x 1 nodes in one process, ephemeral",
-            [0.47, 1.1, 2.3],
-        ),
-        ("3", THREE_NODES, [0.25, 0.6, 1.2]),
+    for (nodes, setup) in [
+        ("1", "2 x 1 nodes in one process, ephemeral"),
+        ("3", THREE_NODES),
     ] {
-        let start = async || Cluster::start(settings, dev_command(settings, nodes), &dir).await;
+        let start = async || Cluster::start(dev_command(settings, nodes), &dir).await;
         let mut starts = Vec::new();
         for _ in 0..STARTS {
             let began = Instant::now();
@@ -78,13 +71,12 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
         ];
         cluster.stop().await?;
         let baseline = median(starts);
-        for ((label, ms), limit) in results.into_iter().zip(targets) {
-            report.cost(CostRow {
+        for (label, ms) in results {
+            report.row(&Row {
                 label,
                 setup,
                 result: format!("{ms:.1} ms; new cluster: {baseline:.1} ms"),
-                ratio: ms / baseline,
-                target: (limit, "a new cluster"),
+                ratio: format!("{:.2}x", ms / baseline),
             });
         }
     }
@@ -94,10 +86,8 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     report.row(&Row {
         label: "`lab explore --jobs 4`",
         setup: "36 cases of a command that waits 0.5 s",
-        target: "<= 0.33x",
         result: format!("{:.1} s; one job: {:.1} s", four / 1e3, one / 1e3),
         ratio: format!("{:.2}x", four / one),
-        verdict: Verdict::from_met(four / one <= JOBS_TARGET_RATIO),
     });
     remove_dir(&dir);
     Ok(())
@@ -117,15 +107,14 @@ async fn time_seeded_reset(
     std::fs::write(&file, seed)?;
     let mut command = dev_command(settings, "3");
     command.arg("--seed-file").arg(file);
-    let cluster = Cluster::start(settings, command, dir).await?;
+    let cluster = Cluster::start(command, dir).await?;
     let (reset_ms, restore_ms) = time_reset_and_restore(&cluster).await?;
     cluster.stop().await?;
-    report.cost(CostRow {
+    report.row(&Row {
         label: &format!("Reset with {SEEDED_KEYS} seeded keys"),
         setup: THREE_NODES,
         result: format!("{reset_ms:.1} ms; restore: {restore_ms:.1} ms"),
-        ratio: reset_ms / restore_ms,
-        target: (1.0, "a restore"),
+        ratio: format!("{:.2}x", reset_ms / restore_ms),
     });
     Ok(())
 }

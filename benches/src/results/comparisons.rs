@@ -41,22 +41,21 @@ pub(super) fn rows(results: &Results) -> Vec<[String; 4]> {
     SELECTED.into_iter().filter_map(row).collect()
 }
 
-/// Splits a result such as `7184/s; etcd 3.4.16: 5225/s`. The outcome is the quotient of the two printed figures, so a
-/// reader can verify it. The row's own ratio is a median over turns, which differs slightly.
+/// Splits a result such as `7184/s; etcd 3.4.16: 5225/s`. The outcome is the row's own ratio, as in `RESULTS.md`.
 fn cells(description: &str, row: &StoredRow) -> Option<[String; 4]> {
     let (ours, baseline) = row.result.split_once("; ")?;
     let (name, theirs) = baseline.split_once(": ")?;
     let ((ours, our_speed), (theirs, their_speed)) = (first_figure(ours)?, first_figure(theirs)?);
-    let (factor, direction) = match our_speed / their_speed {
-        ratio if ratio >= 1.0 => (ratio, "faster"),
-        ratio => (1.0 / ratio, "**slower**"),
+    let direction = if our_speed >= their_speed {
+        "faster"
+    } else {
+        "**slower**"
     };
-    let decimals = usize::from(factor < 10.0);
     Some([
         description.to_owned(),
         ours.to_owned(),
         format!("{name}: {theirs}"),
-        format!("{factor:.decimals$}x {direction}"),
+        format!("{} ({direction})", row.ratio),
     ])
 }
 

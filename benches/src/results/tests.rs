@@ -2,7 +2,7 @@
 
 use super::markdown::{BEGIN, END, SECTIONS};
 use super::*;
-use crate::report::{Row, Verdict};
+use crate::report::Row;
 
 fn build() -> Build {
     Build {
@@ -27,12 +27,13 @@ fn part_result(ending: Ending, rows: &[(&str, Option<f64>)]) -> PartResult {
         let row = Row {
             label,
             setup: "3 nodes",
-            target: "<= 1 s",
             result: "1 s".to_owned(),
             ratio: String::new(),
-            verdict: Verdict::from_met(score >= Some(1.0)),
         };
-        report.row_with_score(&row, score);
+        match score {
+            Some(score) => report.headline(&row, "<= 1 s".to_owned(), score),
+            None => report.row(&row),
+        }
     }
     let run = Run {
         started: "2026-01-02T03:04:05Z".to_owned(),
@@ -49,8 +50,8 @@ fn part_result(ending: Ending, rows: &[(&str, Option<f64>)]) -> PartResult {
 fn stored() -> Results {
     let mut results = Results::new(build());
     results.record(
-        Part::Primitives,
-        part_result(Ending::Completed, &[("HMAC", None)]),
+        Part::Backup,
+        part_result(Ending::Completed, &[("Restore", None)]),
     );
     let rows = [("Latency", None), ("Throughput", Some(0.5))];
     results.record(Part::Create, part_result(Ending::Completed, &rows));
@@ -97,7 +98,7 @@ fn a_part_of_the_same_binary_is_merged() {
         part_result(Ending::Completed, &[("New", None)]),
     );
     assert_eq!(labels(&results, Part::Create), ["New"]);
-    assert_eq!(labels(&results, Part::Primitives), ["HMAC"]);
+    assert_eq!(labels(&results, Part::Backup), ["Restore"]);
 }
 
 /// Catches a failure or an interruption that loses rows, and a failure that the page hides.
@@ -151,7 +152,7 @@ fn the_page_starts_with_provenance_and_headlines() {
         "results.svg",
         "| Throughput |",
         "| Latency |",
-        "| HMAC |",
+        "| Restore |",
     ];
     assert!(
         expected
@@ -209,9 +210,9 @@ fn saved_results_are_read_back() {
     assert_eq!(std::fs::read_dir(root.join("benches")).unwrap().count(), 3);
 }
 
-/// Catches a comparison whose factor disagrees with its figures, and a shorter time that counts as slower.
+/// Catches a comparison whose ratio differs from that in `RESULTS.md`, and a shorter time that counts as slower.
 #[test]
-fn comparisons_divide_their_own_figures() {
+fn comparisons_show_the_ratios_of_their_rows() {
     let mut result = part_result(
         Ending::Completed,
         &[
@@ -221,12 +222,14 @@ fn comparisons_divide_their_own_figures() {
     );
     result.report.rows[0].result = "100/s; etcd 3.4: 250/s".to_owned();
     result.report.rows[1].result = "median 50 ms, max 900 ms; etcd 3.4: median 1000 ms".to_owned();
+    result.report.rows[0].ratio = "0.43x".to_owned();
+    result.report.rows[1].ratio = "0.05x".to_owned();
     let mut results = Results::new(build());
     results.record(Part::Create, result);
     let block = markdown::readme_block(&results);
     for row in [
-        "| 100/s | etcd 3.4: 250/s | 2.5x **slower** |",
-        "| 50 ms | etcd 3.4: 1000 ms | 20x faster |",
+        "| 100/s | etcd 3.4: 250/s | 0.43x (**slower**) |",
+        "| 50 ms | etcd 3.4: 1000 ms | 0.05x (faster) |",
     ] {
         assert!(block.contains(row), "{row}\n{block}");
     }

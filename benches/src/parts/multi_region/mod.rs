@@ -1,10 +1,8 @@
 //! The benchmarks of multi-Region keys. They measure how fast a change reaches every member of a family (a primary key
-//! with its replicas), how rotating many families at once affects other requests, and how fast a Region catches up
-//! after being down.
+//! with its replicas), and how rotating many families at once affects other requests.
 //!
 //! These benchmarks observe each Region through its leader, because an entry that the leader has applied is committed.
 
-pub(crate) mod catch_up;
 mod helpers;
 pub(crate) mod propagation;
 pub(crate) mod rotations;

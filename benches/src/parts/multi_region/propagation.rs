@@ -23,7 +23,7 @@ use crate::client::{self, Connection};
 use crate::cluster::Cluster;
 use crate::load::{self, LatencyHistogram};
 use crate::parts::encrypt::remove_dir;
-use crate::report::{CostRow, Report};
+use crate::report::{Report, Row};
 use crate::turns::quantile_ms;
 use crate::{Failure, RunSettings};
 
@@ -68,30 +68,26 @@ pub(crate) async fn run(settings: &RunSettings, report: &mut Report) -> Result<(
     let in_dev = measure(&cluster).await?;
     cluster.stop().await?;
     let create_ms = quantile_ms(&latencies.create, 0.5);
-    for (label, limit, latency) in [
+    for (label, latency) in [
         (
             "ReplicateKey: time until the replica is Enabled",
-            35.0,
             &latencies.replicate,
         ),
         (
             "UpdatePrimaryRegion: time until both keys are Enabled",
-            70.0,
             &latencies.update,
         ),
         (
             "RotateKeyOnDemand: time until 3 Regions have rotated",
-            100.0,
             &latencies.rotate,
         ),
     ] {
         let [p50, p99] = [0.5, 0.99].map(|quantile| quantile_ms(latency, quantile));
-        report.cost(CostRow {
+        report.row(&Row {
             label,
             setup: SETUP,
-            target: (limit, "CreateKey's p50, at p99"),
             result: format!("p50 {p50:.1} ms, p99 {p99:.1} ms; CreateKey p50 {create_ms:.2} ms"),
-            ratio: p99 / create_ms,
+            ratio: format!("{:.2}x", p99 / create_ms),
         });
     }
     for (setup, latencies) in [(SETUP, &latencies), (DEV_SETUP, &in_dev)] {

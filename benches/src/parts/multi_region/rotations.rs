@@ -25,15 +25,12 @@ use crate::client::Connection;
 use crate::cluster::Cluster;
 use crate::load::{self, LatencyHistogram};
 use crate::parts::encrypt::remove_dir;
-use crate::report::{Report, Row, Verdict};
+use crate::report::{Report, Row};
 use crate::turns::quantile_ms;
 use crate::{Failure, RunSettings};
 
 /// The number of families, each a primary key with a replica in every other Region.
 const FAMILIES: usize = 10_000;
-
-/// The target: the number of families that are rotated per second.
-const TARGET_RATE: f64 = 300.0;
 
 /// The number of clients that call Encrypt on each Region's leader.
 const CLIENTS_PER_REGION: usize = 8;
@@ -124,20 +121,16 @@ async fn rotate_all(
     report.row(&Row {
         label,
         setup,
-        target: ">= 300/s",
         result: format!("{rate:.0}/s, all in {:.1} s", took.as_secs_f64()),
-        ratio: format!("{:.2}x the target", rate / TARGET_RATE),
-        verdict: Verdict::from_met(rate >= TARGET_RATE),
+        ratio: String::new(),
     });
     let [p99, baseline_p99] =
         [&during_rotation, &baseline].map(|latency| quantile_ms(latency, 0.99));
     report.row(&Row {
         label: encrypt_label,
         setup,
-        target: "p99 <= 2x that before",
         result: format!("p99 {p99:.2} ms; before: {baseline_p99:.2} ms"),
         ratio: format!("{:.2}x", p99 / baseline_p99),
-        verdict: Verdict::from_met(p99 <= 2.0 * baseline_p99),
     });
     report.detail(format!(
         "10,000 keys in {} Regions were created in {:.1} s; all rotations had begun after {:.1} s",
