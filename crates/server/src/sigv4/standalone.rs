@@ -1,4 +1,4 @@
-//! Verifies signatures against one access key, without a node. This exposes the verifier to benchmarks and fuzz targets
+//! Verifies signatures against one access key, without a node. This exposes the verifier to fuzz targets
 //! outside this crate.
 
 use std::sync::Arc;
