@@ -7,7 +7,6 @@ use std::sync::LazyLock;
 use regex::Regex;
 use serde_json::{Map, Value, json};
 
-use super::operations::Operation;
 use super::{Kind, Request, invalid_input};
 use crate::protocol::error::ApiError;
 use crate::protocol::query::{self, Form};
@@ -33,9 +32,9 @@ enum Constraint {
 }
 
 /// Returns the constraint of a parameter, or `None` if no operation has that parameter.
-fn constraint(operation: &Operation, parameter: &str) -> Option<Constraint> {
+fn constraint(request: &Request, parameter: &str) -> Option<Constraint> {
     use Constraint::{Number, OneOf, Text};
-    let (kind, name) = (operation.kind, operation.name);
+    let (kind, name) = (request.operation.kind, request.operation.name);
     Some(match parameter {
         "UserName" if !SHORT_USER_NAMES.split(' ').any(|short| short == name) => {
             Text(1..=128, NAME)
@@ -134,7 +133,7 @@ pub(super) fn validate(request: &Request) -> Result<(), ApiError> {
         }
     }
     for (name, value) in form {
-        constraint(operation, name).map_or(Ok(()), |constraint| constraint.check(name, value))?;
+        constraint(request, name).map_or(Ok(()), |constraint| constraint.check(name, value))?;
     }
     if form.contains_key("MaxSigninSessionDuration") && request.upstream_response.is_none() {
         return Err(invalid_input(
@@ -186,7 +185,7 @@ pub(super) fn for_audit(request: &Request) -> Vec<u8> {
     let form = &request.form;
     let known = form
         .iter()
-        .filter(|(name, _)| constraint(request.operation, name).is_some());
+        .filter(|(name, _)| constraint(request, name).is_some());
     let mut parameters: Map<_, _> = known
         .map(|(name, value)| (lower_camel_case(name), json!(value)))
         .collect();
