@@ -1,19 +1,29 @@
 //! Tests `--audit-required`, with which a request succeeds only if its audit record is written, and the handling of an
 //! unwritable audit file.
 
+use std::fs::File;
 use std::os::unix::fs::symlink;
+use std::path::Path;
 
 use keyrum_tests::http::RawRequest;
 use keyrum_tests::sdk::FIRST_REGION;
 use keyrum_tests::{Dev, wait};
+
+/// Makes every write to the audit file in `dir` fail. A node locks its audit file, and there is only one `/dev/full`, so
+/// these tests take turns: hold the returned lock until the node has stopped.
+fn link_to_full_device(dir: &Path) -> File {
+    let turn = File::open(std::env::current_exe().unwrap()).unwrap();
+    turn.lock().unwrap();
+    symlink("/dev/full", dir.join("us-east-1-1.jsonl")).unwrap();
+    turn
+}
 
 /// Catches a request that succeeds although its record cannot be written, or that is executed although the node already
 /// knows that it cannot write records.
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_fail_if_their_record_cannot_be_written() {
     let dir = tempfile::tempdir().unwrap();
-    // Every write to `/dev/full` fails.
-    symlink("/dev/full", dir.path().join("us-east-1-1.jsonl")).unwrap();
+    let _turn = link_to_full_device(dir.path());
     let path = dir.path().to_str().unwrap();
     let args = ["--ephemeral", "--regions", FIRST_REGION, "--nodes", "1"];
     let args = [&args[..], &["--audit", path, "--audit-required"]].concat();
@@ -50,7 +60,7 @@ async fn requests_fail_if_their_record_cannot_be_written() {
 #[tokio::test(flavor = "multi_thread")]
 async fn health_reports_that_records_cannot_be_written() {
     let dir = tempfile::tempdir().unwrap();
-    symlink("/dev/full", dir.path().join("us-east-1-1.jsonl")).unwrap();
+    let _turn = link_to_full_device(dir.path());
     let path = dir.path().to_str().unwrap();
     let args = [
         "--ephemeral",
