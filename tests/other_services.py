@@ -203,7 +203,10 @@ class EnforcedIam(InFrontOfMoto):
         self.assertEqual(code, "KeyrumNotApplied")
         iam.delete_role(RoleName="broken")
         iam.create_group(GroupName="team")
-        self.assertRegex(self.log.read_text(), "KMS ignores .*CreateGroup")
+        denial = policy(Effect="Deny", Action="kms:*", Resource="*")
+        code = self.error_of(iam.put_group_policy, GroupName="team", PolicyName="p", PolicyDocument=denial)
+        self.assertEqual(code, "KeyrumNotApplied")
+        self.assertEqual(iam.list_group_policies(GroupName="team")["PolicyNames"], [])
 
 
 if __name__ == "__main__":
