@@ -16,13 +16,13 @@ const IDLE_CONNECTIONS_MAX: usize = 256;
 
 /// The idle connections to one server. A caller takes a connection for a request, and puts it back afterwards.
 pub struct IdleConnections<T> {
-    is_open: fn(&T) -> bool,
+    is_open: fn(&mut T) -> bool,
     idle: Mutex<Vec<(T, Instant)>>,
 }
 
 impl<T> IdleConnections<T> {
     /// Returns an empty pool. `is_open` checks whether a connection is still usable.
-    pub fn new(is_open: fn(&T) -> bool) -> Self {
+    pub fn new(is_open: fn(&mut T) -> bool) -> Self {
         let idle = Mutex::default();
         Self { is_open, idle }
     }
@@ -31,12 +31,20 @@ impl<T> IdleConnections<T> {
     pub fn take(&self) -> Option<T> {
         let mut idle = lock(&self.idle);
         let now = Instant::now();
-        while let Some((connection, since)) = idle.pop() {
-            if now < since + IDLE_TIMEOUT && (self.is_open)(&connection) {
+        while let Some((mut connection, since)) = idle.pop() {
+            if now < since + IDLE_TIMEOUT && (self.is_open)(&mut connection) {
                 return Some(connection);
             }
         }
         None
+    }
+
+    /// Closes the connections that have expired or are no longer usable.
+    pub fn prune(&self) {
+        let now = Instant::now();
+        lock(&self.idle).retain_mut(|(connection, since)| {
+            now < *since + IDLE_TIMEOUT && (self.is_open)(connection)
+        });
     }
 
     /// Closes all connections.
@@ -45,7 +53,7 @@ impl<T> IdleConnections<T> {
     }
 
     /// Returns a connection to the pool, or drops it if it is closed or the pool is full.
-    pub fn put(&self, connection: T) {
+    pub fn put(&self, mut connection: T) {
         let mut idle = lock(&self.idle);
         let now = Instant::now();
         // The first connection is the oldest, so search for expired ones only if it has expired.
@@ -55,7 +63,7 @@ impl<T> IdleConnections<T> {
         {
             idle.retain(|(_, since)| now < *since + IDLE_TIMEOUT);
         }
-        if idle.len() < IDLE_CONNECTIONS_MAX && (self.is_open)(&connection) {
+        if idle.len() < IDLE_CONNECTIONS_MAX && (self.is_open)(&mut connection) {
             idle.push((connection, now));
         }
     }
@@ -70,7 +78,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn old_connections_are_dropped() {
         // A test connection is an ID and whether it is open.
-        let pool = IdleConnections::new(|connection: &(u32, bool)| connection.1);
+        let pool = IdleConnections::new(|connection: &mut (u32, bool)| connection.1);
         pool.put((1, true));
         tokio::time::advance(IDLE_TIMEOUT / 2).await;
         pool.put((2, true));
@@ -83,6 +91,7 @@ mod tests {
         assert_eq!(lock(&pool.idle).len(), 2);
         assert_eq!(pool.take(), Some((4, true)));
         tokio::time::advance(IDLE_TIMEOUT / 2).await;
-        assert_eq!(pool.take(), None);
+        pool.prune();
+        assert_eq!(lock(&pool.idle).len(), 0);
     }
 }

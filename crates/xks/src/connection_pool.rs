@@ -44,7 +44,7 @@ impl ConnectionPool {
         Self {
             world: world.clone(),
             transport,
-            idle: IdleConnections::new(|sender: &Sender| !sender.is_closed()),
+            idle: IdleConnections::new(|sender: &mut Sender| !sender.is_closed()),
         }
     }
 

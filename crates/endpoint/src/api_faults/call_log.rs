@@ -7,6 +7,7 @@
 //!
 //! The log stores only request members that an audit record also contains.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 
@@ -21,8 +22,6 @@ use keyrum_server::protocol::model::Operation;
 use keyrum_server::sigv4::SignatureClaim;
 use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
-
-use super::FAULT_HEADER;
 
 /// The memory limit for all logged calls, in bytes. About 70,000 typical calls fit.
 const BYTES_MAX: usize = 16 << 20;
@@ -45,7 +44,7 @@ pub struct LoggedCall {
     /// Its position since the last reset, from 1.
     pub number: u64,
     /// The operation's name, such as `Decrypt`.
-    pub operation: String,
+    pub operation: Cow<'static, str>,
     /// The request's Region. `None` if the cluster does not have that Region.
     pub region: Option<Region>,
     /// The key as the request names it.
@@ -101,7 +100,7 @@ struct LogState {
     /// The value of `total` at the last reset.
     before_reset: u64,
     /// The number of dropped calls, by operation and Region.
-    dropped: BTreeMap<(String, Option<Region>), u64>,
+    dropped: BTreeMap<(Cow<'static, str>, Option<Region>), u64>,
 }
 
 impl CallFilter {
@@ -139,7 +138,7 @@ impl CallLog {
         // `push` assigns the number.
         self.push(LoggedCall {
             number: 0,
-            operation: operation.name.to_owned(),
+            operation: operation.name.into(),
             region: region.cloned(),
             key: key.and_then(within_limit),
             encryption_context: context.and_then(string_map),
@@ -182,10 +181,10 @@ impl CallLog {
     /// Logs the response to a call.
     pub fn end(&self, ticket: u64, response: &Response<Full<Bytes>>) {
         let is_sent = response.extensions().get() != Some(&Breakage::Reset);
-        let fault = response.headers().get(FAULT_HEADER);
-        let fault = fault.and_then(|number| number.to_str().ok()?.parse().ok());
-        let error = match response.extensions().get::<ErrorName>() {
-            Some(injected) => Some(injected.0.to_owned()),
+        let injected = response.extensions().get::<Injected>();
+        let fault = injected.map(|injected| injected.fault);
+        let error = match injected {
+            Some(injected) => Some(injected.error.to_owned()),
             None => keyrum_server::metrics::error_of(response),
         };
         self.edit(ticket, |call| {
@@ -235,9 +234,12 @@ impl CallLog {
     }
 }
 
-/// The name of an injected error, in the extensions of its response.
+/// The fault's number and the error's name, in the extensions of an injected response.
 #[derive(Clone)]
-pub(super) struct ErrorName(pub(super) &'static str);
+pub(super) struct Injected {
+    pub(super) fault: u64,
+    pub(super) error: &'static str,
+}
 
 fn as_text<'v>(value: &'v Value<'_>) -> Option<&'v str> {
     match value {
@@ -265,9 +267,9 @@ mod tests {
     #[test]
     fn dropped_calls_are_counted() {
         let log = CallLog::default();
-        let call = |operation: &str| LoggedCall {
+        let call = |operation: &'static str| LoggedCall {
             number: 0,
-            operation: operation.to_owned(),
+            operation: operation.into(),
             region: None,
             key: Some("k".repeat(1 << 20)),
             encryption_context: None,

@@ -47,9 +47,9 @@ pub(crate) async fn intercept(
                     recorder.end_at_endpoint(request, error, Some(fault), started_at.elapsed());
                 }
             };
-            execute_with_faults(
+            Box::pin(execute_with_faults(
                 faults, on_failure, operation, &region, metrics, names, execute,
-            )
+            ))
             .await
         }
         None => execute.await,
@@ -120,7 +120,10 @@ impl InjectedError {
             .headers_mut()
             .insert(HeaderName::from_static(FAULT_HEADER), number);
         let extensions = response.extensions_mut();
-        extensions.insert(super::call_log::ErrorName(self.error.code));
+        extensions.insert(super::call_log::Injected {
+            fault: self.number,
+            error: self.error.code,
+        });
         if let Some(breakage) = self.breakage {
             extensions.insert(breakage);
         }

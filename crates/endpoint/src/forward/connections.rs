@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Either, Full};
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
+use hyper::client::conn::http1::SendRequest;
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Request, Response, StatusCode, Version};
 use keyrum_runtime::{BoxFuture, IdleConnections, Network, descriptors, spawn};
-use keyrum_server::http::client::{self, ClientError, Sender};
+use keyrum_server::http::client::{self, ClientError};
 use keyrum_server::http::{RelayedBody, RequestBody};
 use keyrum_server::sigv4::SignatureClaim;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
@@ -52,16 +53,18 @@ pub(super) struct Connections {
     network: Arc<dyn Network>,
     in_flight: Arc<Semaphore>,
     /// Each idle connection, with the time at which it expires.
-    idle: Arc<IdleConnections<(Sender<OutgoingBody>, Instant)>>,
+    idle: Arc<IdleConnections<(SendRequest<OutgoingBody>, Instant)>>,
     /// Whether the last request on a reused connection got a response.
     reuse_works: AtomicBool,
 }
 
 impl Connections {
     pub(super) fn new(address: String, network: Arc<dyn Network>) -> Self {
-        let idle = IdleConnections::new(|(sender, expires): &(Sender<OutgoingBody>, Instant)| {
-            !sender.is_closed() && Instant::now() < *expires
-        });
+        let idle = IdleConnections::new(
+            |(sender, expires): &mut (SendRequest<OutgoingBody>, Instant)| {
+                !sender.is_closed() && Instant::now() < *expires
+            },
+        );
         Self {
             address,
             network,
@@ -147,7 +150,7 @@ impl Connections {
         }
     }
 
-    async fn take_idle(&self) -> Option<Sender<OutgoingBody>> {
+    async fn take_idle(&self) -> Option<SendRequest<OutgoingBody>> {
         let (sender, _) = self.idle.take()?;
         if !self.reuse_works.load(Relaxed) {
             sleep(PROBATION).await;
@@ -155,23 +158,21 @@ impl Connections {
         sender.is_ready().then_some(sender)
     }
 
-    async fn connect(&self) -> Result<Sender<OutgoingBody>, String> {
+    async fn connect(&self) -> Result<SendRequest<OutgoingBody>, String> {
         if descriptors::are_scarce() {
             return Err("Keyrum is close to its limit on open files (`ulimit -n`)".to_owned());
         }
         let stream = timeout(CONNECT_TIMEOUT, self.network.connect(&self.address)).await;
         let stream = stream.map_err(|_| format!("no connection within {CONNECT_TIMEOUT:?}"))?;
         let stream = stream.map_err(|error| error.to_string())?;
-        let preserve_header_case = true;
-        // A connection error is reported through the response or its body.
-        let opened = client::open_with(stream, preserve_header_case, drop).await;
+        let opened = client::open_streaming(stream).await;
         let mut sender = opened.map_err(|error| error.to_string())?;
         sender.ready().await.map_err(|error| error.to_string())?;
         Ok(sender)
     }
 
     /// Returns a connection to the pool once both of its bodies have ended. Until then, its request is in flight.
-    fn release(&self, mut sender: Sender<OutgoingBody>, permit: OwnedSemaphorePermit) {
+    fn release(&self, mut sender: SendRequest<OutgoingBody>, permit: OwnedSemaphorePermit) {
         let idle = self.idle.clone();
         spawn(async move {
             if sender.ready().await.is_err() {

@@ -3,20 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http_body_util::{BodyExt as _, Full};
-use hyper::body::{Bytes, Incoming};
-use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
-use hyper::{Method, Request, Response, StatusCode, Uri};
+use http_body_util::Full;
+use hyper::body::Bytes;
+use hyper::header::{self, Entry, HeaderMap, HeaderName, HeaderValue};
+use hyper::{Request, Response, StatusCode, Uri};
 use keyrum_consensus::ReadMode;
-use keyrum_runtime::{IdleConnections, Network, Span, descriptors};
-use keyrum_server::http::client::{Sender, open_with, send};
-use keyrum_server::http::{CLOSING_HEADER, ClientInfo, IncomingRequest};
-use keyrum_server::paths::{METRICS_PATH, READINESS_PATH};
+use keyrum_peers::{NodeName, OperatorConnector};
+use keyrum_runtime::{BoxFuture, IdleConnections, Network, descriptors};
+use keyrum_server::http::client::{Connection, RequestError};
+use keyrum_server::http::{CLOSING_HEADER, ClientInfo, IncomingRequest, ProxyToken};
+use keyrum_server::paths::{METRICS_PATH, READINESS_PATH, RESOLVE_NAMES_HEADER};
 use keyrum_server::sigv4::SignatureClaim;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::polling::PolledState;
-use super::{MutualTls, ProxyTarget, ProxyTimeouts};
+use super::timeouts::ProxyTimeouts;
 use crate::request_headers::{
     CONSISTENCY_HEADER, CONSISTENCY_IS_DEFAULT_HEADER, TIME_LEFT_HEADER, TRACEPARENT,
     read_mode_header_value, remove_hop_by_hop,
@@ -26,89 +27,138 @@ use crate::request_headers::{
 const FRAMING_HEADERS: [HeaderName; 3] =
     [header::TRAILER, header::TRANSFER_ENCODING, header::UPGRADE];
 
-/// A client's request, prepared so that it can be sent to any number of nodes.
-pub(super) struct OutgoingRequest {
-    method: Method,
-    uri: Uri,
-    headers: HeaderMap,
-    body: Bytes,
-    client: ClientInfo,
+/// The address of one node, and how the proxy authenticates to it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct ProxyTarget {
+    /// The address of the node's API, as `HOST:PORT`.
+    pub addr: String,
+    /// The token that makes the node trust the forwarded client details. Without it, the node sees the proxy as the
+    /// client.
+    pub token: Option<ProxyToken>,
+    /// The mutual TLS settings for a node on another host. The node then trusts the proxy because of its certificate.
+    pub mutual_tls: Option<MutualTls>,
+}
+
+/// The settings for a connection on which both ends present certificates of the cluster.
+#[derive(Clone)]
+pub struct MutualTls {
+    /// The credentials that this end presents.
+    pub operator: Arc<OperatorConnector>,
+    /// The node whose certificate the other end must present.
+    pub node: NodeName,
+}
+
+impl std::fmt::Debug for MutualTls {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "MutualTls({})", self.node)
+    }
+}
+
+impl PartialEq for MutualTls {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.operator, &other.operator) && self.node == other.node
+    }
+}
+
+impl Eq for MutualTls {}
+
+/// The most headers that the proxy adds to a request.
+const ADDED_HEADERS_MAX: usize = 6;
+
+/// A client's request, and what the proxy adds to it. It can be sent to any number of nodes.
+pub(super) struct OutgoingRequest<'a> {
+    original: &'a IncomingRequest,
+    claim: Option<&'a SignatureClaim<'a>>,
+    /// The read mode that applies unless the client has selected one.
+    pub(super) default_read_mode: Option<ReadMode>,
+    /// The `traceparent` value that makes the proxy's span the parent of the node's spans.
+    pub(super) parent_span: Option<HeaderValue>,
+    /// Whether the node should return the names of the request's keys and caller instead of executing it.
+    pub(super) only_resolves_names: bool,
     /// Whether the node may have to generate a key pair before it responds.
     pub(super) may_generate_key_pair: bool,
 }
 
-impl OutgoingRequest {
-    /// Sets the read mode, unless the client has selected one.
-    pub(super) fn set_default_read_mode(&mut self, mode: ReadMode) {
-        if !self.headers.contains_key(CONSISTENCY_HEADER) {
-            self.headers
-                .insert(CONSISTENCY_HEADER, read_mode_header_value(mode));
-            self.headers.insert(
-                CONSISTENCY_IS_DEFAULT_HEADER,
-                HeaderValue::from_static("true"),
-            );
+impl<'a> OutgoingRequest<'a> {
+    pub(super) fn new(
+        original: &'a IncomingRequest,
+        claim: Option<&'a SignatureClaim<'a>>,
+    ) -> Self {
+        Self {
+            original,
+            claim,
+            default_read_mode: None,
+            parent_span: None,
+            only_resolves_names: false,
+            may_generate_key_pair: false,
         }
     }
 
-    /// Makes `span` the parent of the node's spans. If the client has signed its `traceparent` header, that stays
-    /// unchanged.
-    pub(super) fn set_parent_span(&mut self, span: &Span, claim: Option<&SignatureClaim<'_>>) {
-        if let Some(traceparent) = span.traceparent()
-            && let Ok(traceparent) = traceparent.parse::<HeaderValue>()
-            && !claim.is_some_and(|claim| claim.signs_header(TRACEPARENT))
+    fn is_signed(&self, header_name: &str) -> bool {
+        self.claim
+            .is_some_and(|claim| claim.signs_header(header_name))
+    }
+
+    /// Builds the request for one attempt, preserving everything that its signature may cover. The body is shared.
+    fn build(&self, target: &ProxyTarget, time_left: Duration) -> Request<Bytes> {
+        let parts = &self.original.parts;
+        let mut request = Request::new(self.original.body.clone());
+        *request.method_mut() = parts.method.clone();
+        if let Some(path) = parts.uri.path_and_query() {
+            *request.uri_mut() = path.clone().into();
+        }
+        let headers = request.headers_mut();
+        self.copy_headers(headers);
+        if let Some(mode) = self.default_read_mode
+            && let Entry::Vacant(unselected) = headers.entry(CONSISTENCY_HEADER)
         {
-            self.headers.insert(TRACEPARENT, traceparent);
+            unselected.insert(read_mode_header_value(mode));
+            const TRUE: HeaderValue = HeaderValue::from_static("true");
+            headers.insert(CONSISTENCY_IS_DEFAULT_HEADER, TRUE);
         }
+        if let Some(parent_span) = &self.parent_span
+            && !self.is_signed(TRACEPARENT)
+        {
+            headers.insert(TRACEPARENT, parent_span.clone());
+        }
+        if self.only_resolves_names {
+            headers.insert(RESOLVE_NAMES_HEADER, HeaderValue::from_static("1"));
+        }
+        // Forward the client's details. The node trusts them because of the proxy's certificate or token.
+        let client = &self.original.client;
+        match (&target.mutual_tls, &target.token) {
+            (Some(_), _) => client.set_header_without_token(headers),
+            (None, Some(token)) => token.set_header(client, headers),
+            (None, None) => {}
+        }
+        let time_left_ms = u64::try_from(time_left.as_millis()).unwrap_or(u64::MAX);
+        headers.insert(TIME_LEFT_HEADER, time_left_ms.into());
+        request
     }
 
-    /// Sets a header that makes the node return information about the request instead of executing it.
-    pub(super) fn set_flag_header(&mut self, header_name: HeaderName) {
-        self.headers
-            .insert(header_name, HeaderValue::from_static("1"));
-    }
-
-    /// Copies a request for a node, preserving everything that its signature may cover.
-    pub(super) fn new(request: &IncomingRequest, claim: Option<&SignatureClaim<'_>>) -> Self {
-        let parts = &request.parts;
-        let mut headers = parts.headers.clone();
+    /// Copies the client's headers, except for those that concern only its own connection.
+    fn copy_headers(&self, headers: &mut HeaderMap) {
+        let parts = &self.original.parts;
+        headers.reserve(parts.headers.len() + ADDED_HEADERS_MAX);
+        for (name, value) in &parts.headers {
+            let is_dropped = name == header::CONTENT_LENGTH
+                || name == header::EXPECT && !self.is_signed(name.as_str());
+            if !is_dropped {
+                headers.append(name, value.clone());
+            }
+        }
         // HTTP/2 has the host in the URI. The node needs it as a header, because signatures cover it.
-        if !headers.contains_key(header::HOST)
-            && let Some(host) = parts.uri.authority()
+        if let Some(host) = parts.uri.authority()
+            && !headers.contains_key(header::HOST)
             && let Ok(host) = host.as_str().parse()
         {
             headers.insert(header::HOST, host);
         }
         // Keep the rare hop-by-hop header that is signed, because removing it would break the signature. Always remove
         // the framing headers, because the body has already been read.
-        let signed =
-            |name: &HeaderName| claim.is_some_and(|claim| claim.signs_header(name.as_str()));
-        remove_hop_by_hop(&mut headers, |name| {
-            signed(name) && !FRAMING_HEADERS.contains(name)
+        remove_hop_by_hop(headers, |name| {
+            self.is_signed(name.as_str()) && !FRAMING_HEADERS.contains(name)
         });
-        if headers.contains_key(header::EXPECT) && !signed(&header::EXPECT) {
-            headers.remove(header::EXPECT);
-        }
-        headers.remove(header::CONTENT_LENGTH);
-        let target = parts
-            .uri
-            .path_and_query()
-            .map_or("/", |target| target.as_str());
-        Self {
-            method: parts.method.clone(),
-            uri: target.parse().unwrap_or_default(),
-            headers,
-            body: request.body.clone(),
-            client: request.client,
-            may_generate_key_pair: false,
-        }
-    }
-
-    fn request(&self) -> Request<Full<Bytes>> {
-        let mut request = Request::new(Full::new(self.body.clone()));
-        *request.method_mut() = self.method.clone();
-        *request.uri_mut() = self.uri.clone();
-        *request.headers_mut() = self.headers.clone();
-        request
     }
 }
 
@@ -129,8 +179,8 @@ pub(super) struct Node {
     network: Arc<dyn Network>,
     pub(super) polled: PolledState,
     /// Connections for health and metrics requests.
-    monitoring_pool: IdleConnections<Sender>,
-    pub(super) pool: IdleConnections<Sender>,
+    monitoring_pool: IdleConnections<Connection>,
+    pub(super) pool: IdleConnections<Connection>,
 }
 
 impl Node {
@@ -139,8 +189,8 @@ impl Node {
             target,
             network,
             polled: PolledState::default(),
-            monitoring_pool: IdleConnections::new(|sender: &Sender| !sender.is_closed()),
-            pool: IdleConnections::new(|sender: &Sender| !sender.is_closed()),
+            monitoring_pool: IdleConnections::new(Connection::is_reusable),
+            pool: IdleConnections::new(Connection::is_reusable),
         }
     }
 
@@ -159,70 +209,45 @@ impl Node {
     /// the node may wait for its Region for only half of that time.
     pub(super) async fn send(
         &self,
-        outgoing: &OutgoingRequest,
+        outgoing: &OutgoingRequest<'_>,
         timeouts: &ProxyTimeouts,
         deadline: Instant,
         halve_time_left: bool,
     ) -> Result<Response<Full<Bytes>>, SendError> {
-        let mut request = outgoing.request();
-        // Forward the client's details. The node trusts them because of the proxy's certificate or token.
-        match (&self.target.mutual_tls, &self.target.token) {
-            (Some(_), _) => outgoing
-                .client
-                .set_header_without_token(request.headers_mut()),
-            (None, Some(token)) => token.set_header(&outgoing.client, request.headers_mut()),
-            (None, None) => {}
-        }
-        let connect_by = deadline.min(Instant::now() + timeouts.connect);
         // Each iteration tries one connection. A pooled connection that turns out to be closed is replaced, as long as
         // no part of the request was written to it.
         loop {
-            let (mut sender, is_new) = match self.pool.take() {
-                Some(sender) => (sender, false),
+            let (mut connection, is_new) = match self.pool.take() {
+                Some(connection) => (connection, false),
                 None if descriptors::are_scarce() => return Err(SendError::NoDescriptor),
                 None => {
+                    let connect_by = deadline.min(Instant::now() + timeouts.connect);
                     let connected = timeout_at(connect_by, self.connect()).await;
                     (connected.ok().flatten().ok_or(SendError::NotSent)?, true)
                 }
             };
-            if !matches!(timeout_at(connect_by, sender.ready()).await, Ok(Ok(()))) {
-                if is_new {
-                    return Err(SendError::NotSent);
-                }
-                continue;
-            }
-            // Tell the node how much time it has, and send the request.
             let left = timeouts
                 .time_left_for_node(deadline)
                 .ok_or(SendError::NotSent)?;
             let left = if halve_time_left { left / 2 } else { left };
-            let left = HeaderValue::from(u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
-            request.headers_mut().insert(TIME_LEFT_HEADER, left);
             let sent = tokio::select! {
                 biased;
-                sent = sender.try_send_request(request) => sent,
+                sent = connection.send(outgoing.build(&self.target, left), usize::MAX) => sent,
                 () = self.wait_until_timeout(outgoing, timeouts, deadline) => return Err(SendError::NoResponse),
             };
-            request = match sent {
+            match sent {
                 // The node is stopping, and did not execute the request.
                 Ok(response) if response.headers().contains_key(CLOSING_HEADER) => {
                     return Err(SendError::NotSent);
                 }
                 Ok(response) => {
-                    // Generating a key pair may have overrun the deadline, so allow some time to read the body.
-                    let body_deadline = match outgoing.may_generate_key_pair {
-                        true => deadline.max(Instant::now() + timeouts.connect),
-                        false => deadline,
-                    };
-                    return self.receive(sender, response, body_deadline).await;
+                    self.pool.put(connection);
+                    return Ok(self.for_client(response));
                 }
-                Err(mut error) => match error.take_message() {
-                    // The connection was closed before any of the request was written.
-                    Some(_) if is_new => return Err(SendError::NotSent),
-                    Some(request) => request,
-                    None => return Err(SendError::NoResponse),
-                },
-            };
+                Err(RequestError::NotSent(_)) if is_new => return Err(SendError::NotSent),
+                Err(RequestError::NotSent(_)) => {}
+                Err(RequestError::NoResponse(_)) => return Err(SendError::NoResponse),
+            }
         }
     }
 
@@ -230,7 +255,7 @@ impl Node {
     /// while the node responds to liveness checks.
     async fn wait_until_timeout(
         &self,
-        outgoing: &OutgoingRequest,
+        outgoing: &OutgoingRequest<'_>,
         timeouts: &ProxyTimeouts,
         deadline: Instant,
     ) {
@@ -241,7 +266,7 @@ impl Node {
         // Start probing early enough to detect a dead node by the deadline.
         sleep_until(deadline - timeouts.connect).await;
         let mut probe_timeout = timeouts.connect;
-        while Instant::now() < generation_deadline && self.probe(probe_timeout).await {
+        while Instant::now() < generation_deadline && Box::pin(self.probe(probe_timeout)).await {
             sleep(timeouts.connect).await;
             // The node has shown that it is alive but busy, so allow more time for the next probe.
             probe_timeout = timeouts.total;
@@ -278,8 +303,8 @@ impl Node {
         client: Option<&ClientInfo>,
     ) -> Option<(StatusCode, Bytes)> {
         // A pooled connection may be stale if the node has restarted, so retry with a new one.
-        if let Some(sender) = self.monitoring_pool.take()
-            && let Some(response) = self.get(sender, path, client).await
+        if let Some(connection) = self.monitoring_pool.take()
+            && let Some(response) = self.get(connection, path, client).await
         {
             return Some(response);
         }
@@ -289,11 +314,10 @@ impl Node {
     /// Sends a GET request on this connection, and returns the connection to the monitoring pool afterwards.
     async fn get(
         &self,
-        mut sender: Sender,
+        mut connection: Connection,
         path: &'static str,
         client: Option<&ClientInfo>,
     ) -> Option<(StatusCode, Bytes)> {
-        sender.ready().await.ok()?;
         let mut request = Request::new(Bytes::new());
         *request.uri_mut() = Uri::from_static(path);
         let headers = request.headers_mut();
@@ -303,50 +327,34 @@ impl Node {
             token.set_header(client, headers);
         }
         let body_bytes_max = usize::MAX;
-        let response = send(&mut sender, request, body_bytes_max).await.ok()?;
-        self.monitoring_pool.put(sender);
+        let response = connection.send(request, body_bytes_max).await.ok()?;
+        self.monitoring_pool.put(connection);
         Some((response.status(), response.into_body()))
     }
 
-    async fn connect(&self) -> Option<Sender> {
-        let (network, addr) = (&*self.network, &self.target.addr);
-        let stream = match &self.target.mutual_tls {
-            None => network.connect(addr).await,
-            Some(MutualTls { operator, node }) => operator.connect(network, addr, node).await,
-        };
-        let stream = stream
-            .inspect_err(|error| tracing::debug!(%addr, %error, "cannot connect to a node"))
-            .ok()?;
-        let log_error = |result: hyper::Result<()>| {
-            if let Err(error) = result {
-                tracing::debug!(%error, "a connection to a node was closed");
-            }
-        };
-        let preserve_header_case = false;
-        open_with(stream, preserve_header_case, log_error)
-            .await
-            .ok()
+    /// Opens a connection. The future is boxed, because a TLS handshake would enlarge the future of every request.
+    fn connect(&self) -> BoxFuture<'_, Option<Connection>> {
+        Box::pin(async {
+            let (network, addr) = (&*self.network, &self.target.addr);
+            let stream = match &self.target.mutual_tls {
+                None => network.connect(addr).await,
+                Some(MutualTls { operator, node }) => operator.connect(network, addr, node).await,
+            };
+            let stream = stream
+                .inspect_err(|error| tracing::debug!(%addr, %error, "cannot connect to a node"))
+                .ok()?;
+            Connection::open(stream).await.ok()
+        })
     }
 
-    /// Reads a response's body by `deadline`, returns the connection to the pool, and removes the hop-by-hop headers.
-    async fn receive(
-        &self,
-        sender: Sender,
-        response: Response<Incoming>,
-        deadline: Instant,
-    ) -> Result<Response<Full<Bytes>>, SendError> {
-        let (mut parts, body) = response.into_parts();
-        let body = match timeout_at(deadline, body.collect()).await {
-            Ok(Ok(body)) => body.to_bytes(),
-            _ => return Err(SendError::NoResponse),
-        };
-        self.pool.put(sender);
-        if parts.status.is_server_error() {
+    /// Converts this node's response for the client, by removing the hop-by-hop headers.
+    fn for_client(&self, mut response: Response<Bytes>) -> Response<Full<Bytes>> {
+        if response.status().is_server_error() {
             self.poll_soon();
         }
-        remove_hop_by_hop(&mut parts.headers, |_| false);
-        parts.headers.remove(header::CONTENT_LENGTH);
-        parts.version = hyper::Version::default();
-        Ok(Response::from_parts(parts, Full::new(body)))
+        remove_hop_by_hop(response.headers_mut(), |_| false);
+        response.headers_mut().remove(header::CONTENT_LENGTH);
+        *response.version_mut() = hyper::Version::default();
+        response.map(Full::new)
     }
 }

@@ -12,7 +12,11 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::node::Node;
-use super::{HEALTH_TIMEOUT, ProxyTargets};
+use super::targets::ProxyTargets;
+
+/// How long a node may take to respond to a readiness poll. It is shorter than the timeout of the clients that query
+/// the proxy's health.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The pause between two polls of a ready node.
 const READY_INTERVAL: Duration = Duration::from_secs(1);
@@ -140,6 +144,7 @@ async fn poll_forever(node: &Node, pause: Duration) {
         if descriptors::are_scarce() {
             node.pool.clear();
         }
+        node.pool.prune();
         node.poll().await;
         sleep(pause).await;
         if node.state() == NodeState::Ready {

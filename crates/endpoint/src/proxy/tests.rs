@@ -5,7 +5,8 @@
 //! *hedged* when it is also sent to a second node because the first is slow.
 
 use std::sync::Mutex;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use hyper::header::HeaderValue;
 use keyrum_http_fixtures::{Client, TestResponse, UNREACHABLE_ADDR, request, world};

@@ -98,7 +98,7 @@ fn table(list: &CallList) -> String {
                 .as_ref()
                 .map_or("-", |region| region.as_str())
                 .to_owned(),
-            call.operation.clone(),
+            call.operation.to_string(),
             escape_for_terminal(call.key.as_deref().unwrap_or("-")).to_string(),
             format!(
                 "{result}{}{}",

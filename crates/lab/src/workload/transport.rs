@@ -10,7 +10,7 @@ use hyper::body::Bytes;
 use hyper::{Request, Response};
 use keyrum_endpoint::{Proxy, ProxyTarget, ProxyTargets, ProxyTimeouts};
 use keyrum_runtime::World;
-use keyrum_server::http::client::{self, Sender};
+use keyrum_server::http::client;
 use keyrum_server::http::{Handler as _, IncomingRequest};
 use tokio::time::timeout;
 
@@ -96,7 +96,7 @@ impl ClientHost {
 
 /// A client's connection to the node that it called last.
 #[derive(Default)]
-pub(super) struct Connection(Option<(NodeLocation, Sender)>);
+pub(super) struct Connection(Option<(NodeLocation, client::Connection)>);
 
 impl Connection {
     /// Sends a request to one node. If there is no response, the error states whether the request may have been
@@ -109,8 +109,8 @@ impl Connection {
     ) -> Result<Response<Bytes>, Outcome> {
         let reusable = self
             .0
-            .take()
-            .filter(|(to, sender)| *to == location && !sender.is_closed());
+            .take_if(|(to, open)| *to == location && open.is_reusable());
+        self.0 = None;
         let Some(address) = host.cluster.address(location) else {
             return Err(Outcome::NotDone("there is no such node".to_owned()));
         };
@@ -127,7 +127,7 @@ impl Connection {
             },
         };
         let response_bytes_max = usize::MAX;
-        let exchange = client::send(&mut sender, request, response_bytes_max);
+        let exchange = sender.send(request, response_bytes_max);
         match timeout(RESPONSE_TIMEOUT, exchange).await {
             Ok(Ok(response)) => {
                 self.0 = Some((location, sender));
@@ -139,7 +139,9 @@ impl Connection {
     }
 }
 
-async fn connect(world: &World, address: &str) -> std::io::Result<Sender> {
+async fn connect(world: &World, address: &str) -> std::io::Result<client::Connection> {
     let stream = world.network.connect(address).await?;
-    client::open(stream).await.map_err(std::io::Error::other)
+    client::Connection::open(stream)
+        .await
+        .map_err(std::io::Error::other)
 }
