@@ -7,6 +7,7 @@ The first command fails because of the bug. The second command runs the fixed ca
     keyrum lab run cluster-config/experiments/silent-region.toml -- python3 examples/data_key_cache.py --repaired
 """
 
+import copy
 import sys
 import time
 
@@ -53,20 +54,20 @@ def main():
     kms = boto3.client("kms", region_name="us-east-1")
     key = kms.create_key()["KeyMetadata"]["KeyId"]
     cache = (Repaired if "--repaired" in sys.argv else Cache)(key)
-    for _ in range(12):
-        kms.enable_key(KeyId=key)
-        cache.get()
-        kms.disable_key(KeyId=key)
-        disabled = time.monotonic()
-        # Simulate encrypting records until the cache is empty. Fail if the cache returns an expired data key.
-        while cache.get() is not None:
-            late = time.monotonic() - disabled
-            if late > AGE_MAX + 0.5:
-                sys.exit(f"a record was encrypted {late:.1f} s after its key was disabled; the limit is {AGE_MAX} s")
-            time.sleep(0.05)
-        if cache.was_silent:
-            print(f"KMS did not respond, and the cache stopped using the disabled key within {AGE_MAX} s")
+    if cache.get() is None:
+        sys.exit("KMS did not respond before the outage was due, so nothing was tested; run it again")
+    kms.disable_key(KeyId=key)
+    disabled = time.monotonic()
+    time.sleep(AGE_MAX)
+    # Each copy of the cache stands for a worker that has been idle, and now has a record to encrypt.
+    while (late := time.monotonic() - disabled) < 20:
+        worker = copy.copy(cache)
+        if worker.get() is not None:
+            sys.exit(f"a record was encrypted {late:.1f} s after its key was disabled; the limit is {AGE_MAX} s")
+        if worker.was_silent:
+            print("KMS did not respond, and the cache discarded its expired data key")
             return
+        time.sleep(0.05)
     sys.exit("no KMS outage occurred during this run, so nothing was tested; run it again")
 
 

@@ -29,6 +29,9 @@ const AGE_MAX: Duration = Duration::from_secs(2);
 /// A request that timed out can still take effect up to this much later.
 const EFFECT_DELAY_MAX: Duration = Duration::from_secs(6);
 
+/// How long an example waits for the outage to begin.
+const OUTAGE_WAIT_MAX: Duration = Duration::from_secs(20);
+
 /// A timeout that expires during an outage.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -63,7 +66,7 @@ async fn wait_for_outage(region: &'static str) -> Result<(), String> {
     let began = Instant::now();
     let mut failures = 0;
     while failures < 2 {
-        if began.elapsed() > Duration::from_secs(20) {
+        if began.elapsed() > OUTAGE_WAIT_MAX {
             return Err(no_outage_message());
         }
         failures = match kms.list_keys().send().await {
@@ -226,42 +229,30 @@ async fn data_key_cache(repaired: bool) -> Outcome {
             .key_spec(DataKeySpec::Aes256)
             .send()
     };
-    // Each round caches a data key and disables its KMS key. Repeat until a round coincides with an outage.
-    for _ in 0..12 {
-        let enabled = patient_kms.enable_key().key_id(&key).send().await;
-        enabled.map_err(|error| describe(&error))?;
-        let mut data_key = generate_data_key()
-            .await
-            .ok()
-            .and_then(|created| created.plaintext);
-        let mut cached_at = Instant::now();
-        let disabled = patient_kms.disable_key().key_id(&key).send().await;
-        disabled.map_err(|error| describe(&error))?;
-        let disabled = Instant::now();
-        // Simulate encrypting records until the cache is empty. Fail if an expired data key is used.
-        while data_key.is_some() {
+    let cached = generate_data_key().await;
+    let cached = cached.map_err(|error| describe(&error))?.plaintext;
+    let disabled = patient_kms.disable_key().key_id(&key).send().await;
+    disabled.map_err(|error| describe(&error))?;
+    let disabled = Instant::now();
+    sleep(AGE_MAX).await;
+    // Each round stands for a worker whose cached data key has expired, and that now has a record to encrypt.
+    while disabled.elapsed() < OUTAGE_WAIT_MAX {
+        let data_key = match generate_data_key().await {
+            Ok(created) => created.plaintext,
+            // KMS rejected the request.
+            Err(error) if error.code().is_some() => None,
+            Err(_) if repaired => {
+                return Ok("KMS did not respond, so the cached data key was discarded".to_owned());
+            }
+            Err(_) => cached.clone(),
+        };
+        if data_key.is_some() {
             let late = disabled.elapsed();
-            if late > AGE_MAX + Duration::from_millis(500) {
-                return Err(format!(
-                    "a record was encrypted {late:.1?} after its key was disabled"
-                ));
-            }
-            sleep(Duration::from_millis(50)).await;
-            if cached_at.elapsed() < AGE_MAX {
-                continue;
-            }
-            match generate_data_key().await {
-                Ok(created) => (data_key, cached_at) = (created.plaintext, Instant::now()),
-                // KMS rejected the request.
-                Err(error) if error.code().is_some() => data_key = None,
-                Err(_) if repaired => {
-                    return Ok(
-                        "KMS did not respond, so the cached data key was discarded".to_owned()
-                    );
-                }
-                Err(_) => {}
-            }
+            return Err(format!(
+                "a record was encrypted {late:.1?} after its key was disabled"
+            ));
         }
+        sleep(Duration::from_millis(50)).await;
     }
     Err(no_outage_message())
 }

@@ -16,24 +16,13 @@ const FAILURE_MESSAGES: [(&str, &str); 3] = [
     ("retry", "expected one key, but found"),
 ];
 
-/// The text that an example prints if it missed the outage, because the machine was busy when it started.
-const MISSED_OUTAGE: &str = "no KMS outage occurred";
-
-/// Runs an example under the scenario. Makes up to three attempts, because a run may miss the outage.
+/// Runs an example under the scenario.
 fn run_example(program: &[&str], repaired: bool) -> Output {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let run = || {
-        let mut command = Command::new(keyrum());
-        command
-            .current_dir(&root)
-            .args(["lab", "run", SCENARIO, "--"]);
-        command.args(program).args(repaired.then_some("--repaired"));
-        command.output().unwrap()
-    };
-    let saw_outage = |output: &Output| !combined_output(output).contains(MISSED_OUTAGE);
-    let mut runs = std::iter::repeat_with(run).take(3);
-    runs.find(saw_outage)
-        .expect("one of three runs should overlap with the outage")
+    let mut command = Command::new(keyrum());
+    command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
+    command.args(["lab", "run", SCENARIO, "--"]);
+    command.args(program).args(repaired.then_some("--repaired"));
+    command.output().unwrap()
 }
 
 fn combined_output(output: &Output) -> String {
