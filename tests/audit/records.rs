@@ -346,16 +346,13 @@ async fn every_operation_has_its_record() {
     };
     let mut missing = SERVICE_EVENTS.to_vec();
     missing.push(("GetCallerIdentity", FIRST_REGION));
-    let deadline = tokio::time::Instant::now() + wait::LONG;
-    while !missing.is_empty() {
-        assert!(
-            tokio::time::Instant::now() < deadline,
-            "no record of {missing:?}"
-        );
+    wait::until_ok(wait::LONG, async || {
         let records = read_records(dir.path());
         missing.retain(|event| !has_record(&records, *event));
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-    }
+        let all_found = missing.is_empty().then_some(());
+        all_found.ok_or_else(|| format!("a record of {missing:?}"))
+    })
+    .await;
     drop(dev);
     let mut records = read_records(dir.path());
     records.retain(|record| record["recipientAccountId"] != OTHER_ACCOUNT);

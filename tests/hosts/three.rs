@@ -178,17 +178,12 @@ async fn wait_until_serving(client: &Client) {
 
 /// Waits until a node's output on `host` contains `expected`.
 async fn wait_for_output(host: &Host, node: &str, expected: &str) {
-    let appears = async {
-        while !host.node_output(node).contains(expected) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let result = tokio::time::timeout(wait::SHORT, appears).await;
-    assert!(
-        result.is_ok(),
-        "{expected:?} is not in: {}",
-        host.node_output(node)
-    );
+    wait::until_ok(wait::SHORT, async || {
+        let output = host.node_output(node);
+        let found = output.contains(expected).then_some(());
+        found.ok_or_else(|| format!("{expected:?} in: {output}"))
+    })
+    .await;
 }
 
 /// Waits until 100 more writes are acknowledged.

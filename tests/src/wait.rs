@@ -1,11 +1,31 @@
 //! Polls for a condition with a deadline, so that tests need no fixed sleeps.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 /// How often a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Polls `check` until it succeeds, and returns its value. After `timeout`, panics with the last error, which describes
+/// what is still missing.
+pub async fn until_ok<T, E: Display>(
+    timeout: Duration,
+    mut check: impl AsyncFnMut() -> Result<T, E>,
+) -> T {
+    let deadline = Instant::now() + timeout;
+    loop {
+        match check().await {
+            Ok(value) => return value,
+            Err(missing) => assert!(
+                Instant::now() < deadline,
+                "timed out after {timeout:?} waiting for {missing}"
+            ),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
 
 /// Polls `check` until it returns a value, and returns that value. After `timeout`, panics with a message that contains
 /// `description`.
@@ -14,17 +34,7 @@ pub async fn until<T>(
     timeout: Duration,
     mut check: impl AsyncFnMut() -> Option<T>,
 ) -> T {
-    let deadline = Instant::now() + timeout;
-    loop {
-        if let Some(value) = check().await {
-            return value;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "timed out after {timeout:?} waiting for {description}"
-        );
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    until_ok(timeout, async || check().await.ok_or(description)).await
 }
 
 /// Polls `check` until it returns true. Panics like [`until`].

@@ -47,6 +47,14 @@ impl HsmFixture {
     }
 }
 
+/// Waits until every task of this test is blocked, which means that a started request has reached the module's socket.
+/// A paused clock advances only then.
+async fn wait_until_sent() {
+    tokio::time::pause();
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    tokio::time::resume();
+}
+
 fn new_client(program: &Path, library: &Path, token: &str) -> Client {
     let hsm = Hsm::Module {
         program: program.to_owned(),
@@ -124,7 +132,7 @@ async fn a_module_stores_and_protects_keys() {
 
 /// Catches a node that hangs or needs manual recovery if the module's process dies during a request. Also catches a
 /// module process that keeps running after the client logs out.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_module_that_dies_is_restarted() {
     let Some(fixture) = HsmFixture::new() else {
         return;
@@ -146,7 +154,7 @@ async fn a_module_that_dies_is_restarted() {
             .decrypt(KEY_ARN, &task_ciphertext, b"", &call_context())
             .await
     });
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    wait_until_sent().await;
     assert!(!decrypting.is_finished());
     kill_process(first, Signal::KILL).unwrap();
     assert_eq!(decrypting.await.unwrap().unwrap().as_slice(), b"hello");
@@ -157,7 +165,7 @@ async fn a_module_that_dies_is_restarted() {
     kill_process(second, Signal::STOP).unwrap();
     let task_client = client.clone();
     let creating = spawn(async move { task_client.create_key("another", &call_context()).await });
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    wait_until_sent().await;
     kill_process(second, Signal::KILL).unwrap();
     let unknown = creating.await.unwrap().unwrap_err();
     assert!(

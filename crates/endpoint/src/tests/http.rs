@@ -581,10 +581,12 @@ async fn shutdown_finishes_requests_in_flight() {
     assert_eq!(idle.send(request("ListKeys", None, "{}")).await.status, 200);
     // The headers have arrived but the body has not, so the request is in flight.
     let mut stream = world.network.connect(ADDR).await.unwrap();
-    let head = "POST / HTTP/1.1\r\nhost: a\r\nx-amz-target: TrentService.ListKeys\r\ncontent-length: 2\r\n\r\n";
+    let head = "POST / HTTP/1.1\r\nhost: a\r\nx-amz-target: TrentService.ListKeys\r\ncontent-length: 2\r\n\
+                expect: 100-continue\r\n\r\n";
     stream.write_all(head.as_bytes()).await.unwrap();
-    tokio::task::yield_now().await;
-    tokio::time::sleep(Duration::from_millis(20)).await;
+    let mut interim = [0; 25];
+    stream.read_exact(&mut interim).await.unwrap();
+    assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
     let stopped = spawn(server.stop());
     while world.network.connect(ADDR).await.is_ok() {
         tokio::task::yield_now().await;
