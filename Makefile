@@ -21,7 +21,7 @@ REGIONS ?= 3
 # The scenario file that `make lab-night` runs.
 SCENARIO ?= cluster-config/experiments/all-faults.toml
 
-.PHONY: run dist test test-all test-long test-forward model-drift verify verify-model fix bench lab lab-night bugs pages reference browser tools
+.PHONY: run dist test test-all test-long long-processes long-simulations long-packages test-forward model-drift verify verify-model fix bench lab lab-night bugs pages reference browser tools
 
 # Builds Keyrum and starts two Regions of three nodes each in one process.
 run: tools
@@ -40,25 +40,39 @@ test: tools
 test-all: tools
 	CARGO=$(CARGO) xtask/run.sh all
 
-# Runs the long fault-injection tests, and simulates new seeds. Also tests `cargo install` from a git URL, which rebuilds
-# everything, forwarding, every release's data 400 days later, and the optimized packages and container images.
+# Runs the checks that are too slow for CI. The parity test needs an idle machine. The other tests on real processes
+# mostly wait, so the simulations and builds run beside them at a low priority.
 test-long: tools
 	$(CARGO) build --workspace
-	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored cluster:: power::nodes:: power::full_disk:: regions:: lab::families::
-	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored --nocapture lab::parity::
-	$(BUILT) $(CARGO) test --workspace --test procedures -- --ignored --nocapture
-	$(BUILT) clients/test.sh 20
-	$(CARGO) test --workspace --test sim -- --ignored many_ planted::sweep
-	$(TARGET)/debug/keyrum lab sim --seed 11 --seeds 30
-	$(TARGET)/debug/keyrum lab sim --seed "$$(date +%s)" --seeds $(SEEDS)
-	$(MAKE) test-forward KEYRUM=$(TARGET)/debug/keyrum
+	$(CARGO) test --workspace --no-run --test e2e --test procedures --test sim
 	$(call PIP,boto3) boto3 cryptography
-	$(BUILT) PYTHONPATH=$(TARGET)/boto3 tests/released/check.sh all
-	PYTHONPATH=$(TARGET)/boto3 python3 packages/try.py source
-	packages/dist.sh
+	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored --nocapture lab::parity::
+	nice -n 19 $(MAKE) --keep-going long-packages long-simulations >$(TARGET)/test-long.txt 2>&1 & \
+	  $(MAKE) long-processes; processes=$$?; wait $$!; others=$$?; cat $(TARGET)/test-long.txt; \
+	  exit $$((processes || others))
 	PYTHONPATH=$(TARGET)/boto3 python3 packages/try.py
 	packages/image/try.sh $(TARGET)/dist/keyrum-*-image-*.tar
 	packages/image/try.sh $(TARGET)/dist/keyrum-*-slim-*.tar
+
+# Long fault injection, shuffled test controls, forwarding, and every release's data 400 days later.
+long-processes:
+	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored \
+	  cluster:: power::nodes:: power::full_disk:: regions:: lab::families::
+	$(BUILT) $(CARGO) test --workspace --test procedures -- --ignored --nocapture
+	$(BUILT) clients/test.sh 20
+	$(MAKE) test-forward KEYRUM=$(TARGET)/debug/keyrum
+	$(BUILT) PYTHONPATH=$(TARGET)/boto3 tests/released/check.sh all
+
+# Fixed seeds, and then SEEDS new ones.
+long-simulations:
+	$(CARGO) test --workspace --test sim -- --ignored many_ planted::sweep
+	$(TARGET)/debug/keyrum lab sim --seed 1 --seeds 40
+	$(TARGET)/debug/keyrum lab sim --seed "$$(date +%s)" --seeds $(SEEDS)
+
+# Builds the optimized packages and images, and tests `cargo install` from a git URL, which rebuilds everything.
+long-packages:
+	packages/dist.sh
+	PYTHONPATH=$(TARGET)/boto3 python3 packages/try.py source
 
 # Tests `keyrum dev --forward` against moto's server, which it installs with pip.
 test-forward: tools
@@ -75,7 +89,7 @@ model-drift:
 # `--all-targets` leaves out the tests of the extended tier.
 verify: tools
 	$(CARGO) fmt --all --check
-	$(CARGO) clippy --workspace --all-targets -- -D warnings
+	$(CARGO) clippy --workspace --all-targets --features keyrum-fuzz/targets -- -D warnings
 	$(CARGO) clippy --workspace --test '*' -- -D warnings
 	$(CARGO) test --workspace --test tidy
 

@@ -59,6 +59,17 @@ run_with_cluster() (
   run "$@"
 )
 
+# Runs the tests of the client packages, which mostly wait, beside the long simulations, which only compute.
+simulations_and_clients() {
+  local result=0 output=$target/client-tests.txt
+  clients/test.sh </dev/null >"$output" 2>&1 &
+  local clients=$!
+  (renice -n 10 -p "$BASHPID" >/dev/null && run --tests -- extended_) || result=$?
+  wait "$clients" || result=$?
+  cat "$output"
+  return "$result"
+}
+
 mkdir -p "$target"
 : >"$KEYRUM_SKIPS_FILE"
 : >"$timings"
@@ -69,10 +80,9 @@ stage 'quick tier: tests' run --tests -- --skip extended_
 if [[ ${1-} == all ]]; then
   stage 'extended tier: build' build "${extended_targets[@]}"
   stage 'extended tier: examples and libraries' "$cargo" build --workspace --lib --examples
-  stage 'extended tier: long simulations and checks' run --tests -- extended_
-  stage 'extended tier: real processes' run_with_cluster  "${extended_targets[@]}"
+  stage 'extended tier: long simulations, beside the client packages' simulations_and_clients
+  stage 'extended tier: real processes' run_with_cluster "${extended_targets[@]}"
   stage 'extended tier: documentation examples' "$cargo" test --workspace --doc --quiet
-  stage 'extended tier: client packages' clients/test.sh
 fi
 
 echo

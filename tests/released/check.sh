@@ -2,22 +2,33 @@
 # Checks that the binary in KEYRUM_BIN opens the data and serves the programs of each release whose files are available.
 # Needs boto3 and cryptography.
 #
-# It also opens the latest release's data 400 days later. With `all`, it does that for every release.
+# It also opens the latest release's data 400 days later. With `all`, it does that for every release. Two releases
+# are checked at a time.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 latest=56be977e
 export CORRECTED=$PWD/tests/released/corrected.txt
 
-for release in ../shared/released/*/; do
+# Checks the release in this directory, and prints the output in one piece.
+check_release() {
+  local release=$1 output result=0
   if [[ ! -e $release/check.py ]]; then
     echo "skipped: the files of earlier releases are not in $release"
-    continue
+    return
   fi
-  echo "checking compatibility with $(basename "$release")"
-  python3 "$release/check.py"
-  if [[ ${1-} == all || $release == */$latest/ ]]; then
-    python3 "$release/check.py" 400
-  fi
-  python3 "$release/surface.py"
-done
+  output=$(
+    exec 2>&1
+    python3 "$release/check.py" || exit
+    if [[ $scope == all || $release == */$latest/ ]]; then
+      python3 "$release/check.py" 400 || exit
+    fi
+    python3 "$release/surface.py"
+  ) || result=1
+  printf 'compatibility with %s:\n%s\n' "$(basename "$release")" "$output"
+  return "$result"
+}
+
+export -f check_release
+export latest scope=${1-}
+printf '%s\0' ../shared/released/*/ | xargs -0 -n 1 -P 2 bash -c 'check_release "$0"'
