@@ -11,6 +11,7 @@ use keyrum_types::LogIndex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+pub use self::events::event_json;
 pub use self::messages::{Exchange, ReceivedMessage, SentMessage};
 use super::{AdminError, recovery_body};
 use crate::protocol::form::form_pairs;
@@ -192,7 +193,7 @@ fn to_log_entry(
         caller: entry.caller.clone(),
         command: entry.command.clone(),
         events: shown
-            .map(|event| events::event_json(state, event))
+            .map(|event| event_json(state, event))
             .collect(),
         exchanges: key
             .map(|key| messages::exchanges(entry, key))

@@ -15,7 +15,7 @@ use super::messages::describe;
 
 /// Returns an event as a JSON object whose `event` field names the kind of event. `state` supplies the ARNs of
 /// principals that are bound to unique IDs.
-pub(super) fn event_json(state: &State, event: &Event) -> Value {
+pub fn event_json(state: &State, event: &Event) -> Value {
     let key_json =
         |key: &KeyRef| json!({ "account": key.account.to_string(), "id": key.id.to_string() });
     match event {
