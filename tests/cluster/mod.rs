@@ -23,7 +23,7 @@ mod members;
 mod peers;
 mod ready;
 mod recipients;
-mod rescue;
+mod force_quorum;
 mod reset;
 #[cfg(target_os = "linux")]
 mod small_volume;

@@ -23,9 +23,9 @@ pub(crate) struct Region {
     pub(crate) name: &'static str,
     /// Whether the Region has served a request. An added Region may wait for the first Region's identities.
     pub(crate) has_served: bool,
-    /// Whether the Region was rescued (rebuilt from one node), and `cluster reconcile` has not yet reconnected it to
+    /// Whether the Region was rebuilt from one node, and `cluster reconcile` has not yet reconnected it to
     /// the other Regions.
-    pub(crate) needs_reunion: bool,
+    pub(crate) needs_reconciliation: bool,
 }
 
 impl Region {
@@ -33,7 +33,7 @@ impl Region {
         Self {
             name,
             has_served: false,
-            needs_reunion: false,
+            needs_reconciliation: false,
         }
     }
 }
@@ -158,11 +158,11 @@ impl Layout {
     /// Returns whether the first Region has a quorum, and need not be reconciled with another Region first.
     pub(crate) fn accepts_identity_writes(&self) -> bool {
         self.has_quorum(self.first_region())
-            && (self.regions.len() == 1 || !self.regions[0].needs_reunion)
+            && (self.regions.len() == 1 || !self.regions[0].needs_reconciliation)
     }
 
     /// Returns the Regions that have lost the data of so many voters that they can never have a quorum again.
-    pub(crate) fn in_need_of_rescue(&self) -> Vec<&'static str> {
+    pub(crate) fn without_quorum(&self) -> Vec<&'static str> {
         let mut names = self.region_names();
         names.retain(|name| !self.majority(name, Node::is_intact_voter));
         names
@@ -174,7 +174,7 @@ impl Layout {
 
     /// Returns whether every Region can receive every other Region's messages.
     pub(crate) fn is_connected(&self) -> bool {
-        self.all_have_quorum() && !self.regions.iter().any(|region| region.needs_reunion)
+        self.all_have_quorum() && !self.regions.iter().any(|region| region.needs_reconciliation)
     }
 
     /// Returns whether a node must serve requests: it is a running voter with its data, and its Region has a quorum and

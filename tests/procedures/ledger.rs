@@ -1,7 +1,7 @@
 //! The promises that a cluster has made, and which of them survive a loss.
 //!
 //! A ciphertext or a revocation is promised once it is acknowledged. A restore keeps the promises from before its
-//! backup. A rescue, which rebuilds a Region from one node, and the removal of a lost Region keep those that a
+//! backup. A forced quorum, which rebuilds a Region from one node, and the removal of a lost Region keep those that a
 //! surviving node or Region has stored. The ledger assumes that a node has stored a promise only after a check has seen
 //! the node keep it, so the ledger never demands too much.
 
@@ -102,7 +102,7 @@ pub(crate) enum Change {
     /// The cluster was restored from a backup, which has this ledger.
     Restored(Ledger),
     /// Each of these nodes became the only member of its Region.
-    Rescued(Vec<Node>),
+    QuorumForced(Vec<Node>),
     RegionAdded {
         region: &'static str,
         /// The first Region, from which the new Region receives the identities.
@@ -133,7 +133,7 @@ impl Ledger {
                     promise.confirmed_nodes.clear();
                 }
             }
-            Change::Rescued(survivors) => survivors.iter().for_each(|node| self.rescue(node)),
+            Change::QuorumForced(survivors) => survivors.iter().for_each(|node| self.force_quorum(node)),
             Change::RegionAdded { region, first } => {
                 for promise in &mut self.promises {
                     if let Subject::Revocation(_) = promise.subject {
@@ -162,7 +162,7 @@ impl Ledger {
     }
 
     /// Stops assuming that the survivor's Region has anything that the survivor itself was not seen to have.
-    fn rescue(&mut self, survivor: &Node) {
+    fn force_quorum(&mut self, survivor: &Node) {
         for credential in &mut self.credentials {
             credential.known_in.remove(survivor.region);
         }

@@ -36,9 +36,9 @@ pub(crate) enum StepKind {
     RemoveRegion,
     RemoveLostRegion,
     /// Rebuilds a Region from one surviving node.
-    Rescue,
-    /// Reconnects a rescued Region to the other Regions.
-    Reunite,
+    ForceQuorum,
+    /// Reconnects a rebuilt Region to the other Regions.
+    Reconcile,
     RotateDomainKey,
     RotateCertificates,
     RotateAuthority,
@@ -64,8 +64,8 @@ impl StepKind {
         Self::AddRegion,
         Self::RemoveRegion,
         Self::RemoveLostRegion,
-        Self::Rescue,
-        Self::Reunite,
+        Self::ForceQuorum,
+        Self::Reconcile,
         Self::RotateDomainKey,
         Self::RotateCertificates,
         Self::RotateAuthority,
@@ -139,7 +139,7 @@ impl Operator {
         let layout = &self.site.layout;
         let has_authority = self.site.ca_host.is_some();
         let has_any = |filter: fn(&Node) -> bool| layout.nodes.iter().any(filter);
-        let needs_reunion = layout.regions.iter().any(|region| region.needs_reunion);
+        let needs_reconciliation = layout.regions.iter().any(|region| region.needs_reconciliation);
         let can_add_region = layout.regions.len() < 3 && self.used_regions < REGIONS.len();
         let (is_possible, weight) = match kind {
             StepKind::Backup if self.is_backup_due => (layout.all_have_quorum(), 40),
@@ -160,11 +160,11 @@ impl Operator {
             ),
             StepKind::RemoveRegion => (layout.regions.len() > 1 && layout.is_connected(), 2),
             StepKind::RemoveLostRegion => (!self.expendable_regions().is_empty(), 3),
-            StepKind::Rescue if has_any(|node| !node.is_started) => {
+            StepKind::ForceQuorum if has_any(|node| !node.is_started) => {
                 (!self.survivors().is_empty(), 4)
             }
-            StepKind::Rescue => (!self.survivors().is_empty(), 1),
-            StepKind::Reunite => (needs_reunion && layout.all_have_quorum(), 10),
+            StepKind::ForceQuorum => (!self.survivors().is_empty(), 1),
+            StepKind::Reconcile => (needs_reconciliation && layout.all_have_quorum(), 10),
             StepKind::RotateDomainKey if has_any(|node| !node.is_started) => {
                 (layout.all_have_quorum(), 2)
             }
@@ -197,10 +197,10 @@ impl Operator {
                 StepKind::StartHost,
                 has_any(|node| !node.is_started && !node.is_wiped),
             ),
-            (StepKind::Rescue, !layout.in_need_of_rescue().is_empty()),
+            (StepKind::ForceQuorum, !layout.without_quorum().is_empty()),
             (StepKind::RemoveNode, has_any(|node| node.is_wiped)),
             (StepKind::PromoteNode, has_any(|node| !node.is_voter)),
-            (StepKind::Reunite, !layout.is_connected()),
+            (StepKind::Reconcile, !layout.is_connected()),
         ];
         repairs
             .into_iter()
@@ -225,8 +225,8 @@ impl Operator {
             StepKind::AddRegion => self.add_region().await,
             StepKind::RemoveRegion => self.remove_region().await,
             StepKind::RemoveLostRegion => self.remove_lost_region().await,
-            StepKind::Rescue => self.rescue().await,
-            StepKind::Reunite => self.reunite().await,
+            StepKind::ForceQuorum => self.force_quorum().await,
+            StepKind::Reconcile => self.reconcile().await,
             StepKind::RotateDomainKey => self.rotate_domain_key().await,
             StepKind::RotateCertificates => self.rotate_certificates("").await,
             StepKind::RotateAuthority => self.rotate_authority().await,

@@ -17,7 +17,7 @@ fn copy_dir(from: &std::path::Path, to: &std::path::Path) {
 /// effect, and a log that grows with rejected messages. Also catches Regions that cannot resume after
 /// `cluster reconcile`, or that lose data which one of them still has.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_region_restored_from_an_older_copy_is_reported_and_reunited() {
+async fn a_region_restored_from_an_older_copy_is_reported_and_reconciled() {
     let spec = ClusterSpec {
         regions: vec![(FIRST_REGION, 1), (SECOND_REGION, 1)],
         ..ClusterSpec::one_region(1)
@@ -126,7 +126,7 @@ async fn a_region_restored_from_an_older_copy_is_reported_and_reunited() {
     cluster.wait_until_settled().await;
 }
 
-/// Catches a reunion that leaves a replica and its primary with different material, discards material that was used for
+/// Catches a reconciliation that leaves a replica and its primary with different material, discards material that was used for
 /// encryption, or stops at a Region that is down. Also catches a status that does not name the diverged key.
 #[tokio::test(flavor = "multi_thread")]
 async fn diverged_material_is_merged() {
@@ -192,7 +192,7 @@ async fn diverged_material_is_merged() {
     copy_dir(&older_copy, &region_dir);
     cluster.start().await;
     let ciphertext_after_restore = rotate_and_encrypt(&cluster).await;
-    // The reunion fails because a third Region is down, but it still repairs the key.
+    // The reconciliation fails because a third Region is down, but it still repairs the key.
     cluster.command(&["kill", "ap-south-1/1"]).await;
 
     let status = async || String::from_utf8(cluster.command(&["status"]).await.stdout).unwrap();

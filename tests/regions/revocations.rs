@@ -1,7 +1,7 @@
-//! Tests that revoked access stays revoked through a rescue, the removal of the first Region, and the addition of a
+//! Tests that revoked access stays revoked through a forced quorum, the removal of the first Region, and the addition of a
 //! Region.
 //!
-//! A *rescue* rebuilds a Region from one node, and loses the writes that this node missed. A *reunion*
+//! A *forced quorum* rebuilds a Region from one node, and loses the writes that this node missed. A *reconciliation*
 //! (`cluster reconcile`) recovers them from the other Regions. The first Region manages the identities.
 
 use keyrum_tests::sdk::{self, FIRST_REGION, SECOND_REGION, SdkFailure};
@@ -55,7 +55,7 @@ async fn change_identity(cluster: &Cluster, arguments: &[&str]) {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// Revokes bob's access while node 3 of a Region is down, and then rescues that Region from node 3.
+/// Revokes bob's access while node 3 of a Region is down, and then rebuilds that Region from node 3.
 async fn lose_a_revocation(region: &'static str, revocation: &[&str]) -> Cluster {
     let with_node_count = |name| (name, if name == region { 3 } else { 1 });
     let regions = [FIRST_REGION, SECOND_REGION].map(with_node_count);
@@ -67,7 +67,7 @@ async fn lose_a_revocation(region: &'static str, revocation: &[&str]) -> Cluster
     change_identity(&cluster, revocation).await;
     let is_revoked = async || list_keys(&cluster, SECOND_REGION, BOB).await == UNRECOGNIZED;
     wait::until_true("the revocation", wait::LONG, is_revoked).await;
-    // A message that is still queued would be delivered again after the rescue.
+    // A message that is still queued would be delivered again after the forced quorum.
     let is_delivered = async || {
         let mut nodes = cluster
             .status()
@@ -94,9 +94,9 @@ async fn lose_a_revocation(region: &'static str, revocation: &[&str]) -> Cluster
     cluster
 }
 
-/// Checks that the status demands a reunion, runs `cluster reconcile`, and checks that bob's key is then rejected
+/// Checks that the status demands a reconciliation, runs `cluster reconcile`, and checks that bob's key is then rejected
 /// everywhere. Returns the output of `cluster reconcile`.
-async fn reunite(cluster: &Cluster, region: &str) -> String {
+async fn reconcile(cluster: &Cluster, region: &str) -> String {
     let status = cluster.try_command(&["status", "--check"]).await;
     let text = String::from_utf8_lossy(&status.stdout);
     assert!(
@@ -107,7 +107,7 @@ async fn reunite(cluster: &Cluster, region: &str) -> String {
         text.contains(&format!("keyrum cluster reconcile {region}")),
         "{text}"
     );
-    // No Region can be removed before the reunion.
+    // No Region can be removed before the reconciliation.
     let removal = cluster
         .try_command(&["remove-region", SECOND_REGION, "--yes"])
         .await;
@@ -134,16 +134,16 @@ async fn reunite(cluster: &Cluster, region: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Catches a deleted user that survives in a rescued Region, and a status that does not show it.
+/// Catches a deleted user that survives in a rebuilt Region, and a status that does not show it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rescued_region_forgets_a_deleted_user() {
+async fn a_deleted_user_stays_deleted_after_a_forced_quorum() {
     let cluster = lose_a_revocation(SECOND_REGION, &["delete", "111122223333:user/bob"]).await;
-    reunite(&cluster, SECOND_REGION).await;
+    reconcile(&cluster, SECOND_REGION).await;
 }
 
-/// Catches a rescued first Region that accepts a change to identities before it is reconciled, or rejects it afterwards.
+/// Catches a rebuilt first Region that accepts a change to identities before it is reconciled, or rejects it afterwards.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rescued_first_region_revives_no_access_key() {
+async fn a_forced_quorum_in_the_first_region_revives_no_access_key() {
     let cluster = lose_a_revocation(FIRST_REGION, &["delete-access-key", BOB]).await;
     let change = ["create-access-key", "111122223333:user/bob"];
     let rejected = cluster.run_keyrum("identity", &change).await;
@@ -153,7 +153,7 @@ async fn a_rescued_first_region_revives_no_access_key() {
         "{rejected:?}"
     );
     assert_eq!(list_keys(&cluster, SECOND_REGION, BOB).await, UNRECOGNIZED);
-    let output = reunite(&cluster, FIRST_REGION).await;
+    let output = reconcile(&cluster, FIRST_REGION).await;
     assert!(
         output.contains("user bob of account 111122223333: updated"),
         "{output}"

@@ -228,7 +228,7 @@ impl RequestEffect {
         }
         // A key in a CloudHSM key store is backed by a key in the HSM cluster, which the record names.
         let backing = entry.events.iter().find_map(|event| match event {
-            Event::KeyStored {
+            Event::BackingKeyLinked {
                 stored,
                 cluster: Some(_),
                 ..
@@ -473,14 +473,14 @@ fn service_events(
     event: &Event,
 ) -> Vec<ServiceEvent> {
     let service_event = match event {
-        // `BackingKeyLeft` means that the HSM still holds the key, and `BackingKeyEnded` follows with the outcome.
+        // `BackingKeyCleanupQueued` means that the HSM still holds the key, and `BackingKeyCleanupFinished` follows with the outcome.
         // The deletion is recorded then, once it is known whether the backing key was destroyed.
         Event::KeyDeleted { key, .. }
-            if entry.events.contains(&Event::BackingKeyLeft { key: *key }) =>
+            if entry.events.contains(&Event::BackingKeyCleanupQueued { key: *key }) =>
         {
             return Vec::new();
         }
-        Event::BackingKeyEnded {
+        Event::BackingKeyCleanupFinished {
             key,
             store,
             cluster,
@@ -620,7 +620,7 @@ fn rotate_key_event(
 }
 
 /// Returns the automatic actions that a change to a multi-Region key represents. `SteppedUp` means that this replica
-/// became the primary, and `RecordTaken` that it applied a newer family record from the primary.
+/// became the primary, and `RecordApplied` that it applied a newer family record from the primary.
 fn family_change_events(
     region: &Region,
     state: &State,
@@ -637,8 +637,8 @@ fn family_change_events(
             .into_iter()
             .chain([update_primary_region_event(region, key)])
             .collect(),
-        FamilyChange::RecordTaken if rotated.is_some() => rotated.into_iter().collect(),
-        FamilyChange::RecordTaken if !materials.is_empty() || rotation.is_some() => {
+        FamilyChange::RecordApplied if rotated.is_some() => rotated.into_iter().collect(),
+        FamilyChange::RecordApplied if !materials.is_empty() || rotation.is_some() => {
             vec![synchronize_key_event(&family.primary, key)]
         }
         _ => Vec::new(),

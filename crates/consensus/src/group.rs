@@ -116,13 +116,13 @@ pub(crate) struct Inner {
     pub(crate) snapshots_begun: AtomicU64,
     pub(crate) readiness: crate::readiness::ReadinessMonitor,
     /// The nodes of other Regions.
-    pub(crate) neighbours: Mutex<Neighbours>,
+    pub(crate) remote_regions: Mutex<RemoteRegions>,
     /// The service's handler for deliveries from other Regions, once it is registered.
     pub(crate) receiver: Mutex<Option<Arc<dyn Receiver>>>,
 }
 
 /// The peer address and RPC client of each node of each other Region.
-pub(crate) type Neighbours = BTreeMap<Region, BTreeMap<NodeId, (String, PeerClient)>>;
+pub(crate) type RemoteRegions = BTreeMap<Region, BTreeMap<NodeId, (String, PeerClient)>>;
 
 impl Group {
     /// Returns the address on which this node listens for its peers.

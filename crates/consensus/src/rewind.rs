@@ -41,7 +41,7 @@ pub struct RewindPoint {
     history: Arc<[LogRow]>,
     /// A rewind changes neither the leader nor the known Regions, so they must still be the same.
     leader: NodeId,
-    neighbours: Vec<Region>,
+    remote_regions: Vec<Region>,
 }
 
 impl RewindPoint {
@@ -70,7 +70,7 @@ impl Group {
             encoded: EncodedState::default(),
             history: history.into(),
             leader: self.node(),
-            neighbours: self.known_regions(),
+            remote_regions: self.known_regions(),
         })
     }
 
@@ -90,7 +90,7 @@ impl Group {
             node.members().into_iter().eq(nodes.iter().map(Self::node))
                 && node.not_ready().is_none()
                 && *node.inner.leader.borrow() == Some(point.leader)
-                && node.known_regions() == point.neighbours
+                && node.known_regions() == point.remote_regions
                 && node.inner.shared.index() >= point.index
                 && node.inner.store.is_history_intact()
         })
@@ -170,6 +170,6 @@ impl Group {
 
     /// Returns the other Regions whose addresses this node has, including removed ones.
     fn known_regions(&self) -> Vec<Region> {
-        lock(&self.inner.neighbours).keys().cloned().collect()
+        lock(&self.inner.remote_regions).keys().cloned().collect()
     }
 }

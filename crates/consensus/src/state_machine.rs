@@ -153,7 +153,7 @@ fn may_queue_message(event: &Event) -> bool {
             | Event::IdentityPut { .. }
             | Event::IdentityDeleted { .. }
             | Event::IdentitiesShared { .. }
-            | Event::RegionsReunited { .. }
+            | Event::ChannelResumed { .. }
             | Event::IdentitiesMoved { .. }
             | Event::IdentityMerged { .. }
     )

@@ -17,7 +17,7 @@ use keyrum_peers::{OperatorConnector, TlsStatus};
 use keyrum_runtime::World;
 use keyrum_server::admin::bodies::{
     AddMemberRequest, AdvanceClockRequest, AppliedResponse, ClockAdvanceResult, ErrorResponse,
-    FaultsResponse, MemberRequest, RegionsResponse, ReuniteRequest, ReuniteResponse,
+    FaultsResponse, MemberRequest, RegionsResponse, ResumeChannelRequest, ResumeChannelResponse,
 };
 use keyrum_server::admin::domain_key::{
     ChangedVersion, DomainKeyAction, DomainKeyReport, KeyFilesCheck, WrappedKeys,
@@ -181,17 +181,17 @@ impl AdminClient {
             .map(|response: RegionsResponse| response.regions)
     }
 
-    /// Runs one step of *reuniting* the node's Region with the Region `other`, which makes the two Regions accept each
+    /// Runs one step of resuming the channel between the node's Region and the Region `other`, which makes the two Regions accept each
     /// other's messages again after either has lost part of its log.
     ///
     /// Without `resend`, the step renumbers the messages for that Region and returns 0. With `resend`, it resends the
     /// records of the multi-Region keys that both Regions have, and returns the number of those keys.
-    pub async fn reunite(&self, other: &Region, resend: bool) -> Result<usize, AdminError> {
-        let request = ReuniteRequest {
+    pub async fn resume_channel(&self, other: &Region, resend: bool) -> Result<usize, AdminError> {
+        let request = ResumeChannelRequest {
             with: other.clone(),
             resend,
         };
-        let ReuniteResponse { keys } = self
+        let ResumeChannelResponse { keys } = self
             .post("/regions/reunite", request, GROUP_TIMEOUT)
             .await?;
         Ok(keys)

@@ -206,7 +206,7 @@ impl RunningNode {
         let service = Service::new_multi_region(
             group.clone(),
             blueprint.keyring,
-            blueprint.neighbourhood,
+            blueprint.remote_regions,
             world.clone(),
             blueprint.service,
         );

@@ -261,10 +261,10 @@ impl Removal {
                 .iter()
                 .any(|(other, view)| other != region && view.removed.contains(region))
         };
-        // A Region that has lost writes must be reunited first, because a Region to be removed may hold the only copy
+        // A Region that has lost writes must be reconciled first, because a Region to be removed may hold the only copy
         // of the lost key material and revocations.
         if let Some(region) = reconciler
-            .regions_needing_reunion()
+            .regions_awaiting_reconciliation()
             .await?
             .iter()
             .find(|region| !is_fenced(region))

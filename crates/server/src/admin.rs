@@ -72,7 +72,7 @@ pub use recovery::{Chunk, RecoveryRequest, recovery_body, recovery_record};
 
 use self::bodies::{
     AddMemberRequest, AdvanceClockRequest, AppliedResponse, ClockAdvanceResult, ErrorResponse,
-    MemberRequest, RegionsResponse, ReuniteRequest, ReuniteResponse,
+    MemberRequest, RegionsResponse, ResumeChannelRequest, ResumeChannelResponse,
 };
 use self::keys::KeyListQuery;
 use crate::audit::Auditor;
@@ -259,20 +259,20 @@ impl Admin {
                 }))
             }
             (&Method::POST, "/regions") => {
-                let known = self.service.look_up_neighbours().await;
+                let known = self.service.look_up_remote_regions().await;
                 let regions = known.iter().map(ToString::to_string).collect();
                 Ok(json!(RegionsResponse { regions }))
             }
             (&Method::POST, "/regions/reunite") => {
-                let ReuniteRequest {
+                let ResumeChannelRequest {
                     with: other_region,
                     resend,
                 } = parse_body(body)?;
                 let resent_keys = match resend {
                     true => self.service.resend_shared_keys(&other_region).await?,
-                    false => self.service.reunite(&other_region).await.map(|()| 0)?,
+                    false => self.service.resume_channel(&other_region).await.map(|()| 0)?,
                 };
-                Ok(json!(ReuniteResponse { keys: resent_keys }))
+                Ok(json!(ResumeChannelResponse { keys: resent_keys }))
             }
             (&Method::POST, "/recovery") => {
                 recovery::respond(&self.service, &parse_body(body)?).await

@@ -52,8 +52,8 @@ pub use identities::{
 };
 pub use keyrum_crypto::{AttestationRoots, EncryptionContext};
 pub use keyrum_state::POLICY_NAME;
-pub use multi_region::neighbours::{
-    DiscoveredNeighbours, NeighbourConfig, NeighbourLookup, RegionAddresses,
+pub use multi_region::remote_regions::{
+    DiscoveredRegions, RemoteRegionConfig, RemoteRegionLookup, RegionAddresses,
 };
 pub use operations::agreement::{
     DecapsulateInput, DecapsulateOutput, DeriveSharedSecretInput, DeriveSharedSecretOutput,
@@ -223,17 +223,17 @@ impl Service {
     pub fn new_multi_region(
         group: Group,
         keyring: DomainKeyring,
-        neighbours: NeighbourConfig,
+        remote_regions: RemoteRegionConfig,
         world: World,
         settings: Settings,
     ) -> Self {
-        Self::build(group, keyring, Some(neighbours), world, settings)
+        Self::build(group, keyring, Some(remote_regions), world, settings)
     }
 
     fn build(
         group: Group,
         keyring: DomainKeyring,
-        neighbours: Option<NeighbourConfig>,
+        remote_regions: Option<RemoteRegionConfig>,
         world: World,
         settings: Settings,
     ) -> Self {
@@ -253,7 +253,7 @@ impl Service {
             hold: TransientHold::new(settings.hold_transient),
             settings,
             materials: MaterialCache::new(MATERIALS_MAX, MATERIALS_BYTES_MAX),
-            couriers: Couriers::new(neighbours),
+            couriers: Couriers::new(remote_regions),
             is_admitted: AtomicBool::new(true),
             caught_up_after: tokio::sync::watch::Sender::new(identities::fallback::FIRST_ABSENCE),
             backups: backup::Backups::default(),
@@ -331,7 +331,7 @@ impl Service {
         drop(span);
         match mode == ReadMode::Eventual || state.credentials_are_valid(&ctx.caller) {
             true => Ok(state),
-            false => Err(Refusal::CredentialsEnded.into()),
+            false => Err(Refusal::CredentialsInvalid.into()),
         }
     }
 
@@ -433,9 +433,9 @@ impl Service {
         // A secret would be lost if this node's copy of the domain key differs from the one that the log records.
         if may_need_resealing && let Some(version) = self.mismatched_active_version(&state) {
             let active_version = state.active_domain_key_version();
-            return Err(Refusal::SealingRetired {
+            return Err(Refusal::DomainKeyRetired {
                 version,
-                seals: active_version,
+                active_version,
             }
             .into());
         }
@@ -445,8 +445,8 @@ impl Service {
         let policies = PolicyTexts::of(&command);
         let mut applied = group.propose(caller, now, command).await?;
         if let (
-            Err(Refusal::SealingRetired {
-                seals: active_version,
+            Err(Refusal::DomainKeyRetired {
+                active_version,
                 ..
             }),
             Some((caller, mut command)),

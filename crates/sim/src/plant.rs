@@ -68,7 +68,7 @@ const NAMES: [(&str, PlantedBug); 31] = [
     ("external-key-shared", in_code(Bug::ExternalKeyShared)),
     ("renewal-unseen", in_code(Bug::RenewalUnseen)),
     ("terms-compared", in_code(Bug::TermsCompared)),
-    ("reunion-only-resends", in_code(Bug::ReunionOnlyResends)),
+    ("reunion-only-resends", in_code(Bug::ReconcileOnlyResends)),
     ("late-votes-dropped", in_code(Bug::LateVotesDropped)),
     ("snapshots-stop", in_code(Bug::SnapshotsStop)),
     ("damaged-snapshots", in_code(Bug::DamagedSnapshots)),
@@ -109,7 +109,7 @@ impl PlantedBug {
                 | Bug::StepUpBeforeStepDown
                 | Bug::RotateUnconfirmed
                 | Bug::OldMessagesDropped
-                | Bug::ReunionOnlyResends,
+                | Bug::ReconcileOnlyResends,
             ) => 3,
             _ => 1,
         }

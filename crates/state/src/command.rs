@@ -415,7 +415,7 @@ pub enum Command {
         /// The custom key store.
         store: KeyStoreId,
     },
-    /// Starts to connect a custom key store. A node then makes the connection, and proposes `SettleKeyStore`.
+    /// Starts to connect a custom key store. A node then makes the connection, and proposes `FinishKeyStoreAttempt`.
     ConnectCustomKeyStore {
         /// The custom key store.
         store: KeyStoreId,
@@ -428,7 +428,7 @@ pub enum Command {
         store: KeyStoreId,
     },
     /// Records the result of a ConnectCustomKeyStore or DisconnectCustomKeyStore attempt. Internal.
-    SettleKeyStore {
+    FinishKeyStoreAttempt {
         /// The custom key store.
         store: KeyStoreRef,
         /// The number of the attempt that has finished.
@@ -437,7 +437,7 @@ pub enum Command {
         failure: Option<ConnectionError>,
     },
     /// Creates a key in a custom key store. The API operation is CreateKey.
-    CreateStoredKey {
+    CreateKeyInStore {
         /// The new key's ID.
         key: KeyId,
         /// The origin: `AWS_CLOUDHSM` or `EXTERNAL_KEY_STORE`.
@@ -458,12 +458,12 @@ pub enum Command {
         external: Option<String>,
     },
     /// Records the result of destroying the HSM keys of deleted KMS keys. Internal.
-    EndBackingKeys {
+    FinishBackingKeyCleanup {
         /// Each deleted KMS key, with whether its HSM key was destroyed. At most [`crate::BACKING_KEYS_MAX`] entries.
         ended: Vec<(KeyRef, bool)>,
     },
     /// Resumes the exchange of messages with another Region after one of the two lost part of its log. Internal.
-    ReuniteRegions {
+    ResumeChannel {
         /// The other Region.
         with: Region,
         /// The sequence number of the last message that the other Region has received from this one.
@@ -473,7 +473,7 @@ pub enum Command {
         acknowledged: u64,
     },
     /// Resends multi-Region keys to a Region that lost part of its log. Internal.
-    TellAgain {
+    ResendKeys {
         /// The Region that lost part of its log.
         to: Region,
         /// The keys to resend, at most [`crate::RESEND_KEYS_MAX`].
@@ -614,11 +614,11 @@ impl Command {
             Self::DeleteCustomKeyStore { .. } => "DeleteCustomKeyStore",
             Self::ConnectCustomKeyStore { .. } => "ConnectCustomKeyStore",
             Self::DisconnectCustomKeyStore { .. } => "DisconnectCustomKeyStore",
-            Self::SettleKeyStore { .. } => "SettleKeyStore",
-            Self::CreateStoredKey { .. } => "CreateKey",
-            Self::EndBackingKeys { .. } => "EndBackingKeys",
-            Self::ReuniteRegions { .. } => "ReuniteRegions",
-            Self::TellAgain { .. } => "TellAgain",
+            Self::FinishKeyStoreAttempt { .. } => "SettleKeyStore",
+            Self::CreateKeyInStore { .. } => "CreateKey",
+            Self::FinishBackingKeyCleanup { .. } => "EndBackingKeys",
+            Self::ResumeChannel { .. } => "ReuniteRegions",
+            Self::ResendKeys { .. } => "TellAgain",
             Self::Recover { .. } => "Recover",
             Self::DeferMessages { .. } => "DeferMessages",
         }

@@ -67,9 +67,9 @@ pub(crate) fn require_active_version(state: &State, command: &Command) -> Result
         .sealed_secrets()
         .filter_map(SealedMaterial::domain_key_version);
     match versions.find(|version| *version != active_version) {
-        Some(version) => Err(Refusal::SealingRetired {
+        Some(version) => Err(Refusal::DomainKeyRetired {
             version,
-            seals: active_version,
+            active_version,
         }),
         None => Ok(()),
     }

@@ -205,7 +205,7 @@ pub enum Event {
         sent: Vec<(Region, Message)>,
     },
     /// A message from another Region was applied. The events that it caused follow this one.
-    MessageTaken {
+    MessageApplied {
         /// The sending Region.
         from: Region,
         /// The message's sequence number.
@@ -316,7 +316,7 @@ pub enum Event {
         with: Region,
     },
     /// An identity was created, replaced or deleted by an update from the identities' home Region.
-    IdentityHeard {
+    IdentityReplicated {
         /// The home Region.
         from: Region,
         /// The update, with its secrets sealed for this Region.
@@ -388,7 +388,7 @@ pub enum Event {
         store: KeyStore,
     },
     /// A key that this command created was linked to its backing key in a custom key store.
-    KeyStored {
+    BackingKeyLinked {
         /// The key.
         key: KeyRef,
         /// The store, and the name of the backing key.
@@ -397,12 +397,12 @@ pub enum Event {
         cluster: Option<String>,
     },
     /// A KMS key in a CloudHSM key store is about to be deleted, so its HSM key was added to the cleanup list.
-    BackingKeyLeft {
+    BackingKeyCleanupQueued {
         /// The KMS key.
         key: KeyRef,
     },
     /// The HSM key of a deleted KMS key was removed from the cleanup list. A node has destroyed it or given up.
-    BackingKeyEnded {
+    BackingKeyCleanupFinished {
         /// The deleted KMS key.
         key: KeyRef,
         /// The custom key store that held the key.
@@ -413,7 +413,7 @@ pub enum Event {
         destroyed: bool,
     },
     /// This Region resumed the exchange of messages with another Region, after one of the two lost part of its log.
-    RegionsReunited {
+    ChannelResumed {
         /// The other Region.
         with: Region,
         /// The sequence number of the last message that the other Region has received from this one.
@@ -488,9 +488,9 @@ impl Event {
             | Self::ImportsShared { key, .. }
             | Self::GrantRetired { key, .. }
             | Self::GrantRevoked { key, .. }
-            | Self::KeyStored { key, .. }
-            | Self::BackingKeyLeft { key }
-            | Self::BackingKeyEnded { key, .. }
+            | Self::BackingKeyLinked { key, .. }
+            | Self::BackingKeyCleanupQueued { key }
+            | Self::BackingKeyCleanupFinished { key, .. }
             | Self::MaterialsMerged { key, .. }
             | Self::FamilyChanged { key, .. } => vec![*key],
             Self::GrantCreated { grant } => vec![grant.key],
@@ -508,8 +508,8 @@ impl Event {
             | Self::IdentityPut { .. }
             | Self::IdentityDeleted { .. }
             | Self::IdentitiesShared { .. }
-            | Self::IdentityHeard { .. }
-            | Self::MessageTaken { .. }
+            | Self::IdentityReplicated { .. }
+            | Self::MessageApplied { .. }
             | Self::DomainKeyAnnounced { .. }
             | Self::DomainKeyConfirmed { .. }
             | Self::DomainKeyActivated { .. }
@@ -521,7 +521,7 @@ impl Event {
             | Self::KeyStoreUpdated { .. }
             | Self::KeyStoreConnectionChanged { .. }
             | Self::KeyStoreDeleted { .. }
-            | Self::RegionsReunited { .. }
+            | Self::ChannelResumed { .. }
             | Self::RegionRemoved { .. }
             | Self::IdentitiesMoved { .. }
             | Self::DrainCanceled
@@ -548,12 +548,12 @@ pub enum FamilyChange {
         region: Region,
     },
     /// A replica was deleted, and the primary removed it from the roster.
-    ReplicaGone {
+    ReplicaDeleted {
         /// The replica's Region.
         region: Region,
     },
     /// This replica applied a newer record from the primary.
-    RecordTaken,
+    RecordApplied,
     /// The primary requested a change of primary Region.
     MoveRequested {
         /// The new primary Region.
@@ -565,7 +565,7 @@ pub enum FamilyChange {
         from: Region,
     },
     /// The replica rejected the request to become the primary, so the primary Region is unchanged.
-    MoveRefused {
+    MoveRejected {
         /// The Region that rejected the request.
         to: Region,
     },

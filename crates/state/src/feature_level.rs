@@ -31,7 +31,7 @@ use crate::{
     Outcome, REVOCATION_LEVEL, Refusal, State, identity,
 };
 
-/// The maximum number of keys in one `TellAgain` command. Each key is resent as a record with all of its material.
+/// The maximum number of keys in one `ResendKeys` command. Each key is resent as a record with all of its material.
 pub const RESEND_KEYS_MAX: usize = 64;
 
 /// Decides `RaiseFeatureLevel`.

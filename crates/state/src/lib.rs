@@ -204,7 +204,7 @@ pub fn decide(
     let api_call = || {
         let caller = require_caller(caller, action)?;
         if state.uses_revised_rules() && !state.credentials_are_valid(caller) {
-            return Err(Refusal::CredentialsEnded);
+            return Err(Refusal::CredentialsInvalid);
         }
         recovery::require_not_removed(state, state.region())?;
         Ok(Call {
@@ -341,15 +341,15 @@ pub fn decide(
             require_internal(caller, action)?;
             messaging::channel::defer(state, to, numbers)
         }
-        Command::ReuniteRegions {
+        Command::ResumeChannel {
             with,
             received,
             acknowledged,
         } => {
             require_internal(caller, action)?;
-            messaging::channel::reunite(state, with, *received, *acknowledged)
+            messaging::channel::resume_channel(state, with, *received, *acknowledged)
         }
-        Command::TellAgain { to, keys } => {
+        Command::ResendKeys { to, keys } => {
             require_internal(caller, action)?;
             multi_region::resend_keys(state, to, keys)
         }
@@ -494,7 +494,7 @@ pub fn decide(
         Command::DisconnectCustomKeyStore { store } => {
             operations::key_store::disconnect(api_call()?, *store)
         }
-        Command::SettleKeyStore {
+        Command::FinishKeyStoreAttempt {
             store,
             attempt,
             failure,
@@ -502,7 +502,7 @@ pub fn decide(
             require_internal(caller, action)?;
             operations::key_store::record_attempt_result(state, *store, *attempt, *failure)
         }
-        Command::CreateStoredKey {
+        Command::CreateKeyInStore {
             key,
             origin,
             description,
@@ -526,7 +526,7 @@ pub fn decide(
             };
             operations::key_store::create_key(api_call()?, new, *store, external.as_deref())
         }
-        Command::EndBackingKeys { ended } => {
+        Command::FinishBackingKeyCleanup { ended } => {
             require_internal(caller, action)?;
             operations::key_store::finish_backing_key_cleanup(state, ended)
         }
@@ -564,9 +564,9 @@ fn evolve(state: &mut State, event: &Event) {
         | Event::MaterialsMerged { .. } => {
             multi_region::evolve_family(state, event);
         }
-        Event::MessageTaken { .. }
+        Event::MessageApplied { .. }
         | Event::MessagesDelivered { .. }
-        | Event::RegionsReunited { .. } => {
+        | Event::ChannelResumed { .. } => {
             messaging::channel::evolve_channel(state, event);
         }
         Event::RegionRemoved { .. }
@@ -585,7 +585,7 @@ fn evolve(state: &mut State, event: &Event) {
         Event::IdentityPut { .. }
         | Event::IdentityDeleted { .. }
         | Event::IdentitiesShared { .. }
-        | Event::IdentityHeard { .. }
+        | Event::IdentityReplicated { .. }
         | Event::IdentityMerged { .. } => identity::evolve(state, event),
         Event::DomainKeyAnnounced { .. }
         | Event::DomainKeyConfirmed { .. }
@@ -598,9 +598,9 @@ fn evolve(state: &mut State, event: &Event) {
         | Event::KeyStoreUpdated { .. }
         | Event::KeyStoreConnectionChanged { .. }
         | Event::KeyStoreDeleted { .. }
-        | Event::KeyStored { .. }
-        | Event::BackingKeyLeft { .. }
-        | Event::BackingKeyEnded { .. } => operations::key_store::evolve(state, event),
+        | Event::BackingKeyLinked { .. }
+        | Event::BackingKeyCleanupQueued { .. }
+        | Event::BackingKeyCleanupFinished { .. } => operations::key_store::evolve(state, event),
     }
 }
 

@@ -182,7 +182,7 @@ pub enum Refusal {
     },
     /// A replica cannot be created in the primary's own Region.
     #[error("the primary of key {} is already in that Region", key.id)]
-    PrimaryIsThere {
+    ReplicaInPrimaryRegion {
         /// The key.
         key: KeyRef,
     },
@@ -196,7 +196,7 @@ pub enum Refusal {
     },
     /// The multi-Region key has no replica in the Region.
     #[error("key {} has no replica in {region}", key.id)]
-    NoReplicaThere {
+    NoSuchReplica {
         /// The key.
         key: KeyRef,
         /// The replica's Region.
@@ -375,7 +375,7 @@ pub enum Refusal {
     },
     /// Identities can be changed only in their home Region.
     #[error("identities can be changed only in {home}; send the request to that Region")]
-    IdentitiesLedElsewhere {
+    NotHomeRegion {
         /// The home Region.
         home: Region,
     },
@@ -425,13 +425,13 @@ pub enum Refusal {
     /// not active.
     #[error(
         "the secret in the request is encrypted under domain key version {version}, but the active version is \
-         {seals}. Nothing was changed"
+         {active_version}. Nothing was changed"
     )]
-    SealingRetired {
+    DomainKeyRetired {
         /// The version that the secret is sealed under.
         version: u32,
         /// The active version.
-        seals: u32,
+        active_version: u32,
     },
     /// A version of the domain key is not at the stage that the command requires.
     #[error("version {version} of the domain key is {}", stage.map_or("unknown", DomainKeyStage::name))]
@@ -473,7 +473,7 @@ pub enum Refusal {
     },
     /// The caller's access key or session was valid when the request was authenticated, but has been revoked since.
     #[error("the caller's credentials have expired or were revoked")]
-    CredentialsEnded,
+    CredentialsInvalid,
     /// The caller's account has no custom key store with this ID.
     #[error("custom key store {store} does not exist")]
     NoSuchKeyStore {

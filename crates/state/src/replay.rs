@@ -80,7 +80,7 @@ impl Replay {
             // These concern several keys, or keys that no longer exist.
             Event::KeyUsesRecorded { .. }
             | Event::MessagesSent { .. }
-            | Event::BackingKeyEnded { .. } => {
+            | Event::BackingKeyCleanupFinished { .. } => {
                 if !is_full_replay {
                     return Ok(());
                 }

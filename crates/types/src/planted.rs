@@ -69,7 +69,7 @@ pub enum Bug {
     TermsCompared,
     /// After a Region has lost part of its log, the other Regions only resend their family records, and nothing merges
     /// key material.
-    ReunionOnlyResends,
+    ReconcileOnlyResends,
     /// A candidate ignores a vote that arrives after half the election timeout.
     LateVotesDropped,
     /// A node requests no further snapshot once it has one.

@@ -38,8 +38,8 @@ impl Backup {
                 ))
             };
             if let Some(source) = nodes.into_iter().find(is_source) {
-                self.layout.region_mut(region).needs_reunion = true;
-                self.ledger.apply(Change::Rescued(vec![source]));
+                self.layout.region_mut(region).needs_reconciliation = true;
+                self.ledger.apply(Change::QuorumForced(vec![source]));
             } else if contents.contains(&format!("{region} is omitted")) {
                 self.layout.regions.retain(|other| other.name != region);
                 self.ledger.apply(Change::RegionRemoved {

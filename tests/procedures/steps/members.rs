@@ -1,4 +1,4 @@
-//! Steps that add a node to a Region, remove one, or rescue a Region from a single node.
+//! Steps that add a node to a Region, remove one, or rebuild a Region from a single node.
 
 use super::{Operator, StepResult, choose};
 use crate::command::{CommandError, or_already_done};
@@ -130,14 +130,14 @@ impl Operator {
         layout.select(|node| node.is_intact_voter() && voters(node.region).len() > 1)
     }
 
-    /// Rescues the Regions that have permanently lost their quorum. If there are none, destroys all but one node of
-    /// some Region, and rescues that Region.
-    pub(super) async fn rescue(&mut self) -> StepResult {
+    /// Rebuilds the Regions that have permanently lost their quorum. If there are none, destroys all but one node of
+    /// some Region, and rebuilds that Region.
+    pub(super) async fn force_quorum(&mut self) -> StepResult {
         let mut candidates = self.survivors();
-        // A node that is down has missed writes, so its rescue loses the most.
+        // A node that is down has missed writes, so a quorum of that node loses the most.
         self.rng.shuffle(&mut candidates);
         candidates.sort_by_key(|node| node.is_started);
-        let mut regions = self.site.layout.in_need_of_rescue();
+        let mut regions = self.site.layout.without_quorum();
         if regions.is_empty() {
             regions.push(candidates[0].region);
         }
@@ -159,9 +159,9 @@ impl Operator {
             self.site
                 .start_supervisor()
                 .await
-                .expect("a rescued cluster starts");
+                .expect("a rebuilt cluster starts");
         }
-        Ok(Change::Rescued(survivors))
+        Ok(Change::QuorumForced(survivors))
     }
 
     /// Destroys the other nodes of the survivor's Region, and runs `cluster force-quorum` to make the survivor its only
@@ -181,13 +181,13 @@ impl Operator {
                 survivor.name,
                 lost.join(",")
             );
-            let rescue = self.site.command(survivor.host, &line);
+            let force_quorum = self.site.command(survivor.host, &line);
             let Err(CommandError(reason)) =
-                rescue.run_with_random_interruption(&mut self.rng).await
+                force_quorum.run_with_random_interruption(&mut self.rng).await
             else {
                 break;
             };
-            assert!(attempt < 4, "the rescue keeps failing: {reason}");
+            assert!(attempt < 4, "the forced quorum keeps failing: {reason}");
             // The survivor may have missed membership changes. The error then names the voters that it knows.
             if reason.contains("the voters are ") {
                 lost.clear();
@@ -212,6 +212,6 @@ impl Operator {
         {
             node.is_voter = false;
         }
-        self.site.layout.region_mut(survivor.region).needs_reunion = true;
+        self.site.layout.region_mut(survivor.region).needs_reconciliation = true;
     }
 }

@@ -1,4 +1,4 @@
-//! Steps that add and remove Regions, and that reunite a Region with the others after it was rebuilt from one node.
+//! Steps that add and remove Regions, and that reconcile a Region with the others after it was rebuilt from one node.
 
 use super::{Operator, StepResult, choose, random_size};
 use crate::layout::{Node, REGIONS, Region, address, ports};
@@ -110,18 +110,18 @@ impl Operator {
         Change::RegionRemoved { region, is_drained }
     }
 
-    pub(super) async fn reunite(&mut self) -> StepResult {
-        let rescued = self
+    pub(super) async fn reconcile(&mut self) -> StepResult {
+        let unreconciled = self
             .site
             .layout
             .regions
             .iter()
-            .filter(|region| region.needs_reunion);
-        let region = choose(rescued, &mut self.rng).name;
+            .filter(|region| region.needs_reconciliation);
+        let region = choose(unreconciled, &mut self.rng).name;
         self.run_on_random_host(&format!("cluster reconcile {region}"))
             .await?;
         for region in &mut self.site.layout.regions {
-            region.needs_reunion = false;
+            region.needs_reconciliation = false;
         }
         Ok(Change::None)
     }

@@ -31,7 +31,7 @@ async fn follower(timing: Timing) -> Group {
         node: NODE,
         listen: "127.0.0.1:0".to_owned(),
         peers: BTreeMap::new(),
-        neighbours: BTreeMap::new(),
+        remote_regions: BTreeMap::new(),
         bootstrap: false,
         snapshot_every: 1000,
         timing,

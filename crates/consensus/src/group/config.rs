@@ -23,8 +23,8 @@ pub struct GroupConfig {
     /// need no entry.
     pub peers: BTreeMap<NodeId, String>,
     /// The other Regions of the cluster, with the peer addresses of their nodes at startup.
-    /// [`Group::set_neighbours`](crate::Group::set_neighbours) updates them later.
-    pub neighbours: BTreeMap<Region, BTreeMap<NodeId, String>>,
+    /// [`Group::set_remote_regions`](crate::Group::set_remote_regions) updates them later.
+    pub remote_regions: BTreeMap<Region, BTreeMap<NodeId, String>>,
     /// Whether the nodes in `peers` bootstrap the group if it does not exist yet. False for a node that is added later.
     pub bootstrap: bool,
     /// A snapshot is taken after this many log entries, or after a quarter as many as there are keys,

@@ -203,7 +203,7 @@ impl Group {
             snapshot_requested: watch::Sender::new(0),
             snapshots_begun: AtomicU64::new(0),
             readiness: readiness::ReadinessMonitor::default(),
-            neighbours: Mutex::default(),
+            remote_regions: Mutex::default(),
             receiver: Mutex::new(None),
         });
         // Start the peer listener and the background tasks.
@@ -245,7 +245,7 @@ impl Group {
 
         // Bootstrap the group, or find out whether this node may join the existing one.
         let group = Self { inner };
-        group.set_neighbours(&group.inner.config.neighbours);
+        group.set_remote_regions(&group.inner.config.remote_regions);
         if is_multi_host {
             let (inner, closing) = (group.inner.clone(), group.inner.closing.subscribe());
             group

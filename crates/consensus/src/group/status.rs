@@ -278,7 +278,7 @@ impl Group {
             region_clock: view.state.clock(),
             clock_offset_ms: view.state.clock_offset_ms(),
             channels: self
-                .neighbours()
+                .remote_regions()
                 .iter()
                 .map(|to| channel_status(&view.state, to))
                 .collect(),

@@ -28,7 +28,7 @@ async fn start(node: NodeId) -> Group {
         node,
         listen: "127.0.0.1:0".to_owned(),
         peers: BTreeMap::from([(node, "127.0.0.1:0".to_owned())]),
-        neighbours: BTreeMap::new(),
+        remote_regions: BTreeMap::new(),
         bootstrap: node == 1,
         snapshot_every: 1000,
         timing: Default::default(),

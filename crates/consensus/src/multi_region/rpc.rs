@@ -1,6 +1,6 @@
 //! Sends and serves the RPCs between Regions.
 //!
-//! A *courier* is the task on a Region's leader that delivers messages to another Region, a *neighbour*. A node of
+//! A *courier* is the task on a Region's leader that delivers messages to a remote Region. A node of
 //! another Region may only deliver messages, and query whether the *identities* (the declared accounts, users and
 //! roles) have been sent to its Region; every other RPC is rejected. This module does not interpret the messages. It
 //! passes them to the [`Receiver`] that the service registers.
@@ -28,9 +28,9 @@ impl Group {
     }
 
     /// Returns the other Regions of the cluster, except those that were removed.
-    pub fn neighbours(&self) -> Vec<Region> {
+    pub fn remote_regions(&self) -> Vec<Region> {
         let state = self.state();
-        let known = lock(&self.inner.neighbours);
+        let known = lock(&self.inner.remote_regions);
         known
             .keys()
             .filter(|region| !state.is_removed(region))
@@ -43,17 +43,17 @@ impl Group {
         if self.state().is_removed(region) {
             return Vec::new();
         }
-        let neighbours = lock(&self.inner.neighbours);
-        let nodes = neighbours.get(region).into_iter().flatten();
+        let remote_regions = lock(&self.inner.remote_regions);
+        let nodes = remote_regions.get(region).into_iter().flatten();
         nodes.map(|(node, _)| *node).collect()
     }
 
     /// Updates the peer addresses of the nodes of the given Regions. A node whose address is unchanged keeps its
     /// connection.
-    pub fn set_neighbours(&self, addresses: &BTreeMap<Region, BTreeMap<NodeId, String>>) {
-        let mut neighbours = lock(&self.inner.neighbours);
+    pub fn set_remote_regions(&self, addresses: &BTreeMap<Region, BTreeMap<NodeId, String>>) {
+        let mut remote_regions = lock(&self.inner.remote_regions);
         for (region, addresses) in addresses {
-            let known = neighbours.entry(region.clone()).or_default();
+            let known = remote_regions.entry(region.clone()).or_default();
             known.retain(|node, (addr, _)| addresses.get(node) == Some(addr));
             for (node, addr) in addresses {
                 known.entry(*node).or_insert_with(|| {
@@ -68,8 +68,8 @@ impl Group {
 
     /// Closes the connections to another Region's nodes, once their calls have ended.
     pub fn disconnect_from(&self, region: &Region) {
-        let neighbours = lock(&self.inner.neighbours);
-        for (_, client) in neighbours
+        let remote_regions = lock(&self.inner.remote_regions);
+        for (_, client) in remote_regions
             .get(region)
             .into_iter()
             .flat_map(BTreeMap::values)
@@ -121,8 +121,8 @@ impl Group {
             reason,
         };
         let peer = {
-            let neighbours = lock(&self.inner.neighbours);
-            let nodes = neighbours.get(region);
+            let remote_regions = lock(&self.inner.remote_regions);
+            let nodes = remote_regions.get(region);
             nodes
                 .and_then(|nodes| nodes.get(&node))
                 .map(|(_, client)| client.clone())
@@ -222,17 +222,17 @@ mod tests {
         .unwrap()
     }
 
-    /// Starts node 1, the only node of a Region. `neighbour` is another Region and the address of its node 1.
-    async fn start(dir: &Path, region: &str, neighbour: Option<(&str, String)>) -> Group {
-        let neighbour =
-            neighbour.map(|(region, addr)| (region.parse().unwrap(), BTreeMap::from([(1, addr)])));
+    /// Starts node 1, the only node of a Region. `remote` is another Region and the address of its node 1.
+    async fn start(dir: &Path, region: &str, remote: Option<(&str, String)>) -> Group {
+        let remote =
+            remote.map(|(region, addr)| (region.parse().unwrap(), BTreeMap::from([(1, addr)])));
         let config = GroupConfig {
             cluster_id: CLUSTER_ID.to_owned(),
             region: region.parse().unwrap(),
             node: 1,
             listen: "127.0.0.1:0".to_owned(),
             peers: BTreeMap::from([(1, "127.0.0.1:0".to_owned())]),
-            neighbours: neighbour.into_iter().collect(),
+            remote_regions: remote.into_iter().collect(),
             bootstrap: true,
             snapshot_every: 1000,
             timing: Default::default(),
@@ -285,9 +285,9 @@ mod tests {
                 .await
                 .is_err()
         );
-        // Once node 3 has replaced node 1 as the neighbour's node, a delivery to node 1 fails.
+        // Once node 3 has replaced node 1 as the remote Region's node, a delivery to node 1 fails.
         let others = BTreeMap::from([(region.clone(), BTreeMap::from([(3, addr.clone())]))]);
-        remote.set_neighbours(&others);
+        remote.set_remote_regions(&others);
         assert_eq!(remote.nodes_of(&region), [3]);
         assert!(
             remote

@@ -28,7 +28,7 @@ async fn start(node: NodeId, peers: &BTreeMap<NodeId, String>, world: World) -> 
         node,
         listen: peers[&node].clone(),
         peers: peers.clone(),
-        neighbours: BTreeMap::new(),
+        remote_regions: BTreeMap::new(),
         bootstrap: true,
         snapshot_every: 1000,
         timing: Default::default(),

@@ -136,7 +136,7 @@ impl Cluster {
             node,
             listen,
             peers: self.peers.clone(),
-            neighbours: BTreeMap::new(),
+            remote_regions: BTreeMap::new(),
             bootstrap: self.peers.contains_key(&node),
             snapshot_every: self.snapshot_every,
             timing: self.timing,

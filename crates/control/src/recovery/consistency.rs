@@ -78,7 +78,7 @@ pub async fn compare(
     // Look for Regions that have diverged. The problems so far only name Regions that were skipped.
     let skipped_region_count = problems.len();
     if has_identity_versions {
-        problems.extend(reconciler.regions_needing_reunion().await?.iter().map(|region| {
+        problems.extend(reconciler.regions_awaiting_reconciliation().await?.iter().map(|region| {
             format!("{region} has lost writes that another Region has seen; run `keyrum cluster reconcile {region}`")
         }));
     }

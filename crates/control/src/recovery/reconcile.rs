@@ -133,15 +133,15 @@ impl Reconciler {
         other: &Region,
         resend: bool,
     ) -> Result<(), AdminError> {
-        // The modes of `AdminClient::reunite`.
+        // The modes of `AdminClient::resume_channel`.
         const RENUMBER: bool = false;
         const RESEND: bool = true;
 
         let (admin, other_admin) = (&self.regions[region], &self.regions[other]);
-        admin.reunite(other, RENUMBER).await?;
-        other_admin.reunite(region, RENUMBER).await?;
+        admin.resume_channel(other, RENUMBER).await?;
+        other_admin.resume_channel(region, RENUMBER).await?;
         if resend {
-            other_admin.reunite(region, RESEND).await?;
+            other_admin.resume_channel(region, RESEND).await?;
         }
         Ok(())
     }

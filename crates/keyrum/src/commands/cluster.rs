@@ -22,7 +22,7 @@ use keyrum_node::data::NodePlacement;
 use keyrum_node::output;
 use keyrum_node::topology::Topology;
 use keyrum_operator::backup::{self, BackupFormat, RestoreAction};
-use keyrum_operator::recovery::{divergence_marker, rescue, reunion};
+use keyrum_operator::recovery::{divergence_marker, force_quorum, reconcile};
 use keyrum_operator::region_removal::{self, Removal};
 use serde_json::json;
 use tokio::time::Instant;
@@ -67,7 +67,7 @@ pub(crate) async fn run(command: Cluster) -> Result<ExitCode, Failure> {
             divergence_marker::run(&selection::data_dir(&selector).await?)?
         }
         Cluster::ForceQuorum(args) => {
-            rescue::run(
+            force_quorum::run(
                 selection::refreshed_data_dir(&args.cluster).await?,
                 &args.node,
                 &args.lost,
@@ -75,7 +75,7 @@ pub(crate) async fn run(command: Cluster) -> Result<ExitCode, Failure> {
             .await?
         }
         Cluster::Reconcile(args) => {
-            reunion::run(
+            reconcile::run(
                 selection::running_cluster(&args.cluster).await?,
                 &args.region,
             )

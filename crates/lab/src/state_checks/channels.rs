@@ -106,7 +106,7 @@ fn subject(message: &Message) -> Subject {
         Message::Tombstone { .. } | Message::Ended { .. } => Subject::Tombstone(key),
         Message::Identity(_)
         | Message::MoveRequest { .. }
-        | Message::MoveAnswer { .. }
+        | Message::MoveResponse { .. }
         | Message::Contribution { .. }
         | Message::ImportedRecord { .. } => Subject::NeverReplaced,
     }
@@ -156,7 +156,7 @@ impl ChannelHistory {
                     self.outboxes.entry(to.clone()).or_default().send(message);
                 }
             }
-            Event::MessageTaken { from, number } => {
+            Event::MessageApplied { from, number } => {
                 self.applied.entry(from.clone()).or_default().push(*number);
             }
             Event::MessagesDelivered { to, through } => {
@@ -286,7 +286,7 @@ mod tests {
     }
 
     fn applied_event(number: u64) -> Event {
-        Event::MessageTaken {
+        Event::MessageApplied {
             from: region("us-east-1"),
             number,
         }

@@ -44,7 +44,7 @@ where
                     }
                     Event::FamilyChanged {
                         key,
-                        change: FamilyChange::ReplicaGone { region },
+                        change: FamilyChange::ReplicaDeleted { region },
                         family,
                         ..
                     } => {
@@ -141,7 +141,7 @@ mod tests {
             let notification = vec![
                 Event::FamilyChanged {
                     key,
-                    change: FamilyChange::ReplicaGone {
+                    change: FamilyChange::ReplicaDeleted {
                         region: replica_region.clone(),
                     },
                     family: family.clone(),

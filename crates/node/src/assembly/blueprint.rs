@@ -15,7 +15,7 @@ use keyrum_peers::{Links, NodeName};
 use keyrum_runtime::World;
 use keyrum_server::HostRoutes;
 use keyrum_server::http::Options;
-use keyrum_service::{NeighbourConfig, Settings};
+use keyrum_service::{RemoteRegionConfig, Settings};
 use keyrum_store::StoreConfig;
 
 use super::{StartRecord, Storage};
@@ -53,7 +53,7 @@ pub struct Blueprint {
     /// How long `eventual` reads may lag.
     pub propagation_delay: Duration,
     /// The keys and the address lookup with which the node communicates with other Regions.
-    pub neighbourhood: NeighbourConfig,
+    pub remote_regions: RemoteRegionConfig,
     /// The settings of the KMS operations.
     pub service: Settings,
     /// The destination of the node's audit records, if it writes any.

@@ -10,7 +10,7 @@ use keyrum_endpoint::forward::localstack_enforces_iam;
 use keyrum_peers::NodeName;
 use keyrum_runtime::World;
 use keyrum_server::http::{Options, ProxyToken, Tls};
-use keyrum_service::{DiscoveredNeighbours, NeighbourConfig, RequestQuotas, Settings};
+use keyrum_service::{DiscoveredRegions, RemoteRegionConfig, RequestQuotas, Settings};
 use keyrum_state::Enforcement;
 
 use super::blueprint::Blueprint;
@@ -62,7 +62,7 @@ pub(super) fn read(
         node: name.id,
         listen: record.listen_address(record.peer).to_string(),
         peers: data_dir.peers(&name.region),
-        neighbours: data_dir.neighbours(&name.region),
+        remote_regions: data_dir.remote_regions(&name.region),
         // Normally only the initial members bootstrap a Region. A reset, which deletes all data of a single-host
         // cluster, makes the nodes that were added later bootstrap too.
         bootstrap: !region.bootstrapped
@@ -108,17 +108,17 @@ pub(super) fn read(
         }
     };
     revoke_removed_nodes(data_dir);
-    // A Region's *neighbours* are the other Regions. `lookup` rereads `cluster.json`, so that a running node learns of
+    // `lookup` rereads `cluster.json`, so that a running node learns of
     // Regions and nodes that were added or removed.
     let (root, own_region) = (data_dir.root().to_owned(), name.region.clone());
-    let neighbourhood = NeighbourConfig {
+    let remote_regions = RemoteRegionConfig {
         region_key,
         pinned_keys,
         lookup: Box::new(move || {
             let data_dir = DataDir::read(&root).ok()?;
             revoke_removed_nodes(&data_dir);
-            Some(DiscoveredNeighbours {
-                addresses: data_dir.neighbours(&own_region),
+            Some(DiscoveredRegions {
+                addresses: data_dir.remote_regions(&own_region),
                 pinned_keys: data_dir.pinned_keys(&own_region).ok()?,
             })
         }),
@@ -159,7 +159,7 @@ pub(super) fn read(
             world.entropy.clone(),
         ),
         propagation_delay: topology.propagation_delay,
-        neighbourhood,
+        remote_regions,
         service: settings,
         audit: audit.map(|plan| AuditTarget::Files(plan.settings())),
         endpoint: endpoint_settings(topology, topology.reads_at(&name.region, name.id)),

@@ -187,7 +187,7 @@ impl DataDir {
 
     /// Returns the peer addresses of the nodes of all other Regions, except added Regions that are not bootstrapped
     /// yet.
-    pub fn neighbours(&self, region: &Region) -> BTreeMap<Region, BTreeMap<NodeId, String>> {
+    pub fn remote_regions(&self, region: &Region) -> BTreeMap<Region, BTreeMap<NodeId, String>> {
         let others = self.record.regions.iter();
         let others = others.filter(|other| other.name != *region && other.is_visible_to_others());
         others

@@ -42,11 +42,11 @@ fn a_region_is_known_once_it_is_bootstrapped() {
     assert!(matches!(again, Err(DataError::RegionExists { .. })));
 
     // Read the directory as another process would. Before the bootstrap, the new Region has its secrets and knows the
-    // other Regions (its neighbours), but they do not know it.
+    // other Regions, but they do not know it.
     let reread = DataDir::read(root.path()).unwrap();
-    assert!(!reread.neighbours(&east).contains_key(&new));
+    assert!(!reread.remote_regions(&east).contains_key(&new));
     assert_eq!(reread.pinned_keys(&east).unwrap(), pinned);
-    assert_eq!(reread.neighbours(&new).len(), 2);
+    assert_eq!(reread.remote_regions(&new).len(), 2);
     assert_eq!(reread.pinned_keys(&new).unwrap().len(), 3);
     assert_has_domain_key(&reread, &new);
     for node in reread.nodes() {
@@ -55,7 +55,7 @@ fn a_region_is_known_once_it_is_bootstrapped() {
     // After the bootstrap, the other Regions know its two nodes and its key.
     data_dir.record_bootstrapped().unwrap();
     let reread = DataDir::read(root.path()).unwrap();
-    assert_eq!(reread.neighbours(&east)[&new].len(), 2);
+    assert_eq!(reread.remote_regions(&east)[&new].len(), 2);
     assert_eq!(reread.pinned_keys(&east).unwrap().len(), 3);
     drop(data_dir);
 

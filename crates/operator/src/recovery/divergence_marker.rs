@@ -11,7 +11,7 @@ use keyrum_node::data::DataDir;
 use keyrum_node::output;
 
 use crate::Failure;
-use crate::recovery::rescue;
+use crate::recovery::force_quorum;
 
 #[derive(Debug, thiserror::Error)]
 enum RecoverError {
@@ -30,13 +30,13 @@ enum RecoverError {
 pub fn run(root: &Path) -> Result<(), Failure> {
     let data_dir = DataDir::read(root)?;
     let mut nodes = data_dir.nodes();
-    nodes.retain(|node| rescue::has_data(&data_dir, node));
+    nodes.retain(|node| force_quorum::has_data(&data_dir, node));
     if nodes.is_empty() {
         return Err(RecoverError::NoData.into());
     }
     let mut failed = 0;
     for node in nodes {
-        let store = rescue::open_store(&data_dir, &node);
+        let store = force_quorum::open_store(&data_dir, &node);
         let outcome = match store.and_then(|store| Ok(clear_unreliable_marker(&store)?)) {
             Ok(true) => "recovered; it can be started again".to_owned(),
             Ok(false) => "needs no recovery".to_owned(),

@@ -1,5 +1,5 @@
 //! The procedures that recover a Region after quorum loss, the loss of log entries, or a false divergence marker.
 
 pub mod divergence_marker;
-pub mod rescue;
-pub mod reunion;
+pub mod force_quorum;
+pub mod reconcile;

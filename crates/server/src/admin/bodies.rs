@@ -47,7 +47,7 @@ pub struct RegionsResponse {
 
 /// The body of `POST /regions/reunite`.
 #[derive(Serialize, Deserialize)]
-pub struct ReuniteRequest {
+pub struct ResumeChannelRequest {
     /// The other Region.
     pub with: Region,
     /// Whether to resend the multi-Region keys that both Regions have, instead of resuming the exchange of messages
@@ -58,7 +58,7 @@ pub struct ReuniteRequest {
 
 /// The response to `POST /regions/reunite`.
 #[derive(Serialize, Deserialize)]
-pub struct ReuniteResponse {
+pub struct ResumeChannelResponse {
     /// The number of keys that were resent.
     pub keys: usize,
 }

@@ -226,7 +226,7 @@ impl RequestBuilder<'_> {
                 )]
             }
             "ReplicateKey" | "UpdatePrimaryRegion" => {
-                let regions = self.service.look_up_neighbours().await;
+                let regions = self.service.look_up_remote_regions().await;
                 let other = regions
                     .iter()
                     .find(|region| *region != own_region)

@@ -90,13 +90,13 @@ impl TransientHold {
 fn ended_periods(state: &State, events: &[Event]) -> Vec<(u64, TransientPeriod)> {
     // Each key's state and family after the events seen so far.
     let mut families: BTreeMap<KeyRef, (KeyState, &Family)> = BTreeMap::new();
-    // The number of the message that caused the current event. A `MessageTaken` event precedes each message's other
+    // The number of the message that caused the current event. A `MessageApplied` event precedes each message's other
     // events.
     let mut number = 0;
     let mut periods = Vec::new();
     for event in events {
         match event {
-            Event::MessageTaken {
+            Event::MessageApplied {
                 number: message_number,
                 ..
             } => number = *message_number,
@@ -139,7 +139,7 @@ fn ended_period(
             creating.then(|| TransientPeriod::Creating(key, region.clone(), entry.incarnation))
         }
         // This Region's key became the primary, or applied a record from the primary.
-        FamilyChange::SteppedUp | FamilyChange::RecordTaken => {
+        FamilyChange::SteppedUp | FamilyChange::RecordApplied => {
             let updating = old_state == KeyState::Updating && new_state != KeyState::Updating;
             updating.then_some(TransientPeriod::Updating(
                 key,

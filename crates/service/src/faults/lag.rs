@@ -99,7 +99,7 @@ impl Service {
                 // Ignore these refusals. They come from an outdated domain key version or feature level in the old
                 // state, and not from a write that the caller made.
                 Ok(_)
-                | Err(Refusal::SealingRetired { .. } | Refusal::FeatureLevelTooLow { .. }) => {}
+                | Err(Refusal::DomainKeyRetired { .. } | Refusal::FeatureLevelTooLow { .. }) => {}
                 Err(refusal) => return Err(refusal.into()),
             }
         }

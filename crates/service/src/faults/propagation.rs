@@ -120,7 +120,7 @@ fn message_kind(message: &Message) -> &'static str {
         }
         Message::Confirmation { .. } => "confirmation",
         Message::Tombstone { .. } | Message::Ended { .. } => "deletion",
-        Message::MoveAnswer { .. } => "move-response",
+        Message::MoveResponse { .. } => "move-response",
         Message::ImportReport { .. } => "import-report",
         Message::Identity(_) => "identity",
         Message::Contribution { .. } => "contribution",

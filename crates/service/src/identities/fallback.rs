@@ -88,7 +88,7 @@ impl Service {
             && !stale.credentials_are_valid(&ctx.caller)
         {
             self.count_hidden_write();
-            return Err(Refusal::CredentialsEnded.into());
+            return Err(Refusal::CredentialsInvalid.into());
         }
         Ok(())
     }

@@ -107,7 +107,7 @@ pub enum IdentityError {
 impl From<Refusal> for IdentityError {
     fn from(refusal: Refusal) -> Self {
         match refusal {
-            Refusal::IdentitiesLedElsewhere { home } => Self::NotHomeRegion { home },
+            Refusal::NotHomeRegion { home } => Self::NotHomeRegion { home },
             refusal => Self::Service(refusal.into()),
         }
     }
@@ -364,7 +364,7 @@ impl Service {
         deadline: Instant,
     ) -> Result<IdentityReplication, ServiceError> {
         let mut applied = self.inner.group.applied();
-        self.look_up_neighbours().await;
+        self.look_up_remote_regions().await;
         // The change may be committed but not yet applied on this node.
         self.latest_identities().await?;
         loop {
@@ -389,9 +389,9 @@ impl Service {
             .map(|record| &record.subscribers);
         let mut replication = IdentityReplication::default();
         replication.applied.insert(self.region().clone());
-        // The other Regions are those that this node knows (its neighbours), and those that subscribe.
+        // The other Regions are those that this node knows, and those that subscribe.
         let mut other_regions: BTreeSet<Region> =
-            self.inner.group.neighbours().into_iter().collect();
+            self.inner.group.remote_regions().into_iter().collect();
         other_regions.extend(subscribers.into_iter().flatten().cloned());
         for region in other_regions {
             let is_subscribed = subscribers.is_some_and(|regions| regions.contains(&region));
@@ -412,7 +412,7 @@ impl Service {
             let state = group.state();
             match state.identity_replication() {
                 Some(replication) if replication.home == *group.region() => {
-                    let known = group.neighbours().into_iter();
+                    let known = group.remote_regions().into_iter();
                     known
                         .filter(|region| !replication.subscribers.contains(region))
                         .collect()

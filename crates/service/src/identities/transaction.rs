@@ -200,7 +200,7 @@ impl Service {
             && caller.details.access_key.starts_with("ASIA")
             && !matches!(caller.identity_name(), IdentityName::Role(..))
         {
-            return Err(Refusal::CredentialsEnded.into());
+            return Err(Refusal::CredentialsInvalid.into());
         }
         let mut retry_guard = None;
         for _ in 0..ATTEMPTS_MAX {

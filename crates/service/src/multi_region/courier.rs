@@ -58,7 +58,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::multi_region::divergence::DeliveryError;
-use crate::multi_region::neighbours::{NeighbourConfig, NeighbourLookup};
+use crate::multi_region::remote_regions::{RemoteRegionConfig, RemoteRegionLookup};
 use crate::{Service, ServiceError};
 
 use batch::first_batch;
@@ -96,8 +96,8 @@ const QUEUE_TIMES_MAX: usize = 1024;
 /// The data that all couriers of a node share.
 pub(crate) struct Couriers {
     region_key: Option<RegionKey>,
-    /// Finds the addresses and public keys of the other Regions, the *neighbours*.
-    pub(crate) lookup: Option<NeighbourLookup>,
+    /// Finds the addresses and public keys of the remote Regions.
+    pub(crate) lookup: Option<RemoteRegionLookup>,
     /// Held during a lookup, so that couriers that fail together do not occupy a thread each.
     pub(crate) lookup_lock: tokio::sync::Mutex<()>,
     /// Limits how many couriers at once check a Region with which no message has ever been exchanged.
@@ -171,8 +171,8 @@ impl Route {
 }
 
 impl Couriers {
-    pub(crate) fn new(neighbours: Option<NeighbourConfig>) -> Self {
-        let (region_key, lookup, pinned) = match neighbours {
+    pub(crate) fn new(remote_regions: Option<RemoteRegionConfig>) -> Self {
+        let (region_key, lookup, pinned) = match remote_regions {
             Some(config) => (
                 Some(config.region_key),
                 Some(config.lookup),
@@ -410,7 +410,7 @@ impl Service {
                 Err(error) => failure = error.to_string(),
             }
         }
-        self.look_up_neighbours().await;
+        self.look_up_remote_regions().await;
         Err(failure)
     }
 

@@ -62,7 +62,7 @@ impl From<String> for DeliveryError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the Regions have diverged: the data of {older} is older than {newer} expects, for example because {older} was \
-     rescued or restored from a backup. Each Region stays available, but replica keys, identities and other updates \
+     rebuilt from one node or restored from a backup. Each Region stays available, but replica keys, identities and other updates \
      no longer pass between them, and requests to replicate keys between them fail. To fix this, stop the cluster and \
      either restore the newest data of {older} or start all Regions from the same copy (`keyrum cluster backup`). If \
      that data is permanently lost, run `keyrum cluster reconcile {older}` to continue with the remaining data"
@@ -84,7 +84,7 @@ impl Service {
             loop {
                 match self.probe_any_node(region).await {
                     Some(comparison) => return comparison,
-                    None => self.look_up_neighbours().await,
+                    None => self.look_up_remote_regions().await,
                 };
                 sleep(BACKOFF_MIN).await;
             }
@@ -136,9 +136,9 @@ impl Service {
             self.release(&region, received);
         }
         let command = match &comparison {
-            // This Region lost log entries, but no message that the peer knows of. `ReuniteRegions` clears the recorded
+            // This Region lost log entries, but no message that the peer knows of. `ResumeChannel` clears the recorded
             // loss. It only ever raises this Region's numbers to the given ones, so zeros leave them unchanged.
-            Ok(()) if is_loss_recorded => Some(Command::ReuniteRegions {
+            Ok(()) if is_loss_recorded => Some(Command::ResumeChannel {
                 with: region,
                 received: 0,
                 acknowledged: 0,

@@ -1,6 +1,6 @@
-//! Delivers messages between Regions, detects Regions that have diverged, and reunites them.
+//! Delivers messages between Regions, detects Regions that have diverged, and resumes their channels.
 
 pub(crate) mod courier;
 mod divergence;
-pub(crate) mod neighbours;
+pub(crate) mod remote_regions;
 mod recovery;

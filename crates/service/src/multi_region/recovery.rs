@@ -5,7 +5,7 @@
 //! 1. [`Service::export_identities`] and [`Service::merge_identities`]: The *home* Region, which manages the identities
 //!    (accounts, users and roles), merges the other Regions' copies of them. The CLI carries the copies, with their
 //!    secrets encrypted for the home Region. This comes first, because step 2 overwrites those copies.
-//! 2. [`Service::reunite`]: Each of the two Regions adopts the other's message sequence numbers, and renumbers its
+//! 2. [`Service::resume_channel`]: Each of the two Regions adopts the other's message sequence numbers, and renumbers its
 //!    undelivered messages to continue from there. All identities, and their deletions, are resent. This step happens
 //!    automatically if the lost log entries held no message that the other Region had received.
 //! 3. [`Service::recover`]: The Regions reconcile each multi-Region key whose primary and replicas disagree or are
@@ -31,7 +31,7 @@ use crate::{Service, ServiceError};
 
 impl Service {
     /// Adopts another Region's message sequence numbers, so that messages can flow between the two Regions again.
-    pub async fn reunite(&self, peer: &Region) -> Result<(), ServiceError> {
+    pub async fn resume_channel(&self, peer: &Region) -> Result<(), ServiceError> {
         let state = self.inner.group.read(ReadMode::Linearizable).await?;
         let (level, last_received) = (state.feature_level(), state.channel(peer).cursor);
         drop(state);
@@ -52,12 +52,12 @@ impl Service {
             Receipt::Committed(_) => last_received,
         };
         let peer = peer.clone();
-        let reunite = Command::ReuniteRegions {
+        let resume_channel = Command::ResumeChannel {
             with: peer,
             received: peer_received,
             acknowledged: peer_delivered,
         };
-        self.propose_as_region(reunite).await.map(drop)
+        self.propose_as_region(resume_channel).await.map(drop)
     }
 
     /// Commits one step of a recovery procedure, and returns its events.
@@ -156,7 +156,7 @@ impl Service {
         drop(state);
         for keys in keys.chunks(RESEND_KEYS_MAX) {
             let (to, keys) = (to.clone(), keys.to_vec());
-            self.propose_as_region(Command::TellAgain { to, keys })
+            self.propose_as_region(Command::ResendKeys { to, keys })
                 .await?;
         }
         Ok(keys.len())

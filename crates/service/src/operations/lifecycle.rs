@@ -238,7 +238,7 @@ impl Service {
         // This node may be behind, so confirm the rejection on the latest state.
         let state = group.read(ReadMode::Linearizable).await?;
         match decide(&state, Some(&caller), now, command) {
-            Ok(_) | Err(Refusal::KeyExists { .. } | Refusal::SealingRetired { .. }) => Ok(()),
+            Ok(_) | Err(Refusal::KeyExists { .. } | Refusal::DomainKeyRetired { .. }) => Ok(()),
             Err(refusal) => Err(ServiceError::Refused(refusal)),
         }
     }

@@ -184,7 +184,7 @@ impl KeyMetadata {
             metadata.expiration = Some(Expiration::Never);
         }
         metadata.key_store = events.iter().find_map(|event| match event {
-            Event::KeyStored {
+            Event::BackingKeyLinked {
                 stored, cluster, ..
             } => Some(KeyStoreMetadata::of(stored, cluster.as_deref())),
             _ => None,

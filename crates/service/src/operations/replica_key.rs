@@ -96,14 +96,14 @@ impl Service {
         };
         let Some(to) = region.as_ref().filter(|_| is_valid_target) else {
             // Errors about the key take precedence. To find them, try replicating to this Region, which fails with
-            // `PrimaryIsThere` only if nothing else is wrong.
+            // `ReplicaInPrimaryRegion` only if nothing else is wrong.
             let preview = self
                 .preview_family_command(ctx, command(self.region()))
                 .await;
             let is_other_partition =
                 region.is_some_and(|region| region.partition() != own_partition);
             return Err(match preview {
-                Err(ServiceError::Refused(Refusal::PrimaryIsThere { .. })) => {
+                Err(ServiceError::Refused(Refusal::ReplicaInPrimaryRegion { .. })) => {
                     match is_other_partition {
                         true => ServiceError::OtherPartition,
                         false => ServiceError::RegionNotInCluster {
@@ -194,7 +194,7 @@ impl Service {
         if region.is_none() {
             // The Region name is invalid, so it cannot have a replica.
             let region = own_region.clone();
-            return Err(Refusal::NoReplicaThere { key, region }.into());
+            return Err(Refusal::NoSuchReplica { key, region }.into());
         }
         // No events means that the key is already the primary in that Region.
         if preview.is_empty() {
@@ -314,7 +314,7 @@ fn move_result(event: &Event, key: KeyRef) -> Option<Result<(), Refusal>> {
             ..
         } if *changed_key == key => match change {
             FamilyChange::SteppedDown { .. } => Some(Ok(())),
-            FamilyChange::MoveRefused { .. } => {
+            FamilyChange::MoveRejected { .. } => {
                 let refused = family.rejected_move.as_ref();
                 refused.map(|(_, refusal)| Err(refusal.clone()))
             }

@@ -160,7 +160,7 @@ impl Service {
         }
         // A cluster without identities can grow while its home Region is down. Proceed if no other Region reports
         // identities. Unless this is the home Region, at least one of them must respond.
-        let mut others = group.neighbours();
+        let mut others = group.remote_regions();
         others.retain(|other| *other != home);
         let responses = join_all(others.iter().map(|other| self.query_progress(other))).await;
         let mut responses = responses.into_iter().flatten().peekable();

@@ -17,7 +17,7 @@ impl PolicyTexts {
         };
         Self(match command {
             Command::CreateKey { policy, .. }
-            | Command::CreateStoredKey { policy, .. }
+            | Command::CreateKeyInStore { policy, .. }
             | Command::ReplicateKey { policy, .. }
             | Command::SeedKey { policy, .. } => policy.iter().cloned().collect(),
             Command::PutKeyPolicy { policy, .. } => vec![policy.clone()],

@@ -139,9 +139,9 @@ async fn material_sealed_under_a_just_retired_version_is_resealed() {
         Arc::new(MemoryDomainKeyStore::from_keyring(&keyring())),
     );
     let rejected = create_key(&other_node).await;
-    let retired = Refusal::SealingRetired {
+    let retired = Refusal::DomainKeyRetired {
         version: 1,
-        seals: 2,
+        active_version: 2,
     };
     assert_eq!(rejected.unwrap_err().to_string(), retired.to_string());
     assert_eq!(group.state().total_keys(), key_count);
@@ -160,7 +160,7 @@ async fn material_sealed_under_a_just_retired_version_is_resealed() {
         assert!(
             matches!(
                 rejected,
-                ServiceError::Refused(Refusal::SealingRetired { .. })
+                ServiceError::Refused(Refusal::DomainKeyRetired { .. })
             ),
             "{rejected}"
         );

@@ -486,7 +486,7 @@ async fn revoked_credentials_are_rejected_despite_a_stale_lookup() {
     let mut unknown_caller = context(Caller::root(service.region(), account()));
     unknown_caller.caller.details.access_key = ADA.to_owned();
 
-    let is_revoked = |error: &ServiceError| *error == Refusal::CredentialsEnded.into();
+    let is_revoked = |error: &ServiceError| *error == Refusal::CredentialsInvalid.into();
     // Returns whether each of these rejects the credentials: a read, a write, GetSessionToken and GetCallerIdentity.
     let rejections = async |caller_context: &RequestContext, mode| {
         let ctx = RequestContext {

@@ -16,7 +16,7 @@ pub(crate) async fn one_node(world: &World) -> Group {
         node: 1,
         listen: "127.0.0.1:0".to_owned(),
         peers: BTreeMap::from([(1, "127.0.0.1:0".to_owned())]),
-        neighbours: BTreeMap::new(),
+        remote_regions: BTreeMap::new(),
         bootstrap: true,
         snapshot_every: 1000,
         timing: Default::default(),

@@ -16,7 +16,7 @@ use keyrum_peers::{Links, NodeName};
 use keyrum_runtime::{Blocking, Tasks, World};
 use keyrum_server::AcceptedCredentials;
 use keyrum_server::http::Options;
-use keyrum_service::{DiscoveredNeighbours, NeighbourConfig, RegionAddresses, Settings};
+use keyrum_service::{DiscoveredRegions, RemoteRegionConfig, RegionAddresses, Settings};
 use keyrum_store::StoreConfig;
 use keyrum_types::NodeId;
 
@@ -87,9 +87,9 @@ impl Machine {
             .filter(|region_index| *region_index != self.location.region)
             .collect();
         let shared_nodes = current_nodes.clone();
-        // The neighbours are the nodes of the other Regions. The node calls this closure again later, to see their
+        // These are the nodes of the other Regions. The node calls this closure again later, to see their
         // membership changes.
-        let neighbours = move || -> RegionAddresses {
+        let remote_regions = move || -> RegionAddresses {
             let indexes = other_regions.iter();
             indexes
                 .map(|&region_index| {
@@ -109,7 +109,7 @@ impl Machine {
                 true => initial_peers(self.location.region, self.cluster.initial_nodes),
                 false => current_nodes.peer_addresses(self.location.region),
             },
-            neighbours: neighbours(),
+            remote_regions: remote_regions(),
             bootstrap: self.may_bootstrap.get(),
             snapshot_every: self.cluster.snapshot_every,
             timing: self.cluster.timing,
@@ -137,12 +137,12 @@ impl Machine {
             })
             .collect();
         let lookup_pinned = pinned.clone();
-        let neighbourhood = NeighbourConfig {
+        let remote_regions = RemoteRegionConfig {
             region_key: region_key(self.location.region),
             pinned_keys: pinned,
             lookup: Box::new(move || {
-                Some(DiscoveredNeighbours {
-                    addresses: neighbours(),
+                Some(DiscoveredRegions {
+                    addresses: remote_regions(),
                     pinned_keys: lookup_pinned.clone(),
                 })
             }),
@@ -173,7 +173,7 @@ impl Machine {
             group: config,
             links,
             propagation_delay: topology.propagation_delay,
-            neighbourhood,
+            remote_regions,
             service: Settings {
                 test_clock: true,
                 hold_transient: topology.hold_transient,

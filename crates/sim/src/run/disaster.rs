@@ -19,7 +19,7 @@ use keyrum_control::recovery::reconcile::Reconciler;
 use keyrum_lab::seeded_rng::SeededRng;
 use keyrum_lab::state_checks::{Finding, families};
 use keyrum_lab::workload::ClientHost;
-use keyrum_operator::recovery::reunion;
+use keyrum_operator::recovery::reconcile;
 use keyrum_operator::region_removal;
 use keyrum_state::State;
 use keyrum_store::{CrashMode, Store, StoreConfig};
@@ -168,11 +168,11 @@ impl Run {
         // Rewrite the survivor's stored membership while it is down, and then start it.
         let host = survivor.host();
         let disk = self.machine(survivor).disk.borrow().shared();
-        let cannot_rescue = |cause: &dyn std::fmt::Display| {
-            failure(format_args!("node {survivor} cannot be rescued: {cause}"))
+        let cannot_force_quorum = |cause: &dyn std::fmt::Display| {
+            failure(format_args!("node {survivor} cannot form a quorum: {cause}"))
         };
         let store = Store::open(disk, Path::new(&host), StoreConfig::default())
-            .map_err(|error| cannot_rescue(&error))?;
+            .map_err(|error| cannot_force_quorum(&error))?;
         let regions = (0..self.roster.region_count())
             .map(cluster::region)
             .collect();
@@ -182,7 +182,7 @@ impl Run {
             &cluster::peer_addr(survivor),
             regions,
         )
-        .map_err(|error| cannot_rescue(&error))?;
+        .map_err(|error| cannot_force_quorum(&error))?;
         drop(store);
         self.trace.line(&host, "is rescued");
         self.hosts.restart(&host);
@@ -259,9 +259,9 @@ impl Run {
         let remaining_regions = Vec::from_iter(remaining.iter().copied().map(cluster::region));
         let victim = cluster::region(victim);
         async move {
-            // `reunite` returns the failures that did not stop it. Any such failure fails the recovery.
+            // `reconcile` returns the failures that did not stop it. Any such failure fails the recovery.
             if disaster == Disaster::LogLoss {
-                return reunion::reunite(reconciler, &victim, &remaining_regions)
+                return reconcile::reconcile(reconciler, &victim, &remaining_regions)
                     .await?
                     .pop()
                     .map_or(Ok(()), Err);

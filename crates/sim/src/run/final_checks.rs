@@ -316,10 +316,10 @@ fn count_multi_region_events(history: &History, metrics: &mut RunMetrics) {
     let mut replicated_keys = BTreeSet::new();
     for event in history.values().flat_map(|entry| &entry.events) {
         match event {
-            Event::MessageTaken { .. } => metrics.messages += 1,
+            Event::MessageApplied { .. } => metrics.messages += 1,
             Event::FamilyChanged { change, .. } => match change {
                 FamilyChange::SteppedUp => metrics.moves += 1,
-                FamilyChange::MoveRefused { .. } => metrics.moves_refused += 1,
+                FamilyChange::MoveRejected { .. } => metrics.moves_refused += 1,
                 _ => {}
             },
             Event::KeyReplicated { key, .. } => {

@@ -96,7 +96,7 @@ fn default_run(bug: PlantedBug, seed: u64) -> Run {
     let minutes = 1.0;
     Run {
         plant: Some(bug.name().to_owned()),
-        disaster: (bug == PlantedBug::InCode(Bug::ReunionOnlyResends))
+        disaster: (bug == PlantedBug::InCode(Bug::ReconcileOnlyResends))
             .then(|| "log-loss".to_owned()),
         ..Run::new(seed, bug.regions_needed(), minutes)
     }

@@ -238,7 +238,7 @@ impl RequestConditions for Command {
                     .or_else(|| bypass_value(name, *bypass_lockout_check))
                     .or_else(|| name.strip_prefix("kms:").and_then(key_type_value))
             }
-            Self::CreateStoredKey {
+            Self::CreateKeyInStore {
                 origin,
                 bypass_lockout_check,
                 tags,

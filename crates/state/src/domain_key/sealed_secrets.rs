@@ -74,7 +74,7 @@ impl Command {
             Self::CreateCustomKeyStore { backend, .. } => Box::new(backend.secrets().into_iter()),
             Self::UpdateCustomKeyStore { changes, .. } => Box::new(changes.secrets()),
             Self::ConnectCustomKeyStore { next_password, .. } => Box::new(next_password.iter()),
-            Self::CreateStoredKey { material, .. } => Box::new(std::iter::once(&material.sealed)),
+            Self::CreateKeyInStore { material, .. } => Box::new(std::iter::once(&material.sealed)),
             Self::ResealSecrets { resealed } => Box::new(
                 resealed
                     .iter()
@@ -116,11 +116,11 @@ impl Command {
             | Self::DestroyDomainKey { .. }
             | Self::DeleteCustomKeyStore { .. }
             | Self::DisconnectCustomKeyStore { .. }
-            | Self::SettleKeyStore { .. }
-            | Self::ReuniteRegions { .. }
-            | Self::TellAgain { .. }
+            | Self::FinishKeyStoreAttempt { .. }
+            | Self::ResumeChannel { .. }
+            | Self::ResendKeys { .. }
             | Self::Recover { .. }
-            | Self::EndBackingKeys { .. } => Box::new(std::iter::empty()),
+            | Self::FinishBackingKeyCleanup { .. } => Box::new(std::iter::empty()),
         }
     }
 
@@ -134,7 +134,7 @@ impl Command {
                 new_key_secret(account, *key, material.as_mut())
             }
             Self::CreateManagedKey { key, material, .. }
-            | Self::CreateStoredKey { key, material, .. } => {
+            | Self::CreateKeyInStore { key, material, .. } => {
                 new_key_secret(account, *key, Some(material))
             }
             Self::RotateKeyOnDemand { key, material }
@@ -247,7 +247,7 @@ impl Message {
             Self::Confirmation { .. }
             | Self::Tombstone { .. }
             | Self::Ended { .. }
-            | Self::MoveAnswer { .. }
+            | Self::MoveResponse { .. }
             | Self::ImportedRecord { .. }
             | Self::ImportReport { .. } => Box::new(std::iter::empty()),
         }
@@ -277,7 +277,7 @@ impl Message {
             Self::Confirmation { .. }
             | Self::Tombstone { .. }
             | Self::Ended { .. }
-            | Self::MoveAnswer { .. }
+            | Self::MoveResponse { .. }
             | Self::ImportedRecord { .. }
             | Self::ImportReport { .. } => Vec::new(),
         }

@@ -51,7 +51,7 @@ fn require_home_region(state: &State) -> Result<(), Refusal> {
     }
     match state.identity_replication() {
         Some(replication) if replication.home != *state.region() => {
-            Err(Refusal::IdentitiesLedElsewhere {
+            Err(Refusal::NotHomeRegion {
                 home: replication.home.clone(),
             })
         }

@@ -96,7 +96,7 @@ pub(crate) fn receive_update(
     if is_known {
         return Vec::new();
     }
-    vec![Event::IdentityHeard {
+    vec![Event::IdentityReplicated {
         from: from.clone(),
         update: Arc::clone(update),
     }]
@@ -124,7 +124,7 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
             publish(state, IdentityUpdate::clone(update));
         }
         Event::IdentitiesShared { with: subscriber } => share(state, subscriber),
-        Event::IdentityHeard { from, update } => {
+        Event::IdentityReplicated { from, update } => {
             // Store an update that was received from the home Region. Below `REVOCATION_LEVEL`, a deletion leaves no
             // tombstone here.
             match &update.identity {

@@ -57,7 +57,7 @@ pub(crate) fn deliver(
             continue;
         }
         cursor = *number;
-        let mut message_events = vec![Event::MessageTaken {
+        let mut message_events = vec![Event::MessageApplied {
             from: from.clone(),
             number: *number,
         }];
@@ -117,15 +117,15 @@ pub(crate) fn defer(state: &State, to: &Region, numbers: &[u64]) -> Outcome {
     })
 }
 
-/// Decides `ReuniteRegions`, which resumes the channel with another Region after one of the two lost part of its log.
-/// [`apply_reunion`] explains `received` and `acknowledged`.
-pub(crate) fn reunite(state: &State, peer: &Region, received: u64, acknowledged: u64) -> Outcome {
+/// Decides `ResumeChannel`, which resumes the channel with another Region after one of the two lost part of its log.
+/// [`apply_resumption`] explains `received` and `acknowledged`.
+pub(crate) fn resume_channel(state: &State, peer: &Region, received: u64, acknowledged: u64) -> Outcome {
     if state.feature_level() < REUNION_LEVEL {
         return Err(Refusal::FeatureLevelTooLow {
             needed: REUNION_LEVEL,
         });
     }
-    Ok(vec![Event::RegionsReunited {
+    Ok(vec![Event::ChannelResumed {
         with: peer.clone(),
         received,
         acknowledged,
@@ -137,7 +137,7 @@ pub(crate) fn reunite(state: &State, peer: &Region, received: u64, acknowledged:
 /// `received` is the last number that the other Region has received from this one. Queued messages are renumbered above
 /// it, so that they are not skipped as duplicates. `acknowledged` is the last of the other Region's numbers that this
 /// Region has acknowledged. The cursor advances to it, so that the other Region's next batch is accepted.
-fn apply_reunion(state: &mut State, peer: &Region, received: u64, acknowledged: u64) {
+fn apply_resumption(state: &mut State, peer: &Region, received: u64, acknowledged: u64) {
     let queued: Vec<_> = state
         .outbox(peer)
         .map(|(number, message)| (number, Arc::clone(message)))
@@ -166,7 +166,7 @@ fn apply_reunion(state: &mut State, peer: &Region, received: u64, acknowledged: 
 /// Applies a channel event to the state.
 pub(crate) fn evolve_channel(state: &mut State, event: &Event) {
     match event {
-        Event::MessageTaken { from, number } => {
+        Event::MessageApplied { from, number } => {
             let mut channel = state.channel(from);
             channel.cursor = *number;
             put_channel(state, from, channel);
@@ -184,11 +184,11 @@ pub(crate) fn evolve_channel(state: &mut State, event: &Event) {
             channel.delivered = *through;
             put_channel(state, to, channel);
         }
-        Event::RegionsReunited {
+        Event::ChannelResumed {
             with,
             received,
             acknowledged,
-        } => apply_reunion(state, with, *received, *acknowledged),
+        } => apply_resumption(state, with, *received, *acknowledged),
         other => unreachable!("not a channel event: {other:?}"),
     }
 }

@@ -140,7 +140,7 @@ fn direct_effects(state: &State, from: &Region, message: &Message, at: UnixMilli
         }
         // In this message and in the transition, `at` is not a time but the stamp that identifies the move. A response
         // to any other move than the one in progress is ignored.
-        Message::MoveAnswer { key, at, refusal } => state
+        Message::MoveResponse { key, at, refusal } => state
             .key(*key)
             .zip(state.family(*key))
             .filter(|(_, family)| {
@@ -230,7 +230,7 @@ fn remove_replica(
     let wait = family.wait_days.take_if(|_| is_only_member);
     let rotation = rotation_of(state, key.reference());
     let sent = family.record_messages(key, &rotation, state.region());
-    let change = FamilyChange::ReplicaGone {
+    let change = FamilyChange::ReplicaDeleted {
         region: region.clone(),
     };
     let key_ref = key.reference();
@@ -255,7 +255,7 @@ fn decide_move_request(
 ) -> Event {
     let key_ref = record.key;
     let response = |refusal| {
-        let message = Message::MoveAnswer {
+        let message = Message::MoveResponse {
             key: key_ref,
             at: record.stamp,
             refusal,
@@ -324,7 +324,7 @@ fn receive_move_response(
             unreachable!("the caller checked that a move was requested");
         };
         family.rejected_move = Some((request_stamp, refusal));
-        let change = FamilyChange::MoveRefused { to: to.clone() };
+        let change = FamilyChange::MoveRejected { to: to.clone() };
         let key_state = ready_state(key_state::has_all_versions(state, key));
         return family_changed(key_ref, change, family, key_state, Vec::new());
     }
@@ -545,7 +545,7 @@ pub(super) fn apply_record(
     let current_rotation = rotation_of(state, record.key);
     // From `RECOVERY_LEVEL` on, a member repairs the effects of a log loss instead of just following the record.
     let can_recover =
-        state.feature_level() >= RECOVERY_LEVEL && !planted::is(Bug::ReunionOnlyResends);
+        state.feature_level() >= RECOVERY_LEVEL && !planted::is(Bug::ReconcileOnlyResends);
     // A record can lack a version that this member has only if the primary lost part of its log.
     let merged = can_recover
         .then(|| record.merged_with(&family.record(&key, &current_rotation)))
@@ -598,7 +598,7 @@ pub(super) fn apply_record(
         if family.transition == Transition::SteppedDown {
             family.transition = Transition::Settled;
         }
-        change = FamilyChange::RecordTaken;
+        change = FamilyChange::RecordApplied;
     }
     // Choose the new key state. After a log loss, the member can lack versions that the record lists, because the
     // primary does not resend versions that this Region once confirmed.

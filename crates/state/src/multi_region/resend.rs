@@ -17,7 +17,7 @@ use crate::records::family::{Family, Message, Transition, held_material_ids};
 use crate::records::rotation::Rotation;
 use crate::{Event, Key, KeyRef, Outcome, State};
 
-/// Decides `TellAgain`: resends the record and all material of each of `keys` that has a member in the Region `to`.
+/// Decides `ResendKeys`: resends the record and all material of each of `keys` that has a member in the Region `to`.
 pub(crate) fn resend_keys(state: &State, to: &Region, keys: &[KeyRef]) -> Outcome {
     let events = keys.iter().filter_map(|key_ref| {
         let family = state.family(*key_ref)?;

@@ -59,7 +59,7 @@ pub(crate) fn attach_imports(state: &State, message: &Message) -> Option<Message
         Message::Confirmation { .. }
         | Message::Tombstone { .. }
         | Message::Ended { .. }
-        | Message::MoveAnswer { .. }
+        | Message::MoveResponse { .. }
         | Message::ImportedRecord { .. }
         | Message::ImportReport { .. }
         | Message::FirstRecord { .. }

@@ -1,9 +1,9 @@
 //! Implements custom key stores: CreateCustomKeyStore, UpdateCustomKeyStore, ConnectCustomKeyStore,
 //! DisconnectCustomKeyStore, DeleteCustomKeyStore, CreateKey in a custom key store, and the internal commands
-//! `SettleKeyStore` and `EndBackingKeys`. All of them require feature level [`KEY_STORES_LEVEL`].
+//! `FinishKeyStoreAttempt` and `FinishBackingKeyCleanup`. All of them require feature level [`KEY_STORES_LEVEL`].
 //!
 //! The state machine never contacts an HSM or an external key store proxy. A node makes the connection instead, and the
-//! store stays in the Connecting state until that node reports the result in `SettleKeyStore`. The command includes an
+//! store stays in the Connecting state until that node reports the result in `FinishKeyStoreAttempt`. The command includes an
 //! attempt number, so a late result of an earlier attempt cannot complete a newer one.
 //!
 //! A key's stored state does not depend on whether its store is connected. Instead, [`State::effective_state`] reports
@@ -13,10 +13,10 @@
 //! Each KMS key in a custom key store has a *backing key* in the HSM or the external key manager. Three events track
 //! the link between the two. Their names are part of the stored history:
 //!
-//! 1. `KeyStored`: the KMS key was created and linked to its backing key.
-//! 2. `BackingKeyLeft`: a KMS key in a CloudHSM key store is being deleted, and leaves its backing key behind in the
+//! 1. `BackingKeyLinked`: the KMS key was created and linked to its backing key.
+//! 2. `BackingKeyCleanupQueued`: a KMS key in a CloudHSM key store is being deleted, and leaves its backing key behind in the
 //!    HSM. The link goes on a *cleanup list*.
-//! 3. `BackingKeyEnded`: a node has reported with `EndBackingKeys` that it destroyed the backing key or failed to. The
+//! 3. `BackingKeyCleanupFinished`: a node has reported with `FinishBackingKeyCleanup` that it destroyed the backing key or failed to. The
 //!    link is removed.
 //!
 //! Source: AWS KMS Developer Guide, "Key stores"; AWS KMS API Reference.
@@ -45,7 +45,7 @@ pub const KEY_STORES_LEVEL: u32 = 7;
 /// Source: AWS KMS Developer Guide, "Resource quotas".
 pub const KEY_STORES_MAX: u32 = 10;
 
-/// The maximum number of HSM keys that one `EndBackingKeys` command reports.
+/// The maximum number of HSM keys that one `FinishBackingKeyCleanup` command reports.
 pub const BACKING_KEYS_MAX: usize = 256;
 
 impl State {
@@ -359,7 +359,7 @@ pub(crate) fn connect(
     }
 }
 
-/// Decides DisconnectCustomKeyStore. A node then closes the connection, and proposes `SettleKeyStore`.
+/// Decides DisconnectCustomKeyStore. A node then closes the connection, and proposes `FinishKeyStoreAttempt`.
 pub(crate) fn disconnect(call: Call<'_>, id: KeyStoreId) -> Outcome {
     let existing = permit_store(&call, id)?;
     match existing.connection {
@@ -389,7 +389,7 @@ pub(crate) fn delete(call: Call<'_>, id: KeyStoreId) -> Outcome {
     }])
 }
 
-/// Decides `SettleKeyStore`, which reports the result of an attempt to connect or disconnect. The result of an attempt
+/// Decides `FinishKeyStoreAttempt`, which reports the result of an attempt to connect or disconnect. The result of an attempt
 /// that a newer one has superseded is ignored.
 pub(crate) fn record_attempt_result(
     state: &State,
@@ -464,7 +464,7 @@ pub(crate) fn create_key(
             name: backing_key_name,
         });
     }
-    events.push(Event::KeyStored {
+    events.push(Event::BackingKeyLinked {
         key: KeyRef {
             account,
             id: key_id,
@@ -479,7 +479,7 @@ pub(crate) fn create_key(
     Ok(events)
 }
 
-/// Decides `EndBackingKeys`, which removes HSM keys from the cleanup list. Each result is a deleted KMS key, with
+/// Decides `FinishBackingKeyCleanup`, which removes HSM keys from the cleanup list. Each result is a deleted KMS key, with
 /// whether its HSM key was destroyed.
 pub(crate) fn finish_backing_key_cleanup(state: &State, results: &[(KeyRef, bool)]) -> Outcome {
     require_feature_level(state)?;
@@ -487,7 +487,7 @@ pub(crate) fn finish_backing_key_cleanup(state: &State, results: &[(KeyRef, bool
         let link = state
             .backing_key_link(*key)
             .filter(|link| link.awaits_destruction)?;
-        Some(Event::BackingKeyEnded {
+        Some(Event::BackingKeyCleanupFinished {
             key: *key,
             store: link.store,
             cluster: state.key_store_of(*key)?.cluster_id()?.to_owned(),
@@ -511,14 +511,14 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
         }
         Event::KeyStoreDeleted { store } => state.remove(RowName::KeyStore(store.reference())),
         // Link a new KMS key to its backing key.
-        Event::KeyStored {
+        Event::BackingKeyLinked {
             key, stored: link, ..
         } => {
             let (key, link) = (*key, Arc::new(link.clone()));
             state.put(Row::BackingKeyLink { key, stored: link });
         }
         // Put the link on the cleanup list.
-        Event::BackingKeyLeft { key } => {
+        Event::BackingKeyCleanupQueued { key } => {
             if let Some(link) = state.backing_key_link(*key) {
                 let (key, mut link) = (*key, Arc::clone(link));
                 Arc::make_mut(&mut link).awaits_destruction = true;
@@ -526,7 +526,7 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
             }
         }
         // The cleanup has finished.
-        Event::BackingKeyEnded { key, .. } => state.remove(RowName::BackingKeyLink(*key)),
+        Event::BackingKeyCleanupFinished { key, .. } => state.remove(RowName::BackingKeyLink(*key)),
         other => unreachable!("not a custom key store event: {other:?}"),
     }
 }
@@ -535,7 +535,7 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
 /// `KeyDeleted`.
 pub(crate) fn schedule_backing_key_cleanup(state: &State, key: KeyRef) -> Option<Event> {
     let is_in_hsm = state.key_store_of(key)?.cluster_id().is_some();
-    is_in_hsm.then_some(Event::BackingKeyLeft { key })
+    is_in_hsm.then_some(Event::BackingKeyCleanupQueued { key })
 }
 
 /// Removes the link from a deleted key to its backing key, unless the link is on the cleanup list. An external key

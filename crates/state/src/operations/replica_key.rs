@@ -52,7 +52,7 @@ pub(crate) fn replicate(call: &Call<'_>, key: KeyRef, replica: &NewReplica<'_>) 
     let own_region = call.state.region();
     // A replica cannot be created in the primary's own Region.
     if replica.region == own_region {
-        return Err(Refusal::PrimaryIsThere { key });
+        return Err(Refusal::ReplicaInPrimaryRegion { key });
     }
     if call.state.is_removed(replica.region) {
         let region = replica.region.clone();
@@ -129,7 +129,7 @@ pub(crate) fn request_move(call: &Call<'_>, key: KeyRef, to: &Region) -> Outcome
     }
     let mut family = family_of(call.state, primary_key);
     let Some(entry) = family.roster.get(to).filter(|_| !call.state.is_removed(to)) else {
-        return Err(Refusal::NoReplicaThere {
+        return Err(Refusal::NoSuchReplica {
             key,
             region: to.clone(),
         });

@@ -288,7 +288,7 @@ pub enum Message {
         caller: Caller,
     },
     /// From a replica to the primary: the response to a `MoveRequest`.
-    MoveAnswer {
+    MoveResponse {
         /// The key.
         key: KeyRef,
         /// The stamp of the request's record.
@@ -378,7 +378,7 @@ impl Message {
             | Self::Confirmation { .. }
             | Self::Tombstone { .. }
             | Self::MoveRequest { .. }
-            | Self::MoveAnswer { .. }
+            | Self::MoveResponse { .. }
             | Self::ImportedRecord { .. }
             | Self::ImportReport { .. } => 1,
         }
@@ -415,7 +415,7 @@ impl Message {
             | Self::FirstRecord { record, .. } => record.key,
             Self::Confirmation { key, .. }
             | Self::Tombstone { key, .. }
-            | Self::MoveAnswer { key, .. }
+            | Self::MoveResponse { key, .. }
             | Self::ImportReport { key, .. }
             | Self::Ended { key, .. } => *key,
             Self::Identity(_) => return None,
@@ -437,7 +437,7 @@ impl Message {
             Self::ImportReport { key, .. } => Some(Subject::ImportReport(*key)),
             Self::Identity(update) => Some(Subject::Identity(update.name.lowercased())),
             Self::MoveRequest { .. }
-            | Self::MoveAnswer { .. }
+            | Self::MoveResponse { .. }
             | Self::ImportedRecord { .. }
             | Self::Contribution { .. } => None,
         }

@@ -1,12 +1,12 @@
-//! Tracks a log loss until this Region has been reunited with every other Region, or the other Region has been removed.
-//! Two Regions are *reunited* once they have compared their data and resumed their exchange of messages.
+//! Tracks a log loss until this Region has been reconciled with every other Region, or the other Region has been removed.
+//! Two Regions are *reconciled* once they have compared their data and resumed their exchange of messages.
 //!
-//! A Region loses the end of its log when it is *rescued*, which means restored from one surviving node. Its message
+//! A Region loses the end of its log when an operator forces a quorum on one surviving node. Its message
 //! numbers and identity revisions (the numbers of changes to accounts, users and roles) would then repeat ones that
 //! other Regions have already seen. New writes would hide the loss, and overwrite revocations that only those Regions
 //! still have.
 //!
-//! A rescued Region therefore first records its loss. The record keeps the last surviving message number for each other
+//! Such a Region therefore first records its loss. The record keeps the last surviving message number for each other
 //! Region, so the loss stays detectable however much is written afterwards. While it exists, identities cannot be changed.
 //! Below [`ENFORCEMENT_LEVEL`] they can, and the record lists the changes for `identity::legacy_merge`.
 
@@ -52,7 +52,7 @@ pub(crate) fn record(state: &mut State, others: &[Region]) {
     }
 }
 
-/// Stops tracking with respect to one Region, which was reunited with this one or removed.
+/// Stops tracking with respect to one Region, which was reconciled with this one or removed.
 pub(crate) fn resolve(state: &mut State, other: &Region) {
     edit(state, |loss| _ = loss.sent.remove(other));
 }

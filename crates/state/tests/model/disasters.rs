@@ -4,7 +4,7 @@
 //!
 //! A `World` holds the states of three Regions, identified by index, and the messages between them. It has one
 //! *family*: a multi-Region primary key and its replicas, which are its *members*. After a log loss, the Regions are
-//! *reunited*: they renumber their messages and exchange them again. After a Region loss, each remaining Region
+//! *reconciled*: they renumber their messages and exchange them again. After a Region loss, each remaining Region
 //! *fences* the victim: it rejects the victim's messages from then on.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +22,7 @@ use crate::world::{
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Disaster {
-    /// The Region returns to an earlier state, and is reunited with the others.
+    /// The Region returns to an earlier state, and is reconciled with the others.
     LogLoss,
     /// Like `LogLoss`, but with the procedure of feature level 8, in which only the other Regions resend their records.
     LogLossWithoutReconciliation,
@@ -82,7 +82,7 @@ enum Action {
     /// Marks the victim's current state as the one to which it will return.
     Checkpoint,
     InjectDisaster,
-    Reunite,
+    Reconcile,
     Fence(usize),
     /// A Region applies the step that the planner has chosen for it.
     Repair(usize),
@@ -155,7 +155,7 @@ impl RecoveryModel {
     }
 
     /// Reopens the channels between the victim and each other Region.
-    fn reunite(&self, world: &mut World) {
+    fn resume_channel(&self, world: &mut World) {
         for other in world.remaining().filter(|index| *index != self.victim) {
             for (index, peer) in [(self.victim, other), (other, self.victim)] {
                 let (own, theirs) = (
@@ -167,7 +167,7 @@ impl RecoveryModel {
                 let (received, acknowledged) = (theirs.cursor, theirs.delivered.max(own.cursor));
                 world.propose_internal(
                     index,
-                    Command::ReuniteRegions {
+                    Command::ResumeChannel {
                         with: region(peer),
                         received,
                         acknowledged,
@@ -177,7 +177,7 @@ impl RecoveryModel {
             // The old procedure only resends the family's record to the victim.
             if self.disaster == Disaster::LogLossWithoutReconciliation {
                 let (to, keys) = (region(self.victim), vec![key_ref()]);
-                world.propose_internal(other, Command::TellAgain { to, keys });
+                world.propose_internal(other, Command::ResendKeys { to, keys });
             }
         }
     }
@@ -249,7 +249,7 @@ impl Model for RecoveryModel {
                 actions.push(Action::Checkpoint)
             }
             Phase::Healthy => actions.push(Action::InjectDisaster),
-            Phase::Diverged => actions.push(Action::Reunite),
+            Phase::Diverged => actions.push(Action::Reconcile),
             Phase::Recovering if self.disaster == Disaster::LogLossWithoutReconciliation => {}
             Phase::Recovering if unfenced.is_empty() => {
                 let steps = planned_steps(&state.world);
@@ -294,8 +294,8 @@ impl Model for RecoveryModel {
                 }
                 next.survived = held_materials(world);
             }
-            Action::Reunite => {
-                self.reunite(world);
+            Action::Reconcile => {
+                self.resume_channel(world);
                 next.phase = Phase::Recovering;
             }
             Action::Fence(index) => {

@@ -52,7 +52,7 @@ fn stamps_of_message(message: &Message, stamps: &mut BTreeSet<Stamp>) {
         | Message::Ended { incarnation, .. } => {
             stamps.insert(*incarnation);
         }
-        Message::MoveAnswer { at, .. } => _ = stamps.insert(*at),
+        Message::MoveResponse { at, .. } => _ = stamps.insert(*at),
         Message::ImportedRecord {
             record, imports, ..
         }
@@ -204,7 +204,7 @@ fn write_message(text: &mut String, ranks: &Ranks, message: &Message) {
             write!(text, "I{incarnation}e{epoch}s{since}{has_material}").unwrap();
         }
         Message::Identity(_) => unreachable!("the model sends no identity messages"),
-        Message::MoveAnswer { at, refusal, .. } => {
+        Message::MoveResponse { at, refusal, .. } => {
             write!(text, "A{}{}", ranks.rank(*at), refusal.is_some()).unwrap();
         }
     }

@@ -517,7 +517,7 @@ fn extended_the_model_reaches_every_key_state() {
             let refusals = state.outbox(&world::region(0)).filter(|(_, message)| {
                 matches!(
                     &***message,
-                    Message::MoveAnswer {
+                    Message::MoveResponse {
                         refusal: Some(_),
                         ..
                     }

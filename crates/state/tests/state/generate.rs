@@ -142,8 +142,8 @@ impl ProposalGenerator {
                 | Command::ResealSecrets { .. }
                 | Command::WithdrawDomainKey { .. }
                 | Command::DestroyDomainKey { .. }
-                | Command::SettleKeyStore { .. }
-                | Command::EndBackingKeys { .. }
+                | Command::FinishKeyStoreAttempt { .. }
+                | Command::FinishBackingKeyCleanup { .. }
         );
         let has_wrong_caller = b == 255;
         // A client's command has a caller and an internal command has none, unless `has_wrong_caller` reverses that.

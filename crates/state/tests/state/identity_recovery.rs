@@ -1,8 +1,8 @@
 //! Tests the recovery of identities (accounts, users and roles) after a Region loses part of its log, or after the home
 //! Region is lost.
 //!
-//! The *home Region* is the one in which identities are changed. A *rescued* Region has restarted from a node that
-//! lacks the end of the log, and is then *reunited* with the others. Recovery must never undo a revocation that any
+//! The *home Region* is the one in which identities are changed. A *rebuilt* Region has restarted from a node that
+//! lacks the end of the log, and is then *reconciled* with the others. Recovery must never undo a revocation that any
 //! surviving Region has applied.
 //!
 //! These tests cover the rules below feature level 14, and `revocations` covers today's.
@@ -116,13 +116,13 @@ pub(crate) fn merge(home: &mut TestRegion, from: &TestRegion) {
 /// the last message that the receiver has applied.
 fn reconnect(home: &mut TestRegion, other: &mut TestRegion) {
     let received = other.state.channel(&region(home)).cursor;
-    assert!(home.apply(Command::ReuniteRegions {
+    assert!(home.apply(Command::ResumeChannel {
         with: region(other),
         received,
         acknowledged: 0
     }));
     let acknowledged = home.state.channel(&region(other)).delivered;
-    assert!(other.apply(Command::ReuniteRegions {
+    assert!(other.apply(Command::ResumeChannel {
         with: region(home),
         received: 0,
         acknowledged
@@ -234,10 +234,10 @@ fn steps(count_max: usize) -> impl Strategy<Value = Vec<(u8, u8)>> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 512, ..ProptestConfig::default() })]
 
-    /// Catches a rescued home Region that overwrites, even briefly, a revocation that only another Region still has,
-    /// and a merge that drops the operator's changes between the rescue and the reunion.
+    /// Catches a rebuilt home Region that overwrites, even briefly, a revocation that only another Region still has,
+    /// and a merge that drops the operator's changes between the log loss and the reconciliation.
     #[test]
-    fn a_rescued_home_undoes_no_revocation(
+    fn a_log_loss_in_the_home_undoes_no_revocation(
         before in steps(30), lost in steps(30), after in steps(12), is_reversed: bool, is_one_late: bool,
     ) {
         let (mut home, mut others) = cluster(REVOCATION_LEVEL);
@@ -246,13 +246,13 @@ proptest! {
         // The home Region will return to this state, and lose the steps in `lost`.
         let survivor = home.clone();
         operator.run(&mut home, &mut others, &lost);
-        // Rescue the home Region. Every revocation that any Region has applied by now must stay in effect.
+        // Rebuild the home Region. Every revocation that any Region has applied by now must stay in effect.
         let mut home = survivor;
         let mut received_revocations = others.each_ref().map(|other| operator.revocations_in(other));
         let mut revoked: Access = received_revocations.iter().flatten().cloned().chain(operator.revocations_in(&home)).collect();
 
         recover(&mut home, RecoveryStep::RecordLogLoss(others.iter().map(region).collect()));
-        // Make more changes before the reunion. A new operator tracks only these.
+        // Make more changes before the reconciliation. A new operator tracks only these.
         let mut operator = Operator { count: operator.count, ..Operator::default() };
         after.iter().for_each(|&(kind, user)| operator.change(&mut home, kind % CHANGE_KINDS, user));
         revoked.extend(operator.revoked.values().flatten().cloned());
@@ -261,7 +261,7 @@ proptest! {
             others.reverse();
             received_revocations.reverse();
         }
-        // Reunite the Regions. With `is_one_late`, one is unreachable at first, and joins only in a second run.
+        // Reconcile the Regions. With `is_one_late`, one is unreachable at first, and joins only in a second run.
         for reachable in if is_one_late { 1..=2 } else { 2..=2 } {
             others[..reachable].iter().for_each(|other| merge(&mut home, other));
             for (other, received_revocations) in others[..reachable].iter_mut().zip(&received_revocations) {
@@ -284,9 +284,9 @@ proptest! {
         prop_assert_eq!(home.state.digest(), home.state.recompute_digest());
     }
 
-    /// Catches a rescued Region that keeps an identity whose deletion it lost.
+    /// Catches a rebuilt Region that keeps an identity whose deletion it lost.
     #[test]
-    fn a_rescued_region_receives_lost_deletions(before in steps(30), lost in steps(30)) {
+    fn a_region_receives_the_deletions_that_it_lost(before in steps(30), lost in steps(30)) {
         let (mut home, mut others) = cluster(REVOCATION_LEVEL);
         let mut operator = Operator::default();
         operator.run(&mut home, &mut others, &before);
@@ -355,7 +355,7 @@ fn an_upgrade_replicates_earlier_deletions() {
     assert!(has_tombstone(&late));
 }
 
-/// Catches a deleted access key that reappears when a rescued home Region has updated only one Region before it is lost
+/// Catches a deleted access key that reappears when a rebuilt home Region has updated only one Region before it is lost
 /// too.
 #[test]
 fn a_new_home_merges_versions_from_both_sides_of_a_loss() {
@@ -377,7 +377,7 @@ fn a_new_home_merges_versions_from_both_sides_of_a_loss() {
     let revoked = operator.revocations_in(&others[0]);
     assert!(!revoked.is_empty());
 
-    // The rescued home Region has lost the deletion. It adds a policy, which only the second Region receives.
+    // The rebuilt home Region has lost the deletion. It adds a policy, which only the second Region receives.
     recover(
         &mut survivor,
         RecoveryStep::RecordLogLoss(others.iter().map(region).collect()),
@@ -407,7 +407,7 @@ fn a_merged_account_deletion_removes_its_users() {
         &mut survivor,
         RecoveryStep::RecordLogLoss([region(&other)].into()),
     );
-    // The rescued home Region has lost the account's deletion, and creates a user in the account.
+    // The rebuilt home Region has lost the account's deletion, and creates a user in the account.
     Operator::default().change(&mut survivor, CREATE_OR_DELETE_USER, ADA);
     merge(&mut survivor, &other);
     reconnect(&mut survivor, &mut other);

@@ -231,13 +231,13 @@ fn change(home: &mut TestRegion, kind: u8, pick: usize, unique: &str) {
 fn reconcile(home: &mut TestRegion, other: &mut TestRegion) {
     merge(home, other);
     let received = other.state.channel(&region(home)).cursor;
-    assert!(home.apply(Command::ReuniteRegions {
+    assert!(home.apply(Command::ResumeChannel {
         with: region(other),
         received,
         acknowledged: 0
     }));
     let acknowledged = home.state.channel(&region(other)).delivered;
-    assert!(other.apply(Command::ReuniteRegions {
+    assert!(other.apply(Command::ResumeChannel {
         with: region(home),
         received: 0,
         acknowledged

@@ -457,10 +457,10 @@ impl Script {
                 | Command::ResealSecrets { .. }
                 | Command::WithdrawDomainKey { .. }
                 | Command::DestroyDomainKey { .. }
-                | Command::SettleKeyStore { .. }
-                | Command::EndBackingKeys { .. }
-                | Command::ReuniteRegions { .. }
-                | Command::TellAgain { .. }
+                | Command::FinishKeyStoreAttempt { .. }
+                | Command::FinishBackingKeyCleanup { .. }
+                | Command::ResumeChannel { .. }
+                | Command::ResendKeys { .. }
                 | Command::Recover { .. }
         );
         let mut caller = match line.option("as") {

@@ -34,7 +34,7 @@ async fn start() -> Group {
         node: 1,
         peers: BTreeMap::from([(1, listen.clone())]),
         listen,
-        neighbours: BTreeMap::new(),
+        remote_regions: BTreeMap::new(),
         bootstrap: true,
         snapshot_every: SNAPSHOT_EVERY,
         timing: Default::default(),

@@ -139,7 +139,7 @@ impl Reconciler {
 
     /// Returns the Regions that have lost part of their log, and have not yet been compared with every other reachable
     /// Region by `keyrum cluster reconcile`.
-    pub async fn regions_needing_reunion(&self) -> Result<BTreeSet<Region>, Failure> {
+    pub async fn regions_awaiting_reconciliation(&self) -> Result<BTreeSet<Region>, Failure> {
         let find = |views: &IdentityViews| {
             let lost = views.iter().filter(|(_, view)| {
                 view.unreconciled

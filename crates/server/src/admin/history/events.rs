@@ -178,7 +178,7 @@ pub fn event_json(state: &State, event: &Event) -> Value {
             "event": "MessagesSent",
             "sent": describe_sent(sent),
         }),
-        Event::MessageTaken { from, number } => json!({
+        Event::MessageApplied { from, number } => json!({
             "event": "MessageTaken",
             "from": from.as_str(),
             "number": number,
@@ -270,7 +270,7 @@ pub fn event_json(state: &State, event: &Event) -> Value {
             "event": "IdentitiesShared",
             "with": with.as_str(),
         }),
-        Event::IdentityHeard { from, update } => json!({
+        Event::IdentityReplicated { from, update } => json!({
             "event": "IdentityHeard",
             "from": from.as_str(),
             "identity": update.name.to_string(),
@@ -321,14 +321,14 @@ pub fn event_json(state: &State, event: &Event) -> Value {
             key_store_event_json("KeyStoreConnectionChanged", store)
         }
         Event::KeyStoreDeleted { store } => key_store_event_json("KeyStoreDeleted", store),
-        Event::KeyStored { key, stored, .. } => json!({
+        Event::BackingKeyLinked { key, stored, .. } => json!({
             "event": "KeyStored",
             "key": key_json(key),
             "store": stored.store.to_string(),
             "outside": stored.name,
         }),
-        Event::BackingKeyLeft { key } => json!({ "event": "BackingKeyLeft", "key": key_json(key) }),
-        Event::BackingKeyEnded {
+        Event::BackingKeyCleanupQueued { key } => json!({ "event": "BackingKeyLeft", "key": key_json(key) }),
+        Event::BackingKeyCleanupFinished {
             key,
             store,
             cluster,
@@ -367,7 +367,7 @@ pub fn event_json(state: &State, event: &Event) -> Value {
             "key": key_json(key),
             "materials": materials.iter().map(|material| material.id.to_string()).collect::<Vec<_>>(),
         }),
-        Event::RegionsReunited {
+        Event::ChannelResumed {
             with,
             received,
             acknowledged,
@@ -413,11 +413,11 @@ fn describe_family_change(change: &FamilyChange) -> (&'static str, Option<&Regio
     match change {
         FamilyChange::ReplicaAdded { region } => ("ReplicaAdded", Some(region)),
         FamilyChange::Confirmed { region } => ("ReplicaConfirmed", Some(region)),
-        FamilyChange::ReplicaGone { region } => ("ReplicaGone", Some(region)),
-        FamilyChange::RecordTaken => ("FamilyRecordTaken", None),
+        FamilyChange::ReplicaDeleted { region } => ("ReplicaGone", Some(region)),
+        FamilyChange::RecordApplied => ("FamilyRecordTaken", None),
         FamilyChange::MoveRequested { to } => ("PrimaryMoveRequested", Some(to)),
         FamilyChange::MoveReserved { from } => ("PrimaryMoveReserved", Some(from)),
-        FamilyChange::MoveRefused { to } => ("PrimaryMoveRefused", Some(to)),
+        FamilyChange::MoveRejected { to } => ("PrimaryMoveRefused", Some(to)),
         FamilyChange::SteppedDown { to } => ("PrimarySteppedDown", Some(to)),
         FamilyChange::SteppedUp => ("PrimarySteppedUp", None),
         FamilyChange::DeletionWaitsForReplicas => ("DeletionWaitsForReplicas", None),

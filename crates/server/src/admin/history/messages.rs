@@ -64,17 +64,17 @@ impl SentMessage {
 /// Returns an entry's exchanges that concern a key.
 pub(super) fn exchanges(entry: &HistoryEntry, key: KeyId) -> Vec<Exchange> {
     let is_about_key = |event: &&Event| event.keys().iter().any(|key_ref| key_ref.id == key);
-    // Each received message starts a new group with its `MessageTaken` event, followed by the events that it caused.
+    // Each received message starts a new group with its `MessageApplied` event, followed by the events that it caused.
     let groups = entry
         .events
-        .chunk_by(|_, next| !matches!(next, Event::MessageTaken { .. }));
+        .chunk_by(|_, next| !matches!(next, Event::MessageApplied { .. }));
     let exchanges = groups.filter_map(|group| {
         let events: Vec<_> = group.iter().filter(is_about_key).collect();
         let sent = events.iter().flat_map(|event| sent_by(event));
         let sent =
             sent.filter(|(_, message)| message.key().is_some_and(|key_ref| key_ref.id == key));
         let received = match &group[0] {
-            Event::MessageTaken { from, number } if !events.is_empty() => {
+            Event::MessageApplied { from, number } if !events.is_empty() => {
                 let tags = events
                     .iter()
                     .flat_map(|event| possible_cause_tags(event))
@@ -138,7 +138,7 @@ fn tag(message: &Message) -> String {
         | Message::FirstRecord { record, .. }
         | Message::ImportedRecord { record, .. }
         | Message::Contribution { record, .. } => versioned_tag("record", record.stamp),
-        Message::MoveAnswer { at, .. } => format!("answer {}", at.epoch),
+        Message::MoveResponse { at, .. } => format!("answer {}", at.epoch),
         Message::Confirmation { .. } => CONFIRMATION.to_owned(),
         Message::Tombstone { .. } | Message::Ended { .. } => TOMBSTONE.to_owned(),
         Message::ImportReport { .. } => IMPORT_REPORT.to_owned(),
@@ -151,7 +151,7 @@ fn possible_cause_tags(event: &Event) -> Vec<String> {
     let direct = match event {
         Event::KeyReplicated { family, .. } => Some(versioned_tag("record", family.stamp)),
         Event::FamilyChanged { change, family, .. } => match change {
-            FamilyChange::RecordTaken => Some(versioned_tag("record", family.stamp)),
+            FamilyChange::RecordApplied => Some(versioned_tag("record", family.stamp)),
             FamilyChange::SteppedUp | FamilyChange::Recovered => {
                 // The new primary increased the version after it received the record.
                 let version = family.stamp.version.saturating_sub(1);
@@ -167,9 +167,9 @@ fn possible_cause_tags(event: &Event) -> Vec<String> {
                 // Stepping down increased the epoch, so the response to the move request had the previous one.
                 Some(format!("answer {}", family.stamp.epoch.saturating_sub(1)))
             }
-            FamilyChange::MoveRefused { .. } => Some(format!("answer {}", family.stamp.epoch)),
+            FamilyChange::MoveRejected { .. } => Some(format!("answer {}", family.stamp.epoch)),
             FamilyChange::Confirmed { .. } => Some(CONFIRMATION.to_owned()),
-            FamilyChange::ReplicaGone { .. } => Some(TOMBSTONE.to_owned()),
+            FamilyChange::ReplicaDeleted { .. } => Some(TOMBSTONE.to_owned()),
             FamilyChange::ImportReported { .. } => Some(IMPORT_REPORT.to_owned()),
             _ => None,
         },
@@ -179,7 +179,7 @@ fn possible_cause_tags(event: &Event) -> Vec<String> {
     let move_requests = sent_by(event)
         .iter()
         .filter_map(|(_, message)| match message {
-            Message::MoveAnswer { at, .. } => Some(versioned_tag("move", *at)),
+            Message::MoveResponse { at, .. } => Some(versioned_tag("move", *at)),
             _ => None,
         });
     direct.into_iter().chain(move_requests).collect()
@@ -223,8 +223,8 @@ pub(super) fn describe(message: &Message) -> String {
             has_material: false,
             ..
         } => "lacks the imported material".to_owned(),
-        Message::MoveAnswer { refusal: None, .. } => "ready to become primary".to_owned(),
-        Message::MoveAnswer {
+        Message::MoveResponse { refusal: None, .. } => "ready to become primary".to_owned(),
+        Message::MoveResponse {
             refusal: Some(refusal),
             ..
         } => format!("refusal to become primary: {refusal}"),

@@ -77,7 +77,7 @@ pub(super) fn refusal_to_api_error(refusal: Refusal, context: ErrorContext<'_>) 
                 rules) can only be increased.")
         }
         Refusal::OutcomeUnknown => outcome_unknown(),
-        Refusal::CredentialsEnded => crate::sigv4::unrecognized(),
+        Refusal::CredentialsInvalid => crate::sigv4::unrecognized(),
         Refusal::OriginNotForOperation { key, origin } => unsupported(format!(
             "{} origin is {origin} which is not valid for this operation.",
             context.key_arn(&key)
@@ -111,7 +111,7 @@ pub(super) fn refusal_to_api_error(refusal: Refusal, context: ErrorContext<'_>) 
             "{} is not a multi-Region primary key.",
             context.key_arn(&key)
         )),
-        Refusal::PrimaryIsThere { .. } => ApiError::validation(format!(
+        Refusal::ReplicaInPrimaryRegion { .. } => ApiError::validation(format!(
             "{} cannot have a replica because it contains the primary.",
             context.region
         )),
@@ -119,7 +119,7 @@ pub(super) fn refusal_to_api_error(refusal: Refusal, context: ErrorContext<'_>) 
             "AlreadyExistsException",
             "You can create only one replica of each primary key in each AWS Region.",
         ),
-        Refusal::NoReplicaThere { key, .. } => ApiError::validation(format!(
+        Refusal::NoSuchReplica { key, .. } => ApiError::validation(format!(
             "{} does not have a replica key in the specified Region.",
             key.id
         )),
@@ -264,7 +264,7 @@ pub(super) fn refusal_to_api_error(refusal: Refusal, context: ErrorContext<'_>) 
         Refusal::RegionRemoved { region } => unsupported(format!("The Region {region} has been removed from this cluster.")),
         // Only operators' commands get these refusals, and those commands are not part of the KMS API.
         refusal @ (Refusal::FeatureLevelTooLow { .. }
-        | Refusal::IdentitiesLedElsewhere { .. }
+        | Refusal::NotHomeRegion { .. }
         | Refusal::NotReconciled { .. }
         | Refusal::IdentityChanged { .. }
         | Refusal::NoSuchIdentity { .. }
@@ -279,7 +279,7 @@ pub(super) fn refusal_to_api_error(refusal: Refusal, context: ErrorContext<'_>) 
         }
         // A node normally re-encrypts the secret and proposes again. It fails here only if it lacks the active domain
         // key version.
-        Refusal::SealingRetired { .. } => ApiError::server(
+        Refusal::DomainKeyRetired { .. } => ApiError::server(
             "DependencyTimeoutException",
             "This node does not have the active version of the domain key. Nothing was changed. Try again, and if the \
              error persists, run keyrum domain-key status for recovery steps.",

@@ -60,7 +60,7 @@ pub(super) fn bytes_of(message: &Message) -> usize {
             .map_or(SMALL_PART_BYTES, bytes_of_identity),
         Message::Tombstone { .. }
         | Message::Ended { .. }
-        | Message::MoveAnswer { .. }
+        | Message::MoveResponse { .. }
         | Message::ImportReport { .. } => SMALL_PART_BYTES,
     }
 }

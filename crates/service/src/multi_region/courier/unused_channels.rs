@@ -38,7 +38,7 @@ impl Service {
     /// queued.
     async fn permit_to_check(&self, route: &Route) -> Option<SemaphorePermit<'_>> {
         let group = &self.inner.group;
-        if route.is_verified || group.neighbours().len() <= CONNECTED_REGIONS_MAX {
+        if route.is_verified || group.remote_regions().len() <= CONNECTED_REGIONS_MAX {
             return None;
         }
         let mut outbox = group.outbox_changed();

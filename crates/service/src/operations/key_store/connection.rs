@@ -187,7 +187,7 @@ impl Service {
         }
         sleep_until(started + self.inner.settings.hold_transient).await;
         self.wait_until_hold_cleared().await;
-        let command = Command::SettleKeyStore {
+        let command = Command::FinishKeyStoreAttempt {
             store: store.reference(),
             attempt: store.attempt,
             failure,
@@ -253,7 +253,7 @@ impl Service {
             ended.push((key, destroyed));
         }
         if let Err(error) = self
-            .propose_as_region(Command::EndBackingKeys { ended })
+            .propose_as_region(Command::FinishBackingKeyCleanup { ended })
             .await
         {
             tracing::debug!(%error, "cannot write the result of deleting keys from CloudHSM clusters to the Raft log");

@@ -199,7 +199,7 @@ impl Service {
                 account: store_ref.account,
                 id: key,
             };
-            let command = Command::CreateStoredKey {
+            let command = Command::CreateKeyInStore {
                 key,
                 origin,
                 description: input.description.clone().unwrap_or_default(),

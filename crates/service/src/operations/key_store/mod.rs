@@ -353,7 +353,7 @@ impl Service {
         match decide(&state, Some(&caller), now, command) {
             // The secrets were encrypted under a domain key version that has just been retired. This is not an error,
             // because proposing the command re-encrypts them.
-            Err(Refusal::SealingRetired { .. }) => Ok(Vec::new()),
+            Err(Refusal::DomainKeyRetired { .. }) => Ok(Vec::new()),
             decided => Ok(decided?),
         }
     }

@@ -202,7 +202,7 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
         "ShareIdentities" => Command::ShareIdentities {
             with: line.words[0].parse().unwrap(),
         },
-        "ReuniteRegions" => Command::ReuniteRegions {
+        "ResumeChannel" => Command::ResumeChannel {
             with: line.words[0].parse().unwrap(),
             received: line.option("heard").unwrap().parse().unwrap(),
             acknowledged: line.option("told").unwrap().parse().unwrap(),
@@ -245,7 +245,7 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
             },
         },
         // Resends multi-Region keys to another Region.
-        "TellAgain" => Command::TellAgain {
+        "ResendKeys" => Command::ResendKeys {
             to: line.words[0].parse().unwrap(),
             keys: (1..line.words.len()).map(|at| line.key(at)).collect(),
         },

@@ -5,8 +5,8 @@
 //! store's name and its cluster ID default to the word for the store, such as `S7`. A proxy is reached through a VPC
 //! endpoint service if `vpc=NAME` is given, and otherwise through a public endpoint.
 //!
-//! Three commands are not named after API operations. `CreateStoredKey` is CreateKey in a custom key store,
-//! `SettleKeyStore` records the result of an attempt to connect or disconnect, and `EndBackingKeys` records whether the
+//! Three commands are not named after API operations. `CreateKeyInStore` is CreateKey in a custom key store,
+//! `FinishKeyStoreAttempt` records the result of an attempt to connect or disconnect, and `FinishBackingKeyCleanup` records whether the
 //! HSM keys of deleted KMS keys were destroyed.
 
 use std::collections::BTreeMap;
@@ -114,7 +114,7 @@ pub(crate) fn parse_command(
             next_password: option("next").map(secret),
         },
         "DisconnectCustomKeyStore" => Command::DisconnectCustomKeyStore { store: store() },
-        "SettleKeyStore" => Command::SettleKeyStore {
+        "FinishKeyStoreAttempt" => Command::FinishKeyStoreAttempt {
             store: KeyStoreRef {
                 account: caller,
                 id: store(),
@@ -122,7 +122,7 @@ pub(crate) fn parse_command(
             attempt: option("attempt").unwrap().parse().unwrap(),
             failure: option("failure").map(|name| ConnectionError::from_name(name).unwrap()),
         },
-        "CreateStoredKey" => Command::CreateStoredKey {
+        "CreateKeyInStore" => Command::CreateKeyInStore {
             key: key_at(0).id,
             origin: match option("external") {
                 Some(_) => Origin::ExternalKeyStore,
@@ -136,9 +136,9 @@ pub(crate) fn parse_command(
             store: parse_store_id(option("store").unwrap()),
             external: owned_option("external"),
         },
-        "EndBackingKeys" => {
+        "FinishBackingKeyCleanup" => {
             let was_destroyed = !words.contains(&"failed");
-            Command::EndBackingKeys {
+            Command::FinishBackingKeyCleanup {
                 ended: vec![(key_at(0), was_destroyed)],
             }
         }
@@ -183,7 +183,7 @@ pub(crate) fn event_text(event: &Event) -> String {
         | Event::KeyStoreUpdated { store }
         | Event::KeyStoreConnectionChanged { store }
         | Event::KeyStoreDeleted { store } => store_text(store),
-        Event::KeyStored {
+        Event::BackingKeyLinked {
             key,
             stored,
             cluster,
@@ -192,8 +192,8 @@ pub(crate) fn event_text(event: &Event) -> String {
             let cluster = cluster.unwrap_or_default();
             format!("{} is {} in {}{cluster}", key.id, stored.name, stored.store)
         }
-        Event::BackingKeyLeft { key } => key.id.to_string(),
-        Event::BackingKeyEnded {
+        Event::BackingKeyCleanupQueued { key } => key.id.to_string(),
+        Event::BackingKeyCleanupFinished {
             key,
             store,
             cluster,
@@ -270,7 +270,7 @@ pub(crate) fn random_command(kind: u8, key: KeyRef, a: u8, b: u8) -> Command {
             next_password: (b.is_multiple_of(2)).then(|| secret(&b.to_string())),
         },
         5 => Command::DisconnectCustomKeyStore { store },
-        6 | 7 => Command::SettleKeyStore {
+        6 | 7 => Command::FinishKeyStoreAttempt {
             store: KeyStoreRef {
                 account: owner,
                 id: store,
@@ -278,10 +278,10 @@ pub(crate) fn random_command(kind: u8, key: KeyRef, a: u8, b: u8) -> Command {
             attempt: u64::from(b % 6),
             failure: (b % 5 == 4).then_some(ConnectionError::NetworkErrors),
         },
-        8 => Command::EndBackingKeys {
+        8 => Command::FinishBackingKeyCleanup {
             ended: vec![(key, b.is_multiple_of(2))],
         },
-        _ => Command::CreateStoredKey {
+        _ => Command::CreateKeyInStore {
             key: key.id,
             origin: match b % 2 {
                 0 => Origin::ExternalKeyStore,

@@ -324,7 +324,7 @@ pub(crate) fn event_text(event: &Event) -> String {
             revision,
         } => format!("{name} {revision}: {identity}"),
         Event::IdentitiesShared { with } => format!("{name} with {with}"),
-        Event::IdentityHeard { from, update } => {
+        Event::IdentityReplicated { from, update } => {
             format!("{name} from {from} {}", update_text(update))
         }
         Event::DomainKeyAnnounced { version, .. }
@@ -342,11 +342,11 @@ pub(crate) fn event_text(event: &Event) -> String {
         | Event::KeyStoreUpdated { .. }
         | Event::KeyStoreConnectionChanged { .. }
         | Event::KeyStoreDeleted { .. }
-        | Event::KeyStored { .. }
-        | Event::BackingKeyLeft { .. }
-        | Event::BackingKeyEnded { .. } => format!("{name} {}", key_stores::event_text(event)),
+        | Event::BackingKeyLinked { .. }
+        | Event::BackingKeyCleanupQueued { .. }
+        | Event::BackingKeyCleanupFinished { .. } => format!("{name} {}", key_stores::event_text(event)),
         Event::MessagesSent { sent } => format!("{name} {}", sent_text(sent)),
-        Event::MessageTaken { from, number } => format!("{name} {number} of {from}"),
+        Event::MessageApplied { from, number } => format!("{name} {number} of {from}"),
         Event::MessagesDelivered { to, through } => format!("{name} {to} through={through}"),
         Event::RegionRemoved { region, first } => format!("{name} {region} first={first}"),
         Event::DrainCanceled | Event::JoinCompleted => format!("{name} here"),
@@ -367,7 +367,7 @@ pub(crate) fn event_text(event: &Event) -> String {
                 .collect();
             format!("{name} {} {}", key.id, names.join(" "))
         }
-        Event::RegionsReunited {
+        Event::ChannelResumed {
             with,
             received,
             acknowledged,
@@ -527,7 +527,7 @@ pub(crate) fn message_text(message: &Message) -> String {
             format!("report {} @{} {has} it", key.id, incarnation.version)
         }
         Message::Identity(update) => format!("identity {}", update_text(update)),
-        Message::MoveAnswer { key, refusal, .. } => match refusal {
+        Message::MoveResponse { key, refusal, .. } => match refusal {
             None => format!("reserved {}", key.id),
             Some(refusal) => format!("refused {}: {refusal}", key.id),
         },
@@ -604,9 +604,9 @@ variant_names!(
         KeyReplicated,
         FamilyChanged,
         MessagesSent,
-        MessageTaken,
+        MessageApplied,
         MessagesDelivered,
-        RegionsReunited,
+        ChannelResumed,
         RegionRemoved,
         IdentitiesMoved,
         MaterialsMerged,
@@ -625,7 +625,7 @@ variant_names!(
         IdentityPut,
         IdentityDeleted,
         IdentitiesShared,
-        IdentityHeard,
+        IdentityReplicated,
         DomainKeyAnnounced,
         DomainKeyConfirmed,
         DomainKeyActivated,
@@ -637,9 +637,9 @@ variant_names!(
         KeyStoreUpdated,
         KeyStoreConnectionChanged,
         KeyStoreDeleted,
-        KeyStored,
-        BackingKeyLeft,
-        BackingKeyEnded,
+        BackingKeyLinked,
+        BackingKeyCleanupQueued,
+        BackingKeyCleanupFinished,
     }
 );
 
@@ -674,9 +674,9 @@ variant_names!(
         NotMultiRegion,
         NotPrimary,
         NoPrimaryToMove,
-        PrimaryIsThere,
+        ReplicaInPrimaryRegion,
         ReplicaExists,
-        NoReplicaThere,
+        NoSuchReplica,
         ReplicaIsCreating,
         MessagesMissing,
         NeverSent,
@@ -699,19 +699,19 @@ variant_names!(
         GrantExists,
         NoSuchGrant,
         FeatureLevelTooLow,
-        IdentitiesLedElsewhere,
+        NotHomeRegion,
         IdentityChanged,
         NoSuchIdentity,
         InvalidIdentity,
         TooManyIdentities,
         IdentityIdTaken,
         NoSuchPrincipal,
-        SealingRetired,
+        DomainKeyRetired,
         DomainKeyStage,
         DomainKeyUnconfirmed,
         DomainKeyInUse,
         DomainKeyTokensValid,
-        CredentialsEnded,
+        CredentialsInvalid,
         NoSuchKeyStore,
         KeyStoreExists,
         KeyStoreNameInUse,

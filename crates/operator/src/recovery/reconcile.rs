@@ -23,7 +23,7 @@ use crate::{Failure, region_removal};
 
 const RERUN_HINT: &str = "Fix the cause, and run the same command again to finish";
 
-/// Reunites `region` with every other Region that is reachable. Each unreachable Region is reported in the error.
+/// Reconciles `region` with every other Region that is reachable. Each unreachable Region is reported in the error.
 pub async fn run(cluster: RunningCluster, region: &Region) -> Result<(), Failure> {
     cluster.check_region(region)?;
     // Find the leader of every Region. Only the leader of `region` itself is required.
@@ -42,7 +42,7 @@ pub async fn run(cluster: RunningCluster, region: &Region) -> Result<(), Failure
         .removed_regions
         .clone();
     reconciler.removed.extend(removed);
-    failures.extend(reunite(reconciler, region, &cluster.order).await?);
+    failures.extend(reconcile(reconciler, region, &cluster.order).await?);
     output::print(
         "Lost writes that no other Region received remain lost. Review the keys and identities that changed around the \
          time of the loss; docs/guides/recovery.md lists what may differ\n",
@@ -57,7 +57,7 @@ fn not_resumed_error(region: &Region, other: &Region, cause: &dyn Display) -> Fa
 
 /// Runs the procedure on the reconciler's Regions, and returns the failures that did not stop it. `cluster_regions`
 /// lists all of the cluster's Regions in order. The first is the default home Region.
-pub async fn reunite(
+pub async fn reconcile(
     mut reconciler: Reconciler,
     region: &Region,
     cluster_regions: &[Region],
@@ -72,7 +72,7 @@ pub async fn reunite(
     }
     // The planted bug, which only tests enable, skips the reconciliation.
     let can_reconcile =
-        lowest_feature_level >= RECOVERY_LEVEL && !planted::is(Bug::ReunionOnlyResends);
+        lowest_feature_level >= RECOVERY_LEVEL && !planted::is(Bug::ReconcileOnlyResends);
     if can_reconcile {
         // `region` may have lost its fence against a removed Region, so collect the removals that any Region reports.
         let removed = reconciler

@@ -2,7 +2,7 @@
 //! member.
 //!
 //! Keyrum cannot distinguish a lost node from an unreachable one, so the operator names the lost nodes. The command
-//! fails if any evidence speaks against the rescue: a supposedly lost node responds or has data on this host, a quorum
+//! fails if any evidence speaks against it: a supposedly lost node responds or has data on this host, a quorum
 //! may remain, or another survivor has a more recent log.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,9 +22,9 @@ use keyrum_types::{LogIndex, NodeId};
 
 use crate::Failure;
 
-/// Why a rescue was rejected. The Region is unchanged.
+/// Why no quorum was forced. The Region is unchanged.
 #[derive(Debug, thiserror::Error)]
-enum RescueError {
+enum ForceQuorumError {
     #[error(
         "nothing was changed: the cluster is running on this data directory, and may write to the node's data; stop \
          it first with `keyrum cluster stop`"
@@ -41,7 +41,7 @@ enum RescueError {
     )]
     NotVoter { node: NodeName, voters: String },
     #[error(
-        "nothing was changed: {node} is not lost, because {reason}. It may hold acknowledged writes that a rescue \
+        "nothing was changed: {node} is not lost, because {reason}. It may hold acknowledged writes that forcing a quorum \
          would discard; remove it from --lost"
     )]
     NotLost {
@@ -59,7 +59,7 @@ enum RescueError {
     )]
     Unresponsive { node: NodeName },
     #[error(
-        "nothing was changed: {node} has a more recent log (through entry {last}); rescue the Region with that node \
+        "nothing was changed: {node} has a more recent log (through entry {last}); force the quorum with that node \
          instead"
     )]
     NewerLogExists { node: NodeName, last: LogIndex },
@@ -74,12 +74,12 @@ enum RescueError {
 /// steps. It is safe to rerun.
 pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<(), Failure> {
     if RunningCluster::supervised(&root).is_ok() {
-        return Err(RescueError::ClusterRunning.into());
+        return Err(ForceQuorumError::ClusterRunning.into());
     }
     let world = World::real();
     let data_dir = DataDir::read(&root)?;
     if !has_data(&data_dir, node) {
-        return Err(RescueError::NoData { node: node.clone() }.into());
+        return Err(ForceQuorumError::NoData { node: node.clone() }.into());
     }
     let store = open_store(&data_dir, node)?;
     let survivor_group = read_group_info(&store)?;
@@ -125,7 +125,7 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
             .iter()
             .map(|id| node_name(*id).to_string())
             .collect();
-        return Err(RescueError::NotVoter {
+        return Err(ForceQuorumError::NotVoter {
             node: other.clone(),
             voters: names.join(", "),
         }
@@ -141,43 +141,43 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
     {
         if matches!(open_store(&data_dir, other), Ok(store) if has_unreliable_marker(&store)?) {
             let node = other.clone();
-            return Err(RescueError::Recoverable { node }.into());
+            return Err(ForceQuorumError::Recoverable { node }.into());
         }
     }
-    // The rescue removes every other node of the Region. A node that responds or has data on this host must not be
+    // Forcing a quorum removes every other node of the Region. A node that responds or has data on this host must not be
     // listed as lost.
     let discarded = [&other_voters[..], &possible_new_voters].concat();
     let log_ends = fetch_log_ends(&world, &data_dir, &discarded).await?;
     if lost.contains(node) {
         let (node, reason) = (node.clone(), "its data is in this data directory");
-        return Err(RescueError::NotLost { node, reason }.into());
+        return Err(ForceQuorumError::NotLost { node, reason }.into());
     }
     if let Some(node) = lost.iter().find(|node| log_ends.contains_key(node)) {
         let reason = "it responds or its data is in this data directory";
-        return Err(RescueError::NotLost {
+        return Err(ForceQuorumError::NotLost {
             node: node.clone(),
             reason,
         }
         .into());
     }
-    // A Region that still has a quorum needs no rescue.
+    // A Region that still has a quorum must keep it.
     let voters = survivor_group.voters.len();
     let remaining = voters - lost_voters.len();
     if remaining * 2 > voters {
-        return Err(RescueError::QuorumRemains { remaining, voters }.into());
+        return Err(ForceQuorumError::QuorumRemains { remaining, voters }.into());
     }
     // Each remaining voter must be available, and must not have a more recent log than the survivor.
     for other in other_voters.iter().filter(|other| !lost.contains(other)) {
         match log_ends.get(other) {
             None => {
-                return Err(RescueError::Unresponsive {
+                return Err(ForceQuorumError::Unresponsive {
                     node: other.clone(),
                 }
                 .into());
             }
             Some(end) if end.is_newer_than(&LogEnd::from(&survivor_group)) => {
                 let (node, last_index) = (other.clone(), end.index.unwrap_or(0));
-                return Err(RescueError::NewerLogExists {
+                return Err(ForceQuorumError::NewerLogExists {
                     node,
                     last: last_index,
                 }
@@ -203,7 +203,7 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
         };
         if voters.contains(&other.id) && end.is_newer_than(&LogEnd::from(&survivor_group)) {
             let last_index = end.index.unwrap_or(0);
-            return Err(RescueError::NewerLogExists {
+            return Err(ForceQuorumError::NewerLogExists {
                 node: other,
                 last: last_index,
             }
@@ -214,8 +214,8 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
     let record = data_dir
         .node(node)
         .expect("`has_data` confirmed that the data directory records the node");
-    let other_regions: BTreeSet<_> = data_dir.neighbours(&node.region).into_keys().collect();
-    let reunite_hint = match other_regions.is_empty() {
+    let other_regions: BTreeSet<_> = data_dir.remote_regions(&node.region).into_keys().collect();
+    let reconcile_hint = match other_regions.is_empty() {
         true => String::new(),
         false => format!(
             "Once the node runs, run `keyrum cluster reconcile {}`. Until then, the Region may lack key material and \
@@ -233,7 +233,7 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
         "{node} is now the only node of its Region, with its log through entry {last_index}. Acknowledged writes that \
          were not replicated to it are lost.\n\
          Start the node, then add nodes with new IDs using `keyrum cluster add`. Delete any remaining data of the \
-         other nodes, which must never start again.\n{reunite_hint}"
+         other nodes, which must never start again.\n{reconcile_hint}"
     ))?;
     Ok(())
 }
@@ -251,7 +251,7 @@ pub(crate) fn open_store(data_dir: &DataDir, node: &NodeName) -> Result<Store, F
         StoreConfig::default(),
     );
     let store = opened.map_err(|error| match error {
-        StoreError::Locked { .. } => RescueError::NodeRunning { node: node.clone() }.into(),
+        StoreError::Locked { .. } => ForceQuorumError::NodeRunning { node: node.clone() }.into(),
         other => Failure::from(other),
     })?;
     let cluster_id = &data_dir.record().cluster_id;
@@ -313,7 +313,7 @@ impl LogEnd {
 mod tests {
     use super::*;
 
-    /// Catches a rescue that prefers a deposed leader's uncommitted entries to acknowledged ones.
+    /// Catches a forced quorum that prefers a deposed leader's uncommitted entries to acknowledged ones.
     #[test]
     fn the_later_leader_wins_over_the_longer_log() {
         let end = |leader, index| LogEnd {

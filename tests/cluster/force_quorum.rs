@@ -4,30 +4,30 @@
 use keyrum_tests::sdk::{self, FIRST_REGION};
 use keyrum_tests::{Cluster, ClusterSpec};
 
-/// Catches a Region that cannot continue with its surviving node, a rescue that creates a second Raft group although
-/// the other nodes were not lost, and a rescue that loses the survivor's data.
+/// Catches a Region that cannot continue with its surviving node, a forced quorum that creates a second Raft group although
+/// the other nodes were not lost, and a forced quorum that loses the survivor's data.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_region_is_rescued_from_its_last_node() {
+async fn a_quorum_is_forced_on_the_last_node() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
     for _ in 0..5 {
         kms.create_key().send().await.unwrap();
     }
     cluster.wait_for_agreement().await;
-    let rescue = async |cluster: &Cluster, lost: &str| {
+    let force_quorum = async |cluster: &Cluster, lost: &str| {
         let args = ["force-quorum", "us-east-1/3", "--lost", lost];
         let output = cluster.try_command(&args).await;
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         (output.status.success(), stderr)
     };
     let assert_rejected = async |cluster: &Cluster, lost: &str, part: &str| {
-        let (succeeded, stderr) = rescue(cluster, lost).await;
+        let (succeeded, stderr) = force_quorum(cluster, lost).await;
         assert!(
             !succeeded && stderr.contains(part),
             "{part:?} is not in: {stderr}"
         );
     };
-    // A rescue is rejected while the cluster runs, while the lost nodes still have data, while a quorum remains, and
+    // A forced quorum is rejected while the cluster runs, while the lost nodes still have data, while a quorum remains, and
     // for a node that is not a voter.
     let both = "us-east-1/1,us-east-1/2";
     assert_rejected(
@@ -46,9 +46,9 @@ async fn a_region_is_rescued_from_its_last_node() {
         }
     }
     assert_rejected(&cluster, "us-east-1/7", "us-east-1/7 is not a voter").await;
-    // With two nodes really lost, the rescue succeeds, and is safe to rerun.
+    // With two nodes really lost, the forced quorum succeeds, and is safe to rerun.
     for _ in 0..2 {
-        let (succeeded, stderr) = rescue(&cluster, both).await;
+        let (succeeded, stderr) = force_quorum(&cluster, both).await;
         assert!(succeeded, "{stderr}");
     }
 
@@ -64,9 +64,9 @@ async fn a_region_is_rescued_from_its_last_node() {
     assert_eq!(reports[1].field("voters"), &serde_json::json!([3, 4]));
 }
 
-/// Catches a rescue that rejects, or leaves in the cluster, a lost node that was added while the survivor was down.
+/// Catches a forced quorum that rejects, or leaves in the cluster, a lost node that was added while the survivor was down.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rescue_removes_nodes_that_the_survivor_never_knew() {
+async fn a_forced_quorum_removes_nodes_that_the_survivor_never_knew() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
     let kms = sdk::client(cluster.endpoint(), FIRST_REGION, "test");
     kms.create_key().send().await.unwrap();
@@ -117,7 +117,7 @@ async fn wrongly_marked_nodes_are_recovered() {
             format!("node {id} has carried out the log through 4 (term 2), and the log of node 2");
         store.put_meta("lost", marker.as_bytes()).unwrap();
     }
-    // A rescue must neither use a marked node as the survivor nor discard the marked nodes.
+    // A forced quorum must neither use a marked node as the survivor nor discard the marked nodes.
     for (node, lost) in [
         ("us-east-1/3", "us-east-1/1,us-east-1/2"),
         ("us-east-1/2", "us-east-1/1,us-east-1/3"),

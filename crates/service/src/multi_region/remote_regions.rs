@@ -1,7 +1,7 @@
-//! Tracks a node's *neighbours*, the other Regions of its cluster, and starts a *courier* for each: the task that
+//! Tracks a node's *remote Regions*, the other Regions of its cluster, and starts a *courier* for each: the task that
 //! delivers this Region's messages to it.
 //!
-//! For each neighbour, a node knows the addresses of its nodes, and the public key for which secrets are wrapped.
+//! For each remote Region, a node knows the addresses of its nodes, and the public key for which secrets are wrapped.
 //!
 //! Regions can join, and their nodes can change, while the cluster runs. A node repeats the lookup when it is told to,
 //! when it meets an unknown Region, and when no node of a Region responds. It never polls. The first public key that a
@@ -28,21 +28,21 @@ const SHARE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub type RegionAddresses = BTreeMap<Region, BTreeMap<NodeId, String>>;
 
 /// What a node knows about the other Regions at startup, and how it looks them up later.
-pub struct NeighbourConfig {
+pub struct RemoteRegionConfig {
     /// This Region's key pair, which unwraps the secrets that other Regions send.
     pub region_key: RegionKey,
     /// The public key of each other Region, for which secrets are wrapped. Nothing is sent to a Region that is missing.
     pub pinned_keys: BTreeMap<Region, RegionPublicKey>,
     /// Looks up the other Regions again. It may block, and returns `None` on failure.
-    pub lookup: NeighbourLookup,
+    pub lookup: RemoteRegionLookup,
 }
 
 /// A function that returns the cluster's current other Regions.
-pub type NeighbourLookup = Box<dyn Fn() -> Option<DiscoveredNeighbours> + Send + Sync>;
+pub type RemoteRegionLookup = Box<dyn Fn() -> Option<DiscoveredRegions> + Send + Sync>;
 
 /// The result of looking up the cluster's other Regions.
 #[derive(Debug, Clone)]
-pub struct DiscoveredNeighbours {
+pub struct DiscoveredRegions {
     /// The addresses of their nodes.
     pub addresses: RegionAddresses,
     /// Their public keys. A key is ignored if one is already pinned for that Region.
@@ -51,7 +51,7 @@ pub struct DiscoveredNeighbours {
 
 impl Service {
     /// Refreshes the other Regions' addresses and discovers new Regions. Returns all known other Regions.
-    pub async fn look_up_neighbours(&self) -> Vec<Region> {
+    pub async fn look_up_remote_regions(&self) -> Vec<Region> {
         let (inner, lookup_inner) = (self.inner.clone(), self.inner.clone());
         let look_up = move || lookup_inner.couriers.lookup.as_ref()?();
         // Hold the lock in a separate task, to avoid a deadlock: `supervise_couriers` calls this too, and while it
@@ -61,12 +61,12 @@ impl Service {
             inner.world.blocking.run(look_up).await
         });
         let discovered = discovered.await.ok().flatten();
-        if let Some(DiscoveredNeighbours {
+        if let Some(DiscoveredRegions {
             addresses,
             pinned_keys: pinned,
         }) = discovered
         {
-            self.inner.group.set_neighbours(&addresses);
+            self.inner.group.set_remote_regions(&addresses);
             self.inner.couriers.pinned_keys.send_if_modified(|known| {
                 let before = known.len();
                 for (region, key) in pinned {
@@ -75,15 +75,15 @@ impl Service {
                 known.len() > before
             });
         }
-        self.inner.group.neighbours()
+        self.inner.group.remote_regions()
     }
 
     /// Returns whether a Region belongs to this cluster. An unknown Region triggers a lookup, because it may have just
     /// joined.
     pub(crate) async fn is_known_region(&self, region: &Region) -> bool {
         region == self.region()
-            || self.inner.group.neighbours().contains(region)
-            || self.look_up_neighbours().await.contains(region)
+            || self.inner.group.remote_regions().contains(region)
+            || self.look_up_remote_regions().await.contains(region)
     }
 
     /// Runs a courier to every other Region, including those that join later, until this node stops. The couriers
@@ -106,7 +106,7 @@ impl Service {
         let mut couriers = FuturesUnordered::new();
         loop {
             pinned_keys.borrow_and_update();
-            for to in group.neighbours() {
+            for to in group.remote_regions() {
                 if regions_with_courier.insert(to.clone()) {
                     couriers.push(self.deliver_forever(Route::new(to)));
                 }
@@ -116,8 +116,8 @@ impl Service {
             let sharing_failed =
                 group.is_leader() && !self.share_identities_with_new_regions().await;
             if group.is_leader() && self.has_messages_without_courier(&regions_with_courier) {
-                let neighbours = self.look_up_neighbours().await;
-                if neighbours
+                let remote_regions = self.look_up_remote_regions().await;
+                if remote_regions
                     .iter()
                     .any(|region| !regions_with_courier.contains(region))
                 {
