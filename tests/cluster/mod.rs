@@ -13,6 +13,7 @@ mod diverged_state;
 mod domain_key;
 mod endpoint;
 mod faults;
+mod force_quorum;
 mod history;
 pub(crate) mod history_queries;
 mod key_files;
@@ -23,7 +24,6 @@ mod members;
 mod peers;
 mod ready;
 mod recipients;
-mod force_quorum;
 mod reset;
 #[cfg(target_os = "linux")]
 mod small_volume;

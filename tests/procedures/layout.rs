@@ -174,7 +174,11 @@ impl Layout {
 
     /// Returns whether every Region can receive every other Region's messages.
     pub(crate) fn is_connected(&self) -> bool {
-        self.all_have_quorum() && !self.regions.iter().any(|region| region.needs_reconciliation)
+        self.all_have_quorum()
+            && !self
+                .regions
+                .iter()
+                .any(|region| region.needs_reconciliation)
     }
 
     /// Returns whether a node must serve requests: it is a running voter with its data, and its Region has a quorum and

@@ -133,7 +133,9 @@ impl Ledger {
                     promise.confirmed_nodes.clear();
                 }
             }
-            Change::QuorumForced(survivors) => survivors.iter().for_each(|node| self.force_quorum(node)),
+            Change::QuorumForced(survivors) => {
+                survivors.iter().for_each(|node| self.force_quorum(node))
+            }
             Change::RegionAdded { region, first } => {
                 for promise in &mut self.promises {
                     if let Subject::Revocation(_) = promise.subject {

@@ -139,7 +139,10 @@ impl Operator {
         let layout = &self.site.layout;
         let has_authority = self.site.ca_host.is_some();
         let has_any = |filter: fn(&Node) -> bool| layout.nodes.iter().any(filter);
-        let needs_reconciliation = layout.regions.iter().any(|region| region.needs_reconciliation);
+        let needs_reconciliation = layout
+            .regions
+            .iter()
+            .any(|region| region.needs_reconciliation);
         let can_add_region = layout.regions.len() < 3 && self.used_regions < REGIONS.len();
         let (is_possible, weight) = match kind {
             StepKind::Backup if self.is_backup_due => (layout.all_have_quorum(), 40),

@@ -476,7 +476,9 @@ fn service_events(
         // `BackingKeyCleanupQueued` means that the HSM still holds the key, and `BackingKeyCleanupFinished` follows with the outcome.
         // The deletion is recorded then, once it is known whether the backing key was destroyed.
         Event::KeyDeleted { key, .. }
-            if entry.events.contains(&Event::BackingKeyCleanupQueued { key: *key }) =>
+            if entry
+                .events
+                .contains(&Event::BackingKeyCleanupQueued { key: *key }) =>
         {
             return Vec::new();
         }

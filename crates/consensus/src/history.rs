@@ -11,7 +11,7 @@ pub(crate) mod search;
 use std::io;
 
 use keyrum_peers::codec;
-use keyrum_state::{AUTHORIZATION_LEVEL, Caller, CallerDetails, Event, Proposal, RequestId};
+use keyrum_state::{Caller, CallerDetails, Event, Feature, Proposal, RequestId};
 use keyrum_store::LogRow;
 use keyrum_types::{AccountId, LogIndex, NodeId, UnixMillis, byte_string};
 use serde::{Deserialize, Serialize};
@@ -107,7 +107,7 @@ impl HistoryEntry {
     }
 }
 
-/// Encodes the history row of an applied proposal. Below feature level 4 (`AUTHORIZATION_LEVEL`), the row omits its
+/// Encodes the history row of an applied proposal. Below feature level 4 (`Feature::CallerDetails`), the row omits its
 /// origin, because some members may read only the first format.
 pub(crate) fn encode_history_row(context: EntryContext, events: &[Event]) -> Vec<u8> {
     let EntryContext {
@@ -128,7 +128,7 @@ pub(crate) fn encode_history_row(context: EntryContext, events: &[Event]) -> Vec
         caller,
         events: keyrum_state::codec::encode_events(events),
     };
-    if level < AUTHORIZATION_LEVEL {
+    if !Feature::CallerDetails.applies_at(level) {
         return codec::encode(&row);
     }
     // Session policies describe what the caller may do and not what it did, so the history omits them.
@@ -221,7 +221,7 @@ mod tests {
         let raise = Proposal {
             caller: None,
             command: Command::RaiseFeatureLevel {
-                level: AUTHORIZATION_LEVEL,
+                level: Feature::CallerDetails.level(),
             },
             ..proposal(&region)
         };

@@ -13,6 +13,7 @@ use hyper::Method;
 use keyrum_endpoint::api_faults::{CallFilter, CallList, operation_named};
 use keyrum_node::fault_rules::FaultRules;
 use keyrum_peers::NodeName;
+use keyrum_state::Feature;
 use keyrum_types::Region;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -195,7 +196,7 @@ impl Controller {
         // Every binary that supports this feature level also serves the `consistency` route.
         let has_consistency_route = |node: &NodeReport| {
             node.status.as_ref().is_some_and(|status| {
-                status.supported_feature_level >= Some(keyrum_state::REVOCATION_LEVEL)
+                status.supported_feature_level >= Some(Feature::IdentityMerge.level())
             })
         };
         match self {

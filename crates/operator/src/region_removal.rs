@@ -28,7 +28,7 @@ use keyrum_control::supervisor::protocol::Request;
 use keyrum_node::data::{DataDir, is_locked};
 use keyrum_node::output;
 use keyrum_runtime::World;
-use keyrum_state::REVOCATION_LEVEL;
+use keyrum_state::Feature;
 use keyrum_state::recovery::RecoveryStep;
 use keyrum_types::Region;
 
@@ -248,9 +248,10 @@ impl Removal {
                 leader.map_err(|cause| nothing_changed_error(format_args!("{cause}. {advice}")))?;
             // The feature level selects a Region's state machine rules. Identities can be merged only from this level
             // on.
-            if leader.status().await?.feature_level < Some(REVOCATION_LEVEL) {
+            if leader.status().await?.feature_level < Some(Feature::IdentityMerge.level()) {
                 return Err(nothing_changed_error(format_args!(
-                    "{region} is below feature level {REVOCATION_LEVEL}; upgrade its nodes, and remove those that are lost"
+                    "{region} is below feature level {}; upgrade its nodes, and remove those that are lost",
+                    Feature::IdentityMerge.level()
                 )));
             }
             reconciler.regions.insert(region, leader);

@@ -270,7 +270,11 @@ impl Admin {
                 } = parse_body(body)?;
                 let resent_keys = match resend {
                     true => self.service.resend_shared_keys(&other_region).await?,
-                    false => self.service.resume_channel(&other_region).await.map(|()| 0)?,
+                    false => self
+                        .service
+                        .resume_channel(&other_region)
+                        .await
+                        .map(|()| 0)?,
                 };
                 Ok(json!(ResumeChannelResponse { keys: resent_keys }))
             }

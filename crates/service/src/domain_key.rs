@@ -16,8 +16,8 @@ use keyrum_consensus::readiness::Cause;
 use keyrum_consensus::{DomainKeyProblem, ReadMode, StopReason};
 use keyrum_crypto::{DomainKeyStoreError, DomainKeyring, DomainSecret, RegionRoute};
 use keyrum_state::{
-    Command, DOMAIN_KEY_LEVEL, DomainKeyConfirmation, DomainKeyStage, FIRST_DOMAIN_KEY_VERSION,
-    KeyRef, Refusal, ResealedSecrets, SecretBinding, SecretLocation, State,
+    Command, DomainKeyConfirmation, DomainKeyStage, FIRST_DOMAIN_KEY_VERSION, Feature, KeyRef,
+    Refusal, ResealedSecrets, SecretBinding, SecretLocation, State,
 };
 use keyrum_types::{AccountId, Entropy, Fingerprint, NodeId, SealedMaterial, UnixMillis};
 use tokio::time::sleep;
@@ -158,7 +158,7 @@ impl Service {
     /// Generates and announces a new version, and returns its number. The rest of the rotation is automatic.
     pub async fn rotate_domain_key(&self) -> Result<u32, DomainKeyError> {
         let inner = &self.inner;
-        self.wait_for_feature_level(DOMAIN_KEY_LEVEL).await;
+        self.wait_for_feature(Feature::DomainKeyRotation).await;
         let state = inner.group.read(ReadMode::Linearizable).await;
         let state = state.map_err(ServiceError::from)?;
         let versions = state.domain_key_versions().map(|(version, _)| version);

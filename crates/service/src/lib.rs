@@ -34,8 +34,8 @@ use keyrum_crypto::{
 use keyrum_peers::faults::Faults;
 use keyrum_runtime::{Span, World};
 use keyrum_state::{
-    AUTHORIZATION_LEVEL, Caller, CallerDetails, Command, ENFORCE_IAM, ENFORCEMENT_LEVEL,
-    Enforcement, Event, Key, KeyRef, Refusal, State, decide, permit_key,
+    Caller, CallerDetails, Command, ENFORCE_IAM, Enforcement, Event, Feature, Key, KeyRef, Refusal,
+    State, decide, permit_key,
 };
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{LogIndex, Region};
@@ -53,7 +53,7 @@ pub use identities::{
 pub use keyrum_crypto::{AttestationRoots, EncryptionContext};
 pub use keyrum_state::POLICY_NAME;
 pub use multi_region::remote_regions::{
-    DiscoveredRegions, RemoteRegionConfig, RemoteRegionLookup, RegionAddresses,
+    DiscoveredRegions, RegionAddresses, RemoteRegionConfig, RemoteRegionLookup,
 };
 pub use operations::agreement::{
     DecapsulateInput, DecapsulateOutput, DeriveSharedSecretInput, DeriveSharedSecretOutput,
@@ -370,7 +370,7 @@ impl Service {
             return Err(self.dry_run_on_latest(ctx, &command).await);
         }
         if self.enforcement() == Enforcement::AllAccounts {
-            Box::pin(self.require_level(ENFORCEMENT_LEVEL)).await?;
+            Box::pin(self.require_feature(Feature::Enforcement)).await?;
         }
         let caller = self.caller_for_log(ctx);
         if let Some(stale) = self.stale_state(ctx.mode) {
@@ -401,7 +401,7 @@ impl Service {
     /// state machine rules that all nodes support.
     fn caller_for_log(&self, ctx: &RequestContext) -> Caller {
         let mut caller = ctx.caller.clone();
-        if self.inner.group.state().feature_level() < AUTHORIZATION_LEVEL {
+        if !self.inner.group.state().has(Feature::CallerDetails) {
             // Some nodes may run an older binary that cannot decode the details.
             caller.details = CallerDetails::default();
         }
@@ -445,10 +445,7 @@ impl Service {
         let policies = PolicyTexts::of(&command);
         let mut applied = group.propose(caller, now, command).await?;
         if let (
-            Err(Refusal::DomainKeyRetired {
-                active_version,
-                ..
-            }),
+            Err(Refusal::DomainKeyRetired { active_version, .. }),
             Some((caller, mut command)),
         ) = (&applied.outcome, retry)
         {

@@ -16,8 +16,8 @@ use keyrum_authz::{Policy, PolicyKind};
 use keyrum_consensus::ReadMode;
 use keyrum_crypto::MaterialSecret;
 use keyrum_state::{
-    AutomaticRotation, Caller, Command, Key, KeyRef, MaterialVersion, REVISED_LEVEL, Refusal,
-    SEED_FILE, State, apply_command,
+    AutomaticRotation, Caller, Command, Feature, Key, KeyRef, MaterialVersion, Refusal, SEED_FILE,
+    State, apply_command,
 };
 use keyrum_types::{
     AliasName, KeySpec, KeyState, KeyUsage, MaterialId, MultiRegionRole, Origin, Region,
@@ -320,7 +320,7 @@ impl Service {
         if seeds.iter().any(|seed| !seed.replicas.is_empty()) {
             // Wait for the version of the state machine rules that distinguishes a family from an earlier, deleted one
             // with the same key ID.
-            self.wait_for_feature_level(REVISED_LEVEL).await;
+            self.wait_for_feature(Feature::FamilyIds).await;
         }
         let state = self.state_to_seed().await.map_err(seed_error(0))?;
         let now = self.inner.world.clock.now();

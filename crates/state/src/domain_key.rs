@@ -33,10 +33,7 @@ use crate::records::domain_key::{
     DomainKeyConfirmation, DomainKeyStage, DomainKeyVersion, ResealedSecrets,
 };
 use crate::records::row::{Row, RowName};
-use crate::{Command, Event, Outcome, Refusal, State};
-
-/// The feature level from which the domain key can be rotated.
-pub const DOMAIN_KEY_LEVEL: u32 = 5;
+use crate::{Command, Event, Feature, Outcome, Refusal, State};
 
 /// The active version in a Region that has never rotated its domain key.
 pub const FIRST_DOMAIN_KEY_VERSION: u32 = 1;
@@ -75,15 +72,6 @@ pub(crate) fn require_active_version(state: &State, command: &Command) -> Result
     }
 }
 
-fn require_feature_level(state: &State) -> Result<(), Refusal> {
-    match state.feature_level() < DOMAIN_KEY_LEVEL {
-        true => Err(Refusal::FeatureLevelTooLow {
-            needed: DOMAIN_KEY_LEVEL,
-        }),
-        false => Ok(()),
-    }
-}
-
 /// Returns a version of the domain key, or fails if it is unknown or if `is_expected_stage` rejects its stage.
 fn version_at_stage(
     state: &State,
@@ -109,7 +97,7 @@ pub(crate) fn announce(
     fingerprint: Fingerprint,
     first_fingerprint: Fingerprint,
 ) -> Outcome {
-    require_feature_level(state)?;
+    state.require(Feature::DomainKeyRotation)?;
     let awaits_confirmations =
         |stage| matches!(stage, DomainKeyStage::Announced | DomainKeyStage::Withdrawn);
     let mut versions = state.domain_key_versions();

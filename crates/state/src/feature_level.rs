@@ -1,35 +1,13 @@
-//! Implements `RaiseFeatureLevel`, and lists the feature levels.
+//! Implements `RaiseFeatureLevel`. [`Feature`] lists the rules of each level.
 //!
-//! The *feature level* is a replicated number that selects which rules the state machine uses. The effect of a logged
-//! command may change only at a new level, so that old logs replay with their original results. Every log starts at
-//! level 1, and the leader raises the level once all nodes report that they support the higher one.
-//!
-//! | Level | Rules from this level on |
-//! |---|---|
-//! | 1 | Every caller in the account that owns a key may use it. |
-//! | 2, 3 | No changes. The logs of the first builds may contain these levels. |
-//! | 4 | Policies, grants and identities are enforced. Proposals can carry a caller's details. |
-//! | 5 | The domain key can be rotated. Secrets that are sealed under a retired version are rejected. |
-//! | 6 | Several rules are corrected. The code of each checks [`REVISED_LEVEL`](crate::REVISED_LEVEL). |
-//! | 7 | Custom key stores are supported. |
-//! | 8 | Two Regions can resume their exchange of messages after one has lost part of its log. |
-//! | 9 | The rules that [`ORGANIZATIONS_LEVEL`] lists apply. |
-//! | 10 | The rules that [`RECOVERY_LEVEL`](crate::RECOVERY_LEVEL) lists apply. |
-//! | 11 | The rules that [`REVOCATION_LEVEL`] lists apply. |
-//! | 12 | Queued messages can be deferred, which moves them behind those of other keys. |
-//! | 13 | The rules that [`IAM_LEVEL`](crate::IAM_LEVEL) lists apply. |
-//! | 14 | The rules that [`ENFORCEMENT_LEVEL`] lists apply. |
+//! The leader raises the level once all nodes report that they support the higher one.
 //!
 //! The proposer must check that every node supports a level. `decide` accepts any higher level, because a build that
 //! rejected an unknown level would diverge from a build that knows it. Instead, a node stops if its build does not
 //! support the state's level.
 
-use crate::authorization::arn_partition;
 use crate::records::row::Row;
-use crate::{
-    AUTHORIZATION_LEVEL, DELETED_IDENTITIES_MAX, ENFORCEMENT_LEVEL, Event, ORGANIZATIONS_LEVEL,
-    Outcome, REVOCATION_LEVEL, Refusal, State, identity,
-};
+use crate::{DELETED_IDENTITIES_MAX, Event, Feature, Outcome, Refusal, State, identity, legacy};
 
 /// The maximum number of keys in one `ResendKeys` command. Each key is resent as a record with all of its material.
 pub const RESEND_KEYS_MAX: usize = 64;
@@ -41,30 +19,32 @@ pub(crate) fn raise(state: &State, level: u32) -> Outcome {
         return Err(Refusal::FeatureLevelNotHigher { level: current });
     }
     let mut events = vec![Event::FeatureLevelRaised { level }];
-    if current < REVOCATION_LEVEL && level >= REVOCATION_LEVEL {
+    if is_gained(state, level, Feature::ReplicatedTombstones) {
         events.extend(identity::share_earlier_deletions(state));
     }
     Ok(events)
 }
 
+/// Returns whether raising the state's level to `level` introduces a rule.
+fn is_gained(state: &State, level: u32, feature: Feature) -> bool {
+    !state.has(feature) && feature.applies_at(level)
+}
+
 /// Sets the feature level, and migrates the stored data that the new level changes. A Region that goes directly from
-/// its initial level to [`REVOCATION_LEVEL`] is new, and is marked as waiting for the cluster's identities.
+/// its initial level to [`Feature::NewRegionWait`] is new, and is marked as waiting for the cluster's identities.
 pub(crate) fn set_level(state: &mut State, level: u32) {
-    if state.feature_level() < ORGANIZATIONS_LEVEL && level >= ORGANIZATIONS_LEVEL {
-        arn_partition::migrate(state);
+    if is_gained(state, level, Feature::IsoPartitions) {
+        legacy::partition::migrate(state);
     }
-    if state.feature_level() < AUTHORIZATION_LEVEL && level >= REVOCATION_LEVEL {
+    if !state.has(Feature::Authorization) && Feature::NewRegionWait.applies_at(level) {
         state.put(Row::NewRegion);
     }
-    // Below `REVOCATION_LEVEL`, only the home kept tombstones. Later ones could be discarded, also in a lost part of the log.
-    let may_lack_tombstones = state.feature_level() < REVOCATION_LEVEL
+    // At first, only the home kept tombstones. Later ones could be discarded, also in a lost part of the log.
+    let may_lack_tombstones = !state.has(Feature::ReplicatedTombstones)
         && state.identity_replication().is_some()
         || state.identity_table().deleted_count() >= DELETED_IDENTITIES_MAX
         || state.awaits_reconciliation();
-    if state.feature_level() < ENFORCEMENT_LEVEL
-        && level >= ENFORCEMENT_LEVEL
-        && may_lack_tombstones
-    {
+    if is_gained(state, level, Feature::PermanentTombstones) && may_lack_tombstones {
         state.put(Row::IncompleteTombstones);
     }
     state.edit_registers(|registers| registers.feature_level = level);

@@ -29,6 +29,7 @@ mod domain_key;
 mod event;
 mod feature_level;
 mod identity;
+mod legacy;
 mod messaging;
 mod multi_region;
 mod operations;
@@ -52,9 +53,7 @@ pub use command::{Command, DueRotation, Proposal, RequestId};
 pub use dedup::{NODES_MAX, OUTCOMES_PER_NODE_BYTES_MAX, REQUESTS_PER_NODE_MAX, WINDOWS_MAX};
 pub use digest::Digest;
 pub use domain_key::sealed_secrets::{SealedSecrets, SecretBinding};
-pub use domain_key::{
-    DOMAIN_KEY_LEVEL, FIRST_DOMAIN_KEY_VERSION, IMPORT_TOKEN_GRACE_MS, RESEALED_MAX,
-};
+pub use domain_key::{FIRST_DOMAIN_KEY_VERSION, IMPORT_TOKEN_GRACE_MS, RESEALED_MAX};
 pub use event::{Event, FamilyChange};
 pub use feature_level::RESEND_KEYS_MAX;
 pub use identity::{
@@ -68,7 +67,7 @@ pub use operations::grant::{GRANTS_PER_KEY_MAX, grant_operations_for};
 pub use operations::import::{
     EXPIRY_DAYS_MAX, check_external_origin, check_import, check_import_parameters,
 };
-pub use operations::key_store::{BACKING_KEYS_MAX, KEY_STORES_LEVEL, KEY_STORES_MAX};
+pub use operations::key_store::{BACKING_KEYS_MAX, KEY_STORES_MAX};
 pub use operations::last_use::KEY_USES_MAX;
 pub use operations::lifecycle::{
     KEYS_PER_ACCOUNT_MAX, TICK_ALIASES_MAX, TICK_GRANTS_MAX, TICK_KEYS_MAX,
@@ -88,10 +87,7 @@ pub use records::family::{
     AwaitedImport, Family, FamilyRecord, Message, ReplicaSettings, RosterEntry, SharedImports,
     SharedRotation, Stamp, Transition,
 };
-pub use records::feature_level::{
-    AUTHORIZATION_LEVEL, DEFERRAL_LEVEL, ENFORCEMENT_LEVEL, IAM_LEVEL, ORGANIZATIONS_LEVEL,
-    RECOVERY_LEVEL, REUNION_LEVEL, REVISED_LEVEL, REVOCATION_LEVEL,
-};
+pub use records::feature_level::{FEATURE_LEVEL_SUPPORTED, Feature};
 pub use records::grant::{Grant, GrantConstraints, GrantPrincipal, GrantTerms};
 pub use records::identity::{
     AccessKey, Account, Identity, IdentityName, IdentityRecord, IdentityReplicationState,
@@ -109,8 +105,8 @@ pub use records::rotation::{AutomaticRotation, CompletedRotation, PendingRotatio
 pub use records::stored_policy::{POLICY_NAME, StoredPolicy};
 pub use refusal::Refusal;
 pub use replay::{Replay, ReplayDigests, ReplayError};
+pub use state::State;
 pub use state::identities::AccessKeyOwner;
-pub use state::{FEATURE_LEVEL_SUPPORTED, State};
 
 use authorization::access::{Call, require_caller, require_internal};
 
@@ -200,10 +196,10 @@ pub fn decide(
     let action = command.name();
     domain_key::require_active_version(state, command)?;
     // Builds the context of an API command. This fails if the command has no caller, if the caller's credentials have
-    // been revoked (checked from `REVISED_LEVEL` on), or if an operator is removing this Region.
+    // been revoked (checked from `Feature::CredentialRecheck` on), or if an operator is removing this Region.
     let api_call = || {
         let caller = require_caller(caller, action)?;
-        if state.uses_revised_rules() && !state.credentials_are_valid(caller) {
+        if state.has(Feature::CredentialRecheck) && !state.credentials_are_valid(caller) {
             return Err(Refusal::CredentialsInvalid);
         }
         recovery::require_not_removed(state, state.region())?;

@@ -16,7 +16,7 @@ use keyrum_types::{Region, UnixMillis};
 
 use crate::records::identity::IdentityReplicationState;
 use crate::records::row::{Row, RowName};
-use crate::{Event, Outcome, REVOCATION_LEVEL, Refusal, State, identity, multi_region};
+use crate::{Event, Feature, Outcome, Refusal, State, identity, multi_region};
 
 pub use crate::records::recovery::{FAMILY_STEPS_MAX, FamilyStep, RecoveryStep};
 pub use log_loss::{REVISIONS_SKIPPED, log_loss_commands};
@@ -46,8 +46,7 @@ pub(crate) fn decide(state: &State, step: &RecoveryStep, at: UnixMillis) -> Outc
     }
     // The home Region resends the identities at every `MoveIdentities` step, because the other Regions ignored its
     // messages until they had applied the step too.
-    let must_resend =
-        |home: &Region| home == state.region() && state.feature_level() >= REVOCATION_LEVEL;
+    let must_resend = |home: &Region| home == state.region() && state.has(Feature::IdentityMerge);
     Ok(match step {
         RecoveryStep::RemoveRegion { region, .. } if state.is_removed(region) => Vec::new(),
         RecoveryStep::RemoveRegion { region, first } => {

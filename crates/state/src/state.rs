@@ -30,15 +30,11 @@ use crate::digest::RowHash;
 use crate::records::channel::Channel;
 use crate::records::domain_key::DomainKeyVersion;
 use crate::records::family::{AwaitedImport, Family, Message, Stamp, Subject};
-use crate::records::feature_level::ENFORCEMENT_LEVEL;
 use crate::records::recovery::LogLoss;
 use crate::records::rotation::Rotation;
 use crate::records::row::{DedupWindow, Registers, Row, RowName};
 use crate::records::{import, rotation};
 use crate::{Alias, Digest, Imports, Key, KeyRef, LastUse};
-
-/// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
-pub const FEATURE_LEVEL_SUPPORTED: u32 = ENFORCEMENT_LEVEL;
 
 /// The replicated state of one Region: its keys, aliases, grants, identities, queued messages, clock and request
 /// deduplication table.

@@ -182,8 +182,9 @@ impl Operator {
                 lost.join(",")
             );
             let force_quorum = self.site.command(survivor.host, &line);
-            let Err(CommandError(reason)) =
-                force_quorum.run_with_random_interruption(&mut self.rng).await
+            let Err(CommandError(reason)) = force_quorum
+                .run_with_random_interruption(&mut self.rng)
+                .await
             else {
                 break;
             };
@@ -212,6 +213,9 @@ impl Operator {
         {
             node.is_voter = false;
         }
-        self.site.layout.region_mut(survivor.region).needs_reconciliation = true;
+        self.site
+            .layout
+            .region_mut(survivor.region)
+            .needs_reconciliation = true;
     }
 }

@@ -155,8 +155,10 @@ pub async fn watch_cluster_record(world: &World, root: &Path, node: &NodeName) {
             ));
             return;
         }
-        let regions_and_revoked_nodes =
-            (data_dir.remote_regions(&node.region), data_dir.revoked_nodes());
+        let regions_and_revoked_nodes = (
+            data_dir.remote_regions(&node.region),
+            data_dir.revoked_nodes(),
+        );
         let is_joining = data_dir.is_joining(&node.region);
         if !is_joining && last_loaded.as_ref() == Some(&regions_and_revoked_nodes) {
             continue;

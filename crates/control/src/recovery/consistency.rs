@@ -3,7 +3,7 @@
 
 use keyrum_node::data::DataDir;
 use keyrum_runtime::World;
-use keyrum_state::REVOCATION_LEVEL;
+use keyrum_state::Feature;
 use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
 
@@ -55,7 +55,8 @@ pub async fn compare(
             .any(|channel| channel.broken.is_some());
         // Identities can be compared only if every leader's binary supports the feature level that added their
         // versions.
-        has_identity_versions &= leader.supported_feature_level >= Some(REVOCATION_LEVEL);
+        has_identity_versions &=
+            leader.supported_feature_level >= Some(Feature::IdentityMerge.level());
     }
     if let Ok(data_dir) = DataDir::read(cluster.directory()) {
         reconciler.removed = data_dir.record().removed_regions.clone();

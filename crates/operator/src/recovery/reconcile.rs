@@ -15,7 +15,7 @@ use keyrum_control::membership::leaders;
 use keyrum_control::recovery::reconcile::{Reconciler, list_keys};
 use keyrum_node::data::DataDir;
 use keyrum_node::output;
-use keyrum_state::{RECOVERY_LEVEL, REVOCATION_LEVEL};
+use keyrum_state::Feature;
 use keyrum_types::Region;
 use keyrum_types::planted::{self, Bug};
 
@@ -71,8 +71,8 @@ pub async fn reconcile(
             lowest_feature_level.min(admin.status().await?.feature_level.unwrap_or(0));
     }
     // The planted bug, which only tests enable, skips the reconciliation.
-    let can_reconcile =
-        lowest_feature_level >= RECOVERY_LEVEL && !planted::is(Bug::ReconcileOnlyResends);
+    let can_reconcile = Feature::Reconciliation.applies_at(lowest_feature_level)
+        && !planted::is(Bug::ReconcileOnlyResends);
     if can_reconcile {
         // `region` may have lost its fence against a removed Region, so collect the removals that any Region reports.
         let removed = reconciler
@@ -86,14 +86,15 @@ pub async fn reconcile(
     }
     // Merge the identities before messages flow again. Otherwise the home Region's messages would overwrite the
     // revocations that it has lost.
-    let home = match lowest_feature_level >= REVOCATION_LEVEL {
+    let home = match Feature::IdentityMerge.applies_at(lowest_feature_level) {
         true => merge_identities(&reconciler, &cluster_regions[0])
             .await
             .map_err(|cause| format!("{cause}. {RERUN_HINT}"))?,
         false => {
             output::print_stderr(&format!(
-                "keyrum: a Region is below feature level {REVOCATION_LEVEL}, so identities are not merged, and revoked access \
-                 may work again; upgrade or remove its older nodes, run this command again, and review `keyrum identity list`"
+                "keyrum: a Region is below feature level {}, so identities are not merged, and revoked access \
+                 may work again; upgrade or remove its older nodes, run this command again, and review `keyrum identity list`",
+                Feature::IdentityMerge.level()
             ));
             None
         }
@@ -103,7 +104,7 @@ pub async fn reconcile(
         .map(|other| (region.clone(), other.clone()))
         .collect();
     // Keys can be reconciled only once all messages flow, so also reconnect every other Region that has lost writes.
-    if lowest_feature_level >= REVOCATION_LEVEL {
+    if Feature::IdentityMerge.applies_at(lowest_feature_level) {
         for (lost, other) in reconciler.unreconciled_pairs().await? {
             if lost != *region
                 && other != *region
@@ -139,8 +140,9 @@ pub async fn reconcile(
             }
         }
         false => output::print_stderr(&format!(
-            "keyrum: a Region is below feature level {RECOVERY_LEVEL}, so multi-Region keys were resent but not reconciled; \
-             upgrade or remove its older nodes, and run this command again"
+            "keyrum: a Region is below feature level {}, so multi-Region keys were resent but not reconciled; \
+             upgrade or remove its older nodes, and run this command again",
+            Feature::Reconciliation.level()
         )),
     }
     Ok(failures)

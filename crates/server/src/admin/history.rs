@@ -192,9 +192,7 @@ fn to_log_entry(
         at_ms: entry.at.0,
         caller: entry.caller.clone(),
         command: entry.command.clone(),
-        events: shown
-            .map(|event| event_json(state, event))
-            .collect(),
+        events: shown.map(|event| event_json(state, event)).collect(),
         exchanges: key
             .map(|key| messages::exchanges(entry, key))
             .unwrap_or_default(),

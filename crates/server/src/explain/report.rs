@@ -8,7 +8,7 @@ use keyrum_authz::{
     DeniedReason, EvaluatedStatement, Evidence, PolicySource, PrincipalMatch, UnmetRequirement,
     match_grant_principal,
 };
-use keyrum_state::{Caller, GrantPrincipal, Key, KeyRef, State};
+use keyrum_state::{Caller, Feature, GrantPrincipal, Key, KeyRef, State};
 use keyrum_types::{Arn, GrantOperation, Resource};
 use serde_json::Value;
 
@@ -346,7 +346,7 @@ impl ExplanationContext<'_> {
                 match_grant_principal(
                     name,
                     &requester.requester(),
-                    self.state.uses_revised_rules(),
+                    self.state.has(Feature::CorrectedEvaluation),
                 ) != PrincipalMatch::NoMatch
             }
             GrantPrincipal::Service(_) => false,

@@ -29,8 +29,8 @@ use std::time::Duration;
 use keyrum_consensus::ReadMode;
 use keyrum_crypto::{SessionTokenKey, UnsealError};
 use keyrum_state::{
-    AUTHORIZATION_LEVEL, AccessKey, Command, Identity, IdentityName, Refusal, SessionKey, State,
-    StoredPolicy, access_key_secret_name, session_key_secret_name,
+    AccessKey, Command, Feature, Identity, IdentityName, Refusal, SessionKey, State, StoredPolicy,
+    access_key_secret_name, session_key_secret_name,
 };
 use keyrum_types::{AccountId, Entropy, Region, UnixMillis};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -161,19 +161,18 @@ impl Service {
     /// Checks that this Region is the identities' home, and waits until all of its nodes support identities.
     async fn wait_until_identities_writable(&self) -> Result<(), IdentityError> {
         self.check_home()?;
-        self.wait_for_feature_level(AUTHORIZATION_LEVEL).await;
+        self.wait_for_feature(Feature::Authorization).await;
         Ok(())
     }
 
     /// Waits a limited time for a feature level, which the leader raises soon after startup. If the level is still too
     /// low, the state machine rejects the commands that need it.
-    pub(crate) async fn wait_for_feature_level(&self, needed: u32) {
+    pub(crate) async fn wait_for_feature(&self, feature: Feature) {
         let mut applied = self.inner.group.applied();
         let reached = async {
             loop {
                 applied.borrow_and_update();
-                let level = self.inner.group.state().feature_level();
-                if level >= needed || applied.changed().await.is_err() {
+                if self.inner.group.state().has(feature) || applied.changed().await.is_err() {
                     return;
                 }
             }
@@ -183,8 +182,9 @@ impl Service {
 
     /// Waits briefly until all nodes of the Region support a feature level, which is not the case during an upgrade. A
     /// Region that has just started needs a moment to find out.
-    pub(crate) async fn require_level(&self, needed: u32) -> Result<(), ServiceError> {
-        let reached = timeout(Duration::from_secs(3), self.wait_for_feature_level(needed));
+    pub(crate) async fn require_feature(&self, feature: Feature) -> Result<(), ServiceError> {
+        let needed = feature.level();
+        let reached = timeout(Duration::from_secs(3), self.wait_for_feature(feature));
         reached
             .await
             .map_err(|_| Refusal::FeatureLevelTooLow { needed }.into())

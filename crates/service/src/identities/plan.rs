@@ -10,8 +10,8 @@ use futures_util::future::join_all;
 use keyrum_authz::{MalformedPolicy, Policy, PolicyKind};
 use keyrum_state::recovery::RecoveryStep;
 use keyrum_state::{
-    AccessKey, Account, Command, IamSettings, Identity, IdentityName, ORGANIZATIONS_LEVEL, Refusal,
-    Role, SESSION_SECONDS_MIN, State, StoredPolicy, User, access_key_secret_name, apply_command,
+    AccessKey, Account, Command, Feature, IamSettings, Identity, IdentityName, Refusal, Role,
+    SESSION_SECONDS_MIN, State, StoredPolicy, User, access_key_secret_name, apply_command,
 };
 use keyrum_types::{AccountId, SealedMaterial, UnixMillis};
 use zeroize::Zeroizing;
@@ -320,7 +320,7 @@ impl Service {
         }
         self.wait_until_identities_writable().await?;
         if plan.iter().any(|account| account.organization.is_some()) {
-            self.wait_for_feature_level(ORGANIZATIONS_LEVEL).await;
+            self.wait_for_feature(Feature::Organizations).await;
         }
         let all = in_creation_order(plan);
         let state = self.latest_identities().await?;

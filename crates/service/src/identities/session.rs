@@ -30,7 +30,7 @@
 //! - The token format allows several versions of the session key, and deleting a version would invalidate all sessions
 //!   that use it. However, Keyrum has no command that rotates this key.
 
-use keyrum_state::{ENFORCEMENT_LEVEL, IAM_LEVEL, State};
+use keyrum_state::{Feature, State};
 use keyrum_types::{AccountId, UnixMillis};
 use zeroize::Zeroizing;
 
@@ -97,9 +97,8 @@ impl SessionOptions {
 
     /// Returns whether all nodes of the Region can decode the token.
     pub(crate) fn is_supported_in(&self, state: &State) -> bool {
-        let level = state.feature_level();
-        (!self.is_extended() || level >= IAM_LEVEL)
-            && (self.padding == 0 || level >= ENFORCEMENT_LEVEL)
+        (!self.is_extended() || state.has(Feature::SessionOptions))
+            && (self.padding == 0 || state.has(Feature::TokenPadding))
     }
 }
 

@@ -13,7 +13,7 @@ use keyrum_authz::{
 };
 use keyrum_consensus::ReadMode;
 use keyrum_state::{
-    AccessKey, Caller, Command, Enforcement, IAM_LEVEL, Identity, IdentityName, PolicyArn, Refusal,
+    AccessKey, Caller, Command, Enforcement, Feature, Identity, IdentityName, PolicyArn, Refusal,
     State, global_condition_values,
 };
 use keyrum_types::{Region, UnixMillis};
@@ -231,7 +231,7 @@ impl Service {
             }
             self.check_home()?;
             self.check_no_outage()?;
-            self.require_level(IAM_LEVEL).await?;
+            self.require_feature(Feature::IamApi).await?;
             self.ensure_session_key().await?;
             match self
                 .propose_as_region(Command::ChangeIdentities {

@@ -9,7 +9,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_crypto::hash_parts;
-use keyrum_state::{Caller, ORGANIZATIONS_LEVEL, State, UNDECLARED_ROLE};
+use keyrum_state::{Caller, Feature, State, UNDECLARED_ROLE};
 use zeroize::Zeroizing;
 
 use super::credentials::{CredentialError, caller_of_role, with_session};
@@ -101,7 +101,7 @@ impl Service {
         // Below this feature level, some nodes may run an older binary, which would evaluate such a caller's commands
         // differently.
         let state = self.inner.group.state();
-        if state.feature_level() < ORGANIZATIONS_LEVEL {
+        if !state.has(Feature::UndeclaredRoles) {
             return Err(CredentialError::Unknown);
         }
         let session = decode(token).filter(|session| {

@@ -30,7 +30,7 @@ use std::time::Duration;
 use futures_util::future::select_ok;
 use keyrum_consensus::{Delivery, ReadMode, Receipt};
 use keyrum_state::recovery::RecoveryStep;
-use keyrum_state::{Channel, Command, REVOCATION_LEVEL, State};
+use keyrum_state::{Channel, Command, Feature, State};
 use keyrum_types::Region;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -144,12 +144,12 @@ impl Service {
                 acknowledged: 0,
             }),
             // This Region is the one that lost messages. Record the loss, because new messages would soon raise `sent`
-            // to the peer's count and hide it. `REVOCATION_LEVEL` is the first feature level (version of the state
+            // to the peer's count and hide it. `Feature::IdentityMerge` is the first feature level (version of the state
             // machine rules) that has this command.
             Err(diverged)
                 if diverged.newer == region
                     && !is_loss_recorded
-                    && feature_level >= REVOCATION_LEVEL =>
+                    && Feature::IdentityMerge.applies_at(feature_level) =>
             {
                 Some(Command::Recover {
                     step: RecoveryStep::RecordLogLoss([region].into()),

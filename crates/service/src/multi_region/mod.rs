@@ -2,5 +2,5 @@
 
 pub(crate) mod courier;
 mod divergence;
-pub(crate) mod remote_regions;
 mod recovery;
+pub(crate) mod remote_regions;

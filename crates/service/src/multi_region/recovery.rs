@@ -22,7 +22,7 @@ use std::sync::Arc;
 use keyrum_consensus::{Delivery, ReadMode, Receipt};
 use keyrum_state::recovery::RecoveryStep;
 use keyrum_state::{
-    Command, Event, IdentityName, KeyRef, Message, RESEND_KEYS_MAX, REUNION_LEVEL, Refusal,
+    Command, Event, Feature, IdentityName, KeyRef, Message, RESEND_KEYS_MAX, Refusal,
 };
 use keyrum_types::Region;
 
@@ -33,12 +33,9 @@ impl Service {
     /// Adopts another Region's message sequence numbers, so that messages can flow between the two Regions again.
     pub async fn resume_channel(&self, peer: &Region) -> Result<(), ServiceError> {
         let state = self.inner.group.read(ReadMode::Linearizable).await?;
-        let (level, last_received) = (state.feature_level(), state.channel(peer).cursor);
+        state.require(Feature::ChannelResumption)?;
+        let last_received = state.channel(peer).cursor;
         drop(state);
-        if level < REUNION_LEVEL {
-            let needed = REUNION_LEVEL;
-            return Err(Refusal::FeatureLevelTooLow { needed }.into());
-        }
         // Query the number of the last message that the peer has received from this Region.
         let peer_received = match self.probe_sequence_numbers(peer, None).await? {
             Receipt::Committed(number) | Receipt::Missing(number) => number,

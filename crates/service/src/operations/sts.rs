@@ -23,10 +23,7 @@ use keyrum_authz::{
     MalformedPolicy, PolicyKind, PrincipalKind, Requester, ResourceSide, decide,
 };
 use keyrum_consensus::ReadMode;
-use keyrum_state::{
-    Caller, ENFORCEMENT_LEVEL, IAM_LEVEL, NoFallback, ORGANIZATIONS_LEVEL, Role, State,
-    global_condition_values,
-};
+use keyrum_state::{Caller, Feature, NoFallback, Role, State, global_condition_values};
 use keyrum_types::{AccountId, UnixMillis};
 use zeroize::Zeroizing;
 
@@ -225,7 +222,7 @@ impl Service {
             self.check_caller(ctx).await?;
             options::inherit(&mut options, caller)?;
         }
-        if options.is_extended() && self.require_level(IAM_LEVEL).await.is_err() {
+        if options.is_extended() && self.require_feature(Feature::SessionOptions).await.is_err() {
             return Err(StsError::Validation(
                 "SourceIdentity, TransitiveTagKeys and PolicyArns require that every node of the Region is upgraded."
                     .to_owned(),
@@ -243,7 +240,7 @@ impl Service {
         let is_for_upstream =
             input.is_known_upstream && fallback == Err(NoFallback::AllAccountsEnforced);
         if !caller.is_declared() && (fallback.is_ok() || is_for_upstream) {
-            self.require_level(ORGANIZATIONS_LEVEL).await?;
+            self.require_feature(Feature::UndeclaredRoles).await?;
             if fallback.is_ok() {
                 warn_about_fallback(&state, account, role_arn);
             }
@@ -421,7 +418,7 @@ impl Service {
             )
         })?;
         if bytes > 0 {
-            self.require_level(ENFORCEMENT_LEVEL).await?;
+            self.require_feature(Feature::TokenPadding).await?;
         }
         Ok(bytes)
     }
@@ -486,7 +483,7 @@ fn is_allowed(
         resource: role_arn,
         context,
         // Corrections to policy evaluation apply only once all nodes of the Region support them.
-        revised_rules: context.state.uses_revised_rules(),
+        revised_rules: context.state.has(Feature::CorrectedEvaluation),
     };
     // The role takes the place of a key, and its trust policy that of the key policy.
     let resource = ResourceSide::Key {

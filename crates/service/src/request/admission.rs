@@ -1,6 +1,6 @@
 //! Keeps a new Region from serving requests that it cannot authorize yet.
 //!
-//! Below the feature level (version of the state machine rules) [`AUTHORIZATION_LEVEL`], key policies have no effect.
+//! Below the feature level (version of the state machine rules) [`Feature::Authorization`], key policies have no effect.
 //! Without the cluster's identities (the accounts, users and roles that operators have declared), a declared user would
 //! count as an account's root user. Once the Region has both, a node is *admitted*. Until then it is not ready, and its
 //! requests wait and then fail.
@@ -17,7 +17,7 @@ use futures_util::future::{join_all, select_ok};
 use keyrum_consensus::readiness::Cause;
 use keyrum_consensus::{IdentityProgress, ReadMode};
 use keyrum_state::recovery::RecoveryStep;
-use keyrum_state::{AUTHORIZATION_LEVEL, Message};
+use keyrum_state::{Feature, Message};
 use keyrum_types::Region;
 use tokio::time::{sleep, timeout};
 
@@ -88,7 +88,7 @@ impl Service {
 
     /// Returns why this node cannot authorize requests yet.
     fn not_ready_reason(&self) -> Option<String> {
-        if self.inner.group.state().feature_level() < AUTHORIZATION_LEVEL {
+        if !self.inner.group.state().has(Feature::Authorization) {
             let region = self.region();
             return Some(format!(
                 "{region} does not enforce key policies yet, which requires that all of its nodes have been online \

@@ -15,7 +15,7 @@ use keyrum_service::{
     IdentityError, IdentityReport, ListKeysInput, RequestContext, RolePlan, Service, ServiceError,
     Settings, StsError, UserPlan,
 };
-use keyrum_state::{Caller, IdentityName, Refusal};
+use keyrum_state::{Caller, Feature, IdentityName, Refusal};
 use keyrum_types::{AccountId, Clock, UnixMillis};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
@@ -470,8 +470,8 @@ async fn revoked_credentials_are_rejected_despite_a_stale_lookup() {
     let service = &fixture.service;
     fixture.apply(&plan(), KEEP_EXISTING).await;
     let mut applied = service.group().applied();
-    // Wait for feature level 6 (`uses_revised_rules`), whose authorization rules this test relies on.
-    while !service.group().state().uses_revised_rules() {
+    // Wait for feature level 6 (`Feature::CorrectedEvaluation`), whose authorization rules this test relies on.
+    while !service.group().state().has(Feature::CorrectedEvaluation) {
         applied.changed().await.unwrap();
     }
     let root = IdentityName::Account(account());
@@ -543,8 +543,13 @@ async fn revoked_credentials_are_rejected_despite_a_stale_lookup() {
 async fn trust_policies_see_the_request_condition_keys() {
     let fixture = Fixture::new().await;
     let mut applied = fixture.service.group().applied();
-    // Wait for feature level 6 (`uses_revised_rules`), whose authorization rules this test relies on.
-    while !fixture.service.group().state().uses_revised_rules() {
+    // Wait for feature level 6 (`Feature::CorrectedEvaluation`), whose authorization rules this test relies on.
+    while !fixture
+        .service
+        .group()
+        .state()
+        .has(Feature::CorrectedEvaluation)
+    {
         applied.changed().await.unwrap();
     }
     let allow = |condition: &str| {

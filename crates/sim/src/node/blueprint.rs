@@ -16,7 +16,7 @@ use keyrum_peers::{Links, NodeName};
 use keyrum_runtime::{Blocking, Tasks, World};
 use keyrum_server::AcceptedCredentials;
 use keyrum_server::http::Options;
-use keyrum_service::{DiscoveredRegions, RemoteRegionConfig, RegionAddresses, Settings};
+use keyrum_service::{DiscoveredRegions, RegionAddresses, RemoteRegionConfig, Settings};
 use keyrum_store::StoreConfig;
 use keyrum_types::NodeId;
 

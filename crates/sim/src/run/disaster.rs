@@ -169,7 +169,9 @@ impl Run {
         let host = survivor.host();
         let disk = self.machine(survivor).disk.borrow().shared();
         let cannot_force_quorum = |cause: &dyn std::fmt::Display| {
-            failure(format_args!("node {survivor} cannot form a quorum: {cause}"))
+            failure(format_args!(
+                "node {survivor} cannot form a quorum: {cause}"
+            ))
         };
         let store = Store::open(disk, Path::new(&host), StoreConfig::default())
             .map_err(|error| cannot_force_quorum(&error))?;

@@ -9,7 +9,7 @@ use keyrum_lab::experiment::{
     Experiment, FaultWindow, LeaderObservation, MemberObservation, RegionMembers,
 };
 use keyrum_lab::workload::recorder::Recorder;
-use keyrum_state::AUTHORIZATION_LEVEL;
+use keyrum_state::Feature;
 use keyrum_types::{KeyState, MultiRegionRole, NodeId};
 
 use super::Run;
@@ -136,12 +136,12 @@ impl Recording {
 
 impl Run {
     /// Records the time at which all Regions began to enforce key policies. A new Region does so only once its feature
-    /// level, the version of its state machine's rules, has reached `AUTHORIZATION_LEVEL`.
+    /// level, the version of its state machine's rules, has reached `Feature::Authorization`.
     pub(crate) fn record_policy_enforcement_start(&mut self) {
         let enforces = |region: &RegionMonitor| {
             region
                 .state()
-                .is_some_and(|state| state.feature_level() >= AUTHORIZATION_LEVEL)
+                .is_some_and(|state| state.has(Feature::Authorization))
         };
         if self.recording.policies_from_us.get().is_none() && self.monitors.iter().all(enforces) {
             self.recording

@@ -10,15 +10,13 @@
 //! observe such staleness.
 //!
 //! The Region's *feature level* selects the version of the rules, so that old logs replay with their original results.
-//! Below [`AUTHORIZATION_LEVEL`], every caller in the account that owns a key is allowed everything, and all other
-//! callers are denied. Even at those levels, `permit_key_by_account` enforces the fixed policy of an AWS managed key.
 
 use std::sync::Arc;
 
 use keyrum_authz::{
     AuthorizationRequest, CREATE_SERVICE_LINKED_ROLE, ConditionValues, Denied, DeniedReason,
-    DeniedResource, IdentitySide, KeyPolicy, Permit, Policy, PolicyKind, Principal, PrincipalKind,
-    Requester, ResourceSide, VIA_SERVICE, authorize, locks_out, managed_key_allows, service_of,
+    DeniedResource, IdentitySide, KeyPolicy, Permit, Policy, PolicyKind, PrincipalKind, Requester,
+    ResourceSide, VIA_SERVICE, locks_out, service_of,
 };
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{AccountId, AliasName, Region, UnixMillis};
@@ -28,8 +26,8 @@ use crate::authorization::condition_keys::{
 };
 use crate::authorization::grant_lookup::strongest_grant;
 use crate::{
-    AUTHORIZATION_LEVEL, Alias, Caller, Command, Enforcement, IAM_LEVEL, Key, KeyRef, Refusal,
-    ResolvedCaller, State,
+    Alias, Caller, Command, Enforcement, Feature, Key, KeyRef, Refusal, ResolvedCaller, State,
+    legacy,
 };
 
 /// The service principal and the name of the service-linked role with which KMS synchronizes multi-Region keys.
@@ -79,8 +77,9 @@ fn permit_key_with<'s>(
     conditions: &dyn RequestConditions,
     grants: GrantUse,
 ) -> Result<Permitted<'s>, Refusal> {
-    if state.feature_level() < AUTHORIZATION_LEVEL {
-        return permit_key_by_account(state, caller, key, action);
+    if !state.has(Feature::Authorization) {
+        let (key, _permit) = legacy::authorization::permit_key(state, caller, key, action)?;
+        return Ok(Permitted { key, _permit });
     }
     let Some(existing) = state.key(key) else {
         return Err(match key.account == caller.account {
@@ -109,7 +108,7 @@ pub fn cross_account_denial(
     let resource = DeniedResource::OtherAccount;
     let reason = DeniedReason::NoResourceBasedPolicy;
     let refusal = not_authorized(caller, action, resource, reason);
-    if state.feature_level() < AUTHORIZATION_LEVEL {
+    if !state.has(Feature::Authorization) {
         return refusal;
     }
     let identity = CallerIdentity::resolve(state, caller);
@@ -142,46 +141,6 @@ fn not_authorized(
     })
 }
 
-/// Authorizes an action on a key by the rules below [`AUTHORIZATION_LEVEL`].
-fn permit_key_by_account<'s>(
-    state: &'s State,
-    caller: &Caller,
-    key_ref: KeyRef,
-    action: &'static str,
-) -> Result<Permitted<'s>, Refusal> {
-    let permit = permit_by_account(caller, action, key_ref.account)?;
-    let key = state
-        .key(key_ref)
-        .ok_or(Refusal::NoSuchKey { key: key_ref })?;
-    if let Some(alias) = state.managed_alias(key_ref) {
-        let via = caller.conditions.get(VIA_SERVICE);
-        let via = via.map_or(&[][..], Vec::as_slice);
-        if !managed_key_allows(state.region(), alias, action, via) {
-            let arn = state.key_arn(key_ref);
-            let resource = DeniedResource::Arn(arn);
-            let reason = DeniedReason::NoResourceBasedPolicy;
-            return Err(not_authorized(caller, action, resource, reason));
-        }
-    }
-    Ok(Permitted {
-        key,
-        _permit: permit,
-    })
-}
-
-/// Allows the action if the caller belongs to the account `owner`.
-fn permit_by_account(
-    caller: &Caller,
-    action: &'static str,
-    owner: AccountId,
-) -> Result<Permit, Refusal> {
-    let principal = Principal {
-        account: caller.account,
-        arn: &caller.arn,
-    };
-    authorize(principal, action, owner).map_err(Refusal::NotAuthorized)
-}
-
 /// Checks that the caller may perform `action` (without the `kms:` prefix), for actions to which no key policy applies.
 /// `resource` is an ARN, or `*` if the action has no resource.
 pub fn permit_account(
@@ -191,8 +150,8 @@ pub fn permit_account(
     resource: &str,
     conditions: &dyn RequestConditions,
 ) -> Result<Permit, Refusal> {
-    if state.feature_level() < AUTHORIZATION_LEVEL {
-        return permit_by_account(caller, action, caller.account);
+    if !state.has(Feature::Authorization) {
+        return legacy::authorization::permit_account(caller, action, caller.account);
     }
     let identity = CallerIdentity::resolve(state, caller);
     let check = AccessCheck::new(state, identity, action, conditions);
@@ -291,7 +250,7 @@ impl<'a> AccessCheck<'a> {
                 .parsed(PolicyKind::Key)
                 // A replica can get a session's ID from an upgraded Region, while some nodes here cannot parse it yet.
                 .filter(|policy| {
-                    self.state.feature_level() >= IAM_LEVEL || !policy.names_session_id()
+                    self.state.has(Feature::BoundPrincipals) || !policy.names_session_id()
                 })
                 .map_or(KeyPolicy::Unparsable, KeyPolicy::Parsed),
         };
@@ -359,8 +318,7 @@ impl<'a> AccessCheck<'a> {
             action: self.action,
             resource,
             context: &context,
-            // The evaluation rules were corrected at feature level 6.
-            revised_rules: self.state.uses_revised_rules(),
+            revised_rules: self.state.has(Feature::CorrectedEvaluation),
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Binds the users and roles that policies and grants name to their unique IDs, so that a later user or role of the same
 //! name inherits nothing.
 //!
-//! From [`IAM_LEVEL`] on, a write stores the unique ID in place of the ARN of a user, a role or a role's session.
+//! From [`Feature::BoundPrincipals`] on, a write stores the unique ID in place of the ARN of a user, a role or a role's session.
 //! Readers see the ARN while the identity exists, and the ID afterwards. An ARN that names no stored identity stays as
 //! it is, and matches by name. Source: IAM User Guide, "AWS JSON policy elements: Principal".
 
@@ -13,13 +13,13 @@ use keyrum_authz::{
 };
 
 use crate::{
-    Enforcement, GrantPrincipal, GrantTerms, IAM_LEVEL, Identity, Key, Role, State, StoredPolicy,
+    Enforcement, Feature, GrantPrincipal, GrantTerms, Identity, Key, Role, State, StoredPolicy,
 };
 
 impl State {
     /// Returns the unique ID that a write stores for an ARN, or `None` if it stores the ARN.
     pub fn principal_id(&self, arn: &str) -> Option<String> {
-        if self.feature_level() < IAM_LEVEL {
+        if !self.has(Feature::BoundPrincipals) {
             return None;
         }
         let parts: Vec<&str> = arn.splitn(6, ':').collect();

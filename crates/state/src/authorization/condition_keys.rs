@@ -17,7 +17,7 @@ use keyrum_types::{
 };
 
 use crate::records::stored_policy::POLICY_NAME;
-use crate::{Caller, Command, Grant, GrantPrincipal, GrantTerms, ImportTerms, Key, State};
+use crate::{Caller, Command, Feature, Grant, GrantPrincipal, GrantTerms, ImportTerms, Key, State};
 
 /// The values of the condition keys that depend on a request's parameters. [`Command`] implements this trait for
 /// writes, and each read supplies its own implementation.
@@ -142,7 +142,7 @@ pub fn global_condition_values<'a>(
         "aws:resourceorgid" => organization_id(state, owner),
         "aws:resourceorgpaths" => organization_paths(state, owner),
         // The condition keys below exist only from feature level 6 on, so that older logs replay unchanged.
-        _ if !state.uses_revised_rules() => None,
+        _ if !state.has(Feature::ServiceConditionKeys) => None,
         "aws:viaawsservice" => Some(boolean(caller.conditions.contains_key(VIA_SERVICE))),
         "aws:viaawsmcpservice" | "aws:ismcpserviceaction" => Some(boolean(false)),
         "aws:calledviafirst" | "aws:calledvialast" => called_via(caller).map(owned_text),
@@ -456,7 +456,7 @@ mod tests {
     /// Returns the values of a condition key for a caller, joined by commas.
     fn condition_value(caller: &Caller, action: &'static str, name: &str) -> Option<String> {
         let mut state = State::new("us-east-1".parse().unwrap());
-        crate::feature_level::set_level(&mut state, crate::REVISED_LEVEL);
+        crate::feature_level::set_level(&mut state, Feature::ServiceConditionKeys.level());
         let context = ConditionSources {
             state: &state,
             caller,

@@ -11,8 +11,8 @@
 
 use keyrum_types::AccountId;
 
+use crate::Feature;
 use crate::records::caller::{Caller, ENFORCE_IAM, SEED_FILE};
-use crate::records::feature_level::ENFORCEMENT_LEVEL;
 use crate::records::identity::IdentityName;
 use crate::state::State;
 
@@ -116,9 +116,7 @@ impl State {
     pub(crate) fn enforcement_for(&self, caller: &Caller) -> Enforcement {
         if caller.conditions.contains_key(SEED_FILE) {
             Enforcement::SeedFile
-        } else if self.feature_level() >= ENFORCEMENT_LEVEL
-            && caller.conditions.contains_key(ENFORCE_IAM)
-        {
+        } else if self.has(Feature::Enforcement) && caller.conditions.contains_key(ENFORCE_IAM) {
             Enforcement::AllAccounts
         } else {
             Enforcement::DeclaredAccounts
@@ -128,7 +126,7 @@ impl State {
     /// Returns whether the rules of enforced accounts apply to the account of a command's caller.
     pub(crate) fn enforces_account_of(&self, caller: &Caller) -> bool {
         self.enforcement_for(caller) == Enforcement::AllAccounts
-            || self.feature_level() >= ENFORCEMENT_LEVEL && self.account_is_declared(caller.account)
+            || self.has(Feature::Enforcement) && self.account_is_declared(caller.account)
     }
 
     /// Returns whether a policy or a grant may name `principal`. A principal is an account ID, a unique ID, or the ARN
@@ -154,8 +152,7 @@ impl State {
         if !self.allows_partition(partition) {
             return false;
         }
-        let is_lenient =
-            self.feature_level() < ENFORCEMENT_LEVEL || enforcement == Enforcement::SeedFile;
+        let is_lenient = !self.has(Feature::Enforcement) || enforcement == Enforcement::SeedFile;
         if is_lenient && !self.account_is_declared(account) {
             return true;
         }

@@ -10,6 +10,7 @@ use keyrum_authz::{
 };
 use keyrum_types::{AccountId, GrantOperation};
 
+use crate::Feature;
 use crate::authorization::condition_keys::RequestConditions;
 use crate::records::caller::Caller;
 use crate::records::grant::Grant;
@@ -63,10 +64,11 @@ pub(crate) fn matching_grants<'s>(
     grantees.flatten().flat_map(move |name| {
         let (by_grantee, operation) = index_and_operation
             .expect("there are grantees only if the index and the operation exist");
-        // Under the rules before feature level 6, the ARN of an account's root matches in every AWS partition.
         let principal_match = match is_service {
             true => PrincipalMatch::Direct,
-            false => match_grant_principal(&name, requester, state.uses_revised_rules()),
+            false => {
+                match_grant_principal(&name, requester, state.has(Feature::CorrectedEvaluation))
+            }
         };
         let grantee_grants = by_grantee
             .get(&*name)

@@ -2,7 +2,7 @@
 //! `keyrum-authz` evaluates the policies.
 
 pub(crate) mod access;
-pub(crate) mod arn_partition;
+mod arn_partition;
 mod binding;
 pub(crate) mod condition_keys;
 pub(crate) mod fallback;

@@ -9,9 +9,9 @@ use std::borrow::Cow;
 use keyrum_authz::{IdentitySide, Policy, PolicyKind, PrincipalKind, Requester};
 use keyrum_types::{AccountId, resource_of};
 
+use crate::Feature;
 use crate::authorization::fallback::ClaimedName;
 use crate::records::caller::Caller;
-use crate::records::feature_level::{ENFORCEMENT_LEVEL, ORGANIZATIONS_LEVEL};
 use crate::records::stored_policy::StoredPolicy;
 use crate::state::State;
 use crate::state::identities::AccessKeyOwner;
@@ -27,7 +27,7 @@ pub struct ResolvedCaller<'s> {
     policies: Vec<&'s Policy>,
     boundary: Option<&'s Policy>,
     session_policies: Vec<Policy>,
-    feature_level: u32,
+    is_exempt_despite_boundary: bool,
 }
 
 impl ResolvedCaller<'_> {
@@ -50,7 +50,7 @@ impl ResolvedCaller<'_> {
             policies: self.policies.clone(),
             boundary: self.boundary,
             session_policies: self.session_policies.iter().collect(),
-            is_exempt_despite_boundary: self.feature_level < ENFORCEMENT_LEVEL,
+            is_exempt_despite_boundary: self.is_exempt_despite_boundary,
         }
     }
 }
@@ -81,7 +81,7 @@ impl State {
             // An unknown access key is valid only for a caller that was not authenticated as a declared identity.
             None if caller.is_declared() => false,
             None => {
-                self.feature_level() < ENFORCEMENT_LEVEL
+                !self.has(Feature::PermanentTombstones)
                     || self.access_key_deletion(access_key_id).is_none()
             }
         }
@@ -106,7 +106,7 @@ impl State {
             policies: Vec::new(),
             boundary: None,
             session_policies,
-            feature_level: self.feature_level(),
+            is_exempt_despite_boundary: !self.has(Feature::BoundaryDefeatsNotPrincipal),
         };
         let partition = self.partition();
         // The resource part of the ARN is `root`, `user/PATH/NAME` or `assumed-role/ROLE/SESSION_NAME`.
@@ -129,15 +129,12 @@ impl State {
             Some(("assumed-role", rest)) => {
                 let (role, session) = rest.split_once('/')?;
                 if let Some(arn) = caller.undeclared_role() {
-                    let is_valid = match self.feature_level() {
-                        ..ORGANIZATIONS_LEVEL => false,
-                        ORGANIZATIONS_LEVEL..ENFORCEMENT_LEVEL => {
-                            !self.role_is_declared(caller.account, role)
-                        }
-                        ENFORCEMENT_LEVEL.. => {
-                            let claimed = ClaimedName::Role(caller.account, role);
-                            self.fallback(claimed, self.enforcement_for(caller)).is_ok()
-                        }
+                    let is_valid = if self.has(Feature::Enforcement) {
+                        let claimed = ClaimedName::Role(caller.account, role);
+                        self.fallback(claimed, self.enforcement_for(caller)).is_ok()
+                    } else {
+                        self.has(Feature::UndeclaredRoles)
+                            && !self.role_is_declared(caller.account, role)
                     };
                     let (kind, arn) = (PrincipalKind::AssumedRole, Some(arn.to_owned()));
                     return is_valid.then(|| resolved(kind, arn, caller_id.into()));

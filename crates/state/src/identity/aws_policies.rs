@@ -6,7 +6,7 @@
 
 use std::sync::LazyLock;
 
-use crate::records::feature_level::{ENFORCEMENT_LEVEL, IAM_LEVEL};
+use crate::Feature;
 use crate::records::managed_policy::PolicyArn;
 use crate::records::stored_policy::StoredPolicy;
 
@@ -28,7 +28,7 @@ pub fn aws_policies() -> &'static [AwsPolicy] {
             path,
             name,
             document: document_of(statements),
-            level: IAM_LEVEL,
+            level: Feature::IamApi.level(),
         };
         let reads = "kms:Describe* kms:Get* kms:List*";
         let creation = "kms:CreateAlias kms:CreateKey kms:DeleteAlias kms:GenerateRandom";
@@ -98,7 +98,7 @@ fn denying_policies() -> impl Iterator<Item = AwsPolicy> {
                 path,
                 name,
                 document: document_of(&statements.replace('\n', ",")),
-                level: ENFORCEMENT_LEVEL,
+                level: Feature::DenyingManagedPolicies.level(),
             }
         })
 }
@@ -107,7 +107,7 @@ fn denying_policies() -> impl Iterator<Item = AwsPolicy> {
 pub(crate) fn evaluated_aws_policy(name: &str, level: u32) -> Option<&'static AwsPolicy> {
     let mut policies = aws_policies().iter();
     policies.find(|policy| {
-        policy.name.eq_ignore_ascii_case(name) && policy.level <= level.max(IAM_LEVEL)
+        policy.name.eq_ignore_ascii_case(name) && policy.level <= level.max(Feature::IamApi.level())
     })
 }
 
@@ -157,7 +157,9 @@ mod tests {
             );
         }
         let quarantine = "AWSCompromisedKeyQuarantineV3";
-        assert!(evaluated_aws_policy(quarantine, IAM_LEVEL).is_none());
-        assert!(evaluated_aws_policy(quarantine, ENFORCEMENT_LEVEL).is_some());
+        assert!(evaluated_aws_policy(quarantine, Feature::IamApi.level()).is_none());
+        assert!(
+            evaluated_aws_policy(quarantine, Feature::DenyingManagedPolicies.level()).is_some()
+        );
     }
 }

@@ -12,10 +12,7 @@ use super::validation;
 use crate::records::identity::{
     Account, Identity, IdentityName, IdentityRecord, Role, SessionKey, User,
 };
-use crate::{
-    AUTHORIZATION_LEVEL, ENFORCEMENT_LEVEL, Event, IAM_LEVEL, IamSettings, ManagedPolicy, Outcome,
-    Refusal, State,
-};
+use crate::{Event, Feature, IamSettings, ManagedPolicy, Outcome, Refusal, State};
 
 /// The maximum number of declared accounts. Each costs every Region one row and one message.
 pub const ACCOUNTS_MAX: usize = 1_000;
@@ -35,26 +32,20 @@ pub const ACCESS_KEYS_MAX: usize = 2;
 /// The maximum number of versions of the session key that exist at one time.
 pub const SESSION_KEYS_MAX: usize = 8;
 
-/// The maximum number of tombstones of deleted identities below [`ENFORCEMENT_LEVEL`]. The oldest are discarded first.
+/// The maximum number of tombstones of deleted identities below [`Feature::PermanentTombstones`]. The oldest are discarded first.
 pub const DELETED_IDENTITIES_MAX: usize = 10_000;
 
 /// Rejects a change unless this Region is the identities' home, supports identities and has not been removed.
 fn require_home_region(state: &State) -> Result<(), Refusal> {
-    if state.feature_level() < AUTHORIZATION_LEVEL {
-        return Err(Refusal::FeatureLevelTooLow {
-            needed: AUTHORIZATION_LEVEL,
-        });
-    }
+    state.require(Feature::Authorization)?;
     if state.is_removed(state.region()) {
         let region = state.region().clone();
         return Err(Refusal::RegionRemoved { region });
     }
     match state.identity_replication() {
-        Some(replication) if replication.home != *state.region() => {
-            Err(Refusal::NotHomeRegion {
-                home: replication.home.clone(),
-            })
-        }
+        Some(replication) if replication.home != *state.region() => Err(Refusal::NotHomeRegion {
+            home: replication.home.clone(),
+        }),
         Some(_) | None => Ok(()),
     }
 }
@@ -63,7 +54,7 @@ fn require_home_region(state: &State) -> Result<(), Refusal> {
 /// on top of an incomplete history would have to be merged with the missing ones, which could undo a revocation.
 fn require_writable(state: &State) -> Result<(), Refusal> {
     require_home_region(state)?;
-    if state.feature_level() >= ENFORCEMENT_LEVEL && state.awaits_reconciliation() {
+    if state.has(Feature::SingleIdentityHistory) && state.awaits_reconciliation() {
         let region = state.region().clone();
         return Err(Refusal::NotReconciled { region });
     }
@@ -86,7 +77,7 @@ fn check_revision(
     }
 }
 
-pub(super) fn next_revision(state: &State) -> u64 {
+pub(crate) fn next_revision(state: &State) -> u64 {
     state
         .identity_replication()
         .map_or(0, |replication| replication.revision)
@@ -109,7 +100,7 @@ pub(crate) fn put(
     let needs_account = true;
     let existing = check_put(state, identity, needs_account)?;
     let mut steps = Steps::on(state);
-    if state.feature_level() >= ENFORCEMENT_LEVEL {
+    if state.has(Feature::PermanentTombstones) {
         steps.delete_access_keys(existing, Some(identity));
     }
     let identity = without_revoked_keys(state, existing, identity);
@@ -162,7 +153,7 @@ impl Steps {
     /// is not enough, because it disappears when another user takes the name.
     fn delete_identity(&mut self, identity: &Identity) {
         if let Identity::User(user) = identity
-            && self.state.feature_level() >= ENFORCEMENT_LEVEL
+            && self.state.has(Feature::PermanentTombstones)
         {
             self.delete(IdentityName::AccessKey(user.id.clone()));
         }
@@ -199,9 +190,7 @@ pub(crate) fn change(
     deleted: Option<&IdentityName>,
     identity: Option<&Identity>,
 ) -> Outcome {
-    if state.feature_level() < IAM_LEVEL {
-        return Err(Refusal::FeatureLevelTooLow { needed: IAM_LEVEL });
-    }
+    state.require(Feature::IamApi)?;
     require_writable(state)?;
     for (name, revision) in based_on {
         check_revision(state, name, Some(*revision))?;
@@ -231,7 +220,7 @@ fn check_put<'s>(
     needs_account: bool,
 ) -> Result<Option<&'s Identity>, Refusal> {
     let name = identity.name();
-    validation::check(identity, state.uses_revised_rules())?;
+    validation::check(identity, state.has(Feature::ParseErrorCauses))?;
     let existing = state.identity(&name).map(|record| &record.identity);
     // The lookup ignores case, so it can find an identity whose name is spelled differently.
     if existing.is_some_and(|existing| existing.name() != name) {
@@ -405,7 +394,7 @@ pub(crate) fn delete(state: &State, name: &IdentityName, expected: Option<u64>) 
     check_revision(state, name, expected)?;
     let identity = check_delete(state, name)?;
     let mut steps = Steps::on(state);
-    if state.feature_level() >= ENFORCEMENT_LEVEL {
+    if state.has(Feature::PermanentTombstones) {
         steps.delete_access_keys(Some(identity), None);
     }
     steps.delete_identity(identity);

@@ -14,9 +14,9 @@ use std::sync::Arc;
 
 use keyrum_types::Region;
 
-use super::legacy_merge;
+use crate::legacy::identity_merge;
 use crate::records::identity::IdentityUpdate;
-use crate::{ENFORCEMENT_LEVEL, Event, State};
+use crate::{Event, Feature, State};
 
 /// The `through` of an [`Event::IdentityMerged`] that adopts a version unchanged.
 pub(super) const ADOPTED: u64 = 0;
@@ -27,7 +27,7 @@ pub(super) const ADOPTED: u64 = 0;
 /// count only if tombstones can be missing.
 pub(crate) fn merge(state: &State, from: &Region, versions: &[IdentityUpdate]) -> Vec<Event> {
     if from == state.region()
-        && state.feature_level() >= ENFORCEMENT_LEVEL
+        && state.has(Feature::PermanentTombstones)
         && !state.may_lack_tombstones()
     {
         return Vec::new();
@@ -54,12 +54,12 @@ fn merge_one(state: &State, from: &Region, theirs: &IdentityUpdate) -> Vec<(Iden
     let own_revision = own.as_ref().map_or(0, |own| own.revision);
     // Two live versions with one revision are either the same, or come from a loss that was recorded late.
     let is_tie = own_revision == theirs.revision && own.is_some_and(|own| own.identity.is_some());
-    let may_have_two_histories = state.feature_level() < ENFORCEMENT_LEVEL
+    let may_have_two_histories = !state.has(Feature::SingleIdentityHistory)
         || state.log_loss().is_some_and(|loss| !loss.edits.is_empty())
-        || legacy_merge::spans_a_loss(state, own_revision, theirs.revision)
+        || identity_merge::spans_a_loss(state, own_revision, theirs.revision)
         || is_tie && theirs.identity.is_some();
     if may_have_two_histories {
-        return legacy_merge::merge(state, from, theirs);
+        return identity_merge::merge(state, from, theirs);
     }
     // A deletion wins a tie.
     let is_newer = theirs.revision > own_revision || is_tie;

@@ -4,23 +4,22 @@
 //! ([`changes`]). The other Regions receive copies ([`replication`]). After the loss of a log or a Region, the newest
 //! copies are adopted ([`mod@merge`]).
 //!
-//! There are no identities below [`crate::AUTHORIZATION_LEVEL`].
+//! There are no identities below `Feature::Authorization`.
 
 mod aws_policies;
 mod changes;
-mod legacy_merge;
 mod merge;
 mod replication;
 mod validation;
 
 pub use aws_policies::{AwsPolicy, aws_policies};
 pub(crate) use aws_policies::{aws_policy_document, evaluated_aws_policy};
+pub(crate) use changes::next_revision;
 pub use changes::{
     ACCESS_KEYS_MAX, ACCOUNTS_MAX, DELETED_IDENTITIES_MAX, ROLES_PER_ACCOUNT_MAX, SESSION_KEYS_MAX,
     USERS_PER_ACCOUNT_MAX,
 };
 pub(crate) use changes::{change, delete, put, share};
-pub(crate) use legacy_merge::contents_hash;
 pub(crate) use merge::merge;
 pub(crate) use replication::{evolve, receive_update, resend, share_earlier_deletions};
 pub use validation::{

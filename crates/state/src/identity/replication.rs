@@ -12,35 +12,36 @@
 //! Region.
 //!
 //! Deleting an identity leaves a tombstone with its name and revision, so that a restart does not recreate it from the
-//! identity file, and the name never falls back to a root user. From [`REVOCATION_LEVEL`] on, tombstones are replicated
-//! like identities, so that any Region can become the home. From [`ENFORCEMENT_LEVEL`] on, none is ever discarded.
+//! identity file, and the name never falls back to a root user. From [`Feature::ReplicatedTombstones`] on, tombstones are replicated
+//! like identities, so that any Region can become the home. From [`Feature::PermanentTombstones`] on, none is ever discarded.
 
 use std::sync::Arc;
 
 use keyrum_types::Region;
 
 use super::changes::{DELETED_IDENTITIES_MAX, next_revision};
-use super::{legacy_merge, merge};
+use super::merge;
+use crate::legacy::identity_merge;
 use crate::messaging::outbox::send;
 use crate::records::identity::{
     Identity, IdentityName, IdentityRecord, IdentityReplicationState, IdentityUpdate, User,
 };
 use crate::records::row::{Row, RowName};
-use crate::{ENFORCEMENT_LEVEL, Event, Message, REVOCATION_LEVEL, State};
+use crate::{Event, Feature, Message, State};
 
 /// The message that requests the home Region to resend everything. No real change has revision 0, so a Region below
-/// [`REVOCATION_LEVEL`] ignores it. A new kind of message would instead block the channel until that Region was
+/// [`Feature::ReplicatedTombstones`] ignores it. A new kind of message would instead block the channel until that Region was
 /// upgraded.
 const RESEND_REQUEST: IdentityUpdate = IdentityUpdate::deletion(IdentityName::SessionKey(0), 0);
 
-/// Below [`REVOCATION_LEVEL`], a resend skips this many revisions, and so overwrites every other Region's versions.
+/// Below [`Feature::ReplicatedTombstones`], a resend skips this many revisions, and so overwrites every other Region's versions.
 const REVISIONS_SKIPPED: u64 = 1 << 32;
 
 fn replicates_tombstones(state: &State) -> bool {
-    state.feature_level() >= REVOCATION_LEVEL
+    state.has(Feature::ReplicatedTombstones)
 }
 
-/// Returns the events that replicate the tombstones from before [`REVOCATION_LEVEL`], when a Region reaches that level.
+/// Returns the events that replicate the tombstones from before [`Feature::ReplicatedTombstones`], when a Region reaches that level.
 /// The home sends them, and every other Region requests them, so the order of the Regions' upgrades does not matter.
 pub(crate) fn share_earlier_deletions(state: &State) -> Vec<Event> {
     let Some(replication) = state.identity_replication() else {
@@ -107,25 +108,25 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
     match event {
         Event::IdentityPut { record } => {
             let update = IdentityUpdate::of(record);
-            legacy_merge::record_edit(state, &update);
+            identity_merge::record_edit(state, &update);
             publish(state, update);
         }
         Event::IdentityDeleted { name, revision } => {
             let update = IdentityUpdate::deletion(name.clone(), *revision);
-            legacy_merge::record_edit(state, &update);
+            identity_merge::record_edit(state, &update);
             publish(state, update);
         }
         Event::IdentityMerged {
             update, through, ..
         } => {
             if *through != merge::ADOPTED {
-                legacy_merge::record_merge(state, &update.name, *through);
+                identity_merge::record_merge(state, &update.name, *through);
             }
             publish(state, IdentityUpdate::clone(update));
         }
         Event::IdentitiesShared { with: subscriber } => share(state, subscriber),
         Event::IdentityReplicated { from, update } => {
-            // Store an update that was received from the home Region. Below `REVOCATION_LEVEL`, a deletion leaves no
+            // Store an update that was received from the home Region. Below `Feature::ReplicatedTombstones`, a deletion leaves no
             // tombstone here.
             match &update.identity {
                 _ if replicates_tombstones(state) => store(state, update),
@@ -156,7 +157,7 @@ pub(crate) fn resend(state: &mut State, others: &[Region]) {
             .iter()
             .for_each(|subscriber| share(state, subscriber));
     }
-    // Below `REVOCATION_LEVEL`, every identity is published again under a much higher revision. Publishing reaches all
+    // Below `Feature::ReplicatedTombstones`, every identity is published again under a much higher revision. Publishing reaches all
     // subscribers.
     let Some(first_region) = others.first() else {
         return;
@@ -186,7 +187,7 @@ fn share(state: &mut State, subscriber: &Region) {
     let mut all: Vec<_> = all
         .filter(|update| update.identity.is_some() || replicates_tombstones(state))
         .collect();
-    if state.feature_level() >= ENFORCEMENT_LEVEL {
+    if state.has(Feature::PermanentTombstones) {
         // A Region that receives only a part then has the tombstones that precede each version.
         all.sort_by_key(|update| update.revision);
     }
@@ -214,7 +215,7 @@ fn store(state: &mut State, update: &IdentityUpdate) {
         (IdentityName::AccessKey(id), _) | (_, Some(Identity::User(User { id, .. }))) => id,
         _ => return,
     };
-    if state.feature_level() >= ENFORCEMENT_LEVEL {
+    if state.has(Feature::PermanentTombstones) {
         for record in state.identity_table().voided(id) {
             // This is the lowest revision that the name's real tombstone can have, so a later user of the name wins.
             replace(
@@ -235,7 +236,7 @@ fn replace(state: &mut State, update: &IdentityUpdate) {
         })));
     }
     state.remove(RowName::Identity(&name));
-    if state.feature_level() < ENFORCEMENT_LEVEL
+    if !state.has(Feature::PermanentTombstones)
         && state.identity_table().deleted_count() >= DELETED_IDENTITIES_MAX
         && let Some(oldest) = state.identity_table().oldest_deleted().cloned()
     {

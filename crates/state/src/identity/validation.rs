@@ -39,7 +39,7 @@ const TAG_VALUE_CHARS_MAX: usize = 256;
 /// Validates an identity on its own, without comparing it with other identities.
 ///
 /// If `include_parse_cause` is set, the error for a policy that is not valid JSON includes the parser's reason. Logs
-/// below [`REVISED_LEVEL`](crate::REVISED_LEVEL) recorded the error without it.
+/// below `Feature::ParseErrorCauses` recorded the error without it.
 pub(super) fn check(identity: &Identity, include_parse_cause: bool) -> Result<(), Refusal> {
     let checked = match identity {
         Identity::Account(account) => check_account(account),

@@ -23,9 +23,7 @@ use crate::messaging::outbox::put_channel;
 use crate::records::family::Message;
 use crate::records::row::{Row, RowName};
 use crate::recovery::log_loss;
-use crate::{
-    DEFERRAL_LEVEL, Event, Outcome, REUNION_LEVEL, Refusal, State, evolve, identity, multi_region,
-};
+use crate::{Event, Feature, Outcome, Refusal, State, evolve, identity, multi_region};
 
 /// Applies the new messages of a `Deliver` command in order, and returns their events. A rejected batch changes
 /// nothing.
@@ -100,11 +98,7 @@ pub(crate) fn mark_delivered(state: &State, to: &Region, through: u64) -> Outcom
 
 /// Decides `DeferMessages`: queues the messages with these numbers again, in their order.
 pub(crate) fn defer(state: &State, to: &Region, numbers: &[u64]) -> Outcome {
-    if state.feature_level() < DEFERRAL_LEVEL {
-        return Err(Refusal::FeatureLevelTooLow {
-            needed: DEFERRAL_LEVEL,
-        });
-    }
+    state.require(Feature::MessageDeferral)?;
     let requested = BTreeSet::from_iter(numbers);
     let deferred = state.deferrable(to, 0, |number, _| requested.contains(&number));
     let sent: Vec<_> = deferred
@@ -119,12 +113,13 @@ pub(crate) fn defer(state: &State, to: &Region, numbers: &[u64]) -> Outcome {
 
 /// Decides `ResumeChannel`, which resumes the channel with another Region after one of the two lost part of its log.
 /// [`apply_resumption`] explains `received` and `acknowledged`.
-pub(crate) fn resume_channel(state: &State, peer: &Region, received: u64, acknowledged: u64) -> Outcome {
-    if state.feature_level() < REUNION_LEVEL {
-        return Err(Refusal::FeatureLevelTooLow {
-            needed: REUNION_LEVEL,
-        });
-    }
+pub(crate) fn resume_channel(
+    state: &State,
+    peer: &Region,
+    received: u64,
+    acknowledged: u64,
+) -> Outcome {
+    state.require(Feature::ChannelResumption)?;
     Ok(vec![Event::ChannelResumed {
         with: peer.clone(),
         received,

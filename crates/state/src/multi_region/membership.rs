@@ -1,6 +1,5 @@
 //! Creates a family for a primary key, and the message that reports a member's deletion. Both depend on the Region's
-//! feature level, so they cannot be in `records`. The *revised rules* apply from level 6 on, and older logs replay with
-//! the original ones.
+//! feature level, so they cannot be in `records`.
 //!
 //! A *family* is a primary key together with its replicas. Each of these keys is a *member*, and the *roster* lists
 //! them. A *stamp* is the version number of the family's shared properties. A member's *incarnation* is the stamp at
@@ -11,6 +10,7 @@ use std::sync::Arc;
 use keyrum_types::UnixMillis;
 use twox_hash::XxHash3_128;
 
+use crate::Feature;
 use crate::codec::encoding::with_encoded;
 use crate::operations::rotation_steps::rotation_of;
 use crate::records::family::{
@@ -28,7 +28,7 @@ impl Stamp {
     fn initial(state: &State, key: &Key) -> Self {
         let hash_input = (state.region(), key.created, key.reference());
         let hash = with_encoded(&hash_input, XxHash3_128::oneshot);
-        // The ID 0 is reserved for the families that were created below `REVISED_LEVEL`.
+        // The ID 0 is reserved for the families that were created below `Feature::FamilyIds`.
         let family_id = (hash as u64 >> PRIMARY_NUMBER_BITS).max(1);
         Self {
             epoch: family_id << PRIMARY_NUMBER_BITS | 1,
@@ -40,7 +40,7 @@ impl Stamp {
 impl Family {
     /// Returns the family of a primary that has no replica yet.
     pub(crate) fn without_replicas(state: &State, key: &Key) -> Self {
-        let stamp = match state.uses_revised_rules() {
+        let stamp = match state.has(Feature::FamilyIds) {
             true => Stamp::initial(state, key),
             false => Stamp {
                 epoch: 1,
@@ -67,7 +67,7 @@ impl Family {
 impl Message {
     /// Returns the message that reports a replica's deletion to its primary.
     ///
-    /// Under the revised rules this is `Ended`, which includes the time, because the Regions' clocks can differ and the
+    /// From [`Feature::DatedTombstones`] on, this is `Ended`, which includes the time, because the Regions' clocks can differ and the
     /// primary's waiting period must not start before the deletion. The older `Tombstone` has no time.
     pub(crate) fn replica_deleted(
         state: &State,
@@ -75,7 +75,7 @@ impl Message {
         incarnation: Stamp,
         at: UnixMillis,
     ) -> Self {
-        match state.uses_revised_rules() {
+        match state.has(Feature::DatedTombstones) {
             true => Self::Ended {
                 key,
                 incarnation,

@@ -35,8 +35,8 @@ use crate::records::family::{
 };
 use crate::records::rotation::Rotation;
 use crate::{
-    Caller, Event, Key, KeyRef, MaterialVersion, RECOVERY_LEVEL, REUNION_LEVEL, Refusal, State,
-    StoredPolicy, identity, permit_key,
+    Caller, Event, Feature, Key, KeyRef, MaterialVersion, Refusal, State, StoredPolicy, identity,
+    permit_key,
 };
 
 /// Returns the events that a message from another Region causes.
@@ -412,11 +412,11 @@ fn local_family(state: &State, record: &FamilyRecord) -> Option<Arc<Family>> {
     if let Some(family) = state.family(record.key) {
         return Some(Arc::clone(family));
     }
-    let level = state.feature_level();
     // With a family ID, the caller can verify that the key belongs to the record's family. Without one, assume so only
     // if the record names this Region as the primary Region. Each rule applies from its own feature level.
-    let has_family_id = level >= RECOVERY_LEVEL && record.stamp.family_id() != 0;
-    let may_be_lost = has_family_id || level >= REUNION_LEVEL && record.primary == *state.region();
+    let has_family_id = state.has(Feature::MaterialMerge) && record.stamp.family_id() != 0;
+    let may_be_lost =
+        has_family_id || state.has(Feature::PrimaryRecreation) && record.primary == *state.region();
     let key = state.key(record.key).filter(|_| may_be_lost)?;
     let is_primary = key.multi_region == Some(MultiRegionRole::Primary);
     is_primary.then(|| Arc::new(Family::without_replicas(state, key)))
@@ -467,7 +467,7 @@ pub(super) fn create_member(
         wait_days: None,
     };
     let rotation = rotation_from_record(record, new_materials);
-    if family.is_primary_in(state.region()) && state.feature_level() >= REUNION_LEVEL {
+    if family.is_primary_in(state.region()) && state.has(Feature::PrimaryRecreation) {
         return resend::recreate_primary(state.region(), key, family, rotation);
     }
     let sent = missing_confirmation(state, &key, &rotation, &family);
@@ -543,9 +543,8 @@ pub(super) fn apply_record(
     let own_region = state.region();
     let mut key = key.clone();
     let current_rotation = rotation_of(state, record.key);
-    // From `RECOVERY_LEVEL` on, a member repairs the effects of a log loss instead of just following the record.
-    let can_recover =
-        state.feature_level() >= RECOVERY_LEVEL && !planted::is(Bug::ReconcileOnlyResends);
+    // From `Feature::MaterialMerge` on, a member repairs the effects of a log loss instead of just following the record.
+    let can_recover = state.has(Feature::MaterialMerge) && !planted::is(Bug::ReconcileOnlyResends);
     // A record can lack a version that this member has only if the primary lost part of its log.
     let merged = can_recover
         .then(|| record.merged_with(&family.record(&key, &current_rotation)))

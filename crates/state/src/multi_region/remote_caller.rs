@@ -5,6 +5,7 @@
 
 use keyrum_types::UnixMillis;
 
+use crate::Feature;
 use crate::records::caller::{Caller, CallerDetails};
 use crate::state::State;
 
@@ -53,12 +54,12 @@ impl Caller {
 
     /// Reverses [`to_message_form`](Self::to_message_form) for a message that is applied at the time `at`.
     ///
-    /// Under the revised rules, which apply from [`REVISED_LEVEL`](crate::REVISED_LEVEL) on, time conditions use the
+    /// From [`Feature::LocalTimeConditions`] on, time conditions use the
     /// receiving Region's clock. In older logs, they use the system clock of the node that received the original
     /// request.
     pub(crate) fn to_local_form(&self, state: &State, at: UnixMillis) -> Self {
         let mut conditions = self.conditions.clone();
-        if state.uses_revised_rules() {
+        if state.has(Feature::LocalTimeConditions) {
             let seconds = (at.0 / 1000).to_string();
             for name in TIME_CONDITION_KEYS {
                 conditions.insert(name.to_owned(), vec![seconds.clone()]);

@@ -1,5 +1,5 @@
 //! Resends multi-Region keys to a Region that lost part of its log. This is the repair that is used below the feature
-//! level [`RECOVERY_LEVEL`](crate::RECOVERY_LEVEL); from that level on, `reconcile` replaces it.
+//! level `Feature::Reconciliation`; from that level on, `reconcile` replaces it.
 //!
 //! Only ordinary protocol messages are sent, so the receiver ignores whatever it already has.
 //!

@@ -23,7 +23,7 @@ use crate::authorization::condition_keys::{NoConditions, RetireGrantConditions};
 use crate::authorization::grant_lookup::matching_grants;
 use crate::records::grant::{Grant, GrantPrincipal, GrantTerms};
 use crate::records::row::{Row, RowName};
-use crate::{AUTHORIZATION_LEVEL, Event, Key, KeyRef, Outcome, Refusal, State};
+use crate::{Event, Feature, Key, KeyRef, Outcome, Refusal, State, legacy};
 
 /// The maximum number of grants on a key. Source: AWS KMS Developer Guide, "Resource quotas".
 pub const GRANTS_PER_KEY_MAX: u32 = 50_000;
@@ -89,11 +89,11 @@ fn check_terms(key: &Key, terms: &GrantTerms) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checks that the grantee and the retiring principal exist. Below the feature level [`AUTHORIZATION_LEVEL`],
+/// Checks that the grantee and the retiring principal exist. Below the feature level [`Feature::Authorization`],
 /// nothing is checked.
 fn check_principals(call: &Call<'_>, terms: &GrantTerms) -> Result<(), Refusal> {
     let state = call.state;
-    if state.feature_level() < AUTHORIZATION_LEVEL {
+    if !state.has(Feature::Authorization) {
         return Ok(());
     }
     for principal in [Some(&terms.grantee), terms.retiring.as_ref()]
@@ -116,7 +116,7 @@ fn permit_create<'s>(
     key: KeyRef,
     terms: &GrantTerms,
 ) -> Result<Permitted<'s>, Refusal> {
-    if call.state.feature_level() < AUTHORIZATION_LEVEL {
+    if !call.state.has(Feature::Authorization) {
         return call.permit_key(key);
     }
     // If the policies allow the call, there is no restriction. Otherwise a grant must allow it and cover the new one.
@@ -194,8 +194,8 @@ pub(crate) fn retire(call: &Call<'_>, key: KeyRef, id: GrantId) -> Outcome {
     let is_own_account = key.account == caller.account;
     match state.grant(key, id) {
         Some(grant) => {
-            let allowed = match state.feature_level() < AUTHORIZATION_LEVEL {
-                true => permit_retire_by_account(call, grant),
+            let allowed = match !state.has(Feature::Authorization) {
+                true => legacy::authorization::permit_retire(state, caller, grant),
                 false => permit_retire(call, grant),
             };
             allowed.map(|()| vec![Event::GrantRetired { key, grant: id }])
@@ -221,11 +221,12 @@ pub(crate) fn retire(call: &Call<'_>, key: KeyRef, id: GrantId) -> Outcome {
 fn permit_retire(call: &Call<'_>, grant: &Grant) -> Result<(), Refusal> {
     let identity = CallerIdentity::resolve(call.state, call.caller);
     let requester = identity.requester();
-    // Below feature level 6 (the revised rules), the ARN of an account's root matches in every partition.
     let match_caller = |principal: &GrantPrincipal| match principal {
-        GrantPrincipal::Aws(arn) => {
-            match_grant_principal(arn, &requester, call.state.uses_revised_rules())
-        }
+        GrantPrincipal::Aws(arn) => match_grant_principal(
+            arn,
+            &requester,
+            call.state.has(Feature::CorrectedEvaluation),
+        ),
         GrantPrincipal::Service(name) => match requester.arn == name {
             true => PrincipalMatch::Direct,
             false => PrincipalMatch::NoMatch,
@@ -245,32 +246,6 @@ fn permit_retire(call: &Call<'_>, grant: &Grant) -> Result<(), Refusal> {
     check
         .authorize_key_against(grant.key, &resource_side)
         .map(drop)
-}
-
-/// Authorizes RetireGrant by the rules below [`AUTHORIZATION_LEVEL`].
-fn permit_retire_by_account(call: &Call<'_>, grant: &Grant) -> Result<(), Refusal> {
-    let caller = call.caller;
-    let is_caller = |principal: &GrantPrincipal| matches!(principal, GrantPrincipal::Aws(arn) if *arn == caller.arn);
-    let terms = &grant.terms;
-    if caller.account == grant.issuer
-        || terms.retiring.as_ref().is_some_and(is_caller)
-        || (is_caller(&terms.grantee) && terms.operations.contains(&GrantOperation::RetireGrant))
-    {
-        return Ok(());
-    }
-    let key = grant.key;
-    Err(Refusal::NotAuthorized(Denied {
-        principal: caller.arn.clone(),
-        action: call.action().to_owned(),
-        resource: match key.account == caller.account {
-            true => DeniedResource::Arn(call.state.key_arn(KeyRef {
-                account: key.account,
-                id: key.id,
-            })),
-            false => DeniedResource::OtherAccount,
-        },
-        reason: DeniedReason::NoResourceBasedPolicy,
-    }))
 }
 
 /// Removes all grants of a deleted key.

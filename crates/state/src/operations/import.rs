@@ -33,7 +33,7 @@ use crate::operations::key_state::state_after_material_loss;
 use crate::operations::lifecycle::TICK_KEYS_MAX;
 use crate::records::import::{ImportDetails, ImportTerms, Imports, expiries};
 use crate::records::row::{Row, RowName};
-use crate::{Event, Key, KeyRef, MaterialVersion, Outcome, Refusal, State, multi_region};
+use crate::{Event, Feature, Key, KeyRef, MaterialVersion, Outcome, Refusal, State, multi_region};
 
 /// The maximum time until imported material expires, in days.
 /// Source: AWS KMS API Reference, ImportKeyMaterial, `ValidTo`.
@@ -349,9 +349,8 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
             state: key_state,
         } => {
             let stays = stays_pending(state, *key, *material);
-            // From feature level 6 on (the revised rules), the API still reports the expiry date of expired material.
-            let keeps_date =
-                state.uses_revised_rules() && matches!(event, Event::KeyMaterialExpired { .. });
+            let keeps_date = state.has(Feature::ExpiredMaterialDate)
+                && matches!(event, Event::KeyMaterialExpired { .. });
             edit_imports(state, *key, |imports| {
                 if let Some(details) = imports.details.get_mut(material)
                     && !keeps_date

@@ -1,6 +1,6 @@
 //! Implements custom key stores: CreateCustomKeyStore, UpdateCustomKeyStore, ConnectCustomKeyStore,
 //! DisconnectCustomKeyStore, DeleteCustomKeyStore, CreateKey in a custom key store, and the internal commands
-//! `FinishKeyStoreAttempt` and `FinishBackingKeyCleanup`. All of them require feature level [`KEY_STORES_LEVEL`].
+//! `FinishKeyStoreAttempt` and `FinishBackingKeyCleanup`. All of them require feature level [`Feature::KeyStores`].
 //!
 //! The state machine never contacts an HSM or an external key store proxy. A node makes the connection instead, and the
 //! store stays in the Connecting state until that node reports the result in `FinishKeyStoreAttempt`. The command includes an
@@ -36,10 +36,7 @@ use crate::records::key_store::{
     XksProxyBackend,
 };
 use crate::records::row::{Row, RowName};
-use crate::{Event, Key, KeyRef, Outcome, Refusal, State};
-
-/// The feature level from which custom key stores are supported.
-pub const KEY_STORES_LEVEL: u32 = 7;
+use crate::{Event, Feature, Key, KeyRef, Outcome, Refusal, State};
 
 /// The maximum number of custom key stores of an account in a Region, counting both types and all states.
 /// Source: AWS KMS Developer Guide, "Resource quotas".
@@ -101,19 +98,10 @@ impl State {
     }
 }
 
-fn require_feature_level(state: &State) -> Result<(), Refusal> {
-    match state.feature_level() < KEY_STORES_LEVEL {
-        true => Err(Refusal::FeatureLevelTooLow {
-            needed: KEY_STORES_LEVEL,
-        }),
-        false => Ok(()),
-    }
-}
-
 /// Authorizes the command, and returns the store `id` of the caller's account.
 fn permit_store<'s>(call: &Call<'s>, id: KeyStoreId) -> Result<&'s Arc<KeyStore>, Refusal> {
     let _permit = call.permit_account()?;
-    require_feature_level(call.state)?;
+    call.state.require(Feature::KeyStores)?;
     let store = KeyStoreRef {
         account: call.caller.account,
         id,
@@ -131,7 +119,7 @@ pub(crate) fn create(
 ) -> Outcome {
     let _permit = call.permit_account()?;
     let (state, account) = (call.state, call.caller.account);
-    require_feature_level(state)?;
+    state.require(Feature::KeyStores)?;
     let store = KeyStore {
         account,
         id,
@@ -397,7 +385,7 @@ pub(crate) fn record_attempt_result(
     attempt: u64,
     failure: Option<ConnectionError>,
 ) -> Outcome {
-    require_feature_level(state)?;
+    state.require(Feature::KeyStores)?;
     let Some(existing) = state.key_store(store) else {
         return Ok(vec![]);
     };
@@ -431,7 +419,7 @@ pub(crate) fn create_key(
     let (state, account, key_id) = (call.state, call.caller.account, new.id);
     let origin = new.origin;
     let mut events = lifecycle::create(call, new)?;
-    require_feature_level(state)?;
+    state.require(Feature::KeyStores)?;
     let store = KeyStoreRef {
         account,
         id: store_id,
@@ -482,7 +470,7 @@ pub(crate) fn create_key(
 /// Decides `FinishBackingKeyCleanup`, which removes HSM keys from the cleanup list. Each result is a deleted KMS key, with
 /// whether its HSM key was destroyed.
 pub(crate) fn finish_backing_key_cleanup(state: &State, results: &[(KeyRef, bool)]) -> Outcome {
-    require_feature_level(state)?;
+    state.require(Feature::KeyStores)?;
     let event = |(key, destroyed): &(KeyRef, bool)| {
         let link = state
             .backing_key_link(*key)

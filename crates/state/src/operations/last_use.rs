@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use crate::records::last_use::{KeyUse, LastUse};
 use crate::records::row::Row;
-use crate::{Event, Key, KeyRef, Outcome, State};
+use crate::{Event, Feature, Key, KeyRef, Outcome, State};
 
 /// The maximum number of uses that one `RecordKeyUses` command records. It bounds the size of the outcome.
 pub const KEY_USES_MAX: usize = 1024;
@@ -24,9 +24,8 @@ pub(crate) fn record(state: &State, uses: &[KeyUse]) -> Outcome {
             .copied()
             .or_else(|| state.last_use(*key));
         let existing = state.key(*key);
-        // Below feature level 6, which introduced the revised rules, a use from before the key's creation counts too.
         let is_after_creation =
-            |key: &Arc<Key>| !state.uses_revised_rules() || key.created <= last.at;
+            |key: &Arc<Key>| !state.has(Feature::UseAfterCreation) || key.created <= last.at;
         if existing.is_some_and(is_after_creation) && known.is_none_or(|known| known.at < last.at) {
             newer_uses.insert(*key, *last);
         }

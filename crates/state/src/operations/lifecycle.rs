@@ -19,8 +19,8 @@ use crate::authorization::access::{Call, Permitted};
 use crate::operations::{grant, import, key_state, key_store, policy, tag};
 use crate::records::row::{Row, RowName};
 use crate::{
-    Deletion, Event, Key, KeyRef, MaterialVersion, ORGANIZATIONS_LEVEL, Outcome, Refusal, State,
-    StoredPolicy, multi_region,
+    Deletion, Event, Feature, Key, KeyRef, MaterialVersion, Outcome, Refusal, State, StoredPolicy,
+    multi_region,
 };
 
 /// The maximum number of keys of an account in a Region, counting all key states.
@@ -83,9 +83,7 @@ pub(crate) fn create(call: Call<'_>, new: NewKey<'_>) -> Outcome {
             limit: KEYS_PER_ACCOUNT_MAX,
         });
     }
-    // From this feature level on, material for a new key of origin `EXTERNAL` counts as the key's first import.
-    let is_import =
-        new.origin == Origin::External && call.state.feature_level() >= ORGANIZATIONS_LEVEL;
+    let is_import = new.origin == Origin::External && call.state.has(Feature::CreateWithImport);
     let (generated, imported) = match is_import {
         true => (None, new.material),
         false => (new.material, None),

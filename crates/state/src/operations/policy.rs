@@ -7,8 +7,7 @@ use keyrum_authz::{MalformedPolicy, NamedPrincipal, Policy, PolicyKind, normaliz
 
 use crate::authorization::access::Call;
 use crate::{
-    AUTHORIZATION_LEVEL, Enforcement, Event, IAM_LEVEL, KeyRef, ORGANIZATIONS_LEVEL, Outcome,
-    Refusal, SEED_FILE, State, StoredPolicy,
+    Enforcement, Event, Feature, KeyRef, Outcome, Refusal, SEED_FILE, State, StoredPolicy,
 };
 
 /// The maximum size of a key policy, in bytes. The API's parameter validation allows 131,072 characters.
@@ -24,12 +23,12 @@ pub(crate) fn accept(
     bypass_lockout_check: bool,
 ) -> Result<String, Refusal> {
     let (state, caller) = (call.state, call.caller);
-    if state.feature_level() < AUTHORIZATION_LEVEL {
+    if !state.has(Feature::Authorization) {
         check_legacy(state, &caller.arn, key, text, bypass_lockout_check)?;
         return Ok(text.to_owned());
     }
     let policy = parse(state, text, state.enforcement_for(caller))?;
-    if state.feature_level() >= IAM_LEVEL && !caller.conditions.contains_key(SEED_FILE) {
+    if state.has(Feature::StrictKeyPolicies) && !caller.conditions.contains_key(SEED_FILE) {
         policy.check_strictly().map_err(Refusal::MalformedPolicy)?;
     }
     if !bypass_lockout_check && !call.may_put_policy(key, &policy) {
@@ -43,16 +42,16 @@ pub(crate) fn accept(
 pub(crate) fn accept_seeded(state: &State, key: KeyRef, text: &str) -> Result<String, Refusal> {
     // Only the lockout safety check needs a caller.
     let (no_caller, bypass_lockout_check) = ("", true);
-    match state.feature_level() < AUTHORIZATION_LEVEL {
+    match !state.has(Feature::Authorization) {
         true => check_legacy(state, no_caller, key, text, bypass_lockout_check)?,
         false => drop(parse(state, text, Enforcement::SeedFile)?),
     }
     Ok(stored_text(state, text))
 }
 
-/// Returns a valid key policy as the state stores it: from [`IAM_LEVEL`] on, normalized and bound to unique IDs.
+/// Returns a valid key policy as the state stores it: from [`Feature::BoundPrincipals`] on, normalized and bound to unique IDs.
 fn stored_text(state: &State, text: &str) -> String {
-    match state.feature_level() < IAM_LEVEL {
+    match !state.has(Feature::BoundPrincipals) {
         true => text.to_owned(),
         false => normalize_policy(&state.bind_policy(text), state.partition()),
     }
@@ -61,14 +60,13 @@ fn stored_text(state: &State, text: &str) -> String {
 /// Parses a key policy, and checks that its principals exist.
 fn parse(state: &State, text: &str, enforcement: Enforcement) -> Result<Policy, Refusal> {
     check_length(text)?;
-    // Only the revised rules of feature level 6 include the JSON parser's reason in the error.
     let policy = Policy::parse(text, PolicyKind::Key).map_err(|malformed| {
-        Refusal::MalformedPolicy(match state.uses_revised_rules() {
+        Refusal::MalformedPolicy(match state.has(Feature::ParseErrorCauses) {
             true => malformed,
             false => malformed.without_cause(),
         })
     })?;
-    if state.feature_level() >= ORGANIZATIONS_LEVEL && policy.has_identity_only_condition() {
+    if state.has(Feature::KeyPolicyConditionCheck) && policy.has_identity_only_condition() {
         return Err(Refusal::MalformedPolicy(
             MalformedPolicy::IdentityOnlyCondition,
         ));
@@ -106,7 +104,7 @@ fn check_length(text: &str) -> Result<(), Refusal> {
     }
 }
 
-/// Checks a key policy by the rules below [`AUTHORIZATION_LEVEL`].
+/// Checks a key policy by the rules below [`Feature::Authorization`].
 fn check_legacy(
     state: &State,
     caller: &str,

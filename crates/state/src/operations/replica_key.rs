@@ -11,7 +11,7 @@ use crate::multi_region::{family_changed, family_of, require_not_creating, requi
 use crate::operations::policy;
 use crate::operations::rotation_steps::rotation_of;
 use crate::records::family::{Message, ReplicaSettings, RosterEntry, Transition};
-use crate::{Key, KeyRef, Outcome, Refusal};
+use crate::{Feature, Key, KeyRef, Outcome, Refusal};
 
 /// The parameters of a ReplicateKey command.
 pub(crate) struct NewReplica<'c> {
@@ -58,10 +58,7 @@ pub(crate) fn replicate(call: &Call<'_>, key: KeyRef, replica: &NewReplica<'_>) 
         let region = replica.region.clone();
         return Err(Refusal::RegionRemoved { region });
     }
-    // Feature level 6 revised two rules: the order of the errors, and the source of the replica's creation date. Older
-    // logs must replay with the original rules.
-    let uses_revised_rules = call.state.uses_revised_rules();
-    if uses_revised_rules {
+    if call.state.has(Feature::KeyStateErrorFirst) {
         // As in AWS KMS, a wrong key state takes precedence over the errors below.
         require_enabled(primary_key)?;
     }
@@ -97,7 +94,7 @@ pub(crate) fn replicate(call: &Call<'_>, key: KeyRef, replica: &NewReplica<'_>) 
     let records = family.record_messages(primary_key, &rotation_of(call.state, key), own_region);
     let messages = records.into_iter().map(|(to, record)| {
         // The new replica's Region gets the record together with the creation date that ReplicateKey returns.
-        let record = match uses_revised_rules && to == *replica.region {
+        let record = match call.state.has(Feature::ReplicaCreationDate) && to == *replica.region {
             true => record.with_creation_date(call.at),
             false => record,
         };

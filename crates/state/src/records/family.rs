@@ -21,7 +21,7 @@ use keyrum_types::{KeySpec, KeyUsage, MaterialId, Origin, Region, RotationKind, 
 use serde::{Deserialize, Serialize};
 
 use crate::records::caller::Caller;
-use crate::records::feature_level::{RECOVERY_LEVEL, REVISED_LEVEL};
+use crate::records::feature_level::Feature;
 use crate::records::identity::{IdentityName, IdentityUpdate};
 use crate::records::key::{Key, KeyRef, MaterialVersion};
 use crate::records::rotation::{AutomaticRotation, CompletedRotation, PendingRotation, Rotation};
@@ -34,7 +34,7 @@ use crate::refusal::Refusal;
 )]
 pub struct Stamp {
     /// Increases when a primary steps down. The upper bits are the family ID, which is 0 for families that were created
-    /// below [`REVISED_LEVEL`].
+    /// below [`Feature::FamilyIds`].
     pub epoch: u64,
     /// Increases with every change to the record.
     pub version: u64,
@@ -323,7 +323,7 @@ pub enum Message {
     /// whose log holds the message.
     Identity(Arc<IdentityUpdate>),
     /// From a replica to the primary: the replica was deleted. Replaces `Tombstone` from
-    /// [`REVISED_LEVEL`] on.
+    /// [`Feature::DatedTombstones`] on.
     Ended {
         /// The key.
         key: KeyRef,
@@ -333,7 +333,7 @@ pub enum Message {
         at: UnixMillis,
     },
     /// From the primary to the Region of a new replica: a `Record` or an `ImportedRecord` with the replica's creation
-    /// date. Sent instead of those messages from [`REVISED_LEVEL`] on.
+    /// date. Sent instead of those messages from [`Feature::ReplicaCreationDate`] on.
     FirstRecord {
         /// The family record.
         record: Arc<FamilyRecord>,
@@ -372,8 +372,9 @@ impl Message {
                 Some(identity) => identity.level(),
                 None => update.name.level(),
             },
-            Self::Ended { .. } | Self::FirstRecord { .. } => REVISED_LEVEL,
-            Self::Contribution { .. } => RECOVERY_LEVEL,
+            Self::Ended { .. } => Feature::DatedTombstones.level(),
+            Self::FirstRecord { .. } => Feature::ReplicaCreationDate.level(),
+            Self::Contribution { .. } => Feature::Reconciliation.level(),
             Self::Record { .. }
             | Self::Confirmation { .. }
             | Self::Tombstone { .. }

@@ -1,36 +1,139 @@
-//! The feature levels that rules in several modules depend on. A Region's *feature level* is a replicated number that
-//! selects the version of the state machine's rules. `crate::feature_level` lists all levels.
+//! The rules that have changed since the first version of the state machine, and the level at which each changed.
+//!
+//! A Region's *feature level* is a replicated number. The effect of a logged command may change only at a new level, so
+//! that old logs replay with their original results. To change a rule, add a [`Feature`] at the next level, and test it
+//! with `State::has`. Move the code that only lower levels run to `crate::legacy`.
 
-/// The level from which policies, grants and identities are enforced.
-pub const AUTHORIZATION_LEVEL: u32 = 4;
+/// A rule that applies from a certain feature level on. Never serialize it: logs and snapshots store the level.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feature {
+    /// Key policies, grants and identities are enforced. Before, every caller in the account that owns a key may use it.
+    Authorization,
+    /// A proposal and its history row can carry the caller's details.
+    CallerDetails,
+    /// The domain key can be rotated.
+    DomainKeyRotation,
+    /// A command is rejected if its caller's credentials have been revoked by the time it is applied.
+    CredentialRecheck,
+    /// Policies are evaluated with the corrections that `AuthorizationRequest::revised_rules` selects.
+    CorrectedEvaluation,
+    /// `aws:ViaAWSService` and the other condition keys after it in `condition_keys` exist.
+    ServiceConditionKeys,
+    /// A policy or a grant may name only principals of the Region's own partition.
+    PartitionCheck,
+    /// The error for a policy that is not valid JSON includes the parser's reason.
+    ParseErrorCauses,
+    /// A family has an ID, which tells it from an earlier, deleted family with the same key ID.
+    FamilyIds,
+    /// The message about a deleted member carries the time of the deletion.
+    DatedTombstones,
+    /// A replica gets the creation date that ReplicateKey returned.
+    ReplicaCreationDate,
+    /// In ReplicateKey, a wrong key state takes precedence over the errors about the replica.
+    KeyStateErrorFirst,
+    /// Time conditions for a caller from another Region use this Region's clock.
+    LocalTimeConditions,
+    /// Expired key material still reports its expiry date.
+    ExpiredMaterialDate,
+    /// A use from before a key's creation does not count as its last use.
+    UseAfterCreation,
+    /// Custom key stores are supported.
+    KeyStores,
+    /// Two Regions can resume their exchange of messages after one has lost part of its log.
+    ChannelResumption,
+    /// A Region that has lost a primary key or its family recreates it from a replica's record.
+    PrimaryRecreation,
+    /// Accounts can belong to an organization.
+    Organizations,
+    /// A role that is not declared can have sessions.
+    UndeclaredRoles,
+    /// Material for a new key of origin `EXTERNAL` counts as its first import.
+    CreateWithImport,
+    /// A key policy is rejected if it tests the key's tags or aliases.
+    KeyPolicyConditionCheck,
+    /// The Regions of `aws-iso-e` and `aws-iso-f` have their own partitions. Before, they count as part of `aws`.
+    IsoPartitions,
+    /// Diverged multi-Region keys can be reconciled, and Regions can be removed.
+    Reconciliation,
+    /// A member keeps material that a newer record does not list, and repairs the effects of a log loss.
+    MaterialMerge,
+    /// Every Region remembers deleted identities. Before, only the home does.
+    ReplicatedTombstones,
+    /// A Region records that it has lost part of its log, and identities are merged by revision, not overwritten.
+    IdentityMerge,
+    /// A new Region waits for the cluster's identities.
+    NewRegionWait,
+    /// A key's queued messages can be deferred, so that they do not delay those of other keys.
+    MessageDeferral,
+    /// The IAM API's identities and settings exist, such as managed policies.
+    IamApi,
+    /// Policies and grants store declared users, roles and sessions by unique ID. Key policies are also normalized.
+    BoundPrincipals,
+    /// Key policies are checked as strictly as in AWS KMS.
+    StrictKeyPolicies,
+    /// A session can have a source identity, transitive tags and managed policies.
+    SessionOptions,
+    /// Accounts can be enforced, and a deleted user, role or access key never falls back to a root user.
+    Enforcement,
+    /// No tombstone is discarded, and access keys and users' unique IDs get tombstones too.
+    PermanentTombstones,
+    /// After a log loss, identities cannot be changed until the Region is reconciled.
+    SingleIdentityHistory,
+    /// The AWS managed policies that deny are evaluated.
+    DenyingManagedPolicies,
+    /// A Deny with `NotPrincipal` never exempts a caller that has a permissions boundary.
+    BoundaryDefeatsNotPrincipal,
+    /// A session token can be padded to a requested size.
+    TokenPadding,
+}
 
-/// The level that corrects several earlier rules. Below it, each incorrect rule still applies, because old logs must
-/// replay with their original results.
-pub const REVISED_LEVEL: u32 = 6;
+/// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 14;
 
-/// The level from which a Region that lost part of its log can rejoin the other Regions.
-pub const REUNION_LEVEL: u32 = 8;
+impl Feature {
+    /// Returns the level from which this rule applies. Every log starts at level 1. Levels 2 and 3 change nothing, but
+    /// the logs of the first builds may contain them.
+    pub const fn level(self) -> u32 {
+        match self {
+            Self::Authorization | Self::CallerDetails => 4,
+            Self::DomainKeyRotation => 5,
+            Self::CredentialRecheck
+            | Self::CorrectedEvaluation
+            | Self::ServiceConditionKeys
+            | Self::PartitionCheck
+            | Self::ParseErrorCauses
+            | Self::FamilyIds
+            | Self::DatedTombstones
+            | Self::ReplicaCreationDate
+            | Self::KeyStateErrorFirst
+            | Self::LocalTimeConditions
+            | Self::ExpiredMaterialDate
+            | Self::UseAfterCreation => 6,
+            Self::KeyStores => 7,
+            Self::ChannelResumption | Self::PrimaryRecreation => 8,
+            Self::Organizations
+            | Self::UndeclaredRoles
+            | Self::CreateWithImport
+            | Self::KeyPolicyConditionCheck
+            | Self::IsoPartitions => 9,
+            Self::Reconciliation | Self::MaterialMerge => 10,
+            Self::ReplicatedTombstones | Self::IdentityMerge | Self::NewRegionWait => 11,
+            Self::MessageDeferral => 12,
+            Self::IamApi
+            | Self::BoundPrincipals
+            | Self::StrictKeyPolicies
+            | Self::SessionOptions => 13,
+            Self::Enforcement
+            | Self::PermanentTombstones
+            | Self::SingleIdentityHistory
+            | Self::DenyingManagedPolicies
+            | Self::BoundaryDefeatsNotPrincipal
+            | Self::TokenPadding => 14,
+        }
+    }
 
-/// The level that adds organizations, sessions of undeclared roles and keys that are created with imported material.
-/// It also rejects key policies that test the key's tags or aliases, and corrects two partitions.
-pub const ORGANIZATIONS_LEVEL: u32 = 9;
-
-/// The level that adds the recovery steps: diverged multi-Region keys can be reconciled, and Regions can be removed.
-/// From this level on, a multi-Region key also keeps material that a newer update from its primary does not list.
-pub const RECOVERY_LEVEL: u32 = 10;
-
-/// The level at which every Region remembers deleted identities, a Region records that it has lost part of its log, and
-/// identities are merged by revision instead of being overwritten. A new Region also waits for the identities.
-pub const REVOCATION_LEVEL: u32 = 11;
-
-/// The level from which a Region can defer a key's queued messages, so that they do not delay those of other keys.
-pub const DEFERRAL_LEVEL: u32 = 12;
-
-/// The level that adds the IAM API's identities, and stores policies as AWS does: normalized, checked more strictly, and
-/// with declared users and roles bound to their unique IDs, in grants too.
-pub const IAM_LEVEL: u32 = 13;
-
-/// The level from which a deleted user, role or access key is remembered for good and never falls back to a root user,
-/// and accounts can be enforced. It also evaluates the AWS managed policies that deny, and corrects `NotPrincipal` for
-/// callers with a permissions boundary. After a log loss, identities cannot be changed until the Region is reconciled.
-pub const ENFORCEMENT_LEVEL: u32 = 14;
+    /// Returns whether this rule applies at a feature level.
+    pub const fn applies_at(self, level: u32) -> bool {
+        level >= self.level()
+    }
+}

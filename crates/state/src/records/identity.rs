@@ -13,7 +13,7 @@ use keyrum_authz::{Policy, PolicyKind};
 use keyrum_types::{AccountId, Region, SealedMaterial, UnixMillis};
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::records::feature_level::{AUTHORIZATION_LEVEL, IAM_LEVEL, ORGANIZATIONS_LEVEL};
+use crate::records::feature_level::Feature;
 use crate::records::managed_policy::{IamSettings, ManagedPolicy};
 use crate::records::stored_policy::StoredPolicy;
 
@@ -49,8 +49,8 @@ impl IdentityName {
     /// Returns the feature level from which every node of a Region can decode it.
     pub(crate) fn level(&self) -> u32 {
         match self {
-            Self::Policy(..) | Self::AccessKey(_) => IAM_LEVEL,
-            _ => AUTHORIZATION_LEVEL,
+            Self::Policy(..) | Self::AccessKey(_) => Feature::IamApi.level(),
+            _ => Feature::Authorization.level(),
         }
     }
 
@@ -162,15 +162,17 @@ impl Identity {
     /// Returns the feature level from which every node of a Region can decode it.
     pub fn level(&self) -> u32 {
         match self {
-            Self::Account(account) if account.organization.is_some() => ORGANIZATIONS_LEVEL,
+            Self::Account(account) if account.organization.is_some() => {
+                Feature::Organizations.level()
+            }
             Self::Role(role)
                 if (role.trust.parsed(PolicyKind::Trust)).is_some_and(Policy::names_session_id) =>
             {
-                IAM_LEVEL
+                Feature::IamApi.level()
             }
-            Self::Policy(_) => IAM_LEVEL,
-            _ if self.iam_settings().is_some_and(|iam| !iam.is_empty()) => IAM_LEVEL,
-            _ => AUTHORIZATION_LEVEL,
+            Self::Policy(_) => Feature::IamApi.level(),
+            _ if self.iam_settings().is_some_and(|iam| !iam.is_empty()) => Feature::IamApi.level(),
+            _ => Feature::Authorization.level(),
         }
     }
 

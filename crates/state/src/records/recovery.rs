@@ -11,7 +11,7 @@ use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
 
 use crate::records::family::RosterEntry;
-use crate::records::feature_level::{RECOVERY_LEVEL, REVOCATION_LEVEL};
+use crate::records::feature_level::Feature;
 use crate::records::identity::{IdentityName, IdentityUpdate};
 use crate::records::key::KeyRef;
 use crate::records::rotation::AutomaticRotation;
@@ -64,9 +64,9 @@ impl RecoveryStep {
             Self::RemoveRegion { .. }
             | Self::MoveIdentities { .. }
             | Self::Families(_)
-            | Self::CancelDrain => RECOVERY_LEVEL,
+            | Self::CancelDrain => Feature::Reconciliation.level(),
             Self::RecordLogLoss(_) | Self::MergeIdentities { .. } | Self::CompleteJoin => {
-                REVOCATION_LEVEL
+                Feature::IdentityMerge.level()
             }
         }
     }

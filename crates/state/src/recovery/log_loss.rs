@@ -8,7 +8,7 @@
 //!
 //! Such a Region therefore first records its loss. The record keeps the last surviving message number for each other
 //! Region, so the loss stays detectable however much is written afterwards. While it exists, identities cannot be changed.
-//! Below [`ENFORCEMENT_LEVEL`] they can, and the record lists the changes for `identity::legacy_merge`.
+//! Below [`Feature::SingleIdentityHistory`] they can, and the record lists the changes for `legacy::identity_merge`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,16 +17,19 @@ use keyrum_types::Region;
 
 use crate::records::recovery::{LogLoss, RecoveryStep};
 use crate::records::row::{Row, RowName};
-use crate::{Command, ENFORCEMENT_LEVEL, REVOCATION_LEVEL, State};
+use crate::{Command, Feature, State};
 
 /// The number of revisions that the identities' home Region, which assigns them, skips after a loss below
-/// [`ENFORCEMENT_LEVEL`]. Later changes thus rank above all lost ones.
+/// [`Feature::SingleIdentityHistory`]. Later changes thus rank above all lost ones.
 pub const REVISIONS_SKIPPED: u64 = 1 << 40;
 
 /// Returns the commands that record a loss with respect to the Regions `others`, and then raise the feature level to
 /// the one that supports the record. Apply them to a log or a state that no running node is using.
 pub fn log_loss_commands(others: BTreeSet<Region>) -> [Command; 2] {
-    let (step, level) = (RecoveryStep::RecordLogLoss(others), REVOCATION_LEVEL);
+    let (step, level) = (
+        RecoveryStep::RecordLogLoss(others),
+        Feature::IdentityMerge.level(),
+    );
     [
         Command::Recover { step },
         Command::RaiseFeatureLevel { level },
@@ -45,7 +48,7 @@ pub(crate) fn record(state: &mut State, others: &[Region]) {
         .identity_replication()
         .filter(|replication| replication.home == *state.region());
     if let Some(mut replication) = replication.cloned()
-        && state.feature_level() < ENFORCEMENT_LEVEL
+        && !state.has(Feature::SingleIdentityHistory)
     {
         replication.revision += REVISIONS_SKIPPED;
         state.put(Row::IdentityReplication(replication));

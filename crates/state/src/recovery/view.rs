@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_types::{KeyState, MaterialId, Region};
 use serde::{Deserialize, Serialize};
 
+use crate::legacy::identity_merge;
 use crate::operations::rotation_steps::rotation_of;
 use crate::{
     AutomaticRotation, Channel, Family, IdentityName, IdentityUpdate, KeyRef, Message, Stamp,
-    State, identity, multi_region,
+    State, multi_region,
 };
 
 /// The maximum number of keys in one response to a [`KeyQuery`].
@@ -153,7 +154,7 @@ impl State {
     /// Returns the version of every identity and tombstone.
     pub fn identity_versions(&self) -> IdentityVersions {
         let version = |update: IdentityUpdate| {
-            let contents = update.identity.as_ref().map(identity::contents_hash);
+            let contents = update.identity.as_ref().map(identity_merge::contents_hash);
             let revision = update.revision;
             (
                 update.name.lowercased(),

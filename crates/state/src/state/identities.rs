@@ -9,8 +9,8 @@ use std::sync::Arc;
 use keyrum_types::{AccountId, Region};
 use rpds::RedBlackTreeMapSync as Map;
 
+use crate::Feature;
 use crate::records::family::Subject;
-use crate::records::feature_level::ENFORCEMENT_LEVEL;
 use crate::records::identity::{
     AccessKey, Account, Identity, IdentityName, IdentityReplicationState, IdentityUpdate, Role,
     SessionKey, SharedIdentity, User,
@@ -260,7 +260,7 @@ impl State {
         let mut keys = record.identity.access_keys().iter();
         let key = keys.find(|key| key.id == id)?;
         if self.access_key_deletion(id) > Some(record.revision)
-            && self.feature_level() >= ENFORCEMENT_LEVEL
+            && self.has(Feature::PermanentTombstones)
         {
             return None;
         }
@@ -410,8 +410,8 @@ impl State {
     }
 
     /// Returns whether a policy or a grant may name principals in a partition, such as `aws`. Only the Region's own
-    /// partition is allowed, except below [`crate::REVISED_LEVEL`], where every partition is.
+    /// partition is allowed, except below [`Feature::PartitionCheck`], where every partition is.
     pub(crate) fn allows_partition(&self, partition: &str) -> bool {
-        partition == self.partition() || !self.uses_revised_rules()
+        partition == self.partition() || !self.has(Feature::PartitionCheck)
     }
 }

@@ -21,11 +21,10 @@ use crate::digest::RowHash;
 use crate::records::channel::Channel;
 use crate::records::domain_key::DomainKeyVersion;
 use crate::records::family::{AwaitedImport, Family, Message, Stamp, Subject};
-use crate::records::feature_level::REVISED_LEVEL;
 use crate::records::import;
 use crate::records::rotation::Rotation;
 use crate::records::row::{DedupWindow, Registers, Row};
-use crate::{Alias, Digest, Imports, Key, KeyRef, LastUse, MaterialVersion};
+use crate::{Alias, Digest, Feature, Imports, Key, KeyRef, LastUse, MaterialVersion, Refusal};
 
 impl State {
     /// Returns the Region that this state belongs to.
@@ -39,10 +38,18 @@ impl State {
         self.registers.feature_level
     }
 
-    /// Returns whether the Region's feature level has reached [`REVISED_LEVEL`], which corrects several earlier rules.
-    /// Below it, the uncorrected rules apply, so that old logs replay with their original results.
-    pub fn uses_revised_rules(&self) -> bool {
-        self.feature_level() >= REVISED_LEVEL
+    /// Returns whether a rule applies at the Region's feature level.
+    pub fn has(&self, feature: Feature) -> bool {
+        feature.applies_at(self.feature_level())
+    }
+
+    /// Fails unless a rule applies at the Region's feature level.
+    pub fn require(&self, feature: Feature) -> Result<(), Refusal> {
+        if self.has(feature) {
+            return Ok(());
+        }
+        let needed = feature.level();
+        Err(Refusal::FeatureLevelTooLow { needed })
     }
 
     /// Returns the Region's clock as of the last command. It never goes back.

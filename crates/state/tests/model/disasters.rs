@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
 use keyrum_state::recovery::{FamilyStep, KeyQuery, RecoveryStep, RepairPlan, RepairPlanner};
-use keyrum_state::{Command, FEATURE_LEVEL_SUPPORTED, RECOVERY_LEVEL, State};
+use keyrum_state::{Command, FEATURE_LEVEL_SUPPORTED, Feature, State};
 use keyrum_types::{KeyState, MaterialId, Origin, Region};
 use stateright::{Checker, Model, Property};
 
@@ -421,7 +421,7 @@ fn worlds_that_need_reconciliation(level: u32) -> [World; 2] {
 #[test]
 fn resending_records_does_not_repair_a_family() {
     let victim = 0;
-    for start in worlds_that_need_reconciliation(RECOVERY_LEVEL - 1) {
+    for start in worlds_that_need_reconciliation(Feature::Reconciliation.level() - 1) {
         let (_, failure) = explore(start, Disaster::LogLossWithoutReconciliation, victim);
         let failure = failure.expect("resending alone must leave the family inconsistent");
         println!("{failure}");

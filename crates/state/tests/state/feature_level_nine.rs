@@ -1,12 +1,11 @@
-//! Tests the rules that feature level 9 (`ORGANIZATIONS_LEVEL`) changes, and that logs from level 8 (`REUNION_LEVEL`)
+//! Tests the rules that feature level 9 (`Feature::Organizations`) changes, and that logs from level 8 (`Feature::ChannelResumption`)
 //! still replay as before. The feature level is the replicated version number of the state machine's rules.
 
 use keyrum_authz::MalformedPolicy;
 use keyrum_state::codec::{decode_proposal, encode_proposal};
 use keyrum_state::{
-    Account, Caller, Command, GrantPrincipal, GrantTerms, Identity, KeyRef, NoConditions,
-    ORGANIZATIONS_LEVEL, Outcome, Proposal, REUNION_LEVEL, Refusal, RequestId, State,
-    apply_command, permit_key,
+    Account, Caller, Command, Feature, GrantPrincipal, GrantTerms, Identity, KeyRef, NoConditions,
+    Outcome, Proposal, Refusal, RequestId, State, apply_command, permit_key,
 };
 use keyrum_types::{GrantOperation, KeySpec, KeyUsage, Origin, UnixMillis};
 
@@ -19,7 +18,7 @@ fn raise_level(state: &mut State, level: u32) {
 /// Returns the state of a new Region at feature level 8.
 fn state_at_level_eight(region: &str) -> State {
     let mut state = State::new(region.parse().unwrap());
-    raise_level(&mut state, REUNION_LEVEL);
+    raise_level(&mut state, Feature::ChannelResumption.level());
     state
 }
 
@@ -78,7 +77,7 @@ fn key_policies_cannot_test_tags_or_aliases_from_level_nine() {
             &create_key(1, "*", &deny_statement),
         )
         .unwrap();
-        raise_level(&mut state, ORGANIZATIONS_LEVEL);
+        raise_level(&mut state, Feature::Organizations.level());
         permit_key(&state, &root, key(1), "Encrypt", &NoConditions).unwrap();
         // Level 9 rejects the same policy for a new key.
         let rejected = Err(Refusal::MalformedPolicy(
@@ -122,7 +121,7 @@ fn policies_and_grants_move_to_the_correct_partition() {
         terms,
     };
     run(&mut state, Some(&root_in_old_partition), &grant).unwrap();
-    raise_level(&mut state, ORGANIZATIONS_LEVEL);
+    raise_level(&mut state, Feature::Organizations.level());
     assert_eq!(state.digest(), state.recompute_digest());
     // In the corrected partition, the policy still allows account 1, and the grant still allows account 2.
     for (number, action) in [(1, "PutKeyPolicy"), (2, "Decrypt")] {
@@ -147,10 +146,10 @@ fn an_organization_needs_level_nine_and_survives_encoding() {
     };
     let mut state = state_at_level_eight("us-east-1");
     let too_low = Err(Refusal::FeatureLevelTooLow {
-        needed: ORGANIZATIONS_LEVEL,
+        needed: Feature::Organizations.level(),
     });
     assert_eq!(run(&mut state, None, &put("o-a1b2c3d4e5")), too_low);
-    raise_level(&mut state, ORGANIZATIONS_LEVEL);
+    raise_level(&mut state, Feature::Organizations.level());
     for path in ["o-a1b2c3d4e5", "o-a1b2c3d4e5/r-ab12/ou-ab12-11111111/"] {
         let proposal = Proposal {
             request: RequestId {

@@ -6,10 +6,10 @@
 
 use keyrum_authz::managed_key_policy;
 use keyrum_state::{
-    AUTHORIZATION_LEVEL, Account, AutomaticRotation, Command, DOMAIN_KEY_LEVEL,
-    DomainKeyConfirmation, DueRotation, GrantConstraints, GrantPrincipal, GrantTerms, Identity,
-    IdentityName, ImportTerms, KeyRef, KeyUse, LastUse, MaterialVersion, Proposal, REVISED_LEVEL,
-    RequestId, ResealedSecrets, Role, SecretLocation, SessionKey, State, User,
+    Account, AutomaticRotation, Command, DomainKeyConfirmation, DueRotation, Feature,
+    GrantConstraints, GrantPrincipal, GrantTerms, Identity, IdentityName, ImportTerms, KeyRef,
+    KeyUse, LastUse, MaterialVersion, Proposal, RequestId, ResealedSecrets, Role, SecretLocation,
+    SessionKey, State, User,
 };
 use keyrum_types::{
     AliasName, CryptographicOperation, Fingerprint, GrantOperation, ImportType, KeyId, KeySpec,
@@ -406,9 +406,9 @@ impl ProposalGenerator {
             },
             49 => Command::RaiseFeatureLevel {
                 level: match a % 4 {
-                    0 => AUTHORIZATION_LEVEL,
-                    1 => DOMAIN_KEY_LEVEL,
-                    2 => REVISED_LEVEL,
+                    0 => Feature::Authorization.level(),
+                    1 => Feature::DomainKeyRotation.level(),
+                    2 => Feature::CorrectedEvaluation.level(),
                     _ => key_stores::LEVEL,
                 },
             },

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_state::recovery::RecoveryStep;
-use keyrum_state::{Command, IAM_LEVEL, Identity, IdentityName, RECOVERY_LEVEL, REVOCATION_LEVEL};
+use keyrum_state::{Command, Feature, Identity, IdentityName};
 use keyrum_types::Region;
 use proptest::prelude::*;
 
@@ -240,7 +240,7 @@ proptest! {
     fn a_log_loss_in_the_home_undoes_no_revocation(
         before in steps(30), lost in steps(30), after in steps(12), is_reversed: bool, is_one_late: bool,
     ) {
-        let (mut home, mut others) = cluster(REVOCATION_LEVEL);
+        let (mut home, mut others) = cluster(Feature::IdentityMerge.level());
         let mut operator = Operator::default();
         operator.run(&mut home, &mut others, &before);
         // The home Region will return to this state, and lose the steps in `lost`.
@@ -287,7 +287,7 @@ proptest! {
     /// Catches a rebuilt Region that keeps an identity whose deletion it lost.
     #[test]
     fn a_region_receives_the_deletions_that_it_lost(before in steps(30), lost in steps(30)) {
-        let (mut home, mut others) = cluster(REVOCATION_LEVEL);
+        let (mut home, mut others) = cluster(Feature::IdentityMerge.level());
         let mut operator = Operator::default();
         operator.run(&mut home, &mut others, &before);
         // The first of the other Regions will return to this state, and lose the steps in `lost`.
@@ -304,7 +304,7 @@ proptest! {
     /// Catches a new home that lacks a revocation which another remaining Region has received.
     #[test]
     fn a_new_home_has_every_surviving_revocation(before in steps(60)) {
-        let (mut home, mut others) = cluster(REVOCATION_LEVEL);
+        let (mut home, mut others) = cluster(Feature::IdentityMerge.level());
         let mut operator = Operator::default();
         operator.run(&mut home, &mut others, &before);
         let revoked: Access = others.iter().flat_map(|other| operator.revocations_in(other)).collect();
@@ -324,14 +324,14 @@ proptest! {
 /// upgraded first. If it became the home Region, it would recreate those identities from the identity file.
 #[test]
 fn an_upgrade_replicates_earlier_deletions() {
-    let (mut home, [mut early, mut late]) = cluster(RECOVERY_LEVEL);
+    let (mut home, [mut early, mut late]) = cluster(Feature::Reconciliation.level());
     let mut operator = Operator::default();
     // Create a user, and then delete it.
     operator.change(&mut home, CREATE_OR_DELETE_USER, ADA);
     operator.change(&mut home, CREATE_OR_DELETE_USER, ADA);
     let upgrade = |test_region: &mut TestRegion| {
         assert!(test_region.apply(Command::RaiseFeatureLevel {
-            level: REVOCATION_LEVEL
+            level: Feature::IdentityMerge.level()
         }))
     };
     let has_tombstone = |test_region: &TestRegion| {
@@ -359,7 +359,7 @@ fn an_upgrade_replicates_earlier_deletions() {
 /// too.
 #[test]
 fn a_new_home_merges_versions_from_both_sides_of_a_loss() {
-    let (mut home, mut others) = cluster(REVOCATION_LEVEL);
+    let (mut home, mut others) = cluster(Feature::IdentityMerge.level());
     let mut operator = Operator::default();
     // Creates a user with an access key, which both Regions receive.
     let (first_region, second_region) = (0, 1);
@@ -396,7 +396,7 @@ fn a_new_home_merges_versions_from_both_sides_of_a_loss() {
 /// Catches users that outlive an account whose deletion was lost.
 #[test]
 fn a_merged_account_deletion_removes_its_users() {
-    let (mut home, [mut other, _]) = cluster(REVOCATION_LEVEL);
+    let (mut home, [mut other, _]) = cluster(Feature::IdentityMerge.level());
     let mut survivor = home.clone();
     assert!(home.apply(Command::DeleteIdentity {
         name: parse_name(&["account", "1"]),
@@ -433,7 +433,7 @@ fn set_attached(policies: &[&str], based_on: Vec<(IdentityName, u64)>) -> Comman
 /// Catches a policy whose detachment was lost and that a later change to the same user attaches again.
 #[test]
 fn attachments_are_merged_one_by_one() {
-    let (mut home, [mut other, _]) = cluster(IAM_LEVEL);
+    let (mut home, [mut other, _]) = cluster(Feature::IamApi.level());
     assert!(home.apply(set_attached(&["Revoked"], vec![])));
     let mut survivor = home.clone();
     assert!(home.apply(set_attached(&["Lost"], vec![])));
@@ -459,9 +459,9 @@ fn attachments_are_merged_one_by_one() {
 /// Catches an IAM write that is applied although an identity that authorized it has changed, or below its level.
 #[test]
 fn an_iam_write_needs_its_revisions_and_level() {
-    let (mut home, _) = cluster(IAM_LEVEL);
+    let (mut home, _) = cluster(Feature::IamApi.level());
     let write = |revision| set_attached(&[], vec![(parse_name(&["account", "1"]), revision)]);
     assert!(!home.apply(write(0)));
     assert!(home.apply(write(1)));
-    assert!(!cluster(IAM_LEVEL - 1).0.apply(write(1)));
+    assert!(!cluster(Feature::IamApi.level() - 1).0.apply(write(1)));
 }

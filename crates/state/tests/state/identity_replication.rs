@@ -2,10 +2,7 @@
 //! that may change them, and random deliveries to two other Regions.
 
 use keyrum_state::codec::{decode_proposal, encode_proposal};
-use keyrum_state::{
-    Command, ENFORCEMENT_LEVEL, IdentityRecord, Message, Proposal, RECOVERY_LEVEL, RequestId,
-    State, apply,
-};
+use keyrum_state::{Command, Feature, IdentityRecord, Message, Proposal, RequestId, State, apply};
 use keyrum_types::{Region, UnixMillis};
 use proptest::prelude::*;
 
@@ -93,7 +90,7 @@ proptest! {
     /// Catches a change that is lost or reverted because a newer change replaced its message, because it arrived twice,
     /// or because its Region subscribed late. Also catches an index that does not match the rows.
     #[test]
-    fn identities_converge(level in RECOVERY_LEVEL..=ENFORCEMENT_LEVEL, steps in prop::collection::vec((0..12_u8, any::<u8>(), any::<u8>()), 1..150)) {
+    fn identities_converge(level in Feature::Reconciliation.level()..=Feature::Enforcement.level(), steps in prop::collection::vec((0..12_u8, any::<u8>(), any::<u8>()), 1..150)) {
         let mut home = TestRegion::new("us-east-1", level);
         let mut others = [TestRegion::new("eu-west-1", level), TestRegion::new("ap-south-1", level)];
         // `kind` selects a subscription, a delivery or a change. The random bytes `a` and `b` select its parameters.

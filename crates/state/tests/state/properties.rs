@@ -6,8 +6,8 @@ use keyrum_state::codec::{
     StateDecoder, decode_applied, decode_proposal, encode_applied, encode_proposal, encode_state,
 };
 use keyrum_state::{
-    AccessKeyOwner, Applied, Event, IdentityName, Key, KeyRef, MaterialVersion, Message, Proposal,
-    REVISED_LEVEL, Refusal, Replay, Rotation, State, apply,
+    AccessKeyOwner, Applied, Event, Feature, IdentityName, Key, KeyRef, MaterialVersion, Message,
+    Proposal, Refusal, Replay, Rotation, State, apply,
 };
 use keyrum_types::{AliasName, KeyState, Origin, RotationDays, RotationKind, UnixMillis};
 use proptest::prelude::*;
@@ -304,8 +304,8 @@ fn check_imports(state: &State, key: &Key) {
     assert!(imports.details.keys().eq(&known));
     for version in key.materials.iter().filter(|version| !version.has_bytes()) {
         let expired = imports.details[&version.id].expires;
-        // From `REVISED_LEVEL` on, expired material keeps its expiry date so that it can be reported.
-        assert!(expired.is_none() || state.feature_level() >= REVISED_LEVEL);
+        // From `Feature::ExpiredMaterialDate` on, expired material keeps its expiry date so that it can be reported.
+        assert!(expired.is_none() || state.has(Feature::ExpiredMaterialDate));
     }
 }
 

@@ -327,7 +327,9 @@ pub fn event_json(state: &State, event: &Event) -> Value {
             "store": stored.store.to_string(),
             "outside": stored.name,
         }),
-        Event::BackingKeyCleanupQueued { key } => json!({ "event": "BackingKeyLeft", "key": key_json(key) }),
+        Event::BackingKeyCleanupQueued { key } => {
+            json!({ "event": "BackingKeyLeft", "key": key_json(key) })
+        }
         Event::BackingKeyCleanupFinished {
             key,
             store,

@@ -3,7 +3,7 @@
 //! The `match` has no `_` arm, so a new refusal does not compile until it is mapped here. Client errors have the
 //! messages of AWS KMS, unless a comment marks a message as Keyrum's own.
 
-use keyrum_state::{KEY_STORES_LEVEL, Refusal, grant_operations_for};
+use keyrum_state::{Feature, Refusal, grant_operations_for};
 use keyrum_types::{GrantOperation, KeyState, key_arn};
 
 use super::{
@@ -254,9 +254,7 @@ pub(super) fn refusal_to_api_error(refusal: Refusal, context: ErrorContext<'_>) 
             "XksKeyAlreadyInUseException",
             format!("Another KMS key in the custom key store already uses the external key {name}."),
         ),
-        Refusal::FeatureLevelTooLow {
-            needed: KEY_STORES_LEVEL,
-        } => unsupported(
+        Refusal::FeatureLevelTooLow { needed } if needed == Feature::KeyStores.level() => unsupported(
             "Custom key stores are not available until every node of the Region is upgraded to a version that supports \
              them."
                 .to_owned(),

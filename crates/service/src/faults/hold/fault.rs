@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 
 use keyrum_peers::faults::{CapturedFault, Fault, HeldKey};
 use keyrum_runtime::lock;
-use keyrum_state::{DEFERRAL_LEVEL, KeyRef, Message, State};
+use keyrum_state::{Feature, KeyRef, Message, State};
 use keyrum_types::Region;
 use tokio::sync::watch;
 
@@ -143,7 +143,7 @@ impl Service {
         let Some(first_held) = held.first() else {
             return state.channel(to).sent;
         };
-        let can_overtake = state.feature_level() >= DEFERRAL_LEVEL;
+        let can_overtake = state.has(Feature::MessageDeferral);
         let numbers = state.outbox(to).map(|(number, _)| number);
         numbers
             .take_while(|number| can_overtake || number < first_held)

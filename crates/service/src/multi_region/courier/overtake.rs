@@ -1,13 +1,13 @@
 //! Keeps keys independent while a test delays some of their messages.
 //!
 //! A Region applies messages in the order of their numbers, so a delayed message blocks the later ones. The courier
-//! then *defers* it: a `DeferMessages` command moves it to the end of the outbox. Below [`DEFERRAL_LEVEL`], the later
+//! then *defers* it: a `DeferMessages` command moves it to the end of the outbox. Below [`Feature::MessageDeferral`], the later
 //! messages wait instead.
 
 use std::time::Duration;
 
 use keyrum_consensus::Delivery;
-use keyrum_state::{Command, DEFERRAL_LEVEL, KeyRef};
+use keyrum_state::{Command, Feature, KeyRef};
 use keyrum_types::Region;
 use tokio::time::sleep;
 
@@ -73,7 +73,7 @@ impl Service {
                 numbers.binary_search(&number).is_err() && held.binary_search(&number).is_err()
             };
             let mut later = state.outbox_after(to, *first);
-            state.feature_level() >= DEFERRAL_LEVEL && later.any(|(number, _)| is_ready(number))
+            state.has(Feature::MessageDeferral) && later.any(|(number, _)| is_ready(number))
         });
         if is_blocking {
             numbers.truncate(MESSAGES_MAX);

@@ -12,8 +12,8 @@
 use std::collections::BTreeMap;
 
 use keyrum_state::{
-    CloudHsmBackend, Command, Event, KEY_STORES_LEVEL, KeyRef, KeyStore, KeyStoreBackend,
-    KeyStoreChanges, KeyStoreRef, State, VpcService, XksProxyBackend,
+    CloudHsmBackend, Command, Event, Feature, KeyRef, KeyStore, KeyStoreBackend, KeyStoreChanges,
+    KeyStoreRef, State, VpcService, XksProxyBackend,
 };
 use keyrum_types::{
     AccountId, ConnectionError, KeyStoreId, Origin, SealedMaterial, XksProxyConnectivity,
@@ -299,4 +299,4 @@ pub(crate) fn random_command(kind: u8, key: KeyRef, a: u8, b: u8) -> Command {
 }
 
 /// The feature level from which custom key store commands are accepted.
-pub(crate) const LEVEL: u32 = KEY_STORES_LEVEL;
+pub(crate) const LEVEL: u32 = Feature::KeyStores.level();

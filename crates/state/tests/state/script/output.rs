@@ -344,7 +344,9 @@ pub(crate) fn event_text(event: &Event) -> String {
         | Event::KeyStoreDeleted { .. }
         | Event::BackingKeyLinked { .. }
         | Event::BackingKeyCleanupQueued { .. }
-        | Event::BackingKeyCleanupFinished { .. } => format!("{name} {}", key_stores::event_text(event)),
+        | Event::BackingKeyCleanupFinished { .. } => {
+            format!("{name} {}", key_stores::event_text(event))
+        }
         Event::MessagesSent { sent } => format!("{name} {}", sent_text(sent)),
         Event::MessageApplied { from, number } => format!("{name} {number} of {from}"),
         Event::MessagesDelivered { to, through } => format!("{name} {to} through={through}"),

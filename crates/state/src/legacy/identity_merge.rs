@@ -1,5 +1,5 @@
 //! Merges two histories of an identity. Below feature level 14, the home Region accepted changes between a log loss and
-//! its reconciliation, so this remains for the logs and data of those releases. [`super::merge`] has today's rule.
+//! its reconciliation, so this remains for the logs and data of those releases. `identity::merge` has today's rule.
 //!
 //! The version with the higher revision wins. If this Region has changed an identity since it lost part of its log,
 //! both sides have changes that the other lacks. The changes made here, called *edits*, are then reapplied to the other
@@ -12,17 +12,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_types::{Region, SealedMaterial};
 use twox_hash::XxHash3_128;
 
-use super::changes::{ACCESS_KEYS_MAX, next_revision};
 use crate::codec::encoding::with_encoded;
+use crate::identity::{ACCESS_KEYS_MAX, next_revision};
 use crate::records::identity::{AccessKey, Identity, IdentityName, IdentityUpdate};
 use crate::records::recovery::{IdentityEdits, IdentityPart};
 use crate::recovery::log_loss;
 use crate::recovery::log_loss::REVISIONS_SKIPPED;
-use crate::{IAM_LEVEL, Role, State, StoredPolicy, User};
+use crate::{Feature, Role, State, StoredPolicy, User};
 
 /// Returns the versions that result from merging one of the Region `from`, each with the newest revision of that Region
 /// that it includes.
-pub(super) fn merge(
+pub(crate) fn merge(
     state: &State,
     from: &Region,
     theirs: &IdentityUpdate,
@@ -49,7 +49,7 @@ pub(super) fn merge(
 
 /// Returns whether a Region other than the home has one version from before a loss and one from after it, each of which
 /// may lack the other's changes. Each loss skipped [`REVISIONS_SKIPPED`] revisions, so they have different quotients.
-pub(super) fn spans_a_loss(state: &State, own_revision: u64, their_revision: u64) -> bool {
+pub(crate) fn spans_a_loss(state: &State, own_revision: u64, their_revision: u64) -> bool {
     let is_home = state
         .identity_replication()
         .is_none_or(|replication| replication.home == *state.region());
@@ -101,7 +101,7 @@ fn merge_one(
     // A user or role of a deleted account is deleted too, unless the IAM API has created it since.
     if let IdentityName::User(account, _) | IdentityName::Role(account, _) = name
         && let Some(deletion) = state.deletion_revision(&IdentityName::Account(account))
-        && (state.feature_level() < IAM_LEVEL || deletion >= own_revision.max(theirs.revision))
+        && (!state.has(Feature::IamApi) || deletion >= own_revision.max(theirs.revision))
     {
         merged = None;
     }
@@ -190,7 +190,7 @@ pub(crate) fn contents_hash(identity: &Identity) -> u64 {
 }
 
 /// Records which parts of an identity `update` is about to change, while a log loss is tracked.
-pub(super) fn record_edit(state: &mut State, update: &IdentityUpdate) {
+pub(crate) fn record_edit(state: &mut State, update: &IdentityUpdate) {
     if state.log_loss().is_none() {
         return;
     }
@@ -218,7 +218,7 @@ pub(super) fn record_edit(state: &mut State, update: &IdentityUpdate) {
 }
 
 /// Records that an identity includes the lost revisions up to `included_revision`, while a log loss is tracked.
-pub(super) fn record_merge(state: &mut State, name: &IdentityName, included_revision: u64) {
+pub(crate) fn record_merge(state: &mut State, name: &IdentityName, included_revision: u64) {
     log_loss::edit(state, |loss| {
         let edits = loss
             .edits
