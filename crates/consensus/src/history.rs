@@ -156,7 +156,7 @@ pub(crate) struct EntryContext {
 
 #[cfg(test)]
 mod tests {
-    use keyrum_state::{Caller, Command, State};
+    use keyrum_state::{Caller, Command, State, command};
     use keyrum_types::Region;
 
     use super::*;
@@ -177,7 +177,7 @@ mod tests {
             },
             caller: Some(caller),
             now: UnixMillis(1),
-            command: Command::AdvanceClock { by_ms: 1 },
+            command: Command::AdvanceClock(command::AdvanceClock { by_ms: 1 }),
         }
     }
 
@@ -220,9 +220,9 @@ mod tests {
         // At the higher level, a row records its origin, without the session policies.
         let raise = Proposal {
             caller: None,
-            command: Command::RaiseFeatureLevel {
+            command: Command::RaiseFeatureLevel(command::RaiseFeatureLevel {
                 level: Feature::CallerDetails.level(),
-            },
+            }),
             ..proposal(&region)
         };
         keyrum_state::apply(&mut state, &raise).outcome.unwrap();

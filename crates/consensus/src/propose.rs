@@ -14,7 +14,9 @@ use std::time::Duration;
 
 use keyrum_peers::{CallError, RpcKind};
 use keyrum_runtime::{Span, deadline_within, span_time};
-use keyrum_state::{Applied, Caller, Command, FEATURE_LEVEL_SUPPORTED, Outcome, Proposal, Refusal};
+use keyrum_state::{
+    Applied, Caller, Command, FEATURE_LEVEL_SUPPORTED, Outcome, Proposal, Refusal, command,
+};
 use keyrum_types::{LogIndex, NodeId, SealedMaterial, UnixMillis};
 use openraft::errors::{ClientWriteError, RaftError};
 use serde::de::DeserializeOwned;
@@ -179,10 +181,10 @@ impl Group {
             request: self.inner.next_request(),
             caller: None,
             now: confirmed,
-            command: Command::ConfirmClock {
+            command: Command::ConfirmClock(command::ConfirmClock {
                 clocks,
                 voters: u32::try_from(voter_count).expect("the number of voters fits in a u32"),
-            },
+            }),
         };
         let mut sent = false;
         let submitted = self
@@ -285,9 +287,9 @@ impl Group {
         else {
             return false;
         };
-        let command = Command::RaiseFeatureLevel {
+        let command = Command::RaiseFeatureLevel(command::RaiseFeatureLevel {
             level: common_level,
-        };
+        });
         let now = self.inner.world.clock.now();
         match self.propose(None, now, command).await {
             Ok(_) => common_level >= FEATURE_LEVEL_SUPPORTED,

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use keyrum_runtime::{Span, lock};
-use keyrum_state::{Command, Proposal, State};
+use keyrum_state::{Command, Proposal, State, command};
 use keyrum_store::LogRow;
 use keyrum_types::{LogIndex, NodeId, Region, UnixMillis};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -112,9 +112,9 @@ impl Group {
             request: leader.inner.next_request(),
             caller: None,
             now: point.state.clock(),
-            command: Command::RaiseFeatureLevel {
+            command: Command::RaiseFeatureLevel(command::RaiseFeatureLevel {
                 level: point.state.feature_level(),
-            },
+            }),
         });
         let apply = async {
             let response = leader

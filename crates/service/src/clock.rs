@@ -57,7 +57,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyrum_consensus::ReadMode;
-use keyrum_state::{Command, FEATURE_LEVEL_SUPPORTED, KeyRef, State};
+use keyrum_state::{Command, FEATURE_LEVEL_SUPPORTED, KeyRef, State, command};
 use keyrum_types::{KeyState, Region, RotationKind, UnixMillis};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -224,7 +224,7 @@ impl Service {
                 if group.needs_clock_entry() {
                     // An idle Region needs an occasional entry to keep its clock current. If this fails, the next
                     // iteration retries it.
-                    let _ = self.propose_as_region(Command::Tick).await;
+                    let _ = self.propose_as_region(Command::Tick(command::Tick)).await;
                 }
                 // Do not hold a view of the state while sleeping, because it would keep deleted data in memory.
                 let due = due_in_ms(&group.state(), self.inner.world.clock.now());
@@ -373,7 +373,7 @@ impl Service {
     ) -> Result<(Arc<State>, Arc<State>), ServiceError> {
         let group = &self.inner.group;
         let before = self.state_to_advance(by_ms).await?;
-        self.propose_as_region(Command::AdvanceClock { by_ms })
+        self.propose_as_region(Command::AdvanceClock(command::AdvanceClock { by_ms }))
             .await?;
         loop {
             let state = group.read(ReadMode::Linearizable).await?;
@@ -401,12 +401,15 @@ impl Service {
         };
         let mut event_count = 0;
         if has_deletions {
-            event_count += self.propose_as_region(Command::Tick).await?.len();
+            event_count += self
+                .propose_as_region(Command::Tick(command::Tick))
+                .await?
+                .len();
         }
         // Only the leader rotates keys that have replicas, so that the rate limit holds for the whole Region.
         if !rotations.is_empty() && (!has_multi_region_keys || self.inner.group.is_leader()) {
             let rotations = self.prepare_rotations(rotations);
-            let command = Command::RotateKeys { rotations };
+            let command = Command::RotateKeys(command::RotateKeys { rotations });
             event_count += self.propose_as_region(command).await?.len();
         }
         // The last batch needs no pause, which would slow down every step of a long clock advance.

@@ -17,7 +17,7 @@ use keyrum_consensus::{DomainKeyProblem, ReadMode, StopReason};
 use keyrum_crypto::{DomainKeyStoreError, DomainKeyring, DomainSecret, RegionRoute};
 use keyrum_state::{
     Command, DomainKeyConfirmation, DomainKeyStage, FIRST_DOMAIN_KEY_VERSION, Feature, KeyRef,
-    Refusal, ResealedSecrets, SecretBinding, SecretLocation, State,
+    Refusal, ResealedSecrets, SecretBinding, SecretLocation, State, command,
 };
 use keyrum_types::{AccountId, Entropy, Fingerprint, NodeId, SealedMaterial, UnixMillis};
 use tokio::time::sleep;
@@ -168,25 +168,25 @@ impl Service {
         let generate = move || keys.get_or_generate(version, &*entropy);
         let generated = inner.world.blocking.run(generate).await;
         let secret = generated.map_err(DomainKeyError::Storage)?;
-        let announce = Command::AnnounceDomainKey {
+        let announce = Command::AnnounceDomainKey(command::AnnounceDomainKey {
             version,
             fingerprint: secret.fingerprint(),
             first: inner.keyring.fingerprint(),
-        };
+        });
         self.propose_as_region(announce).await?;
         Ok(version)
     }
 
     /// Cancels the announcement of a version.
     pub async fn abandon_domain_key(&self, version: u32) -> Result<(), DomainKeyError> {
-        let abandon = Command::AbandonDomainKey { version };
+        let abandon = Command::AbandonDomainKey(command::AbandonDomainKey { version });
         Ok(self.propose_as_region(abandon).await.map(drop)?)
     }
 
     /// Starts to destroy a version that is no longer needed. The destruction completes automatically once every node
     /// has discarded the log entries from that version's time.
     pub async fn destroy_domain_key(&self, version: u32) -> Result<(), DomainKeyError> {
-        let withdraw = Command::WithdrawDomainKey { version };
+        let withdraw = Command::WithdrawDomainKey(command::WithdrawDomainKey { version });
         Ok(self.propose_as_region(withdraw).await.map(drop)?)
     }
 
@@ -277,11 +277,13 @@ impl Service {
         // no longer needs a withdrawn one, and delete a destroyed one.
         for (version, record) in &versions {
             let (version, confirmed) = (*version, record.confirmed.contains(&node));
-            let confirm = |confirmation| Command::ConfirmDomainKey {
-                version,
-                fingerprint: record.fingerprint,
-                node,
-                confirmation,
+            let confirm = |confirmation| {
+                Command::ConfirmDomainKey(command::ConfirmDomainKey {
+                    version,
+                    fingerprint: record.fingerprint,
+                    node,
+                    confirmation,
+                })
             };
             match record.stage {
                 DomainKeyStage::Announced if !confirmed => {
@@ -424,12 +426,16 @@ impl Service {
             let members = members.clone();
             match stage {
                 DomainKeyStage::Announced => {
-                    self.propose_rotation_step(Command::ActivateDomainKey { version, members })
-                        .await?;
+                    self.propose_rotation_step(Command::ActivateDomainKey(
+                        command::ActivateDomainKey { version, members },
+                    ))
+                    .await?;
                 }
                 DomainKeyStage::Withdrawn => {
-                    self.propose_rotation_step(Command::DestroyDomainKey { version, members })
-                        .await?;
+                    self.propose_rotation_step(Command::DestroyDomainKey(
+                        command::DestroyDomainKey { version, members },
+                    ))
+                    .await?;
                 }
                 DomainKeyStage::Active
                 | DomainKeyStage::Retired { .. }
@@ -474,9 +480,9 @@ impl Service {
                 };
             }
             resume_after = batch.last.or(resume_after);
-            let reseal = Command::ResealSecrets {
+            let reseal = Command::ResealSecrets(command::ResealSecrets {
                 resealed: batch.resealed,
-            };
+            });
             self.propose_rotation_step(reseal).await?;
             if !inner.group.is_leader() {
                 return Ok(true);

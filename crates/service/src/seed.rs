@@ -17,7 +17,7 @@ use keyrum_consensus::ReadMode;
 use keyrum_crypto::MaterialSecret;
 use keyrum_state::{
     AutomaticRotation, Caller, Command, Feature, Key, KeyRef, MaterialVersion, Refusal, SEED_FILE,
-    State, apply_command,
+    State, apply_command, command,
 };
 use keyrum_types::{
     AliasName, KeySpec, KeyState, KeyUsage, MaterialId, MultiRegionRole, Origin, Region,
@@ -127,14 +127,14 @@ fn try_seeds(state: &State, seeds: &[&KeySeed], now: UnixMillis) -> Result<(), S
         let root = seed_caller(state.region(), seed.key);
         let replicate = |region: &Region| {
             let settings = seed.settings_in(region);
-            Command::ReplicateKey {
+            Command::ReplicateKey(command::ReplicateKey {
                 key: seed.key,
                 region: region.clone(),
                 description: settings.description.clone(),
                 policy: settings.policy.clone(),
                 bypass_lockout_check: true,
                 tags: settings.tags.clone(),
-            }
+            })
         };
         let aliases = seed.missing_aliases(&state).into_iter();
         let replicas = seed.missing_replicas(&state).into_iter();
@@ -168,7 +168,7 @@ impl KeySeed {
         now: UnixMillis,
     ) -> Command {
         let settings = self.settings_in(region);
-        Command::SeedKey {
+        Command::SeedKey(command::SeedKey {
             key: self.key,
             spec: self.spec,
             usage: self.usage,
@@ -183,7 +183,7 @@ impl KeySeed {
                     .next
                     .unwrap_or_else(|| now.plus_days(rotation.period.days().into())),
             }),
-        }
+        })
     }
 
     /// Returns whether callers have disabled the key or scheduled its deletion. Seeding respects that, and adds nothing
@@ -278,9 +278,11 @@ impl KeySeed {
             return Vec::new();
         }
         let absent = |alias: &&AliasName| state.alias(self.key.account, alias).is_none();
-        let create = |alias: &AliasName| Command::CreateAlias {
-            alias: alias.clone(),
-            target: self.key,
+        let create = |alias: &AliasName| {
+            Command::CreateAlias(command::CreateAlias {
+                alias: alias.clone(),
+                target: self.key,
+            })
         };
         self.aliases_in(state.region())
             .iter()
@@ -547,10 +549,12 @@ mod tests {
         };
         let command = external.command(&external.region, vec![material], UnixMillis(0));
         apply_command(&mut region.state, None, UnixMillis(0), &command).unwrap();
-        region.apply(Command::DeleteImportedKeyMaterial {
-            key,
-            material: None,
-        });
+        region.apply(Command::DeleteImportedKeyMaterial(
+            command::DeleteImportedKeyMaterial {
+                key,
+                material: None,
+            },
+        ));
         try_seeds(&region.state, &[&external], UnixMillis(0)).unwrap();
         assert!(external.drift_warnings(&region.state)[0].contains("was deleted or has expired"));
 
@@ -589,14 +593,22 @@ mod tests {
         assert_eq!(describe_conflict(&region.state, &seed(one)), None);
         // Changes that callers can make cause no conflict.
         region.alias("alias/a", one);
-        region.apply(Command::UpdateKeyDescription {
-            key: one,
-            description: "changed".to_owned(),
-        });
+        region.apply(Command::UpdateKeyDescription(
+            command::UpdateKeyDescription {
+                key: one,
+                description: "changed".to_owned(),
+            },
+        ));
         let material = region.state.key(two).unwrap().materials[0].clone();
-        region.apply(Command::RotateKeyOnDemand { key: one, material });
+        region.apply(Command::RotateKeyOnDemand(command::RotateKeyOnDemand {
+            key: one,
+            material,
+        }));
         let wait = WaitingDays::DEFAULT;
-        region.apply(Command::ScheduleKeyDeletion { key: one, wait });
+        region.apply(Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion {
+            key: one,
+            wait,
+        }));
         assert_eq!(describe_conflict(&region.state, &seed(one)), None);
         let absent = KeyRef {
             account: OWN.parse().unwrap(),

@@ -3,6 +3,7 @@
 use keyrum_crypto::{DomainKeyring, KeyName, MaterialSecret, TokenKey};
 use keyrum_state::{
     Caller, Command, Event, KeyRef, MaterialVersion, Outcome, Proposal, RequestId, State, apply,
+    command,
 };
 use keyrum_types::{AliasName, Entropy, KeyId, KeySpec, KeyUsage, Origin, UnixMillis};
 use zeroize::Zeroizing;
@@ -104,7 +105,7 @@ impl TestRegion {
             key: id,
         };
         let sealed = self.keyring.seal(name, material, &secret, &self.entropy);
-        let command = Command::CreateKey {
+        let command = Command::CreateKey(command::CreateKey {
             key: id,
             spec,
             usage,
@@ -117,7 +118,7 @@ impl TestRegion {
                 id: material,
                 sealed,
             }),
-        };
+        });
         self.apply_as(account, command)
             .expect("the test key is valid, so CreateKey is accepted");
         KeyRef {
@@ -129,6 +130,6 @@ impl TestRegion {
     /// Creates an alias in the default account.
     pub(crate) fn alias(&mut self, name: &str, target: KeyRef) {
         let alias = AliasName::new(name).unwrap();
-        self.apply(Command::CreateAlias { alias, target });
+        self.apply(Command::CreateAlias(command::CreateAlias { alias, target }));
     }
 }

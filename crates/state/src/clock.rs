@@ -33,7 +33,7 @@ fn base(state: &State) -> UnixMillis {
 
 /// Rejects a proposal whose timestamp is too far ahead of the clock's base.
 pub(crate) fn check_timestamp(state: &State, proposal: &Proposal) -> Result<(), Refusal> {
-    let is_confirmation = matches!(proposal.command, Command::ConfirmClock { .. });
+    let is_confirmation = matches!(proposal.command, Command::ConfirmClock(_));
     if is_confirmation || proposal.now <= base(state).plus_ms(CLOCK_JUMP_MAX_MS) {
         return Ok(());
     }
@@ -50,7 +50,7 @@ fn unconfirmed_error(state: &State, proposed: UnixMillis) -> Refusal {
 /// Advances the clock to the timestamp of a proposal that passed [`check_timestamp`], even if its command is rejected.
 pub(crate) fn follow_proposal(state: &mut State, proposal: &Proposal) {
     // The timestamp of a `ConfirmClock` proposal comes from one node. Only the clocks inside the command count.
-    if !matches!(proposal.command, Command::ConfirmClock { .. }) {
+    if !matches!(proposal.command, Command::ConfirmClock(_)) {
         advance_base(state, proposal.now);
     }
 }

@@ -155,7 +155,7 @@ mod tests {
     use keyrum_types::UnixMillis;
 
     use super::*;
-    use crate::{Caller, Command, RequestId};
+    use crate::{Caller, Command, RequestId, command};
 
     /// Catches a `byte_string` encoding that differs from that of a plain `Vec<u8>`, which earlier builds wrote.
     #[test]
@@ -191,7 +191,7 @@ mod tests {
             },
             caller: Some(caller),
             now: UnixMillis(4),
-            command: Command::Tick,
+            command: Command::Tick(command::Tick),
         };
         let plain = encode_proposal(&proposal);
         assert_eq!(plain[0], FORMAT_VERSION);

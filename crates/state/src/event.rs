@@ -28,6 +28,10 @@ use crate::{
 
 /// One change to the state. Released variants must never change their meaning or position.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(
+    missing_docs,
+    reason = "a field has a comment only if its name and type leave a question"
+)]
 pub enum Event {
     /// A key was created.
     KeyCreated {
@@ -35,18 +39,11 @@ pub enum Event {
         key: Key,
     },
     /// A key was enabled. Not emitted if it was already enabled.
-    KeyEnabled {
-        /// The key.
-        key: KeyRef,
-    },
+    KeyEnabled { key: KeyRef },
     /// A key was disabled. Not emitted if it was already disabled.
-    KeyDisabled {
-        /// The key.
-        key: KeyRef,
-    },
+    KeyDisabled { key: KeyRef },
     /// The waiting period before a key's deletion started.
     KeyDeletionScheduled {
-        /// The key.
         key: KeyRef,
         /// When the key will be deleted, by the Region's clock.
         due: UnixMillis,
@@ -55,28 +52,24 @@ pub enum Event {
     },
     /// A key's scheduled deletion was canceled.
     KeyDeletionCanceled {
-        /// The key.
         key: KeyRef,
         /// The key's new state.
         state: KeyState,
     },
     /// A key was deleted, together with its material, aliases and grants.
     KeyDeleted {
-        /// The key.
         key: KeyRef,
         /// The aliases that were deleted with the key.
         aliases: Vec<AliasName>,
     },
     /// A key's description changed.
     KeyDescriptionUpdated {
-        /// The key.
         key: KeyRef,
         /// The new description.
         description: String,
     },
     /// An alias was created.
     AliasCreated {
-        /// The alias name.
         alias: AliasName,
         /// The key that the alias points to.
         target: KeyRef,
@@ -85,7 +78,6 @@ pub enum Event {
     },
     /// An alias was updated to point to a key.
     AliasUpdated {
-        /// The alias name.
         alias: AliasName,
         /// The previous target key.
         previous: KeyRef,
@@ -98,28 +90,24 @@ pub enum Event {
     AliasDeleted {
         /// The account that owned the alias.
         account: AccountId,
-        /// The alias name.
         alias: AliasName,
         /// The key that the alias pointed to.
         target: KeyRef,
     },
     /// Tags were added or replaced.
     KeyTagged {
-        /// The key.
         key: KeyRef,
         /// The tags in the request.
         tags: Vec<(String, String)>,
     },
     /// Tags were removed.
     KeyUntagged {
-        /// The key.
         key: KeyRef,
         /// The tag keys that existed and were removed.
         tag_keys: Vec<String>,
     },
     /// A key policy was replaced.
     KeyPolicyPut {
-        /// The key.
         key: KeyRef,
         /// The new key policy.
         policy: String,
@@ -141,7 +129,6 @@ pub enum Event {
     },
     /// Automatic rotation was enabled, or its period changed.
     KeyRotationEnabled {
-        /// The key.
         key: KeyRef,
         /// The time between two rotations.
         period: RotationDays,
@@ -149,13 +136,9 @@ pub enum Event {
         next: UnixMillis,
     },
     /// Automatic rotation was disabled.
-    KeyRotationDisabled {
-        /// The key.
-        key: KeyRef,
-    },
+    KeyRotationDisabled { key: KeyRef },
     /// A key was rotated, and encrypts with the new material from this point on.
     KeyRotated {
-        /// The key.
         key: KeyRef,
         /// The origin of the key material.
         origin: Origin,
@@ -184,7 +167,6 @@ pub enum Event {
     },
     /// This Region's copy of a multi-Region key's family changed.
     FamilyChanged {
-        /// The key.
         key: KeyRef,
         /// The kind of change.
         change: FamilyChange,
@@ -220,7 +202,6 @@ pub enum Event {
     },
     /// The rotation of a multi-Region key started. The new material becomes current once every member has confirmed it.
     KeyRotationStarted {
-        /// The key.
         key: KeyRef,
         /// The new version.
         material: MaterialVersion,
@@ -238,7 +219,6 @@ pub enum Event {
     },
     /// Key material was imported.
     KeyMaterialImported {
-        /// The key.
         key: KeyRef,
         /// The imported version, sealed.
         material: MaterialVersion,
@@ -253,7 +233,6 @@ pub enum Event {
     },
     /// A caller deleted imported key material.
     KeyMaterialDeleted {
-        /// The key.
         key: KeyRef,
         /// The ID of the deleted version.
         material: MaterialId,
@@ -262,7 +241,6 @@ pub enum Event {
     },
     /// Imported key material was deleted because it expired.
     KeyMaterialExpired {
-        /// The key.
         key: KeyRef,
         /// The ID of the deleted version.
         material: MaterialId,
@@ -272,7 +250,6 @@ pub enum Event {
     /// The import details of a multi-Region key changed. Records that later events of the same command send include the
     /// new details.
     ImportsShared {
-        /// The key.
         key: KeyRef,
         /// The key's updated import details.
         imports: Imports,
@@ -286,14 +263,12 @@ pub enum Event {
     },
     /// A grant was retired.
     GrantRetired {
-        /// The key.
         key: KeyRef,
         /// The grant's ID.
         grant: GrantId,
     },
     /// A grant was revoked.
     GrantRevoked {
-        /// The key.
         key: KeyRef,
         /// The grant's ID.
         grant: GrantId,
@@ -333,7 +308,6 @@ pub enum Event {
     },
     /// A node confirmed that it has stored a version of the domain key, or no longer needs it.
     DomainKeyConfirmed {
-        /// The domain key version.
         version: u32,
         /// The confirming node.
         node: NodeId,
@@ -342,31 +316,21 @@ pub enum Event {
     },
     /// A version of the domain key became active, and the previous version was retired.
     DomainKeyActivated {
-        /// The domain key version.
         version: u32,
         /// The time of the change, by the Region's clock.
         at: UnixMillis,
     },
     /// The announcement of a domain key version was canceled.
-    DomainKeyAbandoned {
-        /// The domain key version.
-        version: u32,
-    },
+    DomainKeyAbandoned { version: u32 },
     /// Stored secrets were resealed under the active version of the domain key.
     SecretsResealed {
         /// The replaced secrets, by location.
         resealed: Vec<ResealedSecrets>,
     },
     /// A retired version of the domain key was withdrawn, and waits until every node has purged the data that needs it.
-    DomainKeyWithdrawn {
-        /// The domain key version.
-        version: u32,
-    },
+    DomainKeyWithdrawn { version: u32 },
     /// A version of the domain key was destroyed. Anything that is still sealed under it can no longer be decrypted.
-    DomainKeyDestroyed {
-        /// The domain key version.
-        version: u32,
-    },
+    DomainKeyDestroyed { version: u32 },
     /// A custom key store was created.
     KeyStoreCreated {
         /// The complete new store, with its secrets sealed.
@@ -389,7 +353,6 @@ pub enum Event {
     },
     /// A key that this command created was linked to its backing key in a custom key store.
     BackingKeyLinked {
-        /// The key.
         key: KeyRef,
         /// The store, and the name of the backing key.
         stored: BackingKeyLink,
@@ -439,7 +402,6 @@ pub enum Event {
     },
     /// A key's material versions were merged with those of a member whose history had diverged.
     MaterialsMerged {
-        /// The key.
         key: KeyRef,
         /// All of the key's versions, with the current one last.
         materials: Vec<MaterialVersion>,

@@ -11,7 +11,8 @@ use keyrum_types::{
 
 use crate::{
     Caller, Command, Deletion, DueRotation, Event, Grant, GrantConstraints, GrantPrincipal,
-    GrantTerms, ImportTerms, Key, KeyRef, MaterialVersion, Outcome, Refusal, State, decide, evolve,
+    GrantTerms, ImportTerms, Key, KeyRef, MaterialVersion, Outcome, Refusal, State, command,
+    decide, evolve,
 };
 
 const NOW: UnixMillis = UnixMillis(1_700_000_000_000);
@@ -39,7 +40,7 @@ fn alias_name(text: &str) -> AliasName {
 fn origin(key_state: KeyState, command: &Command) -> Origin {
     let is_import_command = matches!(
         command,
-        Command::ImportKeyMaterial { .. } | Command::DeleteImportedKeyMaterial { .. }
+        Command::ImportKeyMaterial(_) | Command::DeleteImportedKeyMaterial(_)
     );
     match key_state {
         KeyState::Unavailable => Origin::AwsCloudhsm,
@@ -132,159 +133,174 @@ fn state_with(key_state: KeyState, command: &Command) -> State {
 fn commands() -> Vec<(&'static str, Command)> {
     let key = key_ref(1);
     let mut commands = vec![
-        ("EnableKey", Command::EnableKey { key }),
-        ("DisableKey", Command::DisableKey { key }),
+        ("EnableKey", Command::EnableKey(command::EnableKey { key })),
+        (
+            "DisableKey",
+            Command::DisableKey(command::DisableKey { key }),
+        ),
         (
             "ScheduleKeyDeletion",
-            Command::ScheduleKeyDeletion {
+            Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion {
                 key,
                 wait: WaitingDays::new(7).unwrap(),
-            },
+            }),
         ),
-        ("CancelKeyDeletion", Command::CancelKeyDeletion { key }),
+        (
+            "CancelKeyDeletion",
+            Command::CancelKeyDeletion(command::CancelKeyDeletion { key }),
+        ),
         (
             "UpdateKeyDescription",
-            Command::UpdateKeyDescription {
+            Command::UpdateKeyDescription(command::UpdateKeyDescription {
                 key,
                 description: "after".to_owned(),
-            },
+            }),
         ),
         (
             "CreateAlias",
-            Command::CreateAlias {
+            Command::CreateAlias(command::CreateAlias {
                 alias: alias_name("alias/new"),
                 target: key,
-            },
+            }),
         ),
         (
             "UpdateAlias (from it)",
-            Command::UpdateAlias {
+            Command::UpdateAlias(command::UpdateAlias {
                 alias: alias_name("alias/one"),
                 target: key_ref(2),
-            },
+            }),
         ),
         (
             "UpdateAlias (to it)",
-            Command::UpdateAlias {
+            Command::UpdateAlias(command::UpdateAlias {
                 alias: alias_name("alias/two"),
                 target: key,
-            },
+            }),
         ),
         (
             "DeleteAlias",
-            Command::DeleteAlias {
+            Command::DeleteAlias(command::DeleteAlias {
                 alias: alias_name("alias/one"),
-            },
+            }),
         ),
         (
             "TagResource",
-            Command::TagResource {
+            Command::TagResource(command::TagResource {
                 key,
                 tags: vec![("a".to_owned(), String::new())],
-            },
+            }),
         ),
         (
             "UntagResource",
-            Command::UntagResource {
+            Command::UntagResource(command::UntagResource {
                 key,
                 tag_keys: vec!["before".to_owned()],
-            },
+            }),
         ),
         (
             "PutKeyPolicy",
-            Command::PutKeyPolicy {
+            Command::PutKeyPolicy(command::PutKeyPolicy {
                 key,
                 policy: keyrum_authz::default_policy(&"us-east-1".parse().unwrap(), account()),
                 bypass_lockout_check: false,
-            },
+            }),
         ),
         (
             "EnableKeyRotation",
-            Command::EnableKeyRotation {
+            Command::EnableKeyRotation(command::EnableKeyRotation {
                 key,
                 period: Some(RotationDays::new(90).unwrap()),
-            },
+            }),
         ),
-        ("DisableKeyRotation", Command::DisableKeyRotation { key }),
+        (
+            "DisableKeyRotation",
+            Command::DisableKeyRotation(command::DisableKeyRotation { key }),
+        ),
         (
             "RotateKeyOnDemand",
-            Command::RotateKeyOnDemand {
+            Command::RotateKeyOnDemand(command::RotateKeyOnDemand {
                 key,
                 material: material(2),
-            },
+            }),
         ),
         (
             "RotateKeys",
-            Command::RotateKeys {
+            Command::RotateKeys(command::RotateKeys {
                 rotations: vec![DueRotation {
                     key,
                     due: ROTATION_DUE,
                     material: material(2),
                 }],
-            },
+            }),
         ),
         (
             "ImportKeyMaterial",
-            Command::ImportKeyMaterial {
+            Command::ImportKeyMaterial(command::ImportKeyMaterial {
                 key,
                 material: material(1),
                 terms: ImportTerms::default(),
-            },
+            }),
         ),
         (
             "ImportKeyMaterial (new)",
-            Command::ImportKeyMaterial {
+            Command::ImportKeyMaterial(command::ImportKeyMaterial {
                 key,
                 material: material(2),
                 terms: ImportTerms {
                     import_type: Some(ImportType::New),
                     ..ImportTerms::default()
                 },
-            },
+            }),
         ),
         (
             "DeleteImportedKeyMaterial",
-            Command::DeleteImportedKeyMaterial {
+            Command::DeleteImportedKeyMaterial(command::DeleteImportedKeyMaterial {
                 key,
                 material: None,
-            },
+            }),
         ),
         (
             "CreateGrant",
-            Command::CreateGrant {
+            Command::CreateGrant(command::CreateGrant {
                 key,
                 grant: GrantId([2; 32]),
                 terms: grant_terms(),
-            },
+            }),
         ),
         (
             "RetireGrant",
-            Command::RetireGrant {
+            Command::RetireGrant(command::RetireGrant {
                 key,
                 grant: GrantId([1; 32]),
-            },
+            }),
         ),
         (
             "RevokeGrant",
-            Command::RevokeGrant {
+            Command::RevokeGrant(command::RevokeGrant {
                 key,
                 grant: GrantId([1; 32]),
-            },
+            }),
         ),
-        ("Tick", Command::Tick),
-        ("AdvanceClock", Command::AdvanceClock { by_ms: 1 }),
+        ("Tick", Command::Tick(command::Tick)),
+        (
+            "AdvanceClock",
+            Command::AdvanceClock(command::AdvanceClock { by_ms: 1 }),
+        ),
         (
             "ConfirmClock",
-            Command::ConfirmClock {
+            Command::ConfirmClock(command::ConfirmClock {
                 clocks: vec![(1, NOW)],
                 voters: 1,
-            },
+            }),
         ),
-        ("RaiseFeatureLevel", Command::RaiseFeatureLevel { level: 2 }),
+        (
+            "RaiseFeatureLevel",
+            Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level: 2 }),
+        ),
     ];
     commands.push((
         "CreateKey (its id)",
-        Command::CreateKey {
+        Command::CreateKey(command::CreateKey {
             key: key.id,
             spec: KeySpec::SymmetricDefault,
             usage: KeyUsage::EncryptDecrypt,
@@ -294,7 +310,7 @@ fn commands() -> Vec<(&'static str, Command)> {
             bypass_lockout_check: false,
             tags: vec![],
             material: None,
-        },
+        }),
     ));
     commands
 }
@@ -305,14 +321,14 @@ fn run_command(key_state: KeyState, command: &Command) -> (Outcome, State) {
     let caller = Caller::root(&"us-east-1".parse().unwrap(), account());
     let is_internal = matches!(
         command,
-        Command::Tick
-            | Command::AdvanceClock { .. }
-            | Command::ConfirmClock { .. }
-            | Command::RaiseFeatureLevel { .. }
-            | Command::RotateKeys { .. }
+        Command::Tick(command::Tick)
+            | Command::AdvanceClock(_)
+            | Command::ConfirmClock(_)
+            | Command::RaiseFeatureLevel(_)
+            | Command::RotateKeys(_)
     );
     let now = match command {
-        Command::RotateKeys { .. } => ROTATION_DUE,
+        Command::RotateKeys(_) => ROTATION_DUE,
         _ => NOW,
     };
     let outcome = decide(&state, (!is_internal).then_some(&caller), now, command);

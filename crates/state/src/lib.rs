@@ -22,7 +22,7 @@
 mod authorization;
 mod clock;
 pub mod codec;
-mod command;
+pub mod command;
 mod dedup;
 mod digest;
 mod domain_key;
@@ -39,7 +39,7 @@ mod refusal;
 mod replay;
 mod state;
 
-use keyrum_types::{KeySpec, KeyUsage, UnixMillis};
+use keyrum_types::UnixMillis;
 use serde::{Deserialize, Serialize};
 
 pub use authorization::access::{Permitted, cross_account_denial, permit_account, permit_key};
@@ -52,7 +52,7 @@ pub use clock::CLOCK_JUMP_MAX_MS;
 pub use command::{Command, DueRotation, Proposal, RequestId};
 pub use dedup::{NODES_MAX, OUTCOMES_PER_NODE_BYTES_MAX, REQUESTS_PER_NODE_MAX, WINDOWS_MAX};
 pub use digest::Digest;
-pub use domain_key::sealed_secrets::{SealedSecrets, SecretBinding};
+pub use domain_key::sealed_secrets::SealedSecrets;
 pub use domain_key::{FIRST_DOMAIN_KEY_VERSION, IMPORT_TOKEN_GRACE_MS, RESEALED_MAX};
 pub use event::{Event, FamilyChange};
 pub use feature_level::RESEND_KEYS_MAX;
@@ -81,7 +81,8 @@ pub use records::caller::{
 };
 pub use records::channel::Channel;
 pub use records::domain_key::{
-    DomainKeyConfirmation, DomainKeyStage, DomainKeyVersion, ResealedSecrets, SecretLocation,
+    DomainKeyConfirmation, DomainKeyStage, DomainKeyVersion, ResealedSecrets, SecretBinding,
+    SecretLocation,
 };
 pub use records::family::{
     AwaitedImport, Family, FamilyRecord, Message, ReplicaSettings, RosterEntry, SharedImports,
@@ -109,6 +110,12 @@ pub use state::State;
 pub use state::identities::AccessKeyOwner;
 
 use authorization::access::{Call, require_caller, require_internal};
+use command::Proposer;
+use messaging::channel;
+use operations::{
+    alias, grant, import, key_store, last_use, lifecycle, managed_key, metadata, policy,
+    replica_key, rotation, seed, tag,
+};
 
 /// The result of a command: the events that it caused, or the reason why it was rejected.
 pub type Outcome = Result<Vec<Event>, Refusal>;
@@ -153,16 +160,11 @@ pub fn apply(state: &mut State, proposal: &Proposal) -> Applied {
 fn execute(state: &mut State, proposal: &Proposal) -> Outcome {
     let (caller, now) = (proposal.caller.as_ref(), proposal.now);
     // Each message must see the effects of the previous one, so `deliver` applies events as it decides them.
-    if let Command::Deliver {
-        from,
-        after,
-        messages,
-    } = &proposal.command
-    {
+    if let Command::Deliver(batch) = &proposal.command {
         require_internal(caller, proposal.command.name())?;
         domain_key::require_active_version(state, &proposal.command)?;
         let at = state.region_time(now);
-        return messaging::channel::deliver(state, from, *after, messages, at);
+        return channel::deliver(state, &batch.from, batch.after, &batch.messages, at);
     }
     apply_command(state, caller, now, &proposal.command)
 }
@@ -193,340 +195,116 @@ pub fn decide(
     command: &Command,
 ) -> Outcome {
     let at = state.region_time(now);
-    let action = command.name();
     domain_key::require_active_version(state, command)?;
-    // Builds the context of an API command. This fails if the command has no caller, if the caller's credentials have
-    // been revoked (checked from `Feature::CredentialRecheck` on), or if an operator is removing this Region.
-    let api_call = || {
-        let caller = require_caller(caller, action)?;
-        if state.has(Feature::CredentialRecheck) && !state.credentials_are_valid(caller) {
-            return Err(Refusal::CredentialsInvalid);
-        }
-        recovery::require_not_removed(state, state.region())?;
-        Ok(Call {
-            state,
-            caller,
-            command,
-            at,
-        })
-    };
+    if command.proposer() == Proposer::Internal {
+        require_internal(caller, command.name())?;
+    }
+    let call = || api_call(state, caller, command, at);
+    let key = |key| call()?.permit_key(key);
     match command {
-        Command::CreateKey {
-            key,
-            spec,
-            usage,
-            origin,
-            description,
-            policy,
-            bypass_lockout_check,
-            tags,
-            material,
-        } => operations::lifecycle::create(
-            api_call()?,
-            operations::lifecycle::NewKey {
-                id: *key,
-                spec: *spec,
-                usage: *usage,
-                origin: *origin,
-                description,
-                policy: policy.as_deref(),
-                bypass_lockout_check: *bypass_lockout_check,
-                tags,
-                material: material.as_ref(),
-            },
-        ),
-        Command::EnableKey { key } => operations::lifecycle::enable(&api_call()?.permit_key(*key)?),
-        Command::DisableKey { key } => {
-            operations::lifecycle::disable(&api_call()?.permit_key(*key)?)
+        Command::CreateKey(c) => lifecycle::create(call()?, c),
+        Command::EnableKey(c) => lifecycle::enable(&key(c.key)?),
+        Command::DisableKey(c) => lifecycle::disable(&key(c.key)?),
+        Command::ScheduleKeyDeletion(c) => {
+            lifecycle::schedule_deletion(state, &key(c.key)?, c.wait, at)
         }
-        Command::ScheduleKeyDeletion { key, wait } => operations::lifecycle::schedule_deletion(
-            state,
-            &api_call()?.permit_key(*key)?,
-            *wait,
-            at,
-        ),
-        Command::CancelKeyDeletion { key } => {
-            operations::lifecycle::cancel_deletion(state, &api_call()?.permit_key(*key)?)
+        Command::CancelKeyDeletion(c) => lifecycle::cancel_deletion(state, &key(c.key)?),
+        Command::UpdateKeyDescription(c) => {
+            metadata::update_description(&key(c.key)?, &c.description)
         }
-        Command::UpdateKeyDescription { key, description } => {
-            operations::metadata::update_description(&api_call()?.permit_key(*key)?, description)
+        Command::CreateAlias(c) => alias::create(call()?, &c.alias, c.target),
+        Command::UpdateAlias(c) => alias::update(call()?, &c.alias, c.target),
+        Command::DeleteAlias(c) => alias::delete(call()?, &c.alias),
+        Command::TagResource(c) => tag::tag(&key(c.key)?, &c.tags),
+        Command::UntagResource(c) => tag::untag(&key(c.key)?, &c.tag_keys),
+        Command::PutKeyPolicy(c) => policy::put(call()?, c.key, &c.policy, c.bypass_lockout_check),
+        Command::Tick(_) => lifecycle::tick(state, at),
+        Command::AdvanceClock(c) => clock::advance(c.by_ms),
+        Command::ConfirmClock(c) => clock::confirm(state, now, &c.clocks, c.voters),
+        Command::RaiseFeatureLevel(c) => feature_level::raise(state, c.level),
+        Command::EnableKeyRotation(c) => rotation::enable(state, &key(c.key)?, c.period, at),
+        Command::DisableKeyRotation(c) => rotation::disable(state, &key(c.key)?),
+        Command::RotateKeyOnDemand(c) => {
+            rotation::rotate_on_demand(state, &key(c.key)?, &c.material, at)
         }
-        Command::CreateAlias { alias, target } => {
-            operations::alias::create(api_call()?, alias, *target)
+        Command::RotateKeys(c) => rotation::rotate_due(state, &c.rotations, at),
+        Command::ReplicateKey(c) => replica_key::replicate(&call()?, c),
+        Command::UpdatePrimaryRegion(c) => replica_key::request_move(&call()?, c.key, &c.to),
+        Command::Deliver(c) => {
+            channel::deliver(&mut state.clone(), &c.from, c.after, &c.messages, at)
         }
-        Command::UpdateAlias { alias, target } => {
-            operations::alias::update(api_call()?, alias, *target)
+        Command::Delivered(c) => channel::mark_delivered(state, &c.to, c.through),
+        Command::DeferMessages(c) => channel::defer(state, &c.to, &c.numbers),
+        Command::ResumeChannel(c) => {
+            channel::resume_channel(state, &c.with, c.received, c.acknowledged)
         }
-        Command::DeleteAlias { alias } => operations::alias::delete(api_call()?, alias),
-        Command::TagResource { key, tags } => {
-            operations::tag::tag(&api_call()?.permit_key(*key)?, tags)
+        Command::ResendKeys(c) => multi_region::resend_keys(state, &c.to, &c.keys),
+        Command::Recover(c) => recovery::decide(state, &c.step, at),
+        Command::RecordKeyUses(c) => last_use::record(state, &c.uses),
+        Command::ImportKeyMaterial(c) => {
+            import::import(state, &key(c.key)?, &c.material, &c.terms, at)
         }
-        Command::UntagResource { key, tag_keys } => {
-            operations::tag::untag(&api_call()?.permit_key(*key)?, tag_keys)
+        Command::DeleteImportedKeyMaterial(c) => import::delete(state, &key(c.key)?, c.material),
+        Command::CreateManagedKey(c) => managed_key::create(call()?, c),
+        Command::SeedKey(c) => seed::create(state, c, at),
+        Command::CreateGrant(c) => grant::create(&call()?, c.key, c.grant, &c.terms),
+        Command::RetireGrant(c) => grant::retire(&call()?, c.key, c.grant),
+        Command::RevokeGrant(c) => grant::revoke(state, &key(c.key)?, c.grant),
+        Command::PutIdentity(c) => identity::put(state, &c.identity, c.expected, at),
+        Command::DeleteIdentity(c) => identity::delete(state, &c.name, c.expected),
+        Command::ChangeIdentities(c) => {
+            identity::change(state, &c.based_on, c.delete.as_ref(), c.put.as_ref())
         }
-        Command::PutKeyPolicy {
-            key,
-            policy,
-            bypass_lockout_check,
-        } => operations::policy::put(api_call()?, *key, policy, *bypass_lockout_check),
-        Command::Tick => {
-            require_internal(caller, action)?;
-            operations::lifecycle::tick(state, at)
+        Command::ShareIdentities(c) => identity::share(state, &c.with),
+        Command::AnnounceDomainKey(c) => {
+            domain_key::announce(state, c.version, c.fingerprint, c.first)
         }
-        Command::AdvanceClock { by_ms } => {
-            require_internal(caller, action)?;
-            clock::advance(*by_ms)
+        Command::ConfirmDomainKey(c) => {
+            domain_key::confirm(state, c.version, c.fingerprint, c.node, c.confirmation)
         }
-        Command::ConfirmClock { clocks, voters } => {
-            require_internal(caller, action)?;
-            clock::confirm(state, now, clocks, *voters)
+        Command::ActivateDomainKey(c) => domain_key::activate(state, c.version, &c.members, at),
+        Command::AbandonDomainKey(c) => domain_key::abandon(state, c.version),
+        Command::ResealSecrets(c) => domain_key::reseal(state, &c.resealed),
+        Command::WithdrawDomainKey(c) => domain_key::withdraw(state, c.version, at),
+        Command::DestroyDomainKey(c) => domain_key::destroy(state, c.version, &c.members),
+        Command::CreateCustomKeyStore(c) => {
+            key_store::create(call()?, c.store, &c.name, &c.backend)
         }
-        Command::RaiseFeatureLevel { level } => {
-            require_internal(caller, action)?;
-            feature_level::raise(state, *level)
+        Command::UpdateCustomKeyStore(c) => key_store::update(call()?, c.store, &c.changes),
+        Command::DeleteCustomKeyStore(c) => key_store::delete(call()?, c.store),
+        Command::ConnectCustomKeyStore(c) => {
+            key_store::connect(call()?, c.store, c.next_password.as_ref())
         }
-        Command::EnableKeyRotation { key, period } => {
-            operations::rotation::enable(state, &api_call()?.permit_key(*key)?, *period, at)
+        Command::DisconnectCustomKeyStore(c) => key_store::disconnect(call()?, c.store),
+        Command::FinishKeyStoreAttempt(c) => {
+            key_store::record_attempt_result(state, c.store, c.attempt, c.failure)
         }
-        Command::DisableKeyRotation { key } => {
-            operations::rotation::disable(state, &api_call()?.permit_key(*key)?)
-        }
-        Command::RotateKeyOnDemand { key, material } => operations::rotation::rotate_on_demand(
-            state,
-            &api_call()?.permit_key(*key)?,
-            material,
-            at,
-        ),
-        Command::RotateKeys { rotations } => {
-            require_internal(caller, action)?;
-            operations::rotation::rotate_due(state, rotations, at)
-        }
-        Command::ReplicateKey {
-            key,
-            region,
-            description,
-            policy,
-            bypass_lockout_check,
-            tags,
-        } => {
-            let new = operations::replica_key::NewReplica {
-                region,
-                description,
-                policy: policy.as_deref(),
-                bypass_lockout_check: *bypass_lockout_check,
-                tags,
-            };
-            operations::replica_key::replicate(&api_call()?, *key, &new)
-        }
-        Command::UpdatePrimaryRegion { key, to } => {
-            operations::replica_key::request_move(&api_call()?, *key, to)
-        }
-        Command::Deliver {
-            from,
-            after,
-            messages,
-        } => {
-            require_internal(caller, action)?;
-            messaging::channel::deliver(&mut state.clone(), from, *after, messages, at)
-        }
-        Command::Delivered { to, through } => {
-            require_internal(caller, action)?;
-            messaging::channel::mark_delivered(state, to, *through)
-        }
-        Command::DeferMessages { to, numbers } => {
-            require_internal(caller, action)?;
-            messaging::channel::defer(state, to, numbers)
-        }
-        Command::ResumeChannel {
-            with,
-            received,
-            acknowledged,
-        } => {
-            require_internal(caller, action)?;
-            messaging::channel::resume_channel(state, with, *received, *acknowledged)
-        }
-        Command::ResendKeys { to, keys } => {
-            require_internal(caller, action)?;
-            multi_region::resend_keys(state, to, keys)
-        }
-        Command::Recover { step } => {
-            require_internal(caller, action)?;
-            recovery::decide(state, step, at)
-        }
-        Command::RecordKeyUses { uses } => {
-            require_internal(caller, action)?;
-            operations::last_use::record(state, uses)
-        }
-        Command::ImportKeyMaterial {
-            key,
-            material,
-            terms,
-        } => operations::import::import(state, &api_call()?.permit_key(*key)?, material, terms, at),
-        Command::DeleteImportedKeyMaterial { key, material } => {
-            operations::import::delete(state, &api_call()?.permit_key(*key)?, *material)
-        }
-        Command::CreateManagedKey {
-            alias,
-            key,
-            description,
-            policy,
-            material,
-        } => {
-            let new = operations::managed_key::NewManagedKey {
-                alias,
-                id: *key,
-                description,
-                policy,
-                material,
-            };
-            operations::managed_key::create(api_call()?, new)
-        }
-        Command::SeedKey {
-            key,
-            spec,
-            usage,
-            origin,
-            description,
-            policy,
-            tags,
-            materials,
-            rotation,
-        } => {
-            require_internal(caller, action)?;
-            let seed = operations::seed::Seed {
-                key: *key,
-                spec: *spec,
-                usage: *usage,
-                origin: *origin,
-                description,
-                policy: policy.as_deref(),
-                tags,
-                materials,
-                rotation: *rotation,
-            };
-            operations::seed::create(state, &seed, at)
-        }
-        Command::CreateGrant { key, grant, terms } => {
-            operations::grant::create(&api_call()?, *key, *grant, terms)
-        }
-        Command::RetireGrant { key, grant } => {
-            operations::grant::retire(&api_call()?, *key, *grant)
-        }
-        Command::RevokeGrant { key, grant } => {
-            operations::grant::revoke(state, &api_call()?.permit_key(*key)?, *grant)
-        }
-        Command::PutIdentity { identity, expected } => {
-            require_internal(caller, action)?;
-            identity::put(state, identity, *expected, at)
-        }
-        Command::DeleteIdentity { name, expected } => {
-            require_internal(caller, action)?;
-            identity::delete(state, name, *expected)
-        }
-        Command::ChangeIdentities {
-            based_on,
-            delete,
-            put,
-        } => {
-            require_internal(caller, action)?;
-            identity::change(state, based_on, delete.as_ref(), put.as_ref())
-        }
-        Command::ShareIdentities { with } => {
-            require_internal(caller, action)?;
-            identity::share(state, with)
-        }
-        Command::AnnounceDomainKey {
-            version,
-            fingerprint,
-            first,
-        } => {
-            require_internal(caller, action)?;
-            domain_key::announce(state, *version, *fingerprint, *first)
-        }
-        Command::ConfirmDomainKey {
-            version,
-            fingerprint,
-            node,
-            confirmation,
-        } => {
-            require_internal(caller, action)?;
-            domain_key::confirm(state, *version, *fingerprint, *node, *confirmation)
-        }
-        Command::ActivateDomainKey { version, members } => {
-            require_internal(caller, action)?;
-            domain_key::activate(state, *version, members, at)
-        }
-        Command::AbandonDomainKey { version } => {
-            require_internal(caller, action)?;
-            domain_key::abandon(state, *version)
-        }
-        Command::ResealSecrets { resealed } => {
-            require_internal(caller, action)?;
-            domain_key::reseal(state, resealed)
-        }
-        Command::WithdrawDomainKey { version } => {
-            require_internal(caller, action)?;
-            domain_key::withdraw(state, *version, at)
-        }
-        Command::DestroyDomainKey { version, members } => {
-            require_internal(caller, action)?;
-            domain_key::destroy(state, *version, members)
-        }
-        Command::CreateCustomKeyStore {
-            store,
-            name,
-            backend,
-        } => operations::key_store::create(api_call()?, *store, name, backend),
-        Command::UpdateCustomKeyStore { store, changes } => {
-            operations::key_store::update(api_call()?, *store, changes)
-        }
-        Command::DeleteCustomKeyStore { store } => {
-            operations::key_store::delete(api_call()?, *store)
-        }
-        Command::ConnectCustomKeyStore {
-            store,
-            next_password,
-        } => operations::key_store::connect(api_call()?, *store, next_password.as_ref()),
-        Command::DisconnectCustomKeyStore { store } => {
-            operations::key_store::disconnect(api_call()?, *store)
-        }
-        Command::FinishKeyStoreAttempt {
-            store,
-            attempt,
-            failure,
-        } => {
-            require_internal(caller, action)?;
-            operations::key_store::record_attempt_result(state, *store, *attempt, *failure)
-        }
-        Command::CreateKeyInStore {
-            key,
-            origin,
-            description,
-            policy,
-            bypass_lockout_check,
-            tags,
-            material,
-            store,
-            external,
-        } => {
-            let new = operations::lifecycle::NewKey {
-                id: *key,
-                spec: KeySpec::SymmetricDefault,
-                usage: KeyUsage::EncryptDecrypt,
-                origin: *origin,
-                description,
-                policy: policy.as_deref(),
-                bypass_lockout_check: *bypass_lockout_check,
-                tags,
-                material: Some(material),
-            };
-            operations::key_store::create_key(api_call()?, new, *store, external.as_deref())
-        }
-        Command::FinishBackingKeyCleanup { ended } => {
-            require_internal(caller, action)?;
-            operations::key_store::finish_backing_key_cleanup(state, ended)
+        Command::CreateKeyInStore(c) => key_store::create_key(call()?, c),
+        Command::FinishBackingKeyCleanup(c) => {
+            key_store::finish_backing_key_cleanup(state, &c.ended)
         }
     }
+}
+
+/// Returns the context of a command from the API. Fails if the command has no caller, if the caller's credentials have
+/// been revoked, or if an operator is removing this Region.
+fn api_call<'s>(
+    state: &'s State,
+    caller: Option<&'s Caller>,
+    command: &'s Command,
+    at: UnixMillis,
+) -> Result<Call<'s>, Refusal> {
+    let caller = require_caller(caller, command.name())?;
+    if state.has(Feature::CredentialRecheck) && !state.credentials_are_valid(caller) {
+        return Err(Refusal::CredentialsInvalid);
+    }
+    recovery::require_not_removed(state, state.region())?;
+    Ok(Call {
+        state,
+        caller,
+        command,
+        at,
+    })
 }
 
 /// Applies one event to the state. This cannot fail, because [`decide`] has already checked everything.
@@ -537,23 +315,23 @@ fn evolve(state: &mut State, event: &Event) {
         | Event::KeyDisabled { .. }
         | Event::KeyDeletionScheduled { .. }
         | Event::KeyDeletionCanceled { .. }
-        | Event::KeyDeleted { .. } => operations::lifecycle::evolve(state, event),
+        | Event::KeyDeleted { .. } => lifecycle::evolve(state, event),
         Event::KeyDescriptionUpdated { key, description } => {
-            operations::metadata::set_description(state, *key, description);
+            metadata::set_description(state, *key, description);
         }
         Event::AliasCreated { .. } | Event::AliasUpdated { .. } | Event::AliasDeleted { .. } => {
-            operations::alias::evolve(state, event);
+            alias::evolve(state, event);
         }
-        Event::KeyTagged { key, tags } => operations::tag::add_tags(state, *key, tags),
-        Event::KeyUntagged { key, tag_keys } => operations::tag::remove_tags(state, *key, tag_keys),
-        Event::KeyPolicyPut { key, policy } => operations::policy::set_policy(state, *key, policy),
+        Event::KeyTagged { key, tags } => tag::add_tags(state, *key, tags),
+        Event::KeyUntagged { key, tag_keys } => tag::remove_tags(state, *key, tag_keys),
+        Event::KeyPolicyPut { key, policy } => policy::set_policy(state, *key, policy),
         Event::ClockAdvanced { by_ms } => clock::add_offset(state, *by_ms),
         Event::ClockConfirmed { now } => clock::advance_base(state, *now),
         Event::FeatureLevelRaised { level } => feature_level::set_level(state, *level),
         Event::KeyRotationEnabled { .. }
         | Event::KeyRotationDisabled { .. }
         | Event::KeyRotated { .. }
-        | Event::KeyRotationStarted { .. } => operations::rotation::evolve(state, event),
+        | Event::KeyRotationStarted { .. } => rotation::evolve(state, event),
         Event::KeyReplicated { .. }
         | Event::FamilyChanged { .. }
         | Event::MessagesSent { .. }
@@ -563,20 +341,20 @@ fn evolve(state: &mut State, event: &Event) {
         Event::MessageApplied { .. }
         | Event::MessagesDelivered { .. }
         | Event::ChannelResumed { .. } => {
-            messaging::channel::evolve_channel(state, event);
+            channel::evolve_channel(state, event);
         }
         Event::RegionRemoved { .. }
         | Event::IdentitiesMoved { .. }
         | Event::DrainCanceled
         | Event::LogLossRecorded { .. }
         | Event::JoinCompleted => recovery::evolve(state, event),
-        Event::KeyUsesRecorded { uses } => operations::last_use::store_uses(state, uses),
+        Event::KeyUsesRecorded { uses } => last_use::store_uses(state, uses),
         Event::KeyMaterialImported { .. }
         | Event::KeyMaterialDeleted { .. }
         | Event::KeyMaterialExpired { .. }
-        | Event::ImportsShared { .. } => operations::import::evolve(state, event),
+        | Event::ImportsShared { .. } => import::evolve(state, event),
         Event::GrantCreated { .. } | Event::GrantRetired { .. } | Event::GrantRevoked { .. } => {
-            operations::grant::evolve(state, event);
+            grant::evolve(state, event);
         }
         Event::IdentityPut { .. }
         | Event::IdentityDeleted { .. }
@@ -596,7 +374,7 @@ fn evolve(state: &mut State, event: &Event) {
         | Event::KeyStoreDeleted { .. }
         | Event::BackingKeyLinked { .. }
         | Event::BackingKeyCleanupQueued { .. }
-        | Event::BackingKeyCleanupFinished { .. } => operations::key_store::evolve(state, event),
+        | Event::BackingKeyCleanupFinished { .. } => key_store::evolve(state, event),
     }
 }
 

@@ -14,74 +14,48 @@ use crate::{DomainKeyStage, IdentityName, KeyRef};
 /// Released variants must never change their meaning or position. The `server` crate maps each variant to exactly one
 /// API error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[expect(
+    missing_docs,
+    reason = "a field has a comment only if its name and type leave a question"
+)]
 pub enum Refusal {
     /// The account has no key with this ID.
     #[error("key {} of account {} does not exist", key.id, key.account)]
-    NoSuchKey {
-        /// The key.
-        key: KeyRef,
-    },
+    NoSuchKey { key: KeyRef },
     /// The caller is not authorized to perform the action on the resource.
     #[error("not authorized: {0}")]
     NotAuthorized(keyrum_authz::Denied),
     /// A key with this ID already exists.
     #[error("key {} already exists", key.id)]
-    KeyExists {
-        /// The key.
-        key: KeyRef,
-    },
+    KeyExists { key: KeyRef },
     /// The key's state does not allow the operation.
     #[error("key {} is {state}", key.id)]
     WrongState {
-        /// The key.
         key: KeyRef,
         /// The key's state.
         state: KeyState,
     },
     /// CancelKeyDeletion requires a key that is pending deletion.
     #[error("key {} is not pending deletion", key.id)]
-    NotPendingDeletion {
-        /// The key.
-        key: KeyRef,
-    },
+    NotPendingDeletion { key: KeyRef },
     /// The account has reached its quota of keys.
     #[error("the account has reached its quota of {limit} keys")]
-    TooManyKeys {
-        /// The limit.
-        limit: u32,
-    },
+    TooManyKeys { limit: u32 },
     /// The account already has an alias with this name.
     #[error("{alias} already exists")]
-    AliasExists {
-        /// The alias name.
-        alias: AliasName,
-    },
+    AliasExists { alias: AliasName },
     /// The account has no alias with this name.
     #[error("{alias} is not found")]
-    NoSuchAlias {
-        /// The alias name.
-        alias: AliasName,
-    },
+    NoSuchAlias { alias: AliasName },
     /// The key has reached its quota of aliases.
     #[error("key {} has reached its quota of {limit} aliases", key.id)]
-    TooManyAliases {
-        /// The key.
-        key: KeyRef,
-        /// The limit.
-        limit: u32,
-    },
+    TooManyAliases { key: KeyRef, limit: u32 },
     /// Names under `alias/aws/` belong to AWS managed keys.
     #[error("{alias} is reserved")]
-    ReservedAlias {
-        /// The alias name.
-        alias: AliasName,
-    },
+    ReservedAlias { alias: AliasName },
     /// An alias can move only between keys of the same type and usage.
     #[error("{alias} cannot be moved to a key of a different type or usage")]
-    AliasKindMismatch {
-        /// The alias name.
-        alias: AliasName,
-    },
+    AliasKindMismatch { alias: AliasName },
     /// A tag key begins with the reserved prefix `aws:`.
     #[error("tags beginning with aws: are reserved")]
     ReservedTag,
@@ -127,69 +101,41 @@ pub enum Refusal {
     /// The operation does not support keys of this origin.
     #[error("key {} has the origin {origin}", key.id)]
     OriginNotForOperation {
-        /// The key.
         key: KeyRef,
         /// The origin of the key's material.
         origin: Origin,
     },
     /// The operation does not support keys of this spec.
     #[error("key {} has the spec {spec}", key.id)]
-    SpecNotForOperation {
-        /// The key.
-        key: KeyRef,
-        /// The key spec.
-        spec: KeySpec,
-    },
+    SpecNotForOperation { key: KeyRef, spec: KeySpec },
     /// An on-demand rotation conflicts with an automatic rotation that is in progress or due soon.
     #[error("key {} is due for automatic rotation at {due}", key.id)]
     RotationDue {
-        /// The key.
         key: KeyRef,
         /// When the automatic rotation is due, or when it started.
         due: UnixMillis,
     },
     /// The key has reached its quota of on-demand rotations.
     #[error("key {} has reached its quota of {limit} on-demand rotations", key.id)]
-    TooManyRotations {
-        /// The key.
-        key: KeyRef,
-        /// The limit.
-        limit: u8,
-    },
+    TooManyRotations { key: KeyRef, limit: u8 },
     /// A key with imported material can rotate only to imported material, and none is pending rotation.
     #[error("key {} has no imported key material to rotate to", key.id)]
-    NoMaterialToRotateTo {
-        /// The key.
-        key: KeyRef,
-    },
+    NoMaterialToRotateTo { key: KeyRef },
     /// The operation requires a multi-Region key.
     #[error("key {} is not a multi-Region key", key.id)]
-    NotMultiRegion {
-        /// The key.
-        key: KeyRef,
-    },
+    NotMultiRegion { key: KeyRef },
     /// The operation requires a multi-Region primary key.
     #[error("key {} is not a multi-Region primary key", key.id)]
-    NotPrimary {
-        /// The key.
-        key: KeyRef,
-    },
+    NotPrimary { key: KeyRef },
     /// UpdatePrimaryRegion was called on a replica key.
     #[error("key {} is not a multi-Region primary key, so its primary Region cannot be changed", key.id)]
-    NoPrimaryToMove {
-        /// The key.
-        key: KeyRef,
-    },
+    NoPrimaryToMove { key: KeyRef },
     /// A replica cannot be created in the primary's own Region.
     #[error("the primary of key {} is already in that Region", key.id)]
-    ReplicaInPrimaryRegion {
-        /// The key.
-        key: KeyRef,
-    },
+    ReplicaInPrimaryRegion { key: KeyRef },
     /// The multi-Region key already has a replica in the Region.
     #[error("key {} already exists in {region}", key.id)]
     ReplicaExists {
-        /// The key.
         key: KeyRef,
         /// The replica's Region.
         region: Region,
@@ -197,7 +143,6 @@ pub enum Refusal {
     /// The multi-Region key has no replica in the Region.
     #[error("key {} has no replica in {region}", key.id)]
     NoSuchReplica {
-        /// The key.
         key: KeyRef,
         /// The replica's Region.
         region: Region,
@@ -205,7 +150,6 @@ pub enum Refusal {
     /// The replica in the Region has not confirmed its creation yet.
     #[error("the replica of key {} in {region} is being created", key.id)]
     ReplicaIsCreating {
-        /// The key.
         key: KeyRef,
         /// The replica's Region.
         region: Region,
@@ -230,7 +174,6 @@ pub enum Refusal {
     /// The operation changes a shared property, which only the primary key can do.
     #[error("key {} is a multi-Region replica key, which does not support {operation}", key.id)]
     ReplicaNotForOperation {
-        /// The key.
         key: KeyRef,
         /// The name of the operation.
         operation: String,
@@ -240,7 +183,6 @@ pub enum Refusal {
     ImportParameterNotForSpec {
         /// The parameter's name in the API, with a lowercase first letter.
         parameter: String,
-        /// The key spec.
         spec: KeySpec,
     },
     /// The request specifies a material ID for new key material, whose ID the caller cannot know yet.
@@ -265,23 +207,16 @@ pub enum Refusal {
     /// The imported material is not the version that the key or the request requires.
     #[error("the imported key material does not match the key material expected for key {}", key.id)]
     OtherMaterialExpected {
-        /// The key.
         key: KeyRef,
         /// The version that the caller specified, or else the key's current version. `None` if the key has no material.
         expected: Option<MaterialId>,
     },
     /// Material that was imported as new is already associated with the key.
     #[error("key material {material} is already associated with key {}", key.id)]
-    MaterialAssociated {
-        /// The key.
-        key: KeyRef,
-        /// The material ID.
-        material: MaterialId,
-    },
+    MaterialAssociated { key: KeyRef, material: MaterialId },
     /// The key already has a version that is pending rotation, and can have only one.
     #[error("key material {pending} of key {} is pending rotation", key.id)]
     MaterialPendingRotation {
-        /// The key.
         key: KeyRef,
         /// The version that is pending rotation.
         pending: MaterialId,
@@ -290,31 +225,17 @@ pub enum Refusal {
     },
     /// New material must be imported into the primary key before it is imported into a replica.
     #[error("new key material must be imported into the primary of key {}, not into a replica", key.id)]
-    NewMaterialOnReplica {
-        /// The key.
-        key: KeyRef,
-    },
+    NewMaterialOnReplica { key: KeyRef },
     /// A material description is shared by all members, so it must be set on the primary key.
     #[error("a key material description must be set on the primary of key {}, not on a replica", key.id)]
-    DescriptionOnReplica {
-        /// The key.
-        key: KeyRef,
-    },
+    DescriptionOnReplica { key: KeyRef },
     /// A multi-Region key cannot rotate to imported material until every member has it.
     #[error("key {} cannot be rotated until all of its replicas have confirmed that they have the new key \
         material", key.id)]
-    ReplicasLackMaterial {
-        /// The key.
-        key: KeyRef,
-    },
+    ReplicasLackMaterial { key: KeyRef },
     /// The material was never imported into the key.
     #[error("key material {material} was never imported into key {}", key.id)]
-    NoSuchMaterial {
-        /// The key.
-        key: KeyRef,
-        /// The material ID.
-        material: MaterialId,
-    },
+    NoSuchMaterial { key: KeyRef, material: MaterialId },
     /// A grant lists operations that the key's spec and usage do not support.
     #[error(
         "a grant on key {} (spec {spec}, usage {usage}) cannot allow {}",
@@ -322,13 +243,10 @@ pub enum Refusal {
         operations.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     )]
     OperationsNotForKey {
-        /// The key.
         key: KeyRef,
         /// The unsupported operations, in request order.
         operations: Vec<GrantOperation>,
-        /// The key spec.
         spec: KeySpec,
-        /// The key usage.
         usage: KeyUsage,
     },
     /// A grant lists only CreateGrant, so its grantee would have no operation to delegate.
@@ -336,22 +254,13 @@ pub enum Refusal {
     OnlyCreateGrant,
     /// A grant has an encryption context constraint, which only symmetric encryption keys support.
     #[error("a grant on key {} cannot have an encryption context constraint", key.id)]
-    ContextConstraintNotForKey {
-        /// The key.
-        key: KeyRef,
-    },
+    ContextConstraintNotForKey { key: KeyRef },
     /// The key has reached its quota of grants.
     #[error("key {} has reached its quota of {limit} grants", key.id)]
-    TooManyGrants {
-        /// The key.
-        key: KeyRef,
-        /// The limit.
-        limit: u32,
-    },
+    TooManyGrants { key: KeyRef, limit: u32 },
     /// The key already has a grant with this ID.
     #[error("grant {grant} on key {} already exists", key.id)]
     GrantExists {
-        /// The key.
         key: KeyRef,
         /// The grant's ID.
         grant: GrantId,
@@ -359,7 +268,6 @@ pub enum Refusal {
     /// The key has no grant with this ID.
     #[error("key {} has no grant {grant}", key.id)]
     NoSuchGrant {
-        /// The key.
         key: KeyRef,
         /// The grant's ID.
         grant: GrantId,
@@ -406,7 +314,6 @@ pub enum Refusal {
     TooManyIdentities {
         /// The kind of identity, such as `users in an account`.
         what: String,
-        /// The limit.
         limit: u32,
     },
     /// A unique ID or an access key ID belongs to another identity, or appears twice in this one.
@@ -430,13 +337,11 @@ pub enum Refusal {
     DomainKeyRetired {
         /// The version that the secret is sealed under.
         version: u32,
-        /// The active version.
         active_version: u32,
     },
     /// A version of the domain key is not at the stage that the command requires.
     #[error("version {version} of the domain key is {}", stage.map_or("unknown", DomainKeyStage::name))]
     DomainKeyStage {
-        /// The domain key version.
         version: u32,
         /// The version's stage, or `None` if the version is unknown.
         stage: Option<DomainKeyStage>,
@@ -447,7 +352,6 @@ pub enum Refusal {
         nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     )]
     DomainKeyUnconfirmed {
-        /// The domain key version.
         version: u32,
         /// The nodes that have not confirmed.
         nodes: Vec<NodeId>,
@@ -455,7 +359,6 @@ pub enum Refusal {
     /// Some stored secrets are still sealed under this version of the domain key.
     #[error("{sealings} secrets are still encrypted under version {version} of the domain key")]
     DomainKeyInUse {
-        /// The domain key version.
         version: u32,
         /// The number of those secrets.
         sealings: u64,
@@ -466,7 +369,6 @@ pub enum Refusal {
          clock"
     )]
     DomainKeyTokensValid {
-        /// The domain key version.
         version: u32,
         /// When the last such token expires, by the Region's clock.
         until: UnixMillis,
@@ -488,16 +390,10 @@ pub enum Refusal {
     },
     /// Another custom key store of the account has that name.
     #[error("a custom key store named {name:?} already exists")]
-    KeyStoreNameInUse {
-        /// The name.
-        name: String,
-    },
+    KeyStoreNameInUse { name: String },
     /// The account has reached its quota of custom key stores.
     #[error("the account has reached its quota of {limit} custom key stores")]
-    TooManyKeyStores {
-        /// The limit.
-        limit: u32,
-    },
+    TooManyKeyStores { limit: u32 },
     /// The connection state of the custom key store does not allow the operation.
     #[error("custom key store {store} is {state}")]
     KeyStoreInState {
@@ -520,10 +416,7 @@ pub enum Refusal {
     },
     /// Another custom key store of the account uses this CloudHSM cluster.
     #[error("another custom key store already uses the cluster {cluster}")]
-    ClusterInUse {
-        /// The cluster ID.
-        cluster: String,
-    },
+    ClusterInUse { cluster: String },
     /// Another custom key store of the account uses this proxy endpoint and path.
     #[error("another custom key store already uses the proxy at {uri}")]
     ProxyUriInUse {

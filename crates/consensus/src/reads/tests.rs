@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use keyrum_peers::Links;
 use keyrum_runtime::{Blocking, SimulatedDiskLatency, World, spawn};
-use keyrum_state::{Caller, Command};
+use keyrum_state::{Caller, Command, command};
 use keyrum_store::{SimDisk, Store, StoreConfig};
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, sleep, timeout};
@@ -137,7 +137,9 @@ async fn reads_do_not_wait_for_disks() {
         let region = proposer.region().clone();
         let caller = Caller::root(&region, "000000000000".parse().unwrap());
         let now = proposer.inner.world.clock.now();
-        proposer.propose(Some(caller), now, Command::Tick).await
+        proposer
+            .propose(Some(caller), now, Command::Tick(command::Tick))
+            .await
     });
     eventually("the write is in every log", || {
         groups.iter().all(|group| group.status().last_log > before)

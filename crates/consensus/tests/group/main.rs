@@ -15,7 +15,9 @@ use keyrum_consensus::{
 use keyrum_peers::faults::{Direction, Fault, FaultScope, Faults, NodeFaultRequest};
 use keyrum_peers::{DomainKeyIdentity, Links, certs};
 use keyrum_runtime::{World, with_request_deadline};
-use keyrum_state::{Caller, Command, Event, FEATURE_LEVEL_SUPPORTED, KeyRef, MaterialVersion};
+use keyrum_state::{
+    Caller, Command, Event, FEATURE_LEVEL_SUPPORTED, KeyRef, MaterialVersion, command,
+};
 use keyrum_store::{FailingDisk, RealDisk, Store, StoreConfig};
 use keyrum_types::{
     AccountId, KeyId, KeySpec, KeyUsage, MaterialId, NodeId, Origin, Region, SealedMaterial,
@@ -55,7 +57,7 @@ fn key_id(number: u64) -> KeyId {
 }
 
 fn create_key_command(number: u64) -> Command {
-    Command::CreateKey {
+    Command::CreateKey(command::CreateKey {
         key: key_id(number),
         spec: KeySpec::SymmetricDefault,
         usage: KeyUsage::EncryptDecrypt,
@@ -68,7 +70,7 @@ fn create_key_command(number: u64) -> Command {
             id: MaterialId([7; 32]),
             sealed: SealedMaterial(vec![1; 76].into()),
         }),
-    }
+    })
 }
 
 /// Returns addresses with free ports. If another process takes a port before it is used, the test fails.

@@ -416,11 +416,11 @@ pub fn parse_principal(text: &str) -> Result<String, String> {
 /// Returns the name under which the history records an operation.
 pub fn parse_operation(text: &str) -> Result<String, String> {
     let plain = text.strip_prefix("kms:").unwrap_or(text).replace('-', "");
-    if let Some(name) = Command::NAMES
-        .iter()
+    if let Some(name) = Command::names()
+        .into_iter()
         .find(|name| name.eq_ignore_ascii_case(&plain))
     {
-        return Ok((*name).to_owned());
+        return Ok(name.to_owned());
     }
     Err(match operation_named(text) {
         Ok(_) => format!(

@@ -49,7 +49,7 @@ fn describe_all<T: DeserializeOwned>(
 
 fn command(command: Command) -> (Vec<u8>, String) {
     let name = command.name();
-    assert!(Command::NAMES.contains(&name), "{name}");
+    assert!(Command::names().contains(name), "{name}");
     let proposal = Proposal {
         request: RequestId {
             node: 1,

@@ -12,7 +12,7 @@ use std::time::Duration;
 use keyrum_authz::{MalformedPolicy, NamedPrincipal, Policy, PolicyKind};
 use keyrum_consensus::ReadMode;
 use keyrum_peers::faults::{Capture, CapturedFault, Fault};
-use keyrum_state::{Caller, Command, GrantPrincipal, Refusal, State, decide};
+use keyrum_state::{Caller, Command, GrantPrincipal, Refusal, State, command, decide};
 use tokio::time::timeout;
 
 use crate::faults::hold::HoldCapture;
@@ -115,9 +115,7 @@ impl Service {
         };
         match (named.into_iter().find(is_hidden), command) {
             (None, _) => Ok(()),
-            (Some(arn), Command::CreateGrant { .. }) => {
-                Err(Refusal::NoSuchPrincipal { arn }.into())
-            }
+            (Some(arn), Command::CreateGrant(_)) => Err(Refusal::NoSuchPrincipal { arn }.into()),
             (Some(_), _) => {
                 Err(Refusal::MalformedPolicy(MalformedPolicy::InvalidPrincipals).into())
             }
@@ -128,7 +126,7 @@ impl Service {
 /// Returns the ARNs of the principals that a command's key policy or grant names.
 fn principals_of(command: &Command) -> Vec<String> {
     let mut arns = Vec::new();
-    if let Command::CreateGrant { terms, .. } = command {
+    if let Command::CreateGrant(command::CreateGrant { terms, .. }) = command {
         for principal in [&terms.grantee].into_iter().chain(&terms.retiring) {
             if let GrantPrincipal::Aws(arn) = principal {
                 arns.push(arn.clone());

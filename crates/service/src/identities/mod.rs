@@ -30,7 +30,7 @@ use keyrum_consensus::ReadMode;
 use keyrum_crypto::{SessionTokenKey, UnsealError};
 use keyrum_state::{
     AccessKey, Command, Feature, Identity, IdentityName, Refusal, SessionKey, State, StoredPolicy,
-    access_key_secret_name, session_key_secret_name,
+    access_key_secret_name, command, session_key_secret_name,
 };
 use keyrum_types::{AccountId, Entropy, Region, UnixMillis};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -208,7 +208,7 @@ impl Service {
             };
             drop(state);
             self.ensure_session_key().await?;
-            let put = Command::PutIdentity { identity, expected };
+            let put = Command::PutIdentity(command::PutIdentity { identity, expected });
             match self.propose_as_region(put).await {
                 Ok(events) => return Ok(!events.is_empty()),
                 Err(ServiceError::Refused(Refusal::IdentityChanged { .. })) => {}
@@ -236,7 +236,10 @@ impl Service {
         // `IdentityChanged` means that a concurrent request created the key first.
         let expected = Some(ABSENT_REVISION);
         match self
-            .propose_as_region(Command::PutIdentity { identity, expected })
+            .propose_as_region(Command::PutIdentity(command::PutIdentity {
+                identity,
+                expected,
+            }))
             .await
         {
             Ok(_) | Err(ServiceError::Refused(Refusal::IdentityChanged { .. })) => Ok(()),
@@ -250,10 +253,10 @@ impl Service {
     pub async fn delete_identity(&self, name: &IdentityName) -> Result<(), IdentityError> {
         self.check_home()?;
         // Without an expected revision, the deletion also overrides concurrent changes.
-        let delete = Command::DeleteIdentity {
+        let delete = Command::DeleteIdentity(command::DeleteIdentity {
             name: name.clone(),
             expected: None,
-        };
+        });
         match self.propose_as_region(delete).await {
             Ok(_) => Ok(()),
             Err(ServiceError::Refused(refusal)) => Err(refusal.into()),
@@ -422,7 +425,9 @@ impl Service {
         };
         for region in new_regions {
             if let Err(error) = self
-                .propose_as_region(Command::ShareIdentities { with: region })
+                .propose_as_region(Command::ShareIdentities(command::ShareIdentities {
+                    with: region,
+                }))
                 .await
             {
                 tracing::debug!(%error, "cannot replicate identities (accounts, users and roles) to another Region");

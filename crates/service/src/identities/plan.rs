@@ -11,7 +11,7 @@ use keyrum_authz::{MalformedPolicy, Policy, PolicyKind};
 use keyrum_state::recovery::RecoveryStep;
 use keyrum_state::{
     AccessKey, Account, Command, Feature, IamSettings, Identity, IdentityName, Refusal, Role,
-    SESSION_SECONDS_MIN, State, StoredPolicy, User, access_key_secret_name, apply_command,
+    SESSION_SECONDS_MIN, State, StoredPolicy, User, access_key_secret_name, apply_command, command,
 };
 use keyrum_types::{AccountId, SealedMaterial, UnixMillis};
 use zeroize::Zeroizing;
@@ -255,10 +255,10 @@ fn try_plan(
         // contains a 0.
         let identity =
             planned.to_identity(existing, keys, |prefix| format!("{prefix}{number:017}"));
-        let put = Command::PutIdentity {
+        let put = Command::PutIdentity(command::PutIdentity {
             identity,
             expected: None,
-        };
+        });
         apply_command(&mut state, None, UnixMillis(0), &put)
             .map_err(|refusal| Box::new((name, PolicyTexts::of(&put).locate(refusal))))?;
     }

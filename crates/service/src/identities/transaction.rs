@@ -14,7 +14,7 @@ use keyrum_authz::{
 use keyrum_consensus::ReadMode;
 use keyrum_state::{
     AccessKey, Caller, Command, Enforcement, Feature, Identity, IdentityName, PolicyArn, Refusal,
-    State, global_condition_values,
+    State, command, global_condition_values,
 };
 use keyrum_types::{Region, UnixMillis};
 use tokio::time::Instant;
@@ -234,11 +234,11 @@ impl Service {
             self.require_feature(Feature::IamApi).await?;
             self.ensure_session_key().await?;
             match self
-                .propose_as_region(Command::ChangeIdentities {
+                .propose_as_region(Command::ChangeIdentities(command::ChangeIdentities {
                     based_on,
                     delete,
                     put,
-                })
+                }))
                 .await
             {
                 Ok(_) => {

@@ -52,7 +52,7 @@ use std::time::Duration;
 use keyrum_consensus::{Delivery, NodeStatus, Receipt};
 use keyrum_crypto::{KeyName, RegionKey, RegionPublicKey};
 use keyrum_runtime::lock;
-use keyrum_state::{Channel, Command, KeyRef};
+use keyrum_state::{Channel, Command, KeyRef, command};
 use keyrum_types::{LogIndex, NodeId, Region};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -332,7 +332,7 @@ impl Service {
                 acknowledged.last_number.saturating_sub(channel.delivered) >= TRIM_MESSAGES;
             if has_many_untrimmed || Instant::now() >= acknowledged.trim_at {
                 let through = acknowledged.last_number;
-                let trim = Command::Delivered { to, through };
+                let trim = Command::Delivered(command::Delivered { to, through });
                 let trimmed = self.propose_as_region(trim).await;
                 trimmed.map_err(|error| error.to_string())?;
                 route.acknowledged = None;

@@ -30,7 +30,7 @@ use std::time::Duration;
 use futures_util::future::select_ok;
 use keyrum_consensus::{Delivery, ReadMode, Receipt};
 use keyrum_state::recovery::RecoveryStep;
-use keyrum_state::{Channel, Command, Feature, State};
+use keyrum_state::{Channel, Command, Feature, State, command};
 use keyrum_types::Region;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -138,11 +138,11 @@ impl Service {
         let command = match &comparison {
             // This Region lost log entries, but no message that the peer knows of. `ResumeChannel` clears the recorded
             // loss. It only ever raises this Region's numbers to the given ones, so zeros leave them unchanged.
-            Ok(()) if is_loss_recorded => Some(Command::ResumeChannel {
+            Ok(()) if is_loss_recorded => Some(Command::ResumeChannel(command::ResumeChannel {
                 with: region,
                 received: 0,
                 acknowledged: 0,
-            }),
+            })),
             // This Region is the one that lost messages. Record the loss, because new messages would soon raise `sent`
             // to the peer's count and hide it. `Feature::IdentityMerge` is the first feature level (version of the state
             // machine rules) that has this command.
@@ -151,9 +151,9 @@ impl Service {
                     && !is_loss_recorded
                     && Feature::IdentityMerge.applies_at(feature_level) =>
             {
-                Some(Command::Recover {
+                Some(Command::Recover(command::Recover {
                     step: RecoveryStep::RecordLogLoss([region].into()),
-                })
+                }))
             }
             Ok(()) | Err(_) => None,
         };

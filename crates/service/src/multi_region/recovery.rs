@@ -22,7 +22,7 @@ use std::sync::Arc;
 use keyrum_consensus::{Delivery, ReadMode, Receipt};
 use keyrum_state::recovery::RecoveryStep;
 use keyrum_state::{
-    Command, Event, Feature, IdentityName, KeyRef, Message, RESEND_KEYS_MAX, Refusal,
+    Command, Event, Feature, IdentityName, KeyRef, Message, RESEND_KEYS_MAX, Refusal, command,
 };
 use keyrum_types::Region;
 
@@ -49,11 +49,11 @@ impl Service {
             Receipt::Committed(_) => last_received,
         };
         let peer = peer.clone();
-        let resume_channel = Command::ResumeChannel {
+        let resume_channel = Command::ResumeChannel(command::ResumeChannel {
             with: peer,
             received: peer_received,
             acknowledged: peer_delivered,
-        };
+        });
         self.propose_as_region(resume_channel).await.map(drop)
     }
 
@@ -64,7 +64,8 @@ impl Service {
         if self.inner.group.state().feature_level() < needed {
             return Err(Refusal::FeatureLevelTooLow { needed }.into());
         }
-        self.propose_as_region(Command::Recover { step }).await
+        self.propose_as_region(Command::Recover(command::Recover { step }))
+            .await
     }
 
     /// Returns this Region's versions of some identities, with their secrets wrapped for the Region `to`. They have the
@@ -153,7 +154,7 @@ impl Service {
         drop(state);
         for keys in keys.chunks(RESEND_KEYS_MAX) {
             let (to, keys) = (to.clone(), keys.to_vec());
-            self.propose_as_region(Command::ResendKeys { to, keys })
+            self.propose_as_region(Command::ResendKeys(command::ResendKeys { to, keys }))
                 .await?;
         }
         Ok(keys.len())

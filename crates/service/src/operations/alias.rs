@@ -1,6 +1,8 @@
 //! Implements CreateAlias, UpdateAlias, DeleteAlias and ListAliases.
 
-use keyrum_state::{Alias, Caller, Command, KeyRef, NoConditions, Refusal, State, permit_account};
+use keyrum_state::{
+    Alias, Caller, Command, KeyRef, NoConditions, Refusal, State, command, permit_account,
+};
 use keyrum_types::{AliasName, KeyId, UnixMillis, alias_arn};
 
 use crate::operations::managed_key;
@@ -65,9 +67,12 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let alias = resolve::alias_name(&input.alias)?;
         let target = self.alias_target(ctx, &input.target_key_id)?;
-        self.propose(ctx, Command::CreateAlias { alias, target })
-            .await
-            .map(drop)
+        self.propose(
+            ctx,
+            Command::CreateAlias(command::CreateAlias { alias, target }),
+        )
+        .await
+        .map(drop)
     }
 
     /// Points an existing alias to another key.
@@ -78,9 +83,12 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let alias = resolve::alias_name(&input.alias)?;
         let target = self.alias_target(ctx, &input.target_key_id)?;
-        self.propose(ctx, Command::UpdateAlias { alias, target })
-            .await
-            .map(drop)
+        self.propose(
+            ctx,
+            Command::UpdateAlias(command::UpdateAlias { alias, target }),
+        )
+        .await
+        .map(drop)
     }
 
     /// Deletes an alias.
@@ -90,7 +98,7 @@ impl Service {
         input: DeleteAliasInput,
     ) -> Result<(), ServiceError> {
         let alias = resolve::alias_name(&input.alias)?;
-        self.propose(ctx, Command::DeleteAlias { alias })
+        self.propose(ctx, Command::DeleteAlias(command::DeleteAlias { alias }))
             .await
             .map(drop)
     }

@@ -15,7 +15,7 @@ use keyrum_consensus::ReadMode;
 use keyrum_crypto::TokenKey;
 use keyrum_state::{
     Command, Event, Grant, GrantConstraints, GrantPrincipal, KeyRef, NoConditions, Refusal, State,
-    cross_account_denial, decide, permit_account, permit_key,
+    command, cross_account_denial, decide, permit_account, permit_key,
 };
 use keyrum_types::{AccountId, Entropy, GrantId, GrantOperation, KeyId, key_arn};
 
@@ -148,11 +148,11 @@ impl Service {
             self.inner.world.entropy.fill(&mut random);
             GrantId(random)
         });
-        let command = Command::CreateGrant {
+        let command = Command::CreateGrant(command::CreateGrant {
             key,
             grant,
             terms: terms.clone(),
-        };
+        });
         permit_key(&state, &ctx.caller, key, "CreateGrant", &command)?;
         if dry_run {
             return Err(self.dry_run_command(ctx, &state, &command));
@@ -286,7 +286,7 @@ impl Service {
                 });
             }
         };
-        let command = Command::RetireGrant { key, grant };
+        let command = Command::RetireGrant(command::RetireGrant { key, grant });
         // With a token, the request reads the latest state.
         let ctx = &ctx.with_token(by_token);
         let result = self.remove_grant(ctx, command, input.dry_run).await;
@@ -312,7 +312,7 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Any)?;
         let grant = grant_id(&input.grant_id)?;
-        let command = Command::RevokeGrant { key, grant };
+        let command = Command::RevokeGrant(command::RevokeGrant { key, grant });
         self.remove_grant(ctx, command, input.dry_run).await
     }
 

@@ -7,7 +7,7 @@
 use keyrum_crypto::{ImportKeyPair, KeyName, MaterialSecret, import_material};
 use keyrum_state::{
     Command, Event, ImportTerms, Key, KeyRef, check_external_origin, check_import,
-    check_import_parameters, permit_key,
+    check_import_parameters, command, permit_key,
 };
 use keyrum_types::{
     ExpirationModel, ImportType, KeySpec, MaterialId, UnixMillis, WrappingAlgorithm,
@@ -171,11 +171,11 @@ impl Service {
         let secret = self.unwrap_material(pair, input.wrapped, spec).await?;
         let material = self.seal_material(key, &secret);
         let id = material.id;
-        let command = Command::ImportKeyMaterial {
+        let command = Command::ImportKeyMaterial(command::ImportKeyMaterial {
             key,
             material,
             terms,
-        };
+        });
         self.propose(ctx, command).await?;
         Ok(ImportedKeyMaterialOutput {
             key_arn: key_arn(self.region(), key.account, key.id),
@@ -207,7 +207,10 @@ impl Service {
     ) -> Result<ImportedKeyMaterialOutput, ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let material = input.material;
-        let command = Command::DeleteImportedKeyMaterial { key, material };
+        let command = Command::DeleteImportedKeyMaterial(command::DeleteImportedKeyMaterial {
+            key,
+            material,
+        });
         let events = self.propose(ctx, command).await?;
         self.inner.materials.evict_key(key);
         // Report the deleted version. If it was already deleted, report the requested one, or else the current one.

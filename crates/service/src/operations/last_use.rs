@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use keyrum_runtime::lock;
 use keyrum_state::{
-    Command, KEY_USES_MAX, Key, KeyRef, KeyUse, LastUse, NoConditions, State, permit_key,
+    Command, KEY_USES_MAX, Key, KeyRef, KeyUse, LastUse, NoConditions, State, command, permit_key,
 };
 use keyrum_types::{CryptographicOperation, UnixMillis};
 use tokio::sync::Notify;
@@ -127,9 +127,9 @@ impl Service {
     /// Commits all pending uses. A node that shuts down calls this before its Raft group stops.
     pub async fn commit_uses(&self) -> Result<(), ServiceError> {
         for uses in self.inner.pending_uses.all().chunks(KEY_USES_MAX) {
-            let command = Command::RecordKeyUses {
+            let command = Command::RecordKeyUses(command::RecordKeyUses {
                 uses: uses.to_vec(),
-            };
+            });
             self.propose_as_region(command).await?;
             self.inner.pending_uses.remove_committed(uses);
         }

@@ -2,7 +2,7 @@
 
 use keyrum_consensus::ReadMode;
 use keyrum_state::{
-    Caller, Command, Event, KeyRef, NoConditions, Refusal, State, decide, permit_account,
+    Caller, Command, Event, KeyRef, NoConditions, Refusal, State, command, decide, permit_account,
     permit_key,
 };
 use keyrum_types::{
@@ -153,16 +153,18 @@ impl Service {
             let (origin, custom_id) = (kind.origin, custom.id);
             return Box::pin(self.create_stored_key(ctx, input, origin, custom_id)).await;
         }
-        let build_command = |key, material| Command::CreateKey {
-            key,
-            spec: kind.spec,
-            usage: kind.usage,
-            origin: kind.origin,
-            description: input.description.clone().unwrap_or_default(),
-            policy: input.policy.clone(),
-            bypass_lockout_check: input.bypass_lockout_check,
-            tags: input.tags.clone(),
-            material,
+        let build_command = |key, material| {
+            Command::CreateKey(command::CreateKey {
+                key,
+                spec: kind.spec,
+                usage: kind.usage,
+                origin: kind.origin,
+                description: input.description.clone().unwrap_or_default(),
+                policy: input.policy.clone(),
+                bypass_lockout_check: input.bypass_lockout_check,
+                tags: input.tags.clone(),
+                material,
+            })
         };
         let entropy = &*self.inner.world.entropy;
         let new_key_ref = || {
@@ -290,7 +292,7 @@ impl Service {
         input: KeyInput,
     ) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        self.propose(ctx, Command::EnableKey { key })
+        self.propose(ctx, Command::EnableKey(command::EnableKey { key }))
             .await
             .map(drop)
     }
@@ -302,7 +304,8 @@ impl Service {
         input: KeyInput,
     ) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        self.propose(ctx, Command::DisableKey { key }).await?;
+        self.propose(ctx, Command::DisableKey(command::DisableKey { key }))
+            .await?;
         self.inner.materials.evict_key(key);
         Ok(())
     }
@@ -336,7 +339,10 @@ impl Service {
             return Err(ServiceError::ClockJumpUnconfirmed);
         }
         let events = self
-            .propose(ctx, Command::ScheduleKeyDeletion { key, wait })
+            .propose(
+                ctx,
+                Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion { key, wait }),
+            )
             .await?;
         self.inner.materials.evict_key(key);
         let scheduled = events.iter().find_map(|event| match event {
@@ -374,8 +380,11 @@ impl Service {
         input: KeyInput,
     ) -> Result<CancelKeyDeletionOutput, ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        self.propose(ctx, Command::CancelKeyDeletion { key })
-            .await?;
+        self.propose(
+            ctx,
+            Command::CancelKeyDeletion(command::CancelKeyDeletion { key }),
+        )
+        .await?;
         Ok(CancelKeyDeletionOutput {
             key_arn: key_arn(self.region(), key.account, key.id),
         })
@@ -388,10 +397,10 @@ impl Service {
         input: UpdateKeyDescriptionInput,
     ) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        let command = Command::UpdateKeyDescription {
+        let command = Command::UpdateKeyDescription(command::UpdateKeyDescription {
             key,
             description: input.description,
-        };
+        });
         self.propose(ctx, command).await.map(drop)
     }
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use keyrum_authz::managed_key_policy;
 use keyrum_consensus::ReadMode;
-use keyrum_state::{Alias, Command, KeyRef, Refusal, State};
+use keyrum_state::{Alias, Command, KeyRef, Refusal, State, command};
 use keyrum_types::{AccountId, AliasName, KeyId, ManagedService, Region};
 
 use crate::operations::lifecycle::KEY_ID_ATTEMPTS_MAX;
@@ -36,13 +36,13 @@ impl Service {
             let mut random = [0; 16];
             self.inner.world.entropy.fill(&mut random);
             let key = KeyId::single_region(random);
-            let command = Command::CreateManagedKey {
+            let command = Command::CreateManagedKey(command::CreateManagedKey {
                 alias: alias.clone(),
                 key,
                 description: service.description(),
                 policy: managed_key_policy(self.region(), account, alias, service),
                 material: self.new_symmetric_material(KeyRef { account, id: key }),
-            };
+            });
             attempts += 1;
             match self.propose(ctx, command).await {
                 Err(ServiceError::Refused(Refusal::KeyExists { .. }))
@@ -101,13 +101,13 @@ mod tests {
         for name in ["alias/a", "alias/aws-mine", "alias/b"] {
             region.alias(name, key);
         }
-        region.apply(Command::CreateManagedKey {
+        region.apply(Command::CreateManagedKey(command::CreateManagedKey {
             alias: AliasName::new("alias/aws/s3").unwrap(),
             key: KeyId::single_region([9; 16]),
             description: String::new(),
             policy: String::new(),
             material: region.state.key(key).unwrap().materials[0].clone(),
-        });
+        }));
         let account = OWN.parse().unwrap();
         let all: Vec<_> = aliases_with_predefined(&region.state, account, None).collect();
         assert_eq!(all.len(), 3 + ManagedService::predefined_aliases().count());

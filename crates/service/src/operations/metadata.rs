@@ -234,7 +234,7 @@ impl KeyMetadata {
 
 #[cfg(test)]
 mod tests {
-    use keyrum_state::Command;
+    use keyrum_state::{Command, command};
     use keyrum_types::{EncryptionAlgorithm, WaitingDays};
 
     use super::*;
@@ -269,13 +269,16 @@ mod tests {
             (&None, None)
         );
 
-        region.apply(Command::DisableKey { key });
+        region.apply(Command::DisableKey(command::DisableKey { key }));
         assert_eq!(
             (show(&region).enabled, show(&region).state),
             (false, KeyState::Disabled)
         );
         let wait = WaitingDays::new(7).unwrap();
-        region.apply(Command::ScheduleKeyDeletion { key, wait });
+        region.apply(Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion {
+            key,
+            wait,
+        }));
         let pending = show(&region);
         assert_eq!(
             (pending.enabled, pending.state),
@@ -286,7 +289,9 @@ mod tests {
             Some(region.state.clock().plus_days(7))
         );
         assert_eq!(pending.pending_deletion_window_days, None);
-        region.apply(Command::CancelKeyDeletion { key });
+        region.apply(Command::CancelKeyDeletion(command::CancelKeyDeletion {
+            key,
+        }));
         assert_eq!(show(&region).deletion_date, None);
     }
 

@@ -1,6 +1,6 @@
 //! Implements GetKeyPolicy, PutKeyPolicy and ListKeyPolicies.
 
-use keyrum_state::{Command, NoConditions, POLICY_NAME, permit_key};
+use keyrum_state::{Command, NoConditions, POLICY_NAME, command, permit_key};
 
 use crate::request::pagination::{LIST_KEY_POLICIES, Markers, Page, PageRequest};
 use crate::request::resolve::{AccountScope, KeyAccessRequest, NO_CONDITION};
@@ -103,11 +103,11 @@ impl Service {
             bypass_lockout_check,
             ..
         } = input;
-        let command = Command::PutKeyPolicy {
+        let command = Command::PutKeyPolicy(command::PutKeyPolicy {
             key,
             policy,
             bypass_lockout_check,
-        };
+        });
         self.propose(ctx, command).await.map(drop)
     }
 

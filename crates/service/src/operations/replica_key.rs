@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use keyrum_consensus::ReadMode;
 use keyrum_state::{
-    Command, Event, FamilyChange, KeyRef, Message, Refusal, State, Transition, decide,
+    Command, Event, FamilyChange, KeyRef, Message, Refusal, State, Transition, command, decide,
 };
 use keyrum_types::{KeyState, LogIndex, MultiRegionRole, Region, key_arn};
 use tokio::time::{Instant, timeout_at};
@@ -77,13 +77,15 @@ impl Service {
         let deadline = Instant::now() + OPERATION_TIMEOUT;
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let description = input.description.unwrap_or_default();
-        let command = |region: &Region| Command::ReplicateKey {
-            key,
-            region: region.clone(),
-            description: description.clone(),
-            policy: input.policy.clone(),
-            bypass_lockout_check: input.bypass_lockout_check,
-            tags: input.tags.clone(),
+        let command = |region: &Region| {
+            Command::ReplicateKey(command::ReplicateKey {
+                key,
+                region: region.clone(),
+                description: description.clone(),
+                policy: input.policy.clone(),
+                bypass_lockout_check: input.bypass_lockout_check,
+                tags: input.tags.clone(),
+            })
         };
         let region: Option<Region> = input.region.parse().ok();
         let own_partition = self.region().partition();
@@ -186,9 +188,11 @@ impl Service {
         // Errors about the key take precedence over an invalid Region name. To find them, preview a move to this
         // Region.
         let to = region.as_ref().unwrap_or(own_region);
-        let command = || Command::UpdatePrimaryRegion {
-            key,
-            to: to.clone(),
+        let command = || {
+            Command::UpdatePrimaryRegion(command::UpdatePrimaryRegion {
+                key,
+                to: to.clone(),
+            })
         };
         let preview = self.preview_family_command(ctx, command()).await?;
         if region.is_none() {

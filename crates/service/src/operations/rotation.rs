@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use keyrum_state::{
     AutomaticRotation, Command, CompletedRotation, DueRotation, Key, KeyRef, MaterialVersion,
-    NoConditions, ROTATE_KEYS_MAX, Refusal, Rotation, State, permit_key,
+    NoConditions, ROTATE_KEYS_MAX, Refusal, Rotation, State, command, permit_key,
 };
 use keyrum_types::{
     KeySpec, KeyState, MaterialId, Origin, RotationDays, RotationKind, UnixMillis, key_arn,
@@ -130,9 +130,12 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let period = input.period;
-        self.propose(ctx, Command::EnableKeyRotation { key, period })
-            .await
-            .map(drop)
+        self.propose(
+            ctx,
+            Command::EnableKeyRotation(command::EnableKeyRotation { key, period }),
+        )
+        .await
+        .map(drop)
     }
 
     /// Disables automatic rotation of a key's material.
@@ -142,9 +145,12 @@ impl Service {
         input: KeyInput,
     ) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        self.propose(ctx, Command::DisableKeyRotation { key })
-            .await
-            .map(drop)
+        self.propose(
+            ctx,
+            Command::DisableKeyRotation(command::DisableKeyRotation { key }),
+        )
+        .await
+        .map(drop)
     }
 
     /// Rotates a key's material immediately.
@@ -155,8 +161,11 @@ impl Service {
     ) -> Result<RotateKeyOnDemandOutput, ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let material = self.new_symmetric_material(key);
-        self.propose(ctx, Command::RotateKeyOnDemand { key, material })
-            .await?;
+        self.propose(
+            ctx,
+            Command::RotateKeyOnDemand(command::RotateKeyOnDemand { key, material }),
+        )
+        .await?;
         Ok(RotateKeyOnDemandOutput {
             key_arn: key_arn(self.region(), key.account, key.id),
         })

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use keyrum_state::{Command, Key};
+use keyrum_state::{Command, Key, command};
 use regex::Regex;
 
 use crate::request::pagination::{LIST_RESOURCE_TAGS, Markers, Page, PageRequest};
@@ -46,7 +46,7 @@ impl Service {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let validation = check_tag_characters(&input.tags);
         let tags = input.tags;
-        let command = Command::TagResource { key, tags };
+        let command = Command::TagResource(command::TagResource { key, tags });
         if validation.is_err() {
             // Errors about the key or authorization take precedence over the invalid tag.
             self.reject_early(ctx, &command).await?;
@@ -62,10 +62,10 @@ impl Service {
         input: UntagResourceInput,
     ) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        let command = Command::UntagResource {
+        let command = Command::UntagResource(command::UntagResource {
             key,
             tag_keys: input.tag_keys,
-        };
+        });
         self.propose(ctx, command).await.map(drop)
     }
 
@@ -174,7 +174,7 @@ mod tests {
         let tags: Vec<(String, String)> = ["b", "a", "é", "c", "A"]
             .map(|name| (name.to_owned(), format!("is {name}")))
             .into();
-        region.apply(Command::TagResource { key, tags });
+        region.apply(Command::TagResource(command::TagResource { key, tags }));
         let mut seen = Vec::new();
         let mut page = PageRequest::default();
         loop {

@@ -5,7 +5,7 @@
 //! the caller.
 
 use keyrum_authz::{Policy, PolicyKind};
-use keyrum_state::{Command, Identity, Refusal, StoredPolicy};
+use keyrum_state::{Command, Identity, Refusal, StoredPolicy, command};
 
 /// The policy documents that a command contains.
 pub(crate) struct PolicyTexts(Vec<String>);
@@ -16,12 +16,12 @@ impl PolicyTexts {
             policies.map(|policy| policy.text().to_owned()).collect()
         };
         Self(match command {
-            Command::CreateKey { policy, .. }
-            | Command::CreateKeyInStore { policy, .. }
-            | Command::ReplicateKey { policy, .. }
-            | Command::SeedKey { policy, .. } => policy.iter().cloned().collect(),
-            Command::PutKeyPolicy { policy, .. } => vec![policy.clone()],
-            Command::PutIdentity { identity, .. } => match identity {
+            Command::CreateKey(command::CreateKey { policy, .. })
+            | Command::CreateKeyInStore(command::CreateKeyInStore { policy, .. })
+            | Command::ReplicateKey(command::ReplicateKey { policy, .. })
+            | Command::SeedKey(command::SeedKey { policy, .. }) => policy.iter().cloned().collect(),
+            Command::PutKeyPolicy(command::PutKeyPolicy { policy, .. }) => vec![policy.clone()],
+            Command::PutIdentity(command::PutIdentity { identity, .. }) => match identity {
                 Identity::User(user) => texts(&mut user.policies.values().chain(&user.boundary)),
                 Identity::Role(role) => {
                     let attached = role.policies.values().chain(&role.boundary);
@@ -79,7 +79,7 @@ mod tests {
         let region = "us-east-1".parse().unwrap();
         let state = empty_state(&region);
         let account = "111122223333".parse().unwrap();
-        let create = Command::CreateKey {
+        let create = Command::CreateKey(command::CreateKey {
             key: KeyId::single_region([1; 16]),
             spec: KeySpec::SymmetricDefault,
             usage: KeyUsage::EncryptDecrypt,
@@ -89,7 +89,7 @@ mod tests {
             bypass_lockout_check: false,
             tags: Vec::new(),
             material: None,
-        };
+        });
         let user = Identity::User(User {
             iam: Default::default(),
             account,
@@ -102,10 +102,10 @@ mod tests {
             boundary: None,
             access_keys: Vec::new(),
         });
-        let put = Command::PutIdentity {
+        let put = Command::PutIdentity(command::PutIdentity {
             identity: user,
             expected: None,
-        };
+        });
         let root = Caller::root(&region, account);
         for (caller, command) in [(Some(&root), create), (None, put)] {
             let result = apply_command(&mut state.clone(), caller, UnixMillis(0), &command);

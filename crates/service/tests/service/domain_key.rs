@@ -15,7 +15,7 @@ use keyrum_service::{
     Settings,
 };
 use keyrum_state::{
-    Caller, Command, DomainKeyConfirmation, DomainKeyStage, KeyRef, Refusal, State,
+    Caller, Command, DomainKeyConfirmation, DomainKeyStage, KeyRef, Refusal, State, command,
 };
 use keyrum_types::AccountId;
 use tokio::time::{sleep, timeout};
@@ -110,17 +110,17 @@ async fn material_sealed_under_a_just_retired_version_is_resealed() {
     // Activate version 2 in the log before the service has noticed it.
     // Requests that seal material must still succeed, and must use version 2.
     let fingerprint = domain_key_store.get(2).unwrap().unwrap().fingerprint();
-    let confirm = Command::ConfirmDomainKey {
+    let confirm = Command::ConfirmDomainKey(command::ConfirmDomainKey {
         version: 2,
         fingerprint,
         node: 1,
         confirmation: DomainKeyConfirmation::Held,
-    };
+    });
     propose(&group, &world, confirm).await;
-    let activate = Command::ActivateDomainKey {
+    let activate = Command::ActivateDomainKey(command::ActivateDomainKey {
         version: 2,
         members: [1].into(),
-    };
+    });
     propose(&group, &world, activate).await;
     let key_after_activation = create_key(&node).await.unwrap();
     assert_eq!(sealed_under(&group.state(), key_after_activation), Some(2));

@@ -23,7 +23,7 @@ use keyrum_lab::state_checks::families::Members;
 use keyrum_lab::state_checks::log_size::LogSizeCheck;
 use keyrum_lab::state_checks::served::ServedCheck;
 use keyrum_lab::state_checks::{Finding, channels, families};
-use keyrum_state::{Command, KeyRef, State, Transition};
+use keyrum_state::{Command, KeyRef, State, Transition, command};
 use keyrum_types::{LogIndex, MaterialId, NodeId, Region};
 
 use super::Run;
@@ -311,10 +311,10 @@ impl Run {
                 let sender_index = cluster::region_index(state.region().as_str())?;
                 return Some((
                     sender_index,
-                    Command::Delivered {
+                    Command::Delivered(command::Delivered {
                         to,
                         through: last_sent,
-                    },
+                    }),
                 ));
             }
         }

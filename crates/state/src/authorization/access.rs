@@ -27,7 +27,7 @@ use crate::authorization::condition_keys::{
 use crate::authorization::grant_lookup::strongest_grant;
 use crate::{
     Alias, Caller, Command, Enforcement, Feature, Key, KeyRef, Refusal, ResolvedCaller, State,
-    legacy,
+    command, legacy,
 };
 
 /// The service principal and the name of the service-linked role with which KMS synchronizes multi-Region keys.
@@ -416,7 +416,7 @@ impl<'s> Call<'s> {
         let (state, command) = (self.state, self.command);
         let is_enforced = state.enforces_account_of(self.caller);
         let region = match command {
-            Command::ReplicateKey { region, .. } if is_enforced => region,
+            Command::ReplicateKey(command::ReplicateKey { region, .. }) if is_enforced => region,
             _ => state.region(),
         };
         let conditions = OtherRegionConditions { region, command };

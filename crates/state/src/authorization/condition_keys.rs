@@ -17,7 +17,9 @@ use keyrum_types::{
 };
 
 use crate::records::stored_policy::POLICY_NAME;
-use crate::{Caller, Command, Feature, Grant, GrantPrincipal, GrantTerms, ImportTerms, Key, State};
+use crate::{
+    Caller, Command, Feature, Grant, GrantPrincipal, GrantTerms, ImportTerms, Key, State, command,
+};
 
 /// The values of the condition keys that depend on a request's parameters. [`Command`] implements this trait for
 /// writes, and each read supplies its own implementation.
@@ -223,7 +225,7 @@ fn key_type_values(
 impl RequestConditions for Command {
     fn values(&self, name: &str) -> Option<ConditionValues<'_>> {
         match self {
-            Self::CreateKey {
+            Self::CreateKey(command::CreateKey {
                 key,
                 spec,
                 usage,
@@ -231,57 +233,58 @@ impl RequestConditions for Command {
                 bypass_lockout_check,
                 tags,
                 ..
-            } => {
+            }) => {
                 let role = key.is_multi_region().then_some(MultiRegionRole::Primary);
                 let key_type_value = |name| key_type_values(name, *spec, *usage, *origin, role);
                 request_tag_values(name, tags)
                     .or_else(|| bypass_value(name, *bypass_lockout_check))
                     .or_else(|| name.strip_prefix("kms:").and_then(key_type_value))
             }
-            Self::CreateKeyInStore {
+            Self::CreateKeyInStore(command::CreateKeyInStore {
                 origin,
                 bypass_lockout_check,
                 tags,
                 ..
-            } => {
+            }) => {
                 let (spec, usage) = (KeySpec::SymmetricDefault, KeyUsage::EncryptDecrypt);
                 let key_type_value = |name| key_type_values(name, spec, usage, *origin, None);
                 request_tag_values(name, tags)
                     .or_else(|| bypass_value(name, *bypass_lockout_check))
                     .or_else(|| name.strip_prefix("kms:").and_then(key_type_value))
             }
-            Self::ReplicateKey {
+            Self::ReplicateKey(command::ReplicateKey {
                 region,
                 bypass_lockout_check,
                 tags,
                 ..
-            } => match name {
+            }) => match name {
                 "kms:replicaregion" => Some(text(region.as_str())),
                 name => request_tag_values(name, tags)
                     .or_else(|| bypass_value(name, *bypass_lockout_check)),
             },
-            Self::UpdatePrimaryRegion { to, .. } => {
+            Self::UpdatePrimaryRegion(command::UpdatePrimaryRegion { to, .. }) => {
                 (name == "kms:primaryregion").then(|| text(to.as_str()))
             }
-            Self::PutKeyPolicy {
+            Self::PutKeyPolicy(command::PutKeyPolicy {
                 bypass_lockout_check,
                 ..
-            } => match name {
+            }) => match name {
                 "kms:policyname" => Some(text(POLICY_NAME)),
                 name => bypass_value(name, *bypass_lockout_check),
             },
-            Self::EnableKeyRotation { period, .. } => (name == "kms:rotationperiodindays")
+            Self::EnableKeyRotation(command::EnableKeyRotation { period, .. }) => (name
+                == "kms:rotationperiodindays")
                 .then(|| owned_text(period.unwrap_or(RotationDays::DEFAULT).days().to_string())),
-            Self::ScheduleKeyDeletion { wait, .. } => {
+            Self::ScheduleKeyDeletion(command::ScheduleKeyDeletion { wait, .. }) => {
                 let is_window = name == "kms:schedulekeydeletionpendingwindowindays";
                 is_window.then(|| owned_text(wait.days().to_string()))
             }
-            Self::TagResource { tags, .. } => request_tag_values(name, tags),
-            Self::UntagResource { tag_keys, .. } => {
+            Self::TagResource(command::TagResource { tags, .. }) => request_tag_values(name, tags),
+            Self::UntagResource(command::UntagResource { tag_keys, .. }) => {
                 (name == "aws:tagkeys").then(|| text_list(tag_keys.iter().map(String::as_str)))
             }
-            Self::ImportKeyMaterial { terms, .. } => terms.values(name),
-            Self::CreateGrant { terms, .. } => grant_values(name, terms),
+            Self::ImportKeyMaterial(command::ImportKeyMaterial { terms, .. }) => terms.values(name),
+            Self::CreateGrant(command::CreateGrant { terms, .. }) => grant_values(name, terms),
             _ => None,
         }
     }

@@ -11,21 +11,13 @@ use std::sync::Arc;
 
 use keyrum_types::{AccountId, KeyId, KeyStoreId, MaterialId, SealedMaterial};
 
-use crate::records::domain_key::SecretLocation;
+use crate::command::{self, WithSecrets};
+use crate::records::domain_key::{SecretBinding, SecretLocation};
 use crate::records::recovery::RecoveryStep;
 use crate::records::row::Row;
 use crate::{
     Command, Identity, KeyRef, KeyStoreRef, MaterialVersion, Message, State, key_store_secret_name,
 };
-
-/// The context that a sealed secret is cryptographically bound to. Unsealing fails with any other binding.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SecretBinding {
-    /// One version of a key's material.
-    Material(KeyRef, MaterialId),
-    /// A secret of an identity or a custom key store, by the secret's name.
-    Identity(String),
-}
 
 /// The sealed secrets of one location, each with its binding. Empty secrets are omitted.
 pub type SealedSecrets = Vec<(SecretBinding, SealedMaterial)>;
@@ -42,86 +34,10 @@ fn material_secret(
 
 impl Command {
     /// Returns every sealed secret in the command, including empty ones.
-    pub fn sealed_secrets(&self) -> Box<dyn Iterator<Item = &SealedMaterial> + '_> {
-        match self {
-            Self::CreateKey { material, .. } => Box::new(material.iter().map(|m| &m.sealed)),
-            Self::RotateKeyOnDemand { material, .. }
-            | Self::ImportKeyMaterial { material, .. }
-            | Self::CreateManagedKey { material, .. } => {
-                Box::new(std::iter::once(&material.sealed))
-            }
-            Self::RotateKeys { rotations } => {
-                Box::new(rotations.iter().map(|due| &due.material.sealed))
-            }
-            Self::SeedKey { materials, .. } => Box::new(materials.iter().map(|m| &m.sealed)),
-            Self::Deliver { messages, .. } => Box::new(
-                messages
-                    .iter()
-                    .flat_map(|(_, message)| message.sealed_secrets()),
-            ),
-            Self::PutIdentity { identity, .. } => Box::new(identity.sealed_secrets()),
-            Self::ChangeIdentities { put, .. } => {
-                Box::new(put.iter().flat_map(Identity::sealed_secrets))
-            }
-            Self::Recover {
-                step: RecoveryStep::MergeIdentities { versions, .. },
-            } => Box::new(
-                versions
-                    .iter()
-                    .flat_map(|update| &update.identity)
-                    .flat_map(Identity::sealed_secrets),
-            ),
-            Self::CreateCustomKeyStore { backend, .. } => Box::new(backend.secrets().into_iter()),
-            Self::UpdateCustomKeyStore { changes, .. } => Box::new(changes.secrets()),
-            Self::ConnectCustomKeyStore { next_password, .. } => Box::new(next_password.iter()),
-            Self::CreateKeyInStore { material, .. } => Box::new(std::iter::once(&material.sealed)),
-            Self::ResealSecrets { resealed } => Box::new(
-                resealed
-                    .iter()
-                    .flat_map(|group| group.replacements.iter().map(|(_, new)| new)),
-            ),
-            Self::EnableKey { .. }
-            | Self::DisableKey { .. }
-            | Self::ScheduleKeyDeletion { .. }
-            | Self::CancelKeyDeletion { .. }
-            | Self::UpdateKeyDescription { .. }
-            | Self::CreateAlias { .. }
-            | Self::UpdateAlias { .. }
-            | Self::DeleteAlias { .. }
-            | Self::TagResource { .. }
-            | Self::UntagResource { .. }
-            | Self::PutKeyPolicy { .. }
-            | Self::Tick
-            | Self::AdvanceClock { .. }
-            | Self::ConfirmClock { .. }
-            | Self::RaiseFeatureLevel { .. }
-            | Self::EnableKeyRotation { .. }
-            | Self::DisableKeyRotation { .. }
-            | Self::ReplicateKey { .. }
-            | Self::UpdatePrimaryRegion { .. }
-            | Self::Delivered { .. }
-            | Self::DeferMessages { .. }
-            | Self::RecordKeyUses { .. }
-            | Self::DeleteImportedKeyMaterial { .. }
-            | Self::CreateGrant { .. }
-            | Self::RetireGrant { .. }
-            | Self::RevokeGrant { .. }
-            | Self::DeleteIdentity { .. }
-            | Self::ShareIdentities { .. }
-            | Self::AnnounceDomainKey { .. }
-            | Self::ConfirmDomainKey { .. }
-            | Self::ActivateDomainKey { .. }
-            | Self::AbandonDomainKey { .. }
-            | Self::WithdrawDomainKey { .. }
-            | Self::DestroyDomainKey { .. }
-            | Self::DeleteCustomKeyStore { .. }
-            | Self::DisconnectCustomKeyStore { .. }
-            | Self::FinishKeyStoreAttempt { .. }
-            | Self::ResumeChannel { .. }
-            | Self::ResendKeys { .. }
-            | Self::Recover { .. }
-            | Self::FinishBackingKeyCleanup { .. } => Box::new(std::iter::empty()),
-        }
+    pub fn sealed_secrets(&self) -> impl Iterator<Item = &SealedMaterial> {
+        self.with_secrets()
+            .into_iter()
+            .flat_map(WithSecrets::secrets)
     }
 
     /// Returns every nonempty sealed secret in the command, with its binding. `account` is the caller's account.
@@ -129,59 +45,209 @@ impl Command {
         &mut self,
         account: Option<AccountId>,
     ) -> Vec<(SecretBinding, &mut SealedMaterial)> {
-        let mut secrets = match self {
-            Self::CreateKey { key, material, .. } => {
-                new_key_secret(account, *key, material.as_mut())
-            }
-            Self::CreateManagedKey { key, material, .. }
-            | Self::CreateKeyInStore { key, material, .. } => {
-                new_key_secret(account, *key, Some(material))
-            }
-            Self::RotateKeyOnDemand { key, material }
-            | Self::ImportKeyMaterial { key, material, .. } => {
-                vec![material_secret(*key, material)]
-            }
-            Self::RotateKeys { rotations } => rotations
-                .iter_mut()
-                .map(|due| material_secret(due.key, &mut due.material))
-                .collect(),
-            Self::SeedKey { key, materials, .. } => {
-                let key = *key;
-                materials
-                    .iter_mut()
-                    .map(|m| material_secret(key, m))
-                    .collect()
-            }
-            Self::Deliver { messages, .. } => messages
-                .iter_mut()
-                .flat_map(|(_, message)| message.secrets_mut())
-                .collect(),
-            Self::PutIdentity { identity, .. } => identity_secrets(identity),
-            Self::ChangeIdentities { put, .. } => {
-                put.iter_mut().flat_map(identity_secrets).collect()
-            }
-            Self::Recover {
-                step: RecoveryStep::MergeIdentities { versions, .. },
-            } => versions
-                .iter_mut()
-                .flat_map(|update| &mut update.identity)
-                .flat_map(identity_secrets)
-                .collect(),
-            Self::CreateCustomKeyStore { store, backend, .. } => {
-                key_store_secrets(account, *store, backend.secrets_mut())
-            }
-            Self::UpdateCustomKeyStore { store, changes } => {
-                key_store_secrets(account, *store, changes.secrets_mut())
-            }
-            Self::ConnectCustomKeyStore {
-                store,
-                next_password,
-            } => key_store_secrets(account, *store, next_password),
-            // `ResealSecrets` is rebuilt from the state instead of being modified. The other commands have no secrets.
-            _ => Vec::new(),
-        };
+        let payload = self.with_secrets_mut();
+        let mut secrets = payload.map_or_else(Vec::new, |payload| payload.secrets_mut(account));
         secrets.retain(|(_, sealed)| !sealed.0.is_empty());
         secrets
+    }
+}
+
+impl WithSecrets for command::CreateKey {
+    fn secrets(&self) -> Vec<&SealedMaterial> {
+        self.material
+            .iter()
+            .map(|material| &material.sealed)
+            .collect()
+    }
+
+    fn secrets_mut(
+        &mut self,
+        account: Option<AccountId>,
+    ) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+        new_key_secret(account, self.key, self.material.as_mut())
+    }
+}
+
+impl WithSecrets for command::CreateManagedKey {
+    fn secrets(&self) -> Vec<&SealedMaterial> {
+        vec![&self.material.sealed]
+    }
+
+    fn secrets_mut(
+        &mut self,
+        account: Option<AccountId>,
+    ) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+        new_key_secret(account, self.key, Some(&mut self.material))
+    }
+}
+
+impl WithSecrets for command::CreateKeyInStore {
+    fn secrets(&self) -> Vec<&SealedMaterial> {
+        vec![&self.material.sealed]
+    }
+
+    fn secrets_mut(
+        &mut self,
+        account: Option<AccountId>,
+    ) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+        new_key_secret(account, self.key, Some(&mut self.material))
+    }
+}
+
+impl WithSecrets for command::RotateKeyOnDemand {
+    fn secrets(&self) -> Vec<&SealedMaterial> {
+        vec![&self.material.sealed]
+    }
+
+    fn secrets_mut(&mut self, _: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+        vec![material_secret(self.key, &mut self.material)]
+    }
+}
+
+impl WithSecrets for command::ImportKeyMaterial {
+    fn secrets(&self) -> Vec<&SealedMaterial> {
+        vec![&self.material.sealed]
+    }
+
+    fn secrets_mut(&mut self, _: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+        vec![material_secret(self.key, &mut self.material)]
+    }
+}
+
+impl WithSecrets for command::RotateKeys {
+    fn secrets(&self) -> Vec<&SealedMaterial> {
+        self.rotations
+            .iter()
+            .map(|due| &due.material.sealed)
+            .collect()
+    }
+
+    fn secrets_mut(&mut self, _: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+        let rotations = self.rotations.iter_mut();
+        rotations
+            .map(|due| material_secret(due.key, &mut due.material))
+            .collect()
+    }
+}
+
+impl WithSecrets for command::SeedKey {
+    fn secrets(&self) -> Vec<&SealedMaterial> {
+        self.materials
+            .iter()
+            .map(|material| &material.sealed)
+            .collect()
+    }
+
+    fn secrets_mut(&mut self, _: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+        let materials = self.materials.iter_mut();
+        materials
+            .map(|material| material_secret(self.key, material))
+            .collect()
+    }
+}
+
+impl WithSecrets for command::Deliver {
+    fn secrets(&self) -> Vec<&SealedMaterial> {
+        let messages = self.messages.iter();
+        messages
+            .flat_map(|(_, message)| message.sealed_secrets())
+            .collect()
+    }
+
+    fn secrets_mut(&mut self, _: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+        let messages = self.messages.iter_mut();
+        messages
+            .flat_map(|(_, message)| message.secrets_mut())
+            .collect()
+    }
+}
+
+impl WithSecrets for command::PutIdentity {
+    fn secrets(&self) -> Vec<&SealedMaterial> {
+        self.identity.sealed_secrets().collect()
+    }
+
+    fn secrets_mut(&mut self, _: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+        identity_secrets(&mut self.identity)
+    }
+}
+
+impl WithSecrets for command::ChangeIdentities {
+    fn secrets(&self) -> Vec<&SealedMaterial> {
+        self.put.iter().flat_map(Identity::sealed_secrets).collect()
+    }
+
+    fn secrets_mut(&mut self, _: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+        self.put.iter_mut().flat_map(identity_secrets).collect()
+    }
+}
+
+impl WithSecrets for command::Recover {
+    fn secrets(&self) -> Vec<&SealedMaterial> {
+        let RecoveryStep::MergeIdentities { versions, .. } = &self.step else {
+            return Vec::new();
+        };
+        let identities = versions.iter().flat_map(|update| &update.identity);
+        identities.flat_map(Identity::sealed_secrets).collect()
+    }
+
+    fn secrets_mut(&mut self, _: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+        let RecoveryStep::MergeIdentities { versions, .. } = &mut self.step else {
+            return Vec::new();
+        };
+        let identities = versions.iter_mut().flat_map(|update| &mut update.identity);
+        identities.flat_map(identity_secrets).collect()
+    }
+}
+
+impl WithSecrets for command::CreateCustomKeyStore {
+    fn secrets(&self) -> Vec<&SealedMaterial> {
+        self.backend.secrets()
+    }
+
+    fn secrets_mut(
+        &mut self,
+        account: Option<AccountId>,
+    ) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+        key_store_secrets(account, self.store, self.backend.secrets_mut())
+    }
+}
+
+impl WithSecrets for command::UpdateCustomKeyStore {
+    fn secrets(&self) -> Vec<&SealedMaterial> {
+        self.changes.secrets().collect()
+    }
+
+    fn secrets_mut(
+        &mut self,
+        account: Option<AccountId>,
+    ) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+        key_store_secrets(account, self.store, self.changes.secrets_mut())
+    }
+}
+
+impl WithSecrets for command::ConnectCustomKeyStore {
+    fn secrets(&self) -> Vec<&SealedMaterial> {
+        self.next_password.iter().collect()
+    }
+
+    fn secrets_mut(
+        &mut self,
+        account: Option<AccountId>,
+    ) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+        key_store_secrets(account, self.store, &mut self.next_password)
+    }
+}
+
+impl WithSecrets for command::ResealSecrets {
+    fn secrets(&self) -> Vec<&SealedMaterial> {
+        let replacements = self.resealed.iter().flat_map(|group| &group.replacements);
+        replacements.map(|(_, new)| new).collect()
+    }
+
+    fn secrets_mut(&mut self, _: Option<AccountId>) -> Vec<(SecretBinding, &mut SealedMaterial)> {
+        // This command is rebuilt from the state instead of being modified.
+        Vec::new()
     }
 }
 

@@ -25,11 +25,12 @@ use std::sync::Arc;
 
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{
-    AccountId, ConnectionError, KeyState, KeyStoreId, KeyStoreType, Origin, SealedMaterial,
-    XksProxyConnectivity,
+    AccountId, ConnectionError, KeySpec, KeyState, KeyStoreId, KeyStoreType, KeyUsage, Origin,
+    SealedMaterial, XksProxyConnectivity,
 };
 
 use crate::authorization::access::Call;
+use crate::command::{CreateKey, CreateKeyInStore};
 use crate::operations::lifecycle;
 use crate::records::key_store::{
     BackingKeyLink, KeyStore, KeyStoreBackend, KeyStoreChanges, KeyStoreConnection, KeyStoreRef,
@@ -408,17 +409,22 @@ pub(crate) fn record_attempt_result(
     Ok(vec![Event::KeyStoreConnectionChanged { store }])
 }
 
-/// Decides CreateKey in a custom key store. `external_key_id` identifies the backing key in an external key store, and
-/// the proposing node has validated it.
-pub(crate) fn create_key(
-    call: Call<'_>,
-    new: lifecycle::NewKey<'_>,
-    store_id: KeyStoreId,
-    external_key_id: Option<&str>,
-) -> Outcome {
-    let (state, account, key_id) = (call.state, call.caller.account, new.id);
-    let origin = new.origin;
-    let mut events = lifecycle::create(call, new)?;
+/// Decides CreateKey in a custom key store.
+pub(crate) fn create_key(call: Call<'_>, new: &CreateKeyInStore) -> Outcome {
+    let (state, account) = (call.state, call.caller.account);
+    let (key_id, origin, store_id) = (new.key, new.origin, new.store);
+    let key = CreateKey {
+        key: key_id,
+        spec: KeySpec::SymmetricDefault,
+        usage: KeyUsage::EncryptDecrypt,
+        origin,
+        description: new.description.clone(),
+        policy: new.policy.clone(),
+        bypass_lockout_check: new.bypass_lockout_check,
+        tags: new.tags.clone(),
+        material: Some(new.material.clone()),
+    };
+    let mut events = lifecycle::create(call, &key)?;
     state.require(Feature::KeyStores)?;
     let store = KeyStoreRef {
         account,
@@ -428,7 +434,7 @@ pub(crate) fn create_key(
         return Err(Refusal::NoSuchKeyStore { store: store_id });
     };
     // In an HSM, the backing key is named after the KMS key's ID.
-    let backing_key_name = match (store.kind(), origin, external_key_id) {
+    let backing_key_name = match (store.kind(), origin, new.external.as_deref()) {
         (KeyStoreType::Cloudhsm, Origin::AwsCloudhsm, None) => key_id.to_string(),
         (KeyStoreType::External, Origin::ExternalKeyStore, Some(external_key_id)) => {
             external_key_id.to_owned()

@@ -16,6 +16,7 @@ use keyrum_types::{
 };
 
 use crate::authorization::access::{Call, Permitted};
+use crate::command::CreateKey;
 use crate::operations::{grant, import, key_state, key_store, policy, tag};
 use crate::records::row::{Row, RowName};
 use crate::{
@@ -39,35 +40,22 @@ pub const TICK_ALIASES_MAX: usize = 1024;
 /// is always deleted, with up to [`GRANTS_PER_KEY_MAX`](crate::GRANTS_PER_KEY_MAX) grants.
 pub const TICK_GRANTS_MAX: usize = 8192;
 
-/// The parameters of a CreateKey command.
-pub(crate) struct NewKey<'c> {
-    pub(crate) id: KeyId,
-    pub(crate) spec: KeySpec,
-    pub(crate) usage: KeyUsage,
-    pub(crate) origin: Origin,
-    pub(crate) description: &'c str,
-    pub(crate) policy: Option<&'c str>,
-    pub(crate) bypass_lockout_check: bool,
-    pub(crate) tags: &'c [(String, String)],
-    pub(crate) material: Option<&'c MaterialVersion>,
-}
-
 /// Decides CreateKey.
 ///
 /// This does not check that the key's spec and usage are compatible, because existing logs contain incompatible
 /// combinations and must replay with the same result. The `service` crate checks that before it generates key material.
-pub(crate) fn create(call: Call<'_>, new: NewKey<'_>) -> Outcome {
+pub(crate) fn create(call: Call<'_>, new: &CreateKey) -> Outcome {
     let _permit = call.permit_account()?;
     let account = call.caller.account;
     let key = KeyRef {
         account,
-        id: new.id,
+        id: new.key,
     };
     if !new.tags.is_empty() {
         let arn = call.state.key_arn(key);
         let _permit = call.permit_implied_action("TagResource", &arn)?;
     }
-    if new.id.is_multi_region() {
+    if new.key.is_multi_region() {
         call.permit_service_linked_role()?;
     }
     // Generated IDs are random, so a duplicate is a second command for the same key, not a collision.
@@ -75,8 +63,8 @@ pub(crate) fn create(call: Call<'_>, new: NewKey<'_>) -> Outcome {
         return Err(Refusal::KeyExists { key });
     }
     let accept = |text| policy::accept(&call, key, text, new.bypass_lockout_check);
-    let policy = new.policy.map(accept).transpose()?;
-    let tags = tag::validate(new.tags)?;
+    let policy = new.policy.as_deref().map(accept).transpose()?;
+    let tags = tag::validate(&new.tags)?;
     tag::check_count(tags.len())?;
     if call.state.key_count(account) >= KEYS_PER_ACCOUNT_MAX {
         return Err(Refusal::TooManyKeys {
@@ -85,13 +73,13 @@ pub(crate) fn create(call: Call<'_>, new: NewKey<'_>) -> Outcome {
     }
     let is_import = new.origin == Origin::External && call.state.has(Feature::CreateWithImport);
     let (generated, imported) = match is_import {
-        true => (None, new.material),
-        false => (new.material, None),
+        true => (None, new.material.as_ref()),
+        false => (new.material.as_ref(), None),
     };
     let created = Event::KeyCreated {
         key: Key {
             account,
-            id: new.id,
+            id: new.key,
             spec: new.spec,
             usage: new.usage,
             origin: new.origin,
@@ -99,10 +87,13 @@ pub(crate) fn create(call: Call<'_>, new: NewKey<'_>) -> Outcome {
                 Some(_) => KeyState::Enabled,
                 None => KeyState::PendingImport,
             },
-            multi_region: new.id.is_multi_region().then_some(MultiRegionRole::Primary),
+            multi_region: new
+                .key
+                .is_multi_region()
+                .then_some(MultiRegionRole::Primary),
             created: call.at,
             deletion: None,
-            description: new.description.into(),
+            description: new.description.as_str().into(),
             policy: policy.map(StoredPolicy::from),
             tags,
             materials: generated.cloned().into_iter().collect(),

@@ -9,24 +9,16 @@
 
 use std::collections::BTreeMap;
 
-use keyrum_types::{AliasName, KeyId, KeySpec, KeyState, KeyUsage, Origin, RotationDays};
+use keyrum_types::{KeySpec, KeyState, KeyUsage, Origin, RotationDays};
 
 use crate::authorization::access::Call;
-use crate::{Event, Key, KeyRef, MaterialVersion, Outcome, Refusal};
-
-/// The parameters of a `CreateManagedKey` command.
-pub(crate) struct NewManagedKey<'c> {
-    pub(crate) alias: &'c AliasName,
-    pub(crate) id: KeyId,
-    pub(crate) description: &'c str,
-    pub(crate) policy: &'c str,
-    pub(crate) material: &'c MaterialVersion,
-}
+use crate::command::CreateManagedKey;
+use crate::{Event, Key, KeyRef, Outcome, Refusal};
 
 /// Decides `CreateManagedKey`. Does nothing if the alias already exists, so concurrent requests create only one key.
 /// AWS managed keys do not count toward the account's key quota.
-pub(crate) fn create(call: Call<'_>, new: NewManagedKey<'_>) -> Outcome {
-    let alias = call.permit_alias(new.alias)?.name;
+pub(crate) fn create(call: Call<'_>, new: &CreateManagedKey) -> Outcome {
+    let alias = call.permit_alias(&new.alias)?.name;
     if !alias.is_aws_reserved() {
         return Err(Refusal::NoSuchAlias {
             alias: alias.clone(),
@@ -37,7 +29,7 @@ pub(crate) fn create(call: Call<'_>, new: NewManagedKey<'_>) -> Outcome {
     }
     let key = KeyRef {
         account: call.caller.account,
-        id: new.id,
+        id: new.key,
     };
     if call.state.key(key).is_some() {
         return Err(Refusal::KeyExists { key });
@@ -55,8 +47,8 @@ pub(crate) fn create(call: Call<'_>, new: NewManagedKey<'_>) -> Outcome {
                 multi_region: None,
                 created: call.at,
                 deletion: None,
-                description: new.description.into(),
-                policy: Some(new.policy.into()),
+                description: new.description.as_str().into(),
+                policy: Some(new.policy.as_str().into()),
                 tags: BTreeMap::new(),
                 materials: vec![new.material.clone()],
             },

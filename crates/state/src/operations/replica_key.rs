@@ -6,21 +6,13 @@ use std::sync::Arc;
 use keyrum_types::{KeyState, MultiRegionRole, Region};
 
 use crate::authorization::access::Call;
+use crate::command::ReplicateKey;
 use crate::event::FamilyChange;
 use crate::multi_region::{family_changed, family_of, require_not_creating, require_not_moving};
 use crate::operations::policy;
 use crate::operations::rotation_steps::rotation_of;
 use crate::records::family::{Message, ReplicaSettings, RosterEntry, Transition};
 use crate::{Feature, Key, KeyRef, Outcome, Refusal};
-
-/// The parameters of a ReplicateKey command.
-pub(crate) struct NewReplica<'c> {
-    pub(crate) region: &'c Region,
-    pub(crate) description: &'c str,
-    pub(crate) policy: Option<&'c str>,
-    pub(crate) bypass_lockout_check: bool,
-    pub(crate) tags: &'c [(String, String)],
-}
 
 pub(crate) fn require_enabled(key: &Key) -> Result<(), Refusal> {
     match key.state {
@@ -33,13 +25,14 @@ pub(crate) fn require_enabled(key: &Key) -> Result<(), Refusal> {
 }
 
 /// Decides ReplicateKey: adds the replica to the roster, and sends the new record to all replicas.
-pub(crate) fn replicate(call: &Call<'_>, key: KeyRef, replica: &NewReplica<'_>) -> Outcome {
+pub(crate) fn replicate(call: &Call<'_>, replica: &ReplicateKey) -> Outcome {
+    let (key, region) = (replica.key, &replica.region);
     let target = call.permit_key(key)?;
     // Every Region has the same identities and identity policies, so the replica Region's checks can be made here.
-    let _permit = call.permit_in_region(replica.region, "CreateKey", "*")?;
+    let _permit = call.permit_in_region(region, "CreateKey", "*")?;
     if !replica.tags.is_empty() {
-        let arn = call.state.key_arn_in(replica.region, key);
-        let _permit = call.permit_in_region(replica.region, "TagResource", &arn)?;
+        let arn = call.state.key_arn_in(region, key);
+        let _permit = call.permit_in_region(region, "TagResource", &arn)?;
     }
     let primary_key = target.key();
     require_not_moving(call.state, primary_key)?;
@@ -51,11 +44,11 @@ pub(crate) fn replicate(call: &Call<'_>, key: KeyRef, replica: &NewReplica<'_>) 
     }
     let own_region = call.state.region();
     // A replica cannot be created in the primary's own Region.
-    if replica.region == own_region {
+    if region == own_region {
         return Err(Refusal::ReplicaInPrimaryRegion { key });
     }
-    if call.state.is_removed(replica.region) {
-        let region = replica.region.clone();
+    if call.state.is_removed(region) {
+        let region = region.clone();
         return Err(Refusal::RegionRemoved { region });
     }
     if call.state.has(Feature::KeyStateErrorFirst) {
@@ -63,17 +56,17 @@ pub(crate) fn replicate(call: &Call<'_>, key: KeyRef, replica: &NewReplica<'_>) 
         require_enabled(primary_key)?;
     }
     let mut family = family_of(call.state, primary_key);
-    if family.roster.contains_key(replica.region) {
+    if family.roster.contains_key(region) {
         return Err(Refusal::ReplicaExists {
             key,
-            region: replica.region.clone(),
+            region: region.clone(),
         });
     }
     // The original rules check the key state only at this point.
     require_enabled(primary_key)?;
     let accept = |text| policy::accept(call, key, text, replica.bypass_lockout_check);
-    let policy = replica.policy.map(accept).transpose()?;
-    let tags = crate::operations::tag::validate(replica.tags)?;
+    let policy = replica.policy.as_deref().map(accept).transpose()?;
+    let tags = crate::operations::tag::validate(&replica.tags)?;
     crate::operations::tag::check_count(tags.len())?;
 
     // All checks have passed. Add the replica to the roster under a new stamp.
@@ -82,19 +75,19 @@ pub(crate) fn replicate(call: &Call<'_>, key: KeyRef, replica: &NewReplica<'_>) 
         incarnation: family.stamp,
         confirmed: Default::default(),
         initial_settings: Some(Arc::new(ReplicaSettings {
-            description: replica.description.to_owned(),
+            description: replica.description.clone(),
             policy: policy.map(Arc::from),
             tags,
         })),
     };
-    Arc::make_mut(&mut family.roster).insert(replica.region.clone(), entry);
+    Arc::make_mut(&mut family.roster).insert(region.clone(), entry);
     let change = FamilyChange::ReplicaAdded {
-        region: replica.region.clone(),
+        region: region.clone(),
     };
     let records = family.record_messages(primary_key, &rotation_of(call.state, key), own_region);
     let messages = records.into_iter().map(|(to, record)| {
         // The new replica's Region gets the record together with the creation date that ReplicateKey returns.
-        let record = match call.state.has(Feature::ReplicaCreationDate) && to == *replica.region {
+        let record = match call.state.has(Feature::ReplicaCreationDate) && to == *region {
             true => record.with_creation_date(call.at),
             false => record,
         };

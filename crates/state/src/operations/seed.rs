@@ -9,34 +9,22 @@ use keyrum_types::{
     KeySpec, KeyState, KeyUsage, MultiRegionRole, Origin, RotationKind, UnixMillis,
 };
 
+use crate::command::SeedKey;
 use crate::operations::lifecycle::{KEYS_PER_ACCOUNT_MAX, first_import};
 use crate::operations::{policy, tag};
 use crate::{
     AutomaticRotation, Event, Key, KeyRef, MaterialVersion, Outcome, Refusal, State, StoredPolicy,
 };
 
-/// The parameters of a `SeedKey` command.
-pub(crate) struct Seed<'c> {
-    pub(crate) key: KeyRef,
-    pub(crate) spec: KeySpec,
-    pub(crate) usage: KeyUsage,
-    pub(crate) origin: Origin,
-    pub(crate) description: &'c str,
-    pub(crate) policy: Option<&'c str>,
-    pub(crate) tags: &'c [(String, String)],
-    pub(crate) materials: &'c [MaterialVersion],
-    pub(crate) rotation: Option<AutomaticRotation>,
-}
-
 /// Decides `SeedKey`.
-pub(crate) fn create(state: &State, seed: &Seed<'_>, at: UnixMillis) -> Outcome {
+pub(crate) fn create(state: &State, seed: &SeedKey, at: UnixMillis) -> Outcome {
     let (key, spec, origin) = (seed.key, seed.spec, seed.origin);
     if state.key(key).is_some() {
         return Err(Refusal::KeyExists { key });
     }
     let accept = |text| policy::accept_seeded(state, key, text);
-    let policy = seed.policy.map(accept).transpose()?;
-    let tags = tag::validate(seed.tags)?;
+    let policy = seed.policy.as_deref().map(accept).transpose()?;
+    let tags = tag::validate(&seed.tags)?;
     tag::check_count(tags.len())?;
     if state.key_count(key.account) >= KEYS_PER_ACCOUNT_MAX {
         return Err(Refusal::TooManyKeys {
@@ -69,7 +57,7 @@ pub(crate) fn create(state: &State, seed: &Seed<'_>, at: UnixMillis) -> Outcome 
             multi_region: key.id.is_multi_region().then_some(MultiRegionRole::Primary),
             created: at,
             deletion: None,
-            description: seed.description.into(),
+            description: seed.description.as_str().into(),
             policy: policy.map(StoredPolicy::from),
             tags,
             materials: first.filter(|_| !external).cloned().into_iter().collect(),

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use keyrum_types::{Fingerprint, NodeId, Region, SealedMaterial, UnixMillis};
+use keyrum_types::{Fingerprint, MaterialId, NodeId, Region, SealedMaterial, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 use crate::records::identity::IdentityName;
@@ -99,4 +99,13 @@ pub enum SecretLocation {
     Identity(IdentityName),
     /// A custom key store.
     KeyStore(KeyStoreRef),
+}
+
+/// The context that a sealed secret is cryptographically bound to. Unsealing fails with any other binding.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SecretBinding {
+    /// One version of a key's material.
+    Material(KeyRef, MaterialId),
+    /// A secret of an identity or a custom key store, by the secret's name.
+    Identity(String),
 }

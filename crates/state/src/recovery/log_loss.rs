@@ -17,7 +17,7 @@ use keyrum_types::Region;
 
 use crate::records::recovery::{LogLoss, RecoveryStep};
 use crate::records::row::{Row, RowName};
-use crate::{Command, Feature, State};
+use crate::{Command, Feature, State, command};
 
 /// The number of revisions that the identities' home Region, which assigns them, skips after a loss below
 /// [`Feature::SingleIdentityHistory`]. Later changes thus rank above all lost ones.
@@ -31,8 +31,8 @@ pub fn log_loss_commands(others: BTreeSet<Region>) -> [Command; 2] {
         Feature::IdentityMerge.level(),
     );
     [
-        Command::Recover { step },
-        Command::RaiseFeatureLevel { level },
+        Command::Recover(command::Recover { step }),
+        Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level }),
     ]
 }
 

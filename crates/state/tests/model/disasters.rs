@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
 use keyrum_state::recovery::{FamilyStep, KeyQuery, RecoveryStep, RepairPlan, RepairPlanner};
-use keyrum_state::{Command, FEATURE_LEVEL_SUPPORTED, Feature, State};
+use keyrum_state::{Command, FEATURE_LEVEL_SUPPORTED, Feature, State, command};
 use keyrum_types::{KeyState, MaterialId, Origin, Region};
 use stateright::{Checker, Model, Property};
 
@@ -124,7 +124,7 @@ fn planned_steps(world: &World) -> BTreeMap<Region, FamilyStep> {
 
 fn apply_step(world: &mut World, index: usize, step: FamilyStep) {
     let step = RecoveryStep::Families([(key_ref(), step)].into());
-    world.propose_internal(index, Command::Recover { step });
+    world.propose_internal(index, Command::Recover(command::Recover { step }));
 }
 
 /// Returns the material that any remaining Region holds.
@@ -167,17 +167,18 @@ impl RecoveryModel {
                 let (received, acknowledged) = (theirs.cursor, theirs.delivered.max(own.cursor));
                 world.propose_internal(
                     index,
-                    Command::ResumeChannel {
+                    Command::ResumeChannel(command::ResumeChannel {
                         with: region(peer),
                         received,
                         acknowledged,
-                    },
+                    }),
                 );
             }
             // The old procedure only resends the family's record to the victim.
             if self.disaster == Disaster::LogLossWithoutReconciliation {
                 let (to, keys) = (region(self.victim), vec![key_ref()]);
-                world.propose_internal(other, Command::ResendKeys { to, keys });
+                world
+                    .propose_internal(other, Command::ResendKeys(command::ResendKeys { to, keys }));
             }
         }
     }
@@ -302,9 +303,9 @@ impl Model for RecoveryModel {
                 let (region, first) = (region(self.victim), region(index));
                 world.propose_internal(
                     index,
-                    Command::Recover {
+                    Command::Recover(command::Recover {
                         step: RecoveryStep::RemoveRegion { region, first },
-                    },
+                    }),
                 );
             }
             Action::Repair(index) => {

@@ -12,7 +12,7 @@ use std::fmt;
 use keyrum_state::codec::{StateDecoder, encode_state};
 use keyrum_state::{
     AwaitedImport, Caller, Command, FEATURE_LEVEL_SUPPORTED, ImportTerms, Key, KeyRef,
-    MaterialVersion, Message, Proposal, RequestId, State, apply,
+    MaterialVersion, Message, Proposal, RequestId, State, apply, command,
 };
 use keyrum_types::{
     AccountId, ImportType, KeyId, KeySpec, KeyState, KeyUsage, MaterialId, MultiRegionRole, NodeId,
@@ -297,13 +297,16 @@ impl World {
             fingerprint: 0,
         };
         for index in 0..REGIONS.len() {
-            assert!(world.propose_internal(index, Command::RaiseFeatureLevel { level }));
+            assert!(world.propose_internal(
+                index,
+                Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level })
+            ));
         }
         // Create the primary, and then each replica. Imported material must be imported into every member.
         let created = world.propose(
             0,
             Some(caller()),
-            Command::CreateKey {
+            Command::CreateKey(command::CreateKey {
                 key: key_ref().id,
                 spec: KeySpec::SymmetricDefault,
                 usage: KeyUsage::EncryptDecrypt,
@@ -313,7 +316,7 @@ impl World {
                 bypass_lockout_check: false,
                 tags: vec![],
                 material: (origin != Origin::External).then(|| material(1)),
-            },
+            }),
         );
         assert!(created);
         let imported = origin == Origin::External;
@@ -391,50 +394,54 @@ impl World {
     fn apply_request(&mut self, index: usize, request: Request) -> bool {
         let key = key_ref();
         let command = match request {
-            Request::Replicate(to) => Command::ReplicateKey {
+            Request::Replicate(to) => Command::ReplicateKey(command::ReplicateKey {
                 key,
                 region: region(to),
                 description: String::new(),
                 policy: None,
                 bypass_lockout_check: false,
                 tags: vec![],
-            },
-            Request::Move(to) => Command::UpdatePrimaryRegion {
+            }),
+            Request::Move(to) => Command::UpdatePrimaryRegion(command::UpdatePrimaryRegion {
                 key,
                 to: region(to),
-            },
-            Request::Schedule => Command::ScheduleKeyDeletion {
+            }),
+            Request::Schedule => Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion {
                 key,
                 wait: WaitingDays::new(7).unwrap(),
-            },
-            Request::Cancel => Command::CancelKeyDeletion { key },
-            Request::Disable => Command::DisableKey { key },
-            Request::Enable => Command::EnableKey { key },
+            }),
+            Request::Cancel => Command::CancelKeyDeletion(command::CancelKeyDeletion { key }),
+            Request::Disable => Command::DisableKey(command::DisableKey { key }),
+            Request::Enable => Command::EnableKey(command::EnableKey { key }),
             Request::Rotate => {
                 self.material_count += 1;
-                Command::RotateKeyOnDemand {
+                Command::RotateKeyOnDemand(command::RotateKeyOnDemand {
                     key,
                     material: material(self.material_count),
-                }
+                })
             }
-            Request::ImportNew(version) | Request::Import(version) => Command::ImportKeyMaterial {
-                key,
-                material: material(version),
-                terms: ImportTerms {
-                    import_type: matches!(request, Request::ImportNew(_))
-                        .then_some(ImportType::New),
-                    ..ImportTerms::default()
-                },
-            },
-            Request::DeleteImport(version) => Command::DeleteImportedKeyMaterial {
-                key,
-                material: Some(material(version).id),
-            },
-            Request::Policy => Command::PutKeyPolicy {
+            Request::ImportNew(version) | Request::Import(version) => {
+                Command::ImportKeyMaterial(command::ImportKeyMaterial {
+                    key,
+                    material: material(version),
+                    terms: ImportTerms {
+                        import_type: matches!(request, Request::ImportNew(_))
+                            .then_some(ImportType::New),
+                        ..ImportTerms::default()
+                    },
+                })
+            }
+            Request::DeleteImport(version) => {
+                Command::DeleteImportedKeyMaterial(command::DeleteImportedKeyMaterial {
+                    key,
+                    material: Some(material(version).id),
+                })
+            }
+            Request::Policy => Command::PutKeyPolicy(command::PutKeyPolicy {
                 key,
                 policy: POLICY.to_owned(),
                 bypass_lockout_check: false,
-            },
+            }),
         };
         self.propose(index, Some(caller()), command)
     }
@@ -448,10 +455,10 @@ impl World {
             let to = region(to);
             self.propose_internal(
                 from,
-                Command::Delivered {
+                Command::Delivered(command::Delivered {
                     to,
                     through: message_number,
-                },
+                }),
             );
         }
     }
@@ -488,11 +495,11 @@ impl World {
         let from = region(from);
         self.propose_internal(
             to,
-            Command::Deliver {
+            Command::Deliver(command::Deliver {
                 from,
                 after,
                 messages,
-            },
+            }),
         )
     }
 
@@ -520,8 +527,11 @@ impl World {
                     .next_due()
                     .expect("`steps` offers `Expire` only if something is scheduled");
                 let by_ms = due.0.saturating_sub(state.clock().0);
-                next.propose_internal(index, Command::AdvanceClock { by_ms });
-                next.propose_internal(index, Command::Tick);
+                next.propose_internal(
+                    index,
+                    Command::AdvanceClock(command::AdvanceClock { by_ms }),
+                );
+                next.propose_internal(index, Command::Tick(command::Tick));
             }
             Step::Deliver(from, to) => next.deliver_next(from, to, Ack::Arrives, flaw),
             Step::DeliverWithoutAck(from, to) => {
@@ -549,7 +559,10 @@ impl World {
                 let to = region(to);
                 let queued = next.regions[from].outbox(&to);
                 let numbers = queued.map(|(number, _)| number).collect();
-                next.propose_internal(from, Command::DeferMessages { to, numbers });
+                next.propose_internal(
+                    from,
+                    Command::DeferMessages(command::DeferMessages { to, numbers }),
+                );
             }
         }
         next.fingerprint = fingerprint::of(&next);

@@ -5,14 +5,19 @@ use keyrum_authz::MalformedPolicy;
 use keyrum_state::codec::{decode_proposal, encode_proposal};
 use keyrum_state::{
     Account, Caller, Command, Feature, GrantPrincipal, GrantTerms, Identity, KeyRef, NoConditions,
-    Outcome, Proposal, Refusal, RequestId, State, apply_command, permit_key,
+    Outcome, Proposal, Refusal, RequestId, State, apply_command, command, permit_key,
 };
 use keyrum_types::{GrantOperation, KeySpec, KeyUsage, Origin, UnixMillis};
 
 use crate::script::{account, caller, grant_id, key_id, material};
 
 fn raise_level(state: &mut State, level: u32) {
-    run(state, None, &Command::RaiseFeatureLevel { level }).unwrap();
+    run(
+        state,
+        None,
+        &Command::RaiseFeatureLevel(command::RaiseFeatureLevel { level }),
+    )
+    .unwrap();
 }
 
 /// Returns the state of a new Region at feature level 8.
@@ -41,7 +46,7 @@ fn create_key(number: u64, resource: &str, statements: &str) -> Command {
         r#"{{"Effect":"Allow","Principal":{{"AWS":"{}"}},"Action":"kms:*","Resource":"{resource}"}}"#,
         caller(1).arn
     );
-    Command::CreateKey {
+    Command::CreateKey(command::CreateKey {
         key: key(number).id,
         spec: KeySpec::SymmetricDefault,
         usage: KeyUsage::EncryptDecrypt,
@@ -53,7 +58,7 @@ fn create_key(number: u64, resource: &str, statements: &str) -> Command {
         bypass_lockout_check: false,
         tags: Vec::new(),
         material: Some(material(number)),
-    }
+    })
 }
 
 /// Catches a logged CreateKey that no longer replays, a stored policy that stops working, and a new policy whose Deny
@@ -115,11 +120,11 @@ fn policies_and_grants_move_to_the_correct_partition() {
         operations: vec![GrantOperation::Decrypt],
         constraints: Default::default(),
     };
-    let grant = Command::CreateGrant {
+    let grant = Command::CreateGrant(command::CreateGrant {
         key: key(1),
         grant: grant_id(1),
         terms,
-    };
+    });
     run(&mut state, Some(&root_in_old_partition), &grant).unwrap();
     raise_level(&mut state, Feature::Organizations.level());
     assert_eq!(state.digest(), state.recompute_digest());
@@ -134,15 +139,17 @@ fn policies_and_grants_move_to_the_correct_partition() {
 /// Catches an organization that is lost in the log, or logged before every node can decode it.
 #[test]
 fn an_organization_needs_level_nine_and_survives_encoding() {
-    let put = |organization: &str| Command::PutIdentity {
-        identity: Identity::Account(Account {
-            account: account(1),
-            alias: None,
-            access_keys: Vec::new(),
-            created: UnixMillis(0),
-            organization: Some(organization.to_owned()),
-        }),
-        expected: None,
+    let put = |organization: &str| {
+        Command::PutIdentity(command::PutIdentity {
+            identity: Identity::Account(Account {
+                account: account(1),
+                alias: None,
+                access_keys: Vec::new(),
+                created: UnixMillis(0),
+                organization: Some(organization.to_owned()),
+            }),
+            expected: None,
+        })
     };
     let mut state = state_at_level_eight("us-east-1");
     let too_low = Err(Refusal::FeatureLevelTooLow {

@@ -9,7 +9,7 @@ use keyrum_state::{
     Account, AutomaticRotation, Command, DomainKeyConfirmation, DueRotation, Feature,
     GrantConstraints, GrantPrincipal, GrantTerms, Identity, IdentityName, ImportTerms, KeyRef,
     KeyUse, LastUse, MaterialVersion, Proposal, RequestId, ResealedSecrets, Role, SecretLocation,
-    SessionKey, State, User,
+    SessionKey, State, User, command,
 };
 use keyrum_types::{
     AliasName, CryptographicOperation, Fingerprint, GrantOperation, ImportType, KeyId, KeySpec,
@@ -125,25 +125,25 @@ impl ProposalGenerator {
         let command = self.command(kind % KINDS, a, b);
         let is_internal = matches!(
             command,
-            Command::Tick
-                | Command::AdvanceClock { .. }
-                | Command::ConfirmClock { .. }
-                | Command::RaiseFeatureLevel { .. }
-                | Command::RotateKeys { .. }
-                | Command::RecordKeyUses { .. }
-                | Command::SeedKey { .. }
-                | Command::PutIdentity { .. }
-                | Command::DeleteIdentity { .. }
-                | Command::ShareIdentities { .. }
-                | Command::AnnounceDomainKey { .. }
-                | Command::ConfirmDomainKey { .. }
-                | Command::ActivateDomainKey { .. }
-                | Command::AbandonDomainKey { .. }
-                | Command::ResealSecrets { .. }
-                | Command::WithdrawDomainKey { .. }
-                | Command::DestroyDomainKey { .. }
-                | Command::FinishKeyStoreAttempt { .. }
-                | Command::FinishBackingKeyCleanup { .. }
+            Command::Tick(command::Tick)
+                | Command::AdvanceClock(_)
+                | Command::ConfirmClock(_)
+                | Command::RaiseFeatureLevel(_)
+                | Command::RotateKeys(_)
+                | Command::RecordKeyUses(_)
+                | Command::SeedKey(_)
+                | Command::PutIdentity(_)
+                | Command::DeleteIdentity(_)
+                | Command::ShareIdentities(_)
+                | Command::AnnounceDomainKey(_)
+                | Command::ConfirmDomainKey(_)
+                | Command::ActivateDomainKey(_)
+                | Command::AbandonDomainKey(_)
+                | Command::ResealSecrets(_)
+                | Command::WithdrawDomainKey(_)
+                | Command::DestroyDomainKey(_)
+                | Command::FinishKeyStoreAttempt(_)
+                | Command::FinishBackingKeyCleanup(_)
         );
         let has_wrong_caller = b == 255;
         // A client's command has a caller and an internal command has none, unless `has_wrong_caller` reverses that.
@@ -215,7 +215,7 @@ impl ProposalGenerator {
                         id: numbered_key_id(number),
                     });
                 }
-                Command::CreateKey {
+                Command::CreateKey(command::CreateKey {
                     key: numbered_key_id(number),
                     spec,
                     usage,
@@ -229,56 +229,56 @@ impl ProposalGenerator {
                     bypass_lockout_check: a.is_multiple_of(3),
                     tags: if b.is_multiple_of(4) { tags } else { vec![] },
                     material: (!is_external).then(|| material(a.into())),
-                }
+                })
             }
-            5..=6 => Command::EnableKey { key },
-            7 => Command::DisableKey { key },
-            8..=9 => Command::ScheduleKeyDeletion {
+            5..=6 => Command::EnableKey(command::EnableKey { key }),
+            7 => Command::DisableKey(command::DisableKey { key }),
+            8..=9 => Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion {
                 key,
                 wait: WaitingDays::new(7 + i64::from(b % 24)).unwrap(),
-            },
-            10 => Command::CancelKeyDeletion { key },
-            11 => Command::UpdateKeyDescription {
+            }),
+            10 => Command::CancelKeyDeletion(command::CancelKeyDeletion { key }),
+            11 => Command::UpdateKeyDescription(command::UpdateKeyDescription {
                 key,
                 description: text,
-            },
-            12..=13 => Command::CreateAlias { alias, target: key },
-            14..=15 => Command::UpdateAlias { alias, target: key },
-            16 => Command::DeleteAlias { alias },
-            17 => Command::TagResource { key, tags },
-            18 => Command::UntagResource {
+            }),
+            12..=13 => Command::CreateAlias(command::CreateAlias { alias, target: key }),
+            14..=15 => Command::UpdateAlias(command::UpdateAlias { alias, target: key }),
+            16 => Command::DeleteAlias(command::DeleteAlias { alias }),
+            17 => Command::TagResource(command::TagResource { key, tags }),
+            18 => Command::UntagResource(command::UntagResource {
                 key,
                 tag_keys: tags.into_iter().map(|(tag_key, _)| tag_key).collect(),
-            },
-            19 => Command::PutKeyPolicy {
+            }),
+            19 => Command::PutKeyPolicy(command::PutKeyPolicy {
                 key,
                 policy,
                 bypass_lockout_check: a.is_multiple_of(3),
-            },
-            20 => Command::Tick,
-            21 => Command::AdvanceClock {
+            }),
+            20 => Command::Tick(command::Tick),
+            21 => Command::AdvanceClock(command::AdvanceClock {
                 by_ms: u64::from(b % 12) * UnixMillis::DAY_MS / 2,
-            },
-            22 => Command::ConfirmClock {
+            }),
+            22 => Command::ConfirmClock(command::ConfirmClock {
                 clocks: (1..=3)
                     .map(|node| (node, self.now.plus_ms(node * u64::from(a))))
                     .collect(),
                 voters: 3,
-            },
-            23 if b.is_multiple_of(8) => Command::RaiseFeatureLevel {
+            }),
+            23 if b.is_multiple_of(8) => Command::RaiseFeatureLevel(command::RaiseFeatureLevel {
                 level: (b / 40).into(),
-            },
-            23 => Command::Tick,
-            24..=25 => Command::EnableKeyRotation {
+            }),
+            23 => Command::Tick(command::Tick),
+            24..=25 => Command::EnableKeyRotation(command::EnableKeyRotation {
                 key,
                 period: (!b.is_multiple_of(3))
                     .then(|| RotationDays::new(90 + i64::from(b % 4)).unwrap()),
-            },
-            26 => Command::DisableKeyRotation { key },
-            27..=28 => Command::RotateKeyOnDemand {
+            }),
+            26 => Command::DisableKeyRotation(command::DisableKeyRotation { key }),
+            27..=28 => Command::RotateKeyOnDemand(command::RotateKeyOnDemand {
                 key,
                 material: self.new_material(),
-            },
+            }),
             29 => {
                 let due = self.due.clone();
                 let mut rotations: Vec<_> = due
@@ -298,7 +298,7 @@ impl ProposalGenerator {
                         material: self.new_material(),
                     });
                 }
-                Command::RotateKeys { rotations }
+                Command::RotateKeys(command::RotateKeys { rotations })
             }
             30 => {
                 let use_after = |delay_ms: u8| KeyUse {
@@ -309,19 +309,19 @@ impl ProposalGenerator {
                         request: [a; 16],
                     },
                 };
-                Command::RecordKeyUses {
+                Command::RecordKeyUses(command::RecordKeyUses {
                     uses: vec![use_after(a), use_after(b)],
-                }
+                })
             }
             // Unlike kind 21, this advances the clock far enough for automatic rotations to become due.
-            31 => Command::AdvanceClock {
+            31 => Command::AdvanceClock(command::AdvanceClock {
                 by_ms: u64::from(b % 8) * 40 * UnixMillis::DAY_MS,
-            },
+            }),
             32..=36 => {
                 // Use few versions, so that they are reimported. About half of the terms are valid.
                 let version = material(u64::from(a % 5));
                 let expires = self.now.plus_days(u64::from(b % 16) * 30);
-                Command::ImportKeyMaterial {
+                Command::ImportKeyMaterial(command::ImportKeyMaterial {
                     key,
                     terms: ImportTerms {
                         import_type: match a % 3 {
@@ -334,12 +334,12 @@ impl ProposalGenerator {
                         description: (b.is_multiple_of(5)).then_some(text),
                     },
                     material: version,
-                }
+                })
             }
-            37 => Command::DeleteImportedKeyMaterial {
+            37 => Command::DeleteImportedKeyMaterial(command::DeleteImportedKeyMaterial {
                 key,
                 material: (!b.is_multiple_of(3)).then(|| material(u64::from(a % 5)).id),
-            },
+            }),
             38 => {
                 self.keys += 1;
                 let service = ["s3", "sqs", "ebs"][usize::from(a % 3)];
@@ -350,13 +350,13 @@ impl ProposalGenerator {
                     managed_key_policy(&region, owner, &alias, service)
                 });
                 let policy = managed_policy.unwrap_or(policy);
-                Command::CreateManagedKey {
+                Command::CreateManagedKey(command::CreateManagedKey {
                     alias,
                     key: single_region_key_id(self.keys),
                     description: text,
                     policy,
                     material: self.new_material(),
-                }
+                })
             }
             39 => {
                 self.keys += 1;
@@ -368,7 +368,7 @@ impl ProposalGenerator {
                 if external {
                     self.external.push(key);
                 }
-                Command::SeedKey {
+                Command::SeedKey(command::SeedKey {
                     key,
                     spec: KeySpec::SymmetricDefault,
                     usage: KeyUsage::EncryptDecrypt,
@@ -385,43 +385,43 @@ impl ProposalGenerator {
                         period: RotationDays::new(90 + i64::from(a)).unwrap(),
                         next: self.now.plus_days(b.into()),
                     }),
-                }
+                })
             }
             40..=42 | 45..=48 => {
                 self.grants += 1;
-                Command::CreateGrant {
+                Command::CreateGrant(command::CreateGrant {
                     key,
                     // Occasionally reuse the previous grant ID.
                     grant: grant_id(self.grants - u64::from(b.is_multiple_of(16))),
                     terms: grant_terms(a, b),
-                }
+                })
             }
-            43 => Command::RetireGrant {
+            43 => Command::RetireGrant(command::RetireGrant {
                 key,
                 grant: grant_id(self.grants.saturating_sub(u64::from(b % 8))),
-            },
-            44 => Command::RevokeGrant {
+            }),
+            44 => Command::RevokeGrant(command::RevokeGrant {
                 key,
                 grant: grant_id(self.grants.saturating_sub(u64::from(b % 8))),
-            },
-            49 => Command::RaiseFeatureLevel {
+            }),
+            49 => Command::RaiseFeatureLevel(command::RaiseFeatureLevel {
                 level: match a % 4 {
                     0 => Feature::Authorization.level(),
                     1 => Feature::DomainKeyRotation.level(),
                     2 => Feature::CorrectedEvaluation.level(),
                     _ => key_stores::LEVEL,
                 },
-            },
+            }),
             50..=53 => put_identity(a, b),
-            54 => Command::DeleteIdentity {
+            54 => Command::DeleteIdentity(command::DeleteIdentity {
                 name: identity_name(a, b),
                 expected: (b.is_multiple_of(5)).then(|| u64::from(b % 32)),
-            },
-            55 => Command::ShareIdentities {
+            }),
+            55 => Command::ShareIdentities(command::ShareIdentities {
                 with: ["us-east-1", "eu-west-1", "ap-south-1"][usize::from(b % 3)]
                     .parse()
                     .unwrap(),
-            },
+            }),
             56..=61 => domain_key_command(kind, key, a, b),
             FIRST_KEY_STORE_KIND.. => {
                 // The last kind of custom key store command creates a key, and so needs a new key ID.
@@ -457,10 +457,10 @@ fn single_region_key_id(number: u64) -> KeyId {
 /// Returns a command that puts or deletes one of a few identities.
 pub(crate) fn put_or_delete(delete: bool, a: u8, b: u8) -> Command {
     match delete {
-        true => Command::DeleteIdentity {
+        true => Command::DeleteIdentity(command::DeleteIdentity {
             name: identity_name(a, b),
             expected: None,
-        },
+        }),
         false => put_identity(a, b),
     }
 }
@@ -532,10 +532,10 @@ fn put_identity(a: u8, b: u8) -> Command {
             created,
         }),
     };
-    Command::PutIdentity {
+    Command::PutIdentity(command::PutIdentity {
         identity,
         expected: (b.is_multiple_of(5)).then(|| u64::from(b % 32)),
-    }
+    })
 }
 
 /// Returns grant terms with one of a few names, so that a name recurs with equal or different terms. Some terms are
@@ -569,12 +569,12 @@ fn domain_key_command(kind: u8, key: KeyRef, a: u8, b: u8) -> Command {
     let fingerprint = |version: u32| Fingerprint([version as u8; 8]);
     let nodes = || (1..=u64::from(b % 3)).collect();
     match kind {
-        56 => Command::AnnounceDomainKey {
+        56 => Command::AnnounceDomainKey(command::AnnounceDomainKey {
             version,
             fingerprint: fingerprint(version),
             first: fingerprint(1),
-        },
-        57 => Command::ConfirmDomainKey {
+        }),
+        57 => Command::ConfirmDomainKey(command::ConfirmDomainKey {
             version,
             fingerprint: fingerprint(version),
             node: u64::from(b % 2) + 1,
@@ -582,17 +582,19 @@ fn domain_key_command(kind: u8, key: KeyRef, a: u8, b: u8) -> Command {
                 true => DomainKeyConfirmation::Held,
                 false => DomainKeyConfirmation::Unneeded,
             },
-        },
-        58 => Command::ActivateDomainKey {
+        }),
+        58 => Command::ActivateDomainKey(command::ActivateDomainKey {
             version,
             members: nodes(),
-        },
-        59 if a.is_multiple_of(9) => Command::AbandonDomainKey { version },
-        59 => Command::WithdrawDomainKey { version },
-        60 => Command::DestroyDomainKey {
+        }),
+        59 if a.is_multiple_of(9) => {
+            Command::AbandonDomainKey(command::AbandonDomainKey { version })
+        }
+        59 => Command::WithdrawDomainKey(command::WithdrawDomainKey { version }),
+        60 => Command::DestroyDomainKey(command::DestroyDomainKey {
             version,
             members: nodes(),
-        },
+        }),
         _ => {
             // The generator does not know the key's stored ciphertext, so it offers three guesses. Version 0 stands for
             // test material that no version has sealed yet.
@@ -604,12 +606,12 @@ fn domain_key_command(kind: u8, key: KeyRef, a: u8, b: u8) -> Command {
                 }
             });
             let new = domain_key::sealed_under(version, &old[0]);
-            Command::ResealSecrets {
+            Command::ResealSecrets(command::ResealSecrets {
                 resealed: vec![ResealedSecrets {
                     location: SecretLocation::Key(key),
                     replacements: old.map(|old| (old, new.clone())).into(),
                 }],
-            }
+            })
         }
     }
 }

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_state::recovery::RecoveryStep;
-use keyrum_state::{Command, Feature, Identity, IdentityName};
+use keyrum_state::{Command, Feature, Identity, IdentityName, command};
 use keyrum_types::Region;
 use proptest::prelude::*;
 
@@ -70,22 +70,24 @@ fn access(test_region: &TestRegion) -> Access {
 }
 
 pub(crate) fn recover(test_region: &mut TestRegion, step: RecoveryStep) {
-    assert!(test_region.apply(Command::Recover { step }));
+    assert!(test_region.apply(Command::Recover(command::Recover { step })));
 }
 
 /// Returns a home Region with one account, and two Regions that have received it.
 pub(crate) fn cluster(level: u32) -> (TestRegion, [TestRegion; 2]) {
     let mut home = TestRegion::new("us-east-1", level);
     let identity = parse_identity(&["account", "1"], &|_| None, Vec::new());
-    assert!(home.apply(Command::PutIdentity {
+    assert!(home.apply(Command::PutIdentity(command::PutIdentity {
         identity,
         expected: None
-    }));
+    })));
     let others = ["eu-west-1", "ap-south-1"].map(|name| {
         let mut other = TestRegion::new(name, level);
-        assert!(home.apply(Command::ShareIdentities {
-            with: region(&other)
-        }));
+        assert!(
+            home.apply(Command::ShareIdentities(command::ShareIdentities {
+                with: region(&other)
+            }))
+        );
         deliver_all(&mut home, &mut other);
         other
     });
@@ -116,17 +118,17 @@ pub(crate) fn merge(home: &mut TestRegion, from: &TestRegion) {
 /// the last message that the receiver has applied.
 fn reconnect(home: &mut TestRegion, other: &mut TestRegion) {
     let received = other.state.channel(&region(home)).cursor;
-    assert!(home.apply(Command::ResumeChannel {
+    assert!(home.apply(Command::ResumeChannel(command::ResumeChannel {
         with: region(other),
         received,
         acknowledged: 0
-    }));
+    })));
     let acknowledged = home.state.channel(&region(other)).delivered;
-    assert!(other.apply(Command::ResumeChannel {
+    assert!(other.apply(Command::ResumeChannel(command::ResumeChannel {
         with: region(home),
         received: 0,
         acknowledged
-    }));
+    })));
     deliver_all(home, other);
 }
 
@@ -187,14 +189,14 @@ impl Operator {
         let [had, has] = [&before, &after]
             .map(|identity| identity.iter().flat_map(access_of).collect::<Access>());
         assert!(home.apply(match after {
-            Some(identity) => Command::PutIdentity {
+            Some(identity) => Command::PutIdentity(command::PutIdentity {
                 identity,
                 expected: None
-            },
-            None => Command::DeleteIdentity {
+            }),
+            None => Command::DeleteIdentity(command::DeleteIdentity {
                 name: name.clone(),
                 expected: None
-            },
+            }),
         }));
         let revision = home.state.identity_update(&name).unwrap().revision;
         let revoked = self.revoked.entry(name).or_default();
@@ -330,9 +332,11 @@ fn an_upgrade_replicates_earlier_deletions() {
     operator.change(&mut home, CREATE_OR_DELETE_USER, ADA);
     operator.change(&mut home, CREATE_OR_DELETE_USER, ADA);
     let upgrade = |test_region: &mut TestRegion| {
-        assert!(test_region.apply(Command::RaiseFeatureLevel {
-            level: Feature::IdentityMerge.level()
-        }))
+        assert!(
+            test_region.apply(Command::RaiseFeatureLevel(command::RaiseFeatureLevel {
+                level: Feature::IdentityMerge.level()
+            }))
+        )
     };
     let has_tombstone = |test_region: &TestRegion| {
         test_region
@@ -398,10 +402,10 @@ fn a_new_home_merges_versions_from_both_sides_of_a_loss() {
 fn a_merged_account_deletion_removes_its_users() {
     let (mut home, [mut other, _]) = cluster(Feature::IdentityMerge.level());
     let mut survivor = home.clone();
-    assert!(home.apply(Command::DeleteIdentity {
+    assert!(home.apply(Command::DeleteIdentity(command::DeleteIdentity {
         name: parse_name(&["account", "1"]),
         expected: None
-    }));
+    })));
     deliver_all(&mut home, &mut other);
     recover(
         &mut survivor,
@@ -423,11 +427,11 @@ fn set_attached(policies: &[&str], based_on: Vec<(IdentityName, u64)>) -> Comman
             .map(|name| format!("arn:aws:iam::aws:policy/{name}"))
             .collect();
     }
-    Command::ChangeIdentities {
+    Command::ChangeIdentities(command::ChangeIdentities {
         based_on,
         delete: None,
         put: Some(identity),
-    }
+    })
 }
 
 /// Catches a policy whose detachment was lost and that a later change to the same user attaches again.

@@ -2,7 +2,9 @@
 //! that may change them, and random deliveries to two other Regions.
 
 use keyrum_state::codec::{decode_proposal, encode_proposal};
-use keyrum_state::{Command, Feature, IdentityRecord, Message, Proposal, RequestId, State, apply};
+use keyrum_state::{
+    Command, Feature, IdentityRecord, Message, Proposal, RequestId, State, apply, command,
+};
 use keyrum_types::{Region, UnixMillis};
 use proptest::prelude::*;
 
@@ -21,7 +23,11 @@ impl TestRegion {
             state: State::new(name.parse().unwrap()),
             sequence: 0,
         };
-        assert!(region.apply(Command::RaiseFeatureLevel { level }));
+        assert!(
+            region.apply(Command::RaiseFeatureLevel(command::RaiseFeatureLevel {
+                level
+            }))
+        );
         region
     }
 
@@ -69,17 +75,17 @@ pub(crate) fn deliver_batch(
         return false;
     };
     let after = sender.state.channel(&receiver).delivered;
-    let deliver = Command::Deliver {
+    let deliver = Command::Deliver(command::Deliver {
         from,
         after,
         messages,
-    };
+    });
     assert!(to.apply(deliver));
     if !loses_ack {
-        assert!(sender.apply(Command::Delivered {
+        assert!(sender.apply(Command::Delivered(command::Delivered {
             to: receiver,
             through
-        }));
+        })));
     }
     true
 }
@@ -99,7 +105,7 @@ proptest! {
             match kind {
                 0 => {
                     let with = other.state.region().clone();
-                    home.apply(Command::ShareIdentities { with });
+                    home.apply(Command::ShareIdentities(command::ShareIdentities { with }));
                 }
                 1..=3 => {
                     let (batch_size, loses_ack) = (usize::from(b % 4) + 1, b.is_multiple_of(3));
@@ -111,7 +117,7 @@ proptest! {
         // Subscribe both Regions and deliver everything. Each must then have the home Region's identities.
         for other in &others {
             let with = other.state.region().clone();
-            home.apply(Command::ShareIdentities { with });
+            home.apply(Command::ShareIdentities(command::ShareIdentities { with }));
         }
         for other in &mut others {
             let (batch_size, loses_ack) = (7, false);

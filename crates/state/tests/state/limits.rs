@@ -7,7 +7,7 @@
 use keyrum_state::codec::{StateDecoder, StateOutline, encode_state};
 use keyrum_state::{
     Command, DueRotation, Event, Proposal, ROTATE_KEYS_MAX, RequestId, State, TICK_ALIASES_MAX,
-    TICK_KEYS_MAX, WINDOWS_MAX, apply,
+    TICK_KEYS_MAX, WINDOWS_MAX, apply, command,
 };
 
 use keyrum_types::UnixMillis;
@@ -18,7 +18,7 @@ use crate::script::{Script, account, key_id, material};
 const START_CLOCK: &str = "ConfirmClock 1:1700000000 voters=1 now=1700000000";
 
 fn events_of_tick(state: &mut State, sequence: u64) -> Vec<Event> {
-    events_of(state, sequence, Command::Tick)
+    events_of(state, sequence, Command::Tick(command::Tick))
 }
 
 /// Applies a command without a caller, and returns its events. `sequence` must be new, to make the request ID unique.
@@ -135,7 +135,11 @@ fn a_rotation_of_many_keys_is_bounded() {
                 material: material(number),
             })
             .collect();
-        let events = events_of(state, sequence, Command::RotateKeys { rotations });
+        let events = events_of(
+            state,
+            sequence,
+            Command::RotateKeys(command::RotateKeys { rotations }),
+        );
         assert_eq!(state.digest(), state.recompute_digest());
         (due, events.len())
     };

@@ -516,7 +516,7 @@ proptest! {
                 generator.poll_due_rotations(&live);
             }
             let proposal = generator.proposal(action);
-            prop_assert!(keyrum_state::Command::NAMES.contains(&proposal.command.name()));
+            prop_assert!(keyrum_state::Command::names().contains(proposal.command.name()));
             let before = live.clone();
             let bytes_before = snapshot_bytes(&live);
             let applied = apply(&mut live, &proposal);

@@ -11,7 +11,8 @@ use keyrum_authz::{
 use keyrum_state::recovery::RecoveryStep;
 use keyrum_state::{
     AccessKeyOwner, Caller, Command, FEATURE_LEVEL_SUPPORTED, Identity, IdentityName,
-    ManagedPolicy, NoConditions, PolicyVersion, Role, State, StoredPolicy, User, permit_account,
+    ManagedPolicy, NoConditions, PolicyVersion, Role, State, StoredPolicy, User, command,
+    permit_account,
 };
 use keyrum_types::UnixMillis;
 use proptest::prelude::*;
@@ -39,11 +40,11 @@ fn allow(action: &str) -> StoredPolicy {
 
 fn write(home: &mut TestRegion, delete: Option<IdentityName>, put: Option<Identity>) -> bool {
     let based_on = Vec::new();
-    home.apply(Command::ChangeIdentities {
+    home.apply(Command::ChangeIdentities(command::ChangeIdentities {
         based_on,
         delete,
         put,
-    })
+    }))
 }
 
 /// Returns the home Region and two others, all with two users, a role and a managed policy.
@@ -231,17 +232,17 @@ fn change(home: &mut TestRegion, kind: u8, pick: usize, unique: &str) {
 fn reconcile(home: &mut TestRegion, other: &mut TestRegion) {
     merge(home, other);
     let received = other.state.channel(&region(home)).cursor;
-    assert!(home.apply(Command::ResumeChannel {
+    assert!(home.apply(Command::ResumeChannel(command::ResumeChannel {
         with: region(other),
         received,
         acknowledged: 0
-    }));
+    })));
     let acknowledged = home.state.channel(&region(other)).delivered;
-    assert!(other.apply(Command::ResumeChannel {
+    assert!(other.apply(Command::ResumeChannel(command::ResumeChannel {
         with: region(home),
         received: 0,
         acknowledged
-    }));
+    })));
 }
 
 proptest! {

@@ -24,7 +24,7 @@ use keyrum_state::recovery::RecoveryStep;
 use keyrum_state::{
     Applied, AutomaticRotation, Caller, Command, DueRotation, Event, GrantConstraints,
     GrantPrincipal, GrantTerms, ImportTerms, KeyRef, KeyUse, LastUse, MaterialVersion, Message,
-    Proposal, RequestId, State, apply,
+    Proposal, RequestId, State, apply, command,
 };
 use keyrum_types::{
     AccountId, AliasName, CryptographicOperation, GrantId, GrantOperation, ImportType, KeyId,
@@ -360,11 +360,11 @@ impl Script {
             .iter()
             .map(|(number, message)| format!("{number}: {}", message_text(message)))
             .collect();
-        let deliver = Command::Deliver {
+        let deliver = Command::Deliver(command::Deliver {
             from: from.clone(),
             after,
             messages,
-        };
+        });
         let events = self.apply_internal(to.clone(), deliver.clone());
         assert_eq!(
             self.apply_internal(to.clone(), deliver),
@@ -376,7 +376,10 @@ impl Script {
                 .iter()
                 .map(|event| format!("{to}: {}", event_text(event))),
         );
-        let delivered = self.apply_internal(from.clone(), Command::Delivered { to, through });
+        let delivered = self.apply_internal(
+            from.clone(),
+            Command::Delivered(command::Delivered { to, through }),
+        );
         let sender_events = delivered.iter().map(event_text);
         output.extend(sender_events.map(|event| format!("{from}: {event}")));
         output.iter().map(|line| with_key_names(line)).collect()
@@ -437,31 +440,31 @@ impl Script {
         // Keyrum proposes internal commands itself, so by default they have no caller.
         let is_internal = matches!(
             command,
-            Command::Tick
-                | Command::AdvanceClock { .. }
-                | Command::ConfirmClock { .. }
-                | Command::RaiseFeatureLevel { .. }
-                | Command::RotateKeys { .. }
-                | Command::Deliver { .. }
-                | Command::Delivered { .. }
-                | Command::DeferMessages { .. }
-                | Command::RecordKeyUses { .. }
-                | Command::SeedKey { .. }
-                | Command::PutIdentity { .. }
-                | Command::DeleteIdentity { .. }
-                | Command::ShareIdentities { .. }
-                | Command::AnnounceDomainKey { .. }
-                | Command::ConfirmDomainKey { .. }
-                | Command::ActivateDomainKey { .. }
-                | Command::AbandonDomainKey { .. }
-                | Command::ResealSecrets { .. }
-                | Command::WithdrawDomainKey { .. }
-                | Command::DestroyDomainKey { .. }
-                | Command::FinishKeyStoreAttempt { .. }
-                | Command::FinishBackingKeyCleanup { .. }
-                | Command::ResumeChannel { .. }
-                | Command::ResendKeys { .. }
-                | Command::Recover { .. }
+            Command::Tick(command::Tick)
+                | Command::AdvanceClock(_)
+                | Command::ConfirmClock(_)
+                | Command::RaiseFeatureLevel(_)
+                | Command::RotateKeys(_)
+                | Command::Deliver(_)
+                | Command::Delivered(_)
+                | Command::DeferMessages(_)
+                | Command::RecordKeyUses(_)
+                | Command::SeedKey(_)
+                | Command::PutIdentity(_)
+                | Command::DeleteIdentity(_)
+                | Command::ShareIdentities(_)
+                | Command::AnnounceDomainKey(_)
+                | Command::ConfirmDomainKey(_)
+                | Command::ActivateDomainKey(_)
+                | Command::AbandonDomainKey(_)
+                | Command::ResealSecrets(_)
+                | Command::WithdrawDomainKey(_)
+                | Command::DestroyDomainKey(_)
+                | Command::FinishKeyStoreAttempt(_)
+                | Command::FinishBackingKeyCleanup(_)
+                | Command::ResumeChannel(_)
+                | Command::ResendKeys(_)
+                | Command::Recover(_)
         );
         let mut caller = match line.option("as") {
             Some("region") => None,

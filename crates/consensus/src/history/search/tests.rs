@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use keyrum_state::{Caller, Command, KeyRef, Proposal, RequestId};
+use keyrum_state::{Caller, Command, KeyRef, Proposal, RequestId, command};
 use keyrum_store::{RealDisk, StoreConfig};
 use keyrum_types::UnixMillis;
 
@@ -46,7 +46,7 @@ fn row(index: LogIndex, rng: &mut fastrand::Rng) -> LogRow {
     let (alias, at) = (alias(rng.u8(..6)), UnixMillis(index / INDEXES_PER_MS));
     let (command, events) = match rng.u8(..8) {
         0 => (
-            Command::Tick,
+            Command::Tick(command::Tick),
             vec![
                 Event::KeyDeleted {
                     key,
@@ -62,9 +62,15 @@ fn row(index: LogIndex, rng: &mut fastrand::Rng) -> LogRow {
                 target: key,
                 at,
             };
-            (Command::UpdateAlias { alias, target: key }, vec![event])
+            (
+                Command::UpdateAlias(command::UpdateAlias { alias, target: key }),
+                vec![event],
+            )
         }
-        _ => (Command::EnableKey { key }, vec![Event::KeyEnabled { key }]),
+        _ => (
+            Command::EnableKey(command::EnableKey { key }),
+            vec![Event::KeyEnabled { key }],
+        ),
     };
     let root = Caller::root(&"us-east-1".parse().unwrap(), key.account);
     // One row in five has no caller.

@@ -6,7 +6,7 @@ use std::pin::pin;
 
 use keyrum_peers::Links;
 use keyrum_runtime::{Blocking, World};
-use keyrum_state::{Command, State};
+use keyrum_state::{Command, State, command};
 use keyrum_store::{RealDisk, SimDisk, Store, StoreConfig};
 use keyrum_types::Region;
 use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
@@ -59,7 +59,11 @@ async fn start() -> Group {
 async fn write(group: &Group, count: u64) -> LogIndex {
     let mut index = 0;
     for _ in 0..count {
-        let done = group.propose(None, group.inner.world.clock.now(), Command::Tick);
+        let done = group.propose(
+            None,
+            group.inner.world.clock.now(),
+            Command::Tick(command::Tick),
+        );
         index = done.await.unwrap().index;
     }
     index

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use keyrum_consensus::Delivery;
-use keyrum_state::{Command, Feature, KeyRef};
+use keyrum_state::{Command, Feature, KeyRef, command};
 use keyrum_types::Region;
 use tokio::time::sleep;
 
@@ -78,7 +78,10 @@ impl Service {
         if is_blocking {
             numbers.truncate(MESSAGES_MAX);
             let to = to.clone();
-            let deferred = self.propose_as_region(Command::DeferMessages { to, numbers });
+            let deferred = self.propose_as_region(Command::DeferMessages(command::DeferMessages {
+                to,
+                numbers,
+            }));
             deferred.await.map_err(|error| error.to_string())?;
         }
         Ok(is_blocking)

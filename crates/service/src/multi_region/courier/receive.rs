@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use keyrum_consensus::{Delivery, IdentityProgress, ReadMode, Receipt, Receiver};
 use keyrum_runtime::BoxFuture;
-use keyrum_state::{Channel, Command, Message, Refusal, decide};
+use keyrum_state::{Channel, Command, Message, Refusal, command, decide};
 use keyrum_types::{Region, SealedMaterial};
 
 use crate::{Inner, Service, ServiceError};
@@ -98,11 +98,11 @@ impl Service {
         let sender = from.clone();
         let unwrap = move || inner.unwrap_batch(&sender, &messages);
         let messages = self.inner.world.blocking.run(unwrap).await?;
-        let deliver = Command::Deliver {
+        let deliver = Command::Deliver(command::Deliver {
             from,
             after,
             messages,
-        };
+        });
         match self.propose_as_region(deliver).await {
             Ok(events) => {
                 // Requests from the other Region count towards this Region's request quotas.
@@ -148,11 +148,11 @@ impl Service {
         // Read the latest state, because the sender would mistake a stale cursor for a log loss.
         let state = self.inner.group.read(ReadMode::Linearizable).await;
         let state = state.map_err(|error| error.to_string())?;
-        let deliver = Command::Deliver {
+        let deliver = Command::Deliver(command::Deliver {
             from: from.clone(),
             after,
             messages: messages.clone(),
-        };
+        });
         // Hold nothing back from a delivery that would be rejected, so that the state machine rejects it.
         let now = self.inner.world.clock.now();
         let events = decide(&state, None, now, &deliver).unwrap_or_default();

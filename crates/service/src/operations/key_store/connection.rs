@@ -13,6 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use keyrum_runtime::BoxFuture;
 use keyrum_state::{
     BACKING_KEYS_MAX, Command, KeyRef, KeyStore, KeyStoreBackend, KeyStoreConnection, KeyStoreRef,
+    command,
 };
 use keyrum_types::{ConnectionError, key_arn};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -187,11 +188,11 @@ impl Service {
         }
         sleep_until(started + self.inner.settings.hold_transient).await;
         self.wait_until_hold_cleared().await;
-        let command = Command::FinishKeyStoreAttempt {
+        let command = Command::FinishKeyStoreAttempt(command::FinishKeyStoreAttempt {
             store: store.reference(),
             attempt: store.attempt,
             failure,
-        };
+        });
         if let Err(error) = self.propose_as_region(command).await {
             tracing::debug!(store = %store.id, %error, "cannot write the connection state of a custom key store to \
                 the Raft log");
@@ -253,7 +254,9 @@ impl Service {
             ended.push((key, destroyed));
         }
         if let Err(error) = self
-            .propose_as_region(Command::FinishBackingKeyCleanup { ended })
+            .propose_as_region(Command::FinishBackingKeyCleanup(
+                command::FinishBackingKeyCleanup { ended },
+            ))
             .await
         {
             tracing::debug!(%error, "cannot write the result of deleting keys from CloudHSM clusters to the Raft log");

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use keyrum_crypto::{EncryptionContext, OuterLayer, ParsedCiphertext, TwoLayerBlobBuilder};
 use keyrum_state::{
     BackingKeyLink, Command, Key, KeyRef, KeyStore, KeyStoreBackend, KeyStoreRef, Refusal, State,
+    command,
 };
 use keyrum_types::{KeyId, KeyStoreId, Origin, key_arn};
 use keyrum_xks::{ExternalCiphertext, KeyCheckError, ProxyError};
@@ -199,7 +200,7 @@ impl Service {
                 account: store_ref.account,
                 id: key,
             };
-            let command = Command::CreateKeyInStore {
+            let command = Command::CreateKeyInStore(command::CreateKeyInStore {
                 key,
                 origin,
                 description: input.description.clone().unwrap_or_default(),
@@ -209,7 +210,7 @@ impl Service {
                 material: self.new_symmetric_material(key_ref),
                 store: store_ref.id,
                 external: input.xks_key_id.clone(),
-            };
+            });
             // Check that the command would be accepted before the backend is contacted.
             self.preview_command(ctx, &command).await?;
             let key_store = self.inner.group.state().key_store(store_ref).cloned();

@@ -16,7 +16,7 @@ mod preflight;
 use keyrum_consensus::ReadMode;
 use keyrum_state::{
     CloudHsmBackend, Command, Event, KeyStore, KeyStoreBackend, KeyStoreChanges, KeyStoreRef,
-    NoConditions, Refusal, VpcService, XksProxyBackend, decide, key_store_secret_name,
+    NoConditions, Refusal, VpcService, XksProxyBackend, command, decide, key_store_secret_name,
     permit_account,
 };
 use keyrum_types::{
@@ -128,11 +128,11 @@ impl Service {
         };
         let name = input.name.clone().unwrap_or_default();
         let backend = self.build_backend(store, &input)?;
-        let command = Command::CreateCustomKeyStore {
+        let command = Command::CreateCustomKeyStore(command::CreateCustomKeyStore {
             store: id,
             name,
             backend,
-        };
+        });
         let creating = async {
             // The previewed events contain the store as it would be created.
             if let Some(store) = self
@@ -200,10 +200,10 @@ impl Service {
                 "UpdateCustomKeyStore requires at least one property to change.",
             ));
         }
-        let command = Command::UpdateCustomKeyStore {
+        let command = Command::UpdateCustomKeyStore(command::UpdateCustomKeyStore {
             store: store.id,
             changes,
-        };
+        });
         let events = self.preview_command(ctx, &command).await?;
         if let Some(store) = events.iter().find_map(store_in_event)
             && changes_backend
@@ -232,10 +232,10 @@ impl Service {
             }
             Some(KeyStoreType::External) | None => None,
         };
-        let command = Command::ConnectCustomKeyStore {
+        let command = Command::ConnectCustomKeyStore(command::ConnectCustomKeyStore {
             store: store.id,
             next_password,
-        };
+        });
         self.preview_command(ctx, &command).await?;
         self.propose(ctx, command).await.map(drop)
     }
@@ -249,7 +249,9 @@ impl Service {
         let store = self
             .resolve_store_id(ctx, id, "DisconnectCustomKeyStore")
             .await?;
-        let command = Command::DisconnectCustomKeyStore { store: store.id };
+        let command = Command::DisconnectCustomKeyStore(command::DisconnectCustomKeyStore {
+            store: store.id,
+        });
         self.preview_command(ctx, &command).await?;
         self.propose(ctx, command).await.map(drop)
     }
@@ -263,7 +265,8 @@ impl Service {
         let store = self
             .resolve_store_id(ctx, id, "DeleteCustomKeyStore")
             .await?;
-        let command = Command::DeleteCustomKeyStore { store: store.id };
+        let command =
+            Command::DeleteCustomKeyStore(command::DeleteCustomKeyStore { store: store.id });
         self.preview_command(ctx, &command).await?;
         self.propose(ctx, command).await.map(drop)
     }

@@ -2,7 +2,7 @@
 //! ciphertext.
 
 use keyrum_crypto::{CiphertextOrigin, encrypt};
-use keyrum_state::Command;
+use keyrum_state::{Command, command};
 use keyrum_types::{KeyId, MaterialId, SealedMaterial, WaitingDays};
 
 use super::*;
@@ -114,14 +114,14 @@ fn a_ciphertext_may_use_pending_material() {
     let mut region = TestRegion::new();
     let kind = (KeySpec::SymmetricDefault, KeyUsage::EncryptDecrypt);
     let key = region.create_key_with(OWN, KeyId::multi_region([1; 16]), kind);
-    region.apply(Command::ReplicateKey {
+    region.apply(Command::ReplicateKey(command::ReplicateKey {
         key,
         region: "eu-west-1".parse().unwrap(),
         description: String::new(),
         policy: None,
         bypass_lockout_check: false,
         tags: vec![],
-    });
+    }));
     // Encrypt with new material, and start a rotation to it. The rotation stays pending, because the replica never
     // confirms it.
     let secret = TestRegion::secret(KeyId::multi_region([2; 16]));
@@ -139,7 +139,10 @@ fn a_ciphertext_may_use_pending_material() {
         entropy,
     );
     let material = MaterialVersion { id, sealed };
-    region.apply(Command::RotateKeyOnDemand { key, material });
+    region.apply(Command::RotateKeyOnDemand(command::RotateKeyOnDemand {
+        key,
+        material,
+    }));
     let caller = root_of(OWN);
     let key_id = key.id.to_string();
     let target = destination(&key_id, &context);
@@ -181,7 +184,10 @@ fn a_ciphertext_names_its_material() {
         let id = MaterialId([byte; 32]);
         let sealed = SealedMaterial([byte; 8].into());
         let material = MaterialVersion { id, sealed };
-        region.apply(Command::RotateKeyOnDemand { key, material });
+        region.apply(Command::RotateKeyOnDemand(command::RotateKeyOnDemand {
+            key,
+            material,
+        }));
         assert_eq!(materials(&region), (first, id));
     }
 }
@@ -267,7 +273,7 @@ fn decrypt_errors_come_in_aws_order() {
         Some(ServiceError::InvalidCiphertext)
     );
 
-    region.apply(Command::DisableKey { key });
+    region.apply(Command::DisableKey(command::DisableKey { key }));
     let disabled = Refusal::WrongState {
         key,
         state: KeyState::Disabled,
@@ -294,7 +300,7 @@ fn decrypt_errors_come_in_aws_order() {
 fn ignoring_the_ciphertext_checks_only_authorization() {
     let mut region = TestRegion::new();
     let key = region.key(1);
-    region.apply(Command::DisableKey { key });
+    region.apply(Command::DisableKey(command::DisableKey { key }));
     let key_id = key.id.to_string();
     let mut request = Decrypt::of(Some(&key_id), &[]);
     request.blob = None;
@@ -400,7 +406,7 @@ fn encrypt_errors_come_in_aws_order() {
     // A disabled HMAC key fails for its usage, not for its state.
     let kind = (KeySpec::Hmac256, KeyUsage::GenerateVerifyMac);
     let mac = region.create_key_with(OWN, KeyId::single_region([1; 16]), kind);
-    region.apply(Command::DisableKey { key: mac });
+    region.apply(Command::DisableKey(command::DisableKey { key: mac }));
     let key_id = mac.id.to_string();
     let usage = ServiceError::UsageNotForOperation {
         arn: arn("us-east-1", OWN, mac),
@@ -427,10 +433,10 @@ fn encrypt_errors_come_in_aws_order() {
     let with_context = context(9);
     let error = check_destination(&region, &destination(&key_id, &with_context));
     assert_eq!(error, Some(ServiceError::ContextWithAsymmetric));
-    region.apply(Command::ScheduleKeyDeletion {
+    region.apply(Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion {
         key: rsa,
         wait: WaitingDays::DEFAULT,
-    });
+    }));
     let pending = Refusal::WrongState {
         key: rsa,
         state: KeyState::PendingDeletion,
@@ -453,7 +459,7 @@ fn encrypt_errors_come_in_aws_order() {
 fn re_encrypt_looks_both_keys_up_first() {
     let mut region = TestRegion::new();
     let (from, to) = (region.key(1), region.key(2));
-    region.apply(Command::DisableKey { key: from });
+    region.apply(Command::DisableKey(command::DisableKey { key: from }));
     let (blob, empty) = (blob(&region, from), EncryptionContext::new());
     let check = |region: &TestRegion, to: &str| {
         let request = Decrypt::of(None, &blob);
@@ -474,9 +480,9 @@ fn re_encrypt_looks_both_keys_up_first() {
         .into())
     };
     assert_eq!(check(&region, &to.id.to_string()), disabled(from));
-    region.apply(Command::EnableKey { key: from });
+    region.apply(Command::EnableKey(command::EnableKey { key: from }));
     assert_eq!(check(&region, &to.id.to_string()), Ok((from.id, to.id)));
-    region.apply(Command::DisableKey { key: to });
+    region.apply(Command::DisableKey(command::DisableKey { key: to }));
     assert_eq!(check(&region, &to.id.to_string()), disabled(to));
 }
 
@@ -603,7 +609,7 @@ fn errors_of_other_uses_come_in_aws_order() {
             .map_err(|error| error.to_string())
     };
     assert_eq!(check(&key_use, &region), Ok(key.id));
-    region.apply(Command::DisableKey { key });
+    region.apply(Command::DisableKey(command::DisableKey { key }));
     let state = KeyState::Disabled;
     let disabled = ServiceError::from(Refusal::WrongState { key, state });
     assert_eq!(check(&key_use, &region), Err(disabled.to_string()));
@@ -665,7 +671,7 @@ fn empty_context_entries_are_accepted_only_for_decryption() {
     // If nothing can be decrypted, the invalid context takes precedence over the later checks.
     let blob = blob(&region, key);
     let id = key.id.to_string();
-    region.apply(Command::DisableKey { key });
+    region.apply(Command::DisableKey(command::DisableKey { key }));
     for blob in [Some(&blob[..]), Some(b"garbage"), None] {
         let request = Decrypt {
             key_id: Some(&id),

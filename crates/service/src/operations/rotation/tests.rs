@@ -1,6 +1,6 @@
 //! Tests the responses of GetKeyRotationStatus and ListKeyRotations.
 
-use keyrum_state::{Event, KeyRef, PendingRotation};
+use keyrum_state::{Event, KeyRef, PendingRotation, command};
 use keyrum_types::{KeyId, KeyUsage};
 
 use super::*;
@@ -20,7 +20,10 @@ fn material(byte: u8) -> MaterialVersion {
 /// Rotates the key on demand to `material(byte)`.
 fn rotate(region: &mut TestRegion, key: KeyRef, byte: u8) {
     let material = material(byte);
-    region.apply(Command::RotateKeyOnDemand { key, material });
+    region.apply(Command::RotateKeyOnDemand(command::RotateKeyOnDemand {
+        key,
+        material,
+    }));
 }
 
 fn list(
@@ -73,28 +76,35 @@ fn the_status_reflects_the_setting_and_the_key_state() {
         (None, None)
     );
     let period = RotationDays::new(90).unwrap();
-    region.apply(Command::EnableKeyRotation {
+    region.apply(Command::EnableKeyRotation(command::EnableKeyRotation {
         key,
         period: Some(period),
-    });
+    }));
     let next = region.state.clock().plus_days(90);
     let on = Some(AutomaticRotation { period, next });
     assert_eq!(status(&region).unwrap().automatic, on);
-    region.apply(Command::DisableKey { key });
+    region.apply(Command::DisableKey(command::DisableKey { key }));
     assert_eq!(status(&region).unwrap().automatic, on);
     let wait = keyrum_types::WaitingDays::DEFAULT;
-    region.apply(Command::ScheduleKeyDeletion { key, wait });
+    region.apply(Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion {
+        key,
+        wait,
+    }));
     assert_eq!(status(&region).unwrap().automatic, None);
-    region.apply(Command::CancelKeyDeletion { key });
+    region.apply(Command::CancelKeyDeletion(command::CancelKeyDeletion {
+        key,
+    }));
     assert_eq!(status(&region).unwrap().automatic, on);
-    region.apply(Command::EnableKey { key });
+    region.apply(Command::EnableKey(command::EnableKey { key }));
     rotate(&mut region, key, 2);
     let (reported, rotated_at) = (status(&region).unwrap(), region.state.clock());
     assert_eq!(
         (reported.automatic, reported.on_demand_started),
         (on, Some(rotated_at))
     );
-    region.apply(Command::DisableKeyRotation { key });
+    region.apply(Command::DisableKeyRotation(command::DisableKeyRotation {
+        key,
+    }));
     assert_eq!(status(&region).unwrap().automatic, None);
 }
 
@@ -270,7 +280,7 @@ fn other_key_types_have_no_rotations() {
         );
     }
     // For a key in a custom key store, both operations fail.
-    let create_in_store = Command::CreateKey {
+    let create_in_store = Command::CreateKey(command::CreateKey {
         key: KeyId::single_region([2; 16]),
         spec: KeySpec::SymmetricDefault,
         usage: KeyUsage::EncryptDecrypt,
@@ -280,7 +290,7 @@ fn other_key_types_have_no_rotations() {
         bypass_lockout_check: false,
         tags: Vec::new(),
         material: Some(material(1)),
-    };
+    });
     let events = region.apply_as(OTHER, create_in_store).unwrap();
     let Event::KeyCreated { key } = &events[0] else {
         panic!("{events:?}")

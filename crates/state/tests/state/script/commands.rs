@@ -4,12 +4,14 @@
 //! A line such as `CreateAlias name K7 as=2` has a command name, positional words and `name=value` options.
 //! `line.key(1)` parses the positional word at index 1 as a key, and `material(n)` is test key material number `n`.
 
+use keyrum_state::command;
+
 use super::*;
 
 /// Parses a line as a command, except for the domain key and custom key store commands.
 pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
     match line.name {
-        "CreateKey" => Command::CreateKey {
+        "CreateKey" => Command::CreateKey(command::CreateKey {
             key: line.key(0).id,
             spec: line.spec(),
             usage: line.usage(),
@@ -21,55 +23,57 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
             // A key with an explicit origin gets material only if the line has the word `imported`.
             material: (line.option("origin").is_none() || line.words.contains(&"imported"))
                 .then(|| material(1)),
-        },
-        "EnableKey" => Command::EnableKey { key: line.key(0) },
-        "DisableKey" => Command::DisableKey { key: line.key(0) },
-        "ScheduleKeyDeletion" => Command::ScheduleKeyDeletion {
+        }),
+        "EnableKey" => Command::EnableKey(command::EnableKey { key: line.key(0) }),
+        "DisableKey" => Command::DisableKey(command::DisableKey { key: line.key(0) }),
+        "ScheduleKeyDeletion" => Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion {
             key: line.key(0),
             wait: line.option("days").map_or(WaitingDays::DEFAULT, |days| {
                 WaitingDays::new(days.parse().unwrap()).unwrap()
             }),
-        },
-        "CancelKeyDeletion" => Command::CancelKeyDeletion { key: line.key(0) },
-        "UpdateKeyDescription" => Command::UpdateKeyDescription {
+        }),
+        "CancelKeyDeletion" => {
+            Command::CancelKeyDeletion(command::CancelKeyDeletion { key: line.key(0) })
+        }
+        "UpdateKeyDescription" => Command::UpdateKeyDescription(command::UpdateKeyDescription {
             key: line.key(0),
             description: line.option("description").unwrap().to_owned(),
-        },
-        "CreateAlias" => Command::CreateAlias {
+        }),
+        "CreateAlias" => Command::CreateAlias(command::CreateAlias {
             alias: line.alias(0),
             target: line.key(1),
-        },
-        "UpdateAlias" => Command::UpdateAlias {
+        }),
+        "UpdateAlias" => Command::UpdateAlias(command::UpdateAlias {
             alias: line.alias(0),
             target: line.key(1),
-        },
-        "DeleteAlias" => Command::DeleteAlias {
+        }),
+        "DeleteAlias" => Command::DeleteAlias(command::DeleteAlias {
             alias: line.alias(0),
-        },
-        "TagResource" => Command::TagResource {
+        }),
+        "TagResource" => Command::TagResource(command::TagResource {
             key: line.key(0),
             tags: line.tags(),
-        },
-        "UntagResource" => Command::UntagResource {
+        }),
+        "UntagResource" => Command::UntagResource(command::UntagResource {
             key: line.key(0),
             tag_keys: line.words[1..]
                 .iter()
                 .map(|&name| name.to_owned())
                 .collect(),
-        },
-        "PutKeyPolicy" => Command::PutKeyPolicy {
+        }),
+        "PutKeyPolicy" => Command::PutKeyPolicy(command::PutKeyPolicy {
             key: line.key(0),
             policy: line.policy().unwrap(),
             bypass_lockout_check: line.words.contains(&"bypass"),
-        },
-        "Tick" => Command::Tick,
+        }),
+        "Tick" => Command::Tick(command::Tick),
         "AdvanceClock" => {
             let by_seconds: u64 = line.option("by").unwrap().parse().unwrap();
-            Command::AdvanceClock {
+            Command::AdvanceClock(command::AdvanceClock {
                 by_ms: by_seconds * 1000,
-            }
+            })
         }
-        "ConfirmClock" => Command::ConfirmClock {
+        "ConfirmClock" => Command::ConfirmClock(command::ConfirmClock {
             clocks: line
                 .words
                 .iter()
@@ -79,44 +83,46 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
                 })
                 .collect(),
             voters: line.option("voters").unwrap().parse().unwrap(),
-        },
-        "RaiseFeatureLevel" => Command::RaiseFeatureLevel {
+        }),
+        "RaiseFeatureLevel" => Command::RaiseFeatureLevel(command::RaiseFeatureLevel {
             level: line.option("level").unwrap().parse().unwrap(),
-        },
-        "EnableKeyRotation" => Command::EnableKeyRotation {
+        }),
+        "EnableKeyRotation" => Command::EnableKeyRotation(command::EnableKeyRotation {
             key: line.key(0),
             period: line
                 .option("period")
                 .map(|days| RotationDays::new(days.parse().unwrap()).unwrap()),
-        },
-        "DisableKeyRotation" => Command::DisableKeyRotation { key: line.key(0) },
-        "RotateKeyOnDemand" => Command::RotateKeyOnDemand {
+        }),
+        "DisableKeyRotation" => {
+            Command::DisableKeyRotation(command::DisableKeyRotation { key: line.key(0) })
+        }
+        "RotateKeyOnDemand" => Command::RotateKeyOnDemand(command::RotateKeyOnDemand {
             key: line.key(0),
             material: material(line.option("material").unwrap().parse().unwrap()),
-        },
-        "RotateKeys" => Command::RotateKeys {
+        }),
+        "RotateKeys" => Command::RotateKeys(command::RotateKeys {
             rotations: line
                 .words
                 .iter()
                 .map(|word| due_rotation(word, state))
                 .collect(),
-        },
-        "ReplicateKey" => Command::ReplicateKey {
+        }),
+        "ReplicateKey" => Command::ReplicateKey(command::ReplicateKey {
             key: line.key(0),
             region: line.target_region(),
             description: line.option("description").unwrap_or_default().to_owned(),
             policy: line.policy(),
             bypass_lockout_check: line.words.contains(&"bypass"),
             tags: line.tags(),
-        },
-        "UpdatePrimaryRegion" => Command::UpdatePrimaryRegion {
+        }),
+        "UpdatePrimaryRegion" => Command::UpdatePrimaryRegion(command::UpdatePrimaryRegion {
             key: line.key(0),
             to: line.target_region(),
-        },
-        "RecordKeyUses" => Command::RecordKeyUses {
+        }),
+        "RecordKeyUses" => Command::RecordKeyUses(command::RecordKeyUses {
             uses: line.words.iter().map(|word| key_use(word)).collect(),
-        },
-        "ImportKeyMaterial" => Command::ImportKeyMaterial {
+        }),
+        "ImportKeyMaterial" => Command::ImportKeyMaterial(command::ImportKeyMaterial {
             key: line.key(0),
             material: material(line.option("material").unwrap().parse().unwrap()),
             terms: ImportTerms {
@@ -129,19 +135,21 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
                 expires: line.option("expires").map(parse_seconds),
                 description: line.option("description").map(str::to_owned),
             },
-        },
-        "DeleteImportedKeyMaterial" => Command::DeleteImportedKeyMaterial {
-            key: line.key(0),
-            material: line.material_id(),
-        },
-        "CreateManagedKey" => Command::CreateManagedKey {
+        }),
+        "DeleteImportedKeyMaterial" => {
+            Command::DeleteImportedKeyMaterial(command::DeleteImportedKeyMaterial {
+                key: line.key(0),
+                material: line.material_id(),
+            })
+        }
+        "CreateManagedKey" => Command::CreateManagedKey(command::CreateManagedKey {
             alias: line.alias(0),
             key: line.key(1).id,
             description: "Default key".to_owned(),
             policy: "policy".to_owned(),
             material: material(1),
-        },
-        "SeedKey" => Command::SeedKey {
+        }),
+        "SeedKey" => Command::SeedKey(command::SeedKey {
             key: line.key(0),
             spec: line.spec(),
             usage: line.usage(),
@@ -160,8 +168,8 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
                 period: RotationDays::DEFAULT,
                 next: parse_seconds(next),
             }),
-        },
-        "CreateGrant" => Command::CreateGrant {
+        }),
+        "CreateGrant" => Command::CreateGrant(command::CreateGrant {
             key: line.key(0),
             grant: line.grant(1),
             terms: GrantTerms {
@@ -179,51 +187,51 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
                     source_arn: line.option("source").map(str::to_owned),
                 },
             },
-        },
-        "RetireGrant" => Command::RetireGrant {
+        }),
+        "RetireGrant" => Command::RetireGrant(command::RetireGrant {
             key: line.key(0),
             grant: line.grant(1),
-        },
-        "RevokeGrant" => Command::RevokeGrant {
+        }),
+        "RevokeGrant" => Command::RevokeGrant(command::RevokeGrant {
             key: line.key(0),
             grant: line.grant(1),
-        },
+        }),
         "PutIdentity" => {
             let option = |name: &str| line.option(name).map(str::to_owned);
-            Command::PutIdentity {
+            Command::PutIdentity(command::PutIdentity {
                 identity: identities::parse_identity(&line.words, &option, line.tags()),
                 expected: line.option("expect").map(|text| text.parse().unwrap()),
-            }
+            })
         }
-        "DeleteIdentity" => Command::DeleteIdentity {
+        "DeleteIdentity" => Command::DeleteIdentity(command::DeleteIdentity {
             name: identities::parse_name(&line.words),
             expected: line.option("expect").map(|text| text.parse().unwrap()),
-        },
-        "ShareIdentities" => Command::ShareIdentities {
+        }),
+        "ShareIdentities" => Command::ShareIdentities(command::ShareIdentities {
             with: line.words[0].parse().unwrap(),
-        },
-        "ResumeChannel" => Command::ResumeChannel {
+        }),
+        "ResumeChannel" => Command::ResumeChannel(command::ResumeChannel {
             with: line.words[0].parse().unwrap(),
             received: line.option("heard").unwrap().parse().unwrap(),
             acknowledged: line.option("told").unwrap().parse().unwrap(),
-        },
-        "RemoveRegion" => Command::Recover {
+        }),
+        "RemoveRegion" => Command::Recover(command::Recover {
             step: RecoveryStep::RemoveRegion {
                 region: line.words[0].parse().unwrap(),
                 first: line.option("first").unwrap().parse().unwrap(),
             },
-        },
-        "CancelDrain" => Command::Recover {
+        }),
+        "CancelDrain" => Command::Recover(command::Recover {
             step: RecoveryStep::CancelDrain,
-        },
-        "CompleteJoin" => Command::Recover {
+        }),
+        "CompleteJoin" => Command::Recover(command::Recover {
             step: RecoveryStep::CompleteJoin,
-        },
-        "RecordLogLoss" => Command::Recover {
+        }),
+        "RecordLogLoss" => Command::Recover(command::Recover {
             step: RecoveryStep::RecordLogLoss([line.target_region()].into()),
-        },
+        }),
         // Merges one deleted identity from another Region.
-        "MergeDeletion" => Command::Recover {
+        "MergeDeletion" => Command::Recover(command::Recover {
             step: RecoveryStep::MergeIdentities {
                 from: line.option("from").unwrap().parse().unwrap(),
                 versions: vec![keyrum_state::IdentityUpdate {
@@ -232,8 +240,8 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
                     identity: None,
                 }],
             },
-        },
-        "MoveIdentities" => Command::Recover {
+        }),
+        "MoveIdentities" => Command::Recover(command::Recover {
             step: RecoveryStep::MoveIdentities {
                 home: line.target_region(),
                 others: line
@@ -243,30 +251,30 @@ pub(super) fn parse_command(line: &Line<'_>, state: &State) -> Command {
                     .collect(),
                 forget: Vec::new(),
             },
-        },
+        }),
         // Resends multi-Region keys to another Region.
-        "ResendKeys" => Command::ResendKeys {
+        "ResendKeys" => Command::ResendKeys(command::ResendKeys {
             to: line.words[0].parse().unwrap(),
             keys: (1..line.words.len()).map(|at| line.key(at)).collect(),
-        },
+        }),
         // This delivery has no messages. A `carry` line delivers real ones.
-        "Deliver" => Command::Deliver {
+        "Deliver" => Command::Deliver(command::Deliver {
             from: line.words[0].parse().unwrap(),
             after: line.option("after").unwrap().parse().unwrap(),
             messages: vec![],
-        },
-        "DeferMessages" => Command::DeferMessages {
+        }),
+        "DeferMessages" => Command::DeferMessages(command::DeferMessages {
             to: line.words[0].parse().unwrap(),
             numbers: Vec::from_iter(
                 line.words[1..]
                     .iter()
                     .map(|word| word.parse::<u64>().unwrap()),
             ),
-        },
-        "Delivered" => Command::Delivered {
+        }),
+        "Delivered" => Command::Delivered(command::Delivered {
             to: line.words[0].parse().unwrap(),
             through: line.option("through").unwrap().parse().unwrap(),
-        },
+        }),
         other => panic!("no such command: {other}"),
     }
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use keyrum_state::{
     Command, DomainKeyConfirmation, DomainKeyStage, KeyRef, ResealedSecrets, SecretLocation, State,
+    command,
 };
 use keyrum_types::{AccountId, Fingerprint, SEALING_FORMAT, SealedMaterial};
 
@@ -63,12 +64,12 @@ pub(crate) fn parse_command(
     let fingerprint =
         || fingerprint_of(options.get("print").map_or(2, |text| text.parse().unwrap()));
     Some(match name {
-        "AnnounceDomainKey" => Command::AnnounceDomainKey {
+        "AnnounceDomainKey" => Command::AnnounceDomainKey(command::AnnounceDomainKey {
             version: numeric_option("version"),
             fingerprint: fingerprint(),
             first: fingerprint_of(1),
-        },
-        "ConfirmDomainKey" => Command::ConfirmDomainKey {
+        }),
+        "ConfirmDomainKey" => Command::ConfirmDomainKey(command::ConfirmDomainKey {
             version: numeric_option("version"),
             fingerprint: fingerprint(),
             node: numeric_option("node").into(),
@@ -76,14 +77,14 @@ pub(crate) fn parse_command(
                 true => DomainKeyConfirmation::Unneeded,
                 false => DomainKeyConfirmation::Held,
             },
-        },
-        "ActivateDomainKey" => Command::ActivateDomainKey {
+        }),
+        "ActivateDomainKey" => Command::ActivateDomainKey(command::ActivateDomainKey {
             version: numeric_option("version"),
             members: member_nodes(),
-        },
-        "AbandonDomainKey" => Command::AbandonDomainKey {
+        }),
+        "AbandonDomainKey" => Command::AbandonDomainKey(command::AbandonDomainKey {
             version: numeric_option("version"),
-        },
+        }),
         // Reseals the secrets in the named locations: a key such as `K1`, a queued message such as `eu-west-1/3`
         // (message 3 for that Region), or `rest` for every location that is not sealed under the version yet.
         "ResealSecrets" => {
@@ -117,17 +118,17 @@ pub(crate) fn parse_command(
                 replacements: replacements_at(&location),
                 location,
             });
-            Command::ResealSecrets {
+            Command::ResealSecrets(command::ResealSecrets {
                 resealed: resealed.collect(),
-            }
+            })
         }
-        "WithdrawDomainKey" => Command::WithdrawDomainKey {
+        "WithdrawDomainKey" => Command::WithdrawDomainKey(command::WithdrawDomainKey {
             version: numeric_option("version"),
-        },
-        "DestroyDomainKey" => Command::DestroyDomainKey {
+        }),
+        "DestroyDomainKey" => Command::DestroyDomainKey(command::DestroyDomainKey {
             version: numeric_option("version"),
             members: member_nodes(),
-        },
+        }),
         _ => return None,
     })
 }

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use keyrum_state::{
     CloudHsmBackend, Command, Event, Feature, KeyRef, KeyStore, KeyStoreBackend, KeyStoreChanges,
-    KeyStoreRef, State, VpcService, XksProxyBackend,
+    KeyStoreRef, State, VpcService, XksProxyBackend, command,
 };
 use keyrum_types::{
     AccountId, ConnectionError, KeyStoreId, Origin, SealedMaterial, XksProxyConnectivity,
@@ -74,7 +74,7 @@ pub(crate) fn parse_command(
     let parse_store_id = |text: &str| store_id(text[1..].parse().unwrap());
     let store = || parse_store_id(words[0]);
     Some(match name {
-        "CreateCustomKeyStore" => Command::CreateCustomKeyStore {
+        "CreateCustomKeyStore" => Command::CreateCustomKeyStore(command::CreateCustomKeyStore {
             store: store(),
             name: owned_option("name").unwrap_or_else(|| words[0].to_owned()),
             backend: match option("at") {
@@ -90,8 +90,8 @@ pub(crate) fn parse_command(
                     backend
                 }
             },
-        },
-        "UpdateCustomKeyStore" => Command::UpdateCustomKeyStore {
+        }),
+        "UpdateCustomKeyStore" => Command::UpdateCustomKeyStore(command::UpdateCustomKeyStore {
             store: store(),
             changes: KeyStoreChanges {
                 name: owned_option("name"),
@@ -107,22 +107,26 @@ pub(crate) fn parse_command(
                 credential: option("secret").map(|text| ("NEW".to_owned(), secret(text))),
                 vpc_service: option("vpc").map(vpc_service),
             },
-        },
-        "DeleteCustomKeyStore" => Command::DeleteCustomKeyStore { store: store() },
-        "ConnectCustomKeyStore" => Command::ConnectCustomKeyStore {
+        }),
+        "DeleteCustomKeyStore" => {
+            Command::DeleteCustomKeyStore(command::DeleteCustomKeyStore { store: store() })
+        }
+        "ConnectCustomKeyStore" => Command::ConnectCustomKeyStore(command::ConnectCustomKeyStore {
             store: store(),
             next_password: option("next").map(secret),
-        },
-        "DisconnectCustomKeyStore" => Command::DisconnectCustomKeyStore { store: store() },
-        "FinishKeyStoreAttempt" => Command::FinishKeyStoreAttempt {
+        }),
+        "DisconnectCustomKeyStore" => {
+            Command::DisconnectCustomKeyStore(command::DisconnectCustomKeyStore { store: store() })
+        }
+        "FinishKeyStoreAttempt" => Command::FinishKeyStoreAttempt(command::FinishKeyStoreAttempt {
             store: KeyStoreRef {
                 account: caller,
                 id: store(),
             },
             attempt: option("attempt").unwrap().parse().unwrap(),
             failure: option("failure").map(|name| ConnectionError::from_name(name).unwrap()),
-        },
-        "CreateKeyInStore" => Command::CreateKeyInStore {
+        }),
+        "CreateKeyInStore" => Command::CreateKeyInStore(command::CreateKeyInStore {
             key: key_at(0).id,
             origin: match option("external") {
                 Some(_) => Origin::ExternalKeyStore,
@@ -135,12 +139,12 @@ pub(crate) fn parse_command(
             material: material(1),
             store: parse_store_id(option("store").unwrap()),
             external: owned_option("external"),
-        },
+        }),
         "FinishBackingKeyCleanup" => {
             let was_destroyed = !words.contains(&"failed");
-            Command::FinishBackingKeyCleanup {
+            Command::FinishBackingKeyCleanup(command::FinishBackingKeyCleanup {
                 ended: vec![(key_at(0), was_destroyed)],
-            }
+            })
         }
         _ => return None,
     })
@@ -246,7 +250,7 @@ pub(crate) fn random_command(kind: u8, key: KeyRef, a: u8, b: u8) -> Command {
     // The owner is usually account 1, and occasionally account 2.
     let owner = account(1 + u64::from(b.is_multiple_of(11)));
     match kind {
-        0 => Command::CreateCustomKeyStore {
+        0 => Command::CreateCustomKeyStore(command::CreateCustomKeyStore {
             store,
             name: format!("s{}", b % 6),
             backend: match b % 5 {
@@ -254,8 +258,8 @@ pub(crate) fn random_command(kind: u8, key: KeyRef, a: u8, b: u8) -> Command {
                 2 => proxy_backend(&format!("h{}/p", a % 3), Some("svc")),
                 _ => proxy_backend(&format!("h{}/p{}", a % 2, b % 3), None),
             },
-        },
-        1 => Command::UpdateCustomKeyStore {
+        }),
+        1 => Command::UpdateCustomKeyStore(command::UpdateCustomKeyStore {
             store,
             changes: KeyStoreChanges {
                 name: (b.is_multiple_of(3)).then(|| format!("s{}", a % 6)),
@@ -263,25 +267,25 @@ pub(crate) fn random_command(kind: u8, key: KeyRef, a: u8, b: u8) -> Command {
                 credential: (b % 4 == 1).then(|| ("ID".to_owned(), secret("new"))),
                 ..KeyStoreChanges::default()
             },
-        },
-        2 => Command::DeleteCustomKeyStore { store },
-        3 | 4 => Command::ConnectCustomKeyStore {
+        }),
+        2 => Command::DeleteCustomKeyStore(command::DeleteCustomKeyStore { store }),
+        3 | 4 => Command::ConnectCustomKeyStore(command::ConnectCustomKeyStore {
             store,
             next_password: (b.is_multiple_of(2)).then(|| secret(&b.to_string())),
-        },
-        5 => Command::DisconnectCustomKeyStore { store },
-        6 | 7 => Command::FinishKeyStoreAttempt {
+        }),
+        5 => Command::DisconnectCustomKeyStore(command::DisconnectCustomKeyStore { store }),
+        6 | 7 => Command::FinishKeyStoreAttempt(command::FinishKeyStoreAttempt {
             store: KeyStoreRef {
                 account: owner,
                 id: store,
             },
             attempt: u64::from(b % 6),
             failure: (b % 5 == 4).then_some(ConnectionError::NetworkErrors),
-        },
-        8 => Command::FinishBackingKeyCleanup {
+        }),
+        8 => Command::FinishBackingKeyCleanup(command::FinishBackingKeyCleanup {
             ended: vec![(key, b.is_multiple_of(2))],
-        },
-        _ => Command::CreateKeyInStore {
+        }),
+        _ => Command::CreateKeyInStore(command::CreateKeyInStore {
             key: key.id,
             origin: match b % 2 {
                 0 => Origin::ExternalKeyStore,
@@ -294,7 +298,7 @@ pub(crate) fn random_command(kind: u8, key: KeyRef, a: u8, b: u8) -> Command {
             material: material(b.into()),
             store,
             external: (b.is_multiple_of(2)).then(|| format!("x{}", a % 5)),
-        },
+        }),
     }
 }
 
