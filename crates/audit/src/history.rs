@@ -22,8 +22,8 @@ use keyrum_state::{
     Rotation, State,
 };
 use keyrum_types::{
-    AccountId, AliasName, KeyState, MaterialId, MultiRegionRole, Origin, Region, RotationKind,
-    alias_arn, key_arn,
+    AccountId, AliasName, KeyState, MaterialId, MultiRegionRole, Operation, Origin, Region,
+    RotationKind, alias_arn, key_arn,
 };
 use ring::digest::{Context, SHA256};
 
@@ -75,7 +75,7 @@ pub(crate) fn build_records(
         && let Some(account) = origin.account
         && let Some(details) = &origin.details.audit
         && let Some(operation) = Model::get().operation(&entry.command)
-        && !operation.is_read_only
+        && !operation.id.is_read_only()
     {
         build_request_records(
             scope,
@@ -287,30 +287,25 @@ pub(crate) fn key_id_response(arn: &str) -> Vec<u8> {
     object.finish()
 }
 
-/// The operations whose records have no `responseElements`.
-///
-/// Deviation: it is not known whether AWS KMS includes the key's ARN in these records.
-pub(crate) const NO_RESPONSE_ELEMENTS: [&str; 2] = ["PutKeyPolicy", "UpdateKeyDescription"];
-
 /// Returns the `responseElements` of a request that changed the key `arn`.
 fn response(region: &Region, entry: &HistoryEntry, arn: &str) -> Vec<u8> {
     let mut object = ObjectWriter::new();
-    match entry.command.as_str() {
-        command if NO_RESPONSE_ELEMENTS.contains(&command) => return Vec::new(),
-        "CreateKey" => {
+    match Operation::from_name(&entry.command) {
+        Some(operation) if !operation.descriptor().audit.has_response => return Vec::new(),
+        Some(Operation::CreateKey) => {
             if let Some(created) = KeyMetadata::from_events(&entry.events, region) {
                 object.raw("keyMetadata", &key_metadata_json(&created));
             }
             return object.finish();
         }
-        "ReplicateKey" => write_replica(&mut object, entry),
-        "CreateGrant" => {
+        Some(Operation::ReplicateKey) => write_replica(&mut object, entry),
+        Some(Operation::CreateGrant) => {
             if let Some(Event::GrantCreated { grant }) = entry.events.first() {
                 object.text("grantId", &grant.id.to_string());
             }
         }
-        "ScheduleKeyDeletion" => write_scheduled_deletion(&mut object, entry),
-        "ImportKeyMaterial" | "DeleteImportedKeyMaterial" => {
+        Some(Operation::ScheduleKeyDeletion) => write_scheduled_deletion(&mut object, entry),
+        Some(Operation::ImportKeyMaterial | Operation::DeleteImportedKeyMaterial) => {
             let material = entry.events.iter().find_map(|event| match event {
                 Event::KeyMaterialImported { material, .. } => Some(material.id),
                 Event::KeyMaterialDeleted { material, .. } => Some(*material),

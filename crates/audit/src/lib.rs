@@ -42,7 +42,7 @@ use keyrum_server::ApiError;
 use keyrum_server::audit::{AuditedCall, Auditor, QueryCall};
 use keyrum_server::http::IncomingRequest;
 use keyrum_server::protocol::json::ObjectWriter;
-use keyrum_server::protocol::model::Operation;
+use keyrum_server::protocol::model::OperationModel;
 use record::{Actor, Record, Resource};
 use request::{
     PendingRecord, RequestMetadata, error_code, executed_unrecorded_error, identity,
@@ -282,7 +282,7 @@ impl Audit {
 impl Auditor for Audit {
     fn begin<'a>(
         &'a self,
-        operation: &'a Operation,
+        operation: &'a OperationModel,
         request: &'a IncomingRequest,
     ) -> Result<Box<dyn AuditedCall + 'a>, ApiError> {
         self.0

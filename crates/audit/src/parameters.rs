@@ -1,6 +1,6 @@
 //! Builds the `requestParameters` of an audit record.
 //!
-//! Only the parameters on an allowlist are recorded, so a parameter that is added to the API stays out of the records
+//! Only the parameters that an operation's descriptor lists are recorded, so a parameter that is added to the API stays out of the records
 //! until a developer has reviewed it. Secrets, and values that give access to secrets, are never recorded: plaintexts,
 //! messages, ciphertexts, signatures, MACs, tokens, passwords and attestation documents.
 
@@ -8,206 +8,10 @@ use std::sync::LazyLock;
 
 use keyrum_server::protocol::fields::Fields;
 use keyrum_server::protocol::json::{Value, write_text};
-use keyrum_server::protocol::model::{Kind, Model, Operation, ShapeId};
-use keyrum_types::UnixMillis;
+use keyrum_server::protocol::model::{Kind, Model, OperationModel, ShapeId};
+use keyrum_types::{Operation, UnixMillis};
 
 use crate::record::date;
-
-/// The allowlist of request parameters for each operation, by API name. An operation that is not listed has null
-/// `requestParameters`. `DryRun` is recorded without being listed, and `DEFAULT_VALUES` supplies omitted parameters.
-///
-/// Source: AWS KMS Developer Guide, "Examples of AWS KMS log entries".
-pub(crate) const RECORDED_PARAMETERS: &[(&str, &[&str])] = &[
-    ("CancelKeyDeletion", &["KeyId"]),
-    ("ConnectCustomKeyStore", &["CustomKeyStoreId"]),
-    ("CreateAlias", &["AliasName", "TargetKeyId"]),
-    (
-        "CreateCustomKeyStore",
-        &[
-            "CustomKeyStoreName",
-            "CustomKeyStoreType",
-            "CloudHsmClusterId",
-            "TrustAnchorCertificate",
-            "XksProxyUriEndpoint",
-            "XksProxyUriPath",
-            "XksProxyVpcEndpointServiceName",
-            "XksProxyVpcEndpointServiceOwner",
-            "XksProxyConnectivity",
-        ],
-    ),
-    (
-        "CreateGrant",
-        &[
-            "KeyId",
-            "GranteePrincipal",
-            "GranteeServicePrincipal",
-            "RetiringPrincipal",
-            "RetiringServicePrincipal",
-            "Operations",
-            "Constraints",
-            "Name",
-        ],
-    ),
-    (
-        "CreateKey",
-        &[
-            "Description",
-            "KeyUsage",
-            "KeySpec",
-            "CustomerMasterKeySpec",
-            "Origin",
-            "MultiRegion",
-            "Policy",
-            "Tags",
-            "BypassPolicyLockoutSafetyCheck",
-            "CustomKeyStoreId",
-            "XksKeyId",
-        ],
-    ),
-    ("Decapsulate", &["KeyId", "EncapsulationAlgorithm"]),
-    (
-        "Decrypt",
-        &["KeyId", "EncryptionAlgorithm", "EncryptionContext"],
-    ),
-    ("DeleteAlias", &["AliasName"]),
-    ("DeleteCustomKeyStore", &["CustomKeyStoreId"]),
-    ("DeleteImportedKeyMaterial", &["KeyId", "KeyMaterialId"]),
-    ("DeriveSharedSecret", &["KeyId", "KeyAgreementAlgorithm"]),
-    (
-        "DescribeCustomKeyStores",
-        &["CustomKeyStoreId", "CustomKeyStoreName", "Limit", "Marker"],
-    ),
-    ("DescribeKey", &["KeyId"]),
-    ("DisableKey", &["KeyId"]),
-    ("DisableKeyRotation", &["KeyId"]),
-    ("DisconnectCustomKeyStore", &["CustomKeyStoreId"]),
-    ("EnableKey", &["KeyId"]),
-    ("EnableKeyRotation", &["KeyId", "RotationPeriodInDays"]),
-    ("Encapsulate", &["KeyId", "EncapsulationAlgorithm"]),
-    (
-        "Encrypt",
-        &["KeyId", "EncryptionAlgorithm", "EncryptionContext"],
-    ),
-    (
-        "GenerateDataKey",
-        &["KeyId", "KeySpec", "NumberOfBytes", "EncryptionContext"],
-    ),
-    (
-        "GenerateDataKeyPair",
-        &["KeyId", "KeyPairSpec", "EncryptionContext"],
-    ),
-    (
-        "GenerateDataKeyPairWithoutPlaintext",
-        &["KeyId", "KeyPairSpec", "EncryptionContext"],
-    ),
-    (
-        "GenerateDataKeyWithoutPlaintext",
-        &["KeyId", "KeySpec", "NumberOfBytes", "EncryptionContext"],
-    ),
-    ("GenerateMac", &["KeyId", "MacAlgorithm"]),
-    ("GetKeyLastUsage", &["KeyId"]),
-    ("GetKeyPolicy", &["KeyId", "PolicyName"]),
-    ("GetKeyRotationStatus", &["KeyId"]),
-    (
-        "GetParametersForImport",
-        &["KeyId", "WrappingAlgorithm", "WrappingKeySpec"],
-    ),
-    ("GetPublicKey", &["KeyId"]),
-    (
-        "ImportKeyMaterial",
-        &[
-            "KeyId",
-            "ValidTo",
-            "ExpirationModel",
-            "ImportType",
-            "KeyMaterialDescription",
-            "KeyMaterialId",
-        ],
-    ),
-    ("ListAliases", &["KeyId", "Limit", "Marker"]),
-    (
-        "ListGrants",
-        &[
-            "KeyId",
-            "GrantId",
-            "GranteePrincipal",
-            "GranteeServicePrincipal",
-            "Limit",
-            "Marker",
-        ],
-    ),
-    ("ListKeyPolicies", &["KeyId", "Limit", "Marker"]),
-    (
-        "ListKeyRotations",
-        &["KeyId", "IncludeKeyMaterial", "Limit", "Marker"],
-    ),
-    ("ListKeys", &["Limit", "Marker", "ResourceOwners"]),
-    ("ListResourceTags", &["KeyId", "Limit", "Marker"]),
-    (
-        "ListRetirableGrants",
-        &[
-            "RetiringPrincipal",
-            "RetiringServicePrincipal",
-            "Limit",
-            "Marker",
-        ],
-    ),
-    (
-        "PutKeyPolicy",
-        &[
-            "KeyId",
-            "PolicyName",
-            "Policy",
-            "BypassPolicyLockoutSafetyCheck",
-        ],
-    ),
-    (
-        "ReEncrypt",
-        &[
-            "SourceEncryptionAlgorithm",
-            "SourceEncryptionContext",
-            "SourceKeyId",
-            "DestinationKeyId",
-            "DestinationEncryptionAlgorithm",
-            "DestinationEncryptionContext",
-        ],
-    ),
-    (
-        "ReplicateKey",
-        &[
-            "KeyId",
-            "ReplicaRegion",
-            "BypassPolicyLockoutSafetyCheck",
-            "Description",
-            "Policy",
-            "Tags",
-        ],
-    ),
-    ("RevokeGrant", &["KeyId", "GrantId"]),
-    ("RotateKeyOnDemand", &["KeyId"]),
-    ("ScheduleKeyDeletion", &["KeyId", "PendingWindowInDays"]),
-    ("Sign", &["KeyId", "MessageType", "SigningAlgorithm"]),
-    ("TagResource", &["KeyId", "Tags"]),
-    ("UntagResource", &["KeyId", "TagKeys"]),
-    ("UpdateAlias", &["AliasName", "TargetKeyId"]),
-    (
-        "UpdateCustomKeyStore",
-        &[
-            "CustomKeyStoreId",
-            "NewCustomKeyStoreName",
-            "CloudHsmClusterId",
-            "XksProxyUriEndpoint",
-            "XksProxyUriPath",
-            "XksProxyVpcEndpointServiceName",
-            "XksProxyVpcEndpointServiceOwner",
-            "XksProxyConnectivity",
-        ],
-    ),
-    ("UpdateKeyDescription", &["KeyId", "Description"]),
-    ("UpdatePrimaryRegion", &["KeyId", "PrimaryRegion"]),
-    ("Verify", &["KeyId", "MessageType", "SigningAlgorithm"]),
-    ("VerifyMac", &["KeyId", "MacAlgorithm"]),
-];
 
 /// The maximum size of `requestParameters`, in bytes. Larger parameters are omitted.
 ///
@@ -216,47 +20,6 @@ const BYTES_MAX: usize = 100 * 1024;
 
 /// The replacement for parameters that exceed `BYTES_MAX`, without its closing brace.
 const TOO_LONG: &[u8] = b"{\"omitted\":true,\"reason\":\"requestParameters too large\"";
-
-/// For each operation, the JSON values that are recorded for parameters that the request omits.
-const DEFAULT_VALUES: &[(&str, &[(&str, &str)])] = &[
-    (
-        "CreateKey",
-        &[
-            ("KeyUsage", "\"ENCRYPT_DECRYPT\""),
-            ("KeySpec", "\"SYMMETRIC_DEFAULT\""),
-            ("Origin", "\"AWS_KMS\""),
-            ("MultiRegion", "false"),
-            ("BypassPolicyLockoutSafetyCheck", "false"),
-        ],
-    ),
-    (
-        "Decrypt",
-        &[("EncryptionAlgorithm", SYMMETRIC_DEFAULT_JSON)],
-    ),
-    (
-        "Encrypt",
-        &[("EncryptionAlgorithm", SYMMETRIC_DEFAULT_JSON)],
-    ),
-    (
-        "PutKeyPolicy",
-        &[("BypassPolicyLockoutSafetyCheck", "false")],
-    ),
-    (
-        "ReEncrypt",
-        &[
-            ("SourceEncryptionAlgorithm", SYMMETRIC_DEFAULT_JSON),
-            ("DestinationEncryptionAlgorithm", SYMMETRIC_DEFAULT_JSON),
-        ],
-    ),
-    (
-        "ReplicateKey",
-        &[("BypassPolicyLockoutSafetyCheck", "false")],
-    ),
-    ("Sign", &[("MessageType", "\"RAW\"")]),
-    ("Verify", &[("MessageType", "\"RAW\"")]),
-];
-
-const SYMMETRIC_DEFAULT_JSON: &str = "\"SYMMETRIC_DEFAULT\"";
 
 /// The tag through which clients of a test cluster supply key material. Its value is a secret.
 const MATERIAL_TAG: &str = "_custom_key_material_";
@@ -276,50 +39,52 @@ struct RecordedMember {
     default_value: Option<&'static str>,
 }
 
-/// [`RECORDED_PARAMETERS`] resolved against the service model. The table is indexed by the number of the operation's
-/// input shape, which is the model's type for the request. Shapes without recorded parameters have `None`.
-static MEMBERS: LazyLock<Vec<Option<Vec<RecordedMember>>>> = LazyLock::new(|| {
-    let model = Model::get();
-    let mut table = Vec::new();
-    for (name, recorded) in RECORDED_PARAMETERS {
-        let Some(operation) = model.operation(name) else {
-            continue;
-        };
-        let defaults = DEFAULT_VALUES
-            .iter()
-            .find(|(operation, _)| operation == name);
-        let defaults = defaults.map_or(&[][..], |(_, defaults)| *defaults);
-        let members = model.members(operation.input);
-        // Returns `None` for a parameter that the operation does not have.
-        let resolve = |name: &&'static str| {
-            let member = members.iter().find(|member| member.name == *name)?;
-            let mut name_writer = ParameterWriter { out: Vec::new() };
-            name_writer.write_name(name);
-            let default_value = defaults.iter().find(|(parameter, _)| parameter == name);
-            Some(RecordedMember {
-                name,
-                json_name: name_writer.out.into(),
-                shape: member.shape,
-                default_value: default_value.map(|(_, value)| *value),
-            })
-        };
-        let number = operation.input.number();
-        if table.len() <= number {
-            table.resize_with(number + 1, || None);
-        }
-        // `DryRun` is recorded for every operation that supports it.
-        let recorded = recorded.iter().chain(&["DryRun"]);
-        table[number] = Some(recorded.filter_map(resolve).collect());
-    }
-    table
+/// The recorded parameters of each operation, in the order of [`Operation::ALL`].
+static MEMBERS: LazyLock<Vec<Vec<RecordedMember>>> = LazyLock::new(|| {
+    Operation::ALL
+        .iter()
+        .copied()
+        .map(recorded_members)
+        .collect()
 });
+
+/// Resolves an operation's allowlist against the service model.
+fn recorded_members(operation: Operation) -> Vec<RecordedMember> {
+    let (model, audit) = (Model::get(), &operation.descriptor().audit);
+    let Some(operation) = model
+        .operation(operation.name())
+        .filter(|_| !audit.parameters.is_empty())
+    else {
+        return Vec::new();
+    };
+    let members = model.members(operation.input);
+    // Returns `None` for a parameter that the operation does not have.
+    let resolve = |name: &&'static str| {
+        let member = members.iter().find(|member| member.name == *name)?;
+        let mut name_writer = ParameterWriter { out: Vec::new() };
+        name_writer.write_name(name);
+        let default_value = audit
+            .defaults
+            .iter()
+            .find(|(parameter, _)| parameter == name);
+        Some(RecordedMember {
+            name,
+            json_name: name_writer.out.into(),
+            shape: member.shape,
+            default_value: default_value.map(|(_, value)| *value),
+        })
+    };
+    let recorded = audit.parameters.iter().chain(&["DryRun"]);
+    recorded.filter_map(resolve).collect()
+}
 
 /// Returns the operation's `requestParameters` as a JSON object without its closing brace, which [`close_object`] adds.
 /// An empty result means null.
-pub(crate) fn unclosed_object(operation: &Operation, input: &Fields<'_>) -> Vec<u8> {
-    let Some(Some(members)) = MEMBERS.get(operation.input.number()) else {
+pub(crate) fn unclosed_object(operation: &OperationModel, input: &Fields<'_>) -> Vec<u8> {
+    let members = &MEMBERS[operation.id as usize];
+    if members.is_empty() {
         return Vec::new();
-    };
+    }
     let mut writer = ParameterWriter {
         out: Vec::with_capacity(512),
     };
@@ -470,23 +235,21 @@ mod tests {
         String::from_utf8(close_object(unclosed_object(operation, &input))).unwrap()
     }
 
-    /// Catches an unsorted allowlist, an entry that the service model does not have, a sensitive parameter on the
+    /// Catches an entry that the service model does not have, a sensitive parameter on the
     /// allowlist, and an operation that has not been reviewed.
     #[test]
     fn allowlist_matches_the_service_model() {
         let without_parameters = ["GenerateRandom", "RetireGrant"];
         for operation in Model::get().operations() {
-            let index =
-                RECORDED_PARAMETERS.binary_search_by(|(name, _)| (*name).cmp(operation.name));
+            let allowlist = operation.id.descriptor().audit.parameters;
             assert_eq!(
-                index.is_err(),
+                allowlist.is_empty(),
                 without_parameters.contains(&operation.name),
                 "{}",
                 operation.name
             );
-            let Ok(index) = index else { continue };
             let members = Model::get().members(operation.input);
-            for recorded in RECORDED_PARAMETERS[index].1 {
+            for recorded in allowlist {
                 let member = members.iter().find(|member| member.name == *recorded);
                 let shape = Model::get().shape(member.expect(recorded).shape);
                 assert!(
@@ -497,10 +260,6 @@ mod tests {
                 assert!(!shape.sensitive, "{recorded} of {}", operation.name);
             }
         }
-        assert_eq!(
-            RECORDED_PARAMETERS.len() + without_parameters.len(),
-            Model::get().operations().len()
-        );
     }
 
     /// Catches member names in the wrong format, altered map keys, and a secret in a record.

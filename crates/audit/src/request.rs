@@ -15,10 +15,10 @@ use keyrum_server::http::{IncomingRequest, RequestFacts};
 use keyrum_server::protocol::fields::Fields;
 use keyrum_server::protocol::json;
 use keyrum_server::protocol::json::{ObjectWriter, Value};
-use keyrum_server::protocol::model::Operation;
+use keyrum_server::protocol::model::OperationModel;
 use keyrum_service::{AuditTraceData, RequestContext};
 use keyrum_state::AuditDetails;
-use keyrum_types::{AccountId, key_arn};
+use keyrum_types::{AccountId, Operation, key_arn};
 
 use crate::record::{Actor, Identity, Record, RequestSource, Resource};
 use crate::writer::AuditWriteError;
@@ -144,7 +144,7 @@ fn invoked_by(context: &RequestContext) -> String {
 /// The audit record of a request that is in flight.
 pub(crate) struct PendingRecord<'a> {
     audit: &'a Audit,
-    operation: &'a Operation,
+    operation: &'a OperationModel,
     metadata: RequestMetadata<'a>,
     /// The `requestParameters` JSON object without its closing brace. Empty means null.
     parameters: Vec<u8>,
@@ -155,7 +155,7 @@ pub(crate) struct PendingRecord<'a> {
 impl<'a> PendingRecord<'a> {
     pub(crate) fn new(
         audit: &'a Audit,
-        operation: &'a Operation,
+        operation: &'a OperationModel,
         request: &'a IncomingRequest,
     ) -> Self {
         Self {
@@ -178,12 +178,12 @@ impl AuditedCall for PendingRecord<'_> {
         let invoked_by = invoked_by(context);
         let details = &mut context.caller.details;
         // A read creates no command that could carry the audit details, so it usually needs none.
-        if self.operation.is_read_only && invoked_by.is_empty() && details.audit.is_none() {
+        if self.operation.id.is_read_only() && invoked_by.is_empty() && details.audit.is_none() {
             return;
         }
         let mut audit = details.audit.take().unwrap_or_default();
         audit.invoked_by = invoked_by;
-        if !self.operation.is_read_only {
+        if !self.operation.id.is_read_only() {
             let parameters = parameters::close_object(self.parameters.clone());
             // Only the host and the TLS details are needed here, not the IP address.
             let source = self.metadata.request_source("");
@@ -213,7 +213,7 @@ impl PendingRecord<'_> {
     /// event history instead, and this function waits for it if records are required.
     async fn record(&mut self, context: &RequestContext, result: CallResult) -> CallResult {
         let trace_data = context.trace.take();
-        if !self.operation.is_read_only
+        if !self.operation.id.is_read_only()
             && result.is_ok()
             && let Some(index) = trace_data.log_index
         {
@@ -226,7 +226,7 @@ impl PendingRecord<'_> {
             Ok(()) => result,
             // An error response need not be withheld, and it may have to report that the outcome is unknown.
             Err(_) if result.is_err() => result,
-            Err(write_error) if self.operation.is_read_only => {
+            Err(write_error) if self.operation.id.is_read_only() => {
                 Err(response_withheld_error(write_error))
             }
             Err(write_error) => Err(executed_unrecorded_error(write_error)),
@@ -251,7 +251,7 @@ impl PendingRecord<'_> {
         };
         let source = self.metadata.source_text();
         let response = match result {
-            Ok(body) if !self.operation.is_read_only => {
+            Ok(body) if !self.operation.id.is_read_only() => {
                 self.no_op_response_elements(&resources, body)
             }
             _ => Vec::new(),
@@ -276,7 +276,7 @@ impl PendingRecord<'_> {
             service_details: &[],
             request_id: Some(context.request_id),
             event_id: self.audit.next_event_id(),
-            read_only: self.operation.is_read_only,
+            read_only: self.operation.id.is_read_only(),
             resources: &resources,
             is_service_event: false,
         };
@@ -347,9 +347,7 @@ impl PendingRecord<'_> {
     /// changed nothing.
     fn no_op_response_elements(&self, resources: &[Resource], body: &[u8]) -> Vec<u8> {
         let key = resources.iter().find(|resource| !resource.is_alias);
-        let Some(key) =
-            key.filter(|_| !history::NO_RESPONSE_ELEMENTS.contains(&self.operation.name))
-        else {
+        let Some(key) = key.filter(|_| self.operation.id.descriptor().audit.has_response) else {
             return Vec::new();
         };
         let mut object = ObjectWriter::new();
@@ -366,8 +364,8 @@ impl PendingRecord<'_> {
 
     /// Returns the record's `additionalEventData`, or no bytes if there is none.
     fn additional_event_data(&self, trace_data: &AuditTraceData, succeeded: bool) -> Vec<u8> {
-        let names: &[&'static str] = match self.operation.name {
-            "ReEncrypt" => &["sourceKeyMaterialId", "destinationKeyMaterialId"],
+        let names: &[&'static str] = match self.operation.id {
+            Operation::ReEncrypt => &["sourceKeyMaterialId", "destinationKeyMaterialId"],
             _ => &["keyMaterialId"],
         };
         // Pair each member name with the ID of the material that was used, and skip keys without one.

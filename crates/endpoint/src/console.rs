@@ -13,7 +13,8 @@ use keyrum_server::RequestFeed;
 use keyrum_server::http::{EventStream, IncomingRequest};
 use keyrum_server::metrics::RequestMetrics;
 use keyrum_server::paths::{is_console_path, is_navigation_to_root};
-use keyrum_server::protocol::model::Operation;
+use keyrum_server::protocol::model::OperationModel;
+use keyrum_types::Operation;
 
 /// The header in which the console's page sends its token.
 pub const CONSOLE_TOKEN_HEADER: HeaderName = HeaderName::from_static("x-keyrum-console");
@@ -55,12 +56,12 @@ pub(crate) fn is_for_console(parts: &Parts) -> bool {
 
 /// Returns whether API faults apply to a request of the page. They apply only to the requests of its encryption form,
 /// which stands for an application. The rest of the console keeps showing and changing the cluster's real state.
-pub(crate) fn meets_api_faults(operation: &Operation) -> bool {
-    matches!(operation.name, "Encrypt" | "Decrypt")
+pub(crate) fn meets_api_faults(operation: &OperationModel) -> bool {
+    matches!(operation.id, Operation::Encrypt | Operation::Decrypt)
 }
 
 /// Returns whether a request is one of the reads that keep the page current, which the request feed omits.
-pub(crate) fn is_page_read(operation: &Operation, parts: &Parts) -> bool {
+pub(crate) fn is_page_read(operation: &OperationModel, parts: &Parts) -> bool {
     let mut prefixes = ["Describe", "GetKey", "List"].into_iter();
     prefixes.any(|prefix| operation.name.starts_with(prefix))
         && parts.headers.contains_key(CONSOLE_TOKEN_HEADER)

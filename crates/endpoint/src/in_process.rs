@@ -24,13 +24,13 @@ use keyrum_server::http::{
 use keyrum_server::metrics::{self, NodeMetricsSource, RequestMetrics, RequestTimer};
 use keyrum_server::paths::{LOCALSTACK_RESET, RESOLVE_NAMES_HEADER};
 use keyrum_server::protocol::json::Value;
-use keyrum_server::protocol::model::Operation;
+use keyrum_server::protocol::model::OperationModel;
 use keyrum_server::protocol::validate;
 use keyrum_server::sigv4::{AcceptedCredentials, CredentialError, SignatureClaim, Verifier};
 use keyrum_server::sts::{self, Action};
 use keyrum_server::{ApiError, FeedRecorder, RequestFeed};
 use keyrum_service::{AuditTrace, RequestContext};
-use keyrum_types::{AccountId, Region};
+use keyrum_types::{AccountId, Operation, Region};
 use tokio::time::Instant;
 
 use crate::api_faults::{self, ApiFaults, KeyAndCallerNames};
@@ -157,7 +157,7 @@ impl Endpoint {
     /// Chooses a node and executes a KMS request on it. A read fails over to another node if necessary.
     async fn execute_kms(
         &self,
-        operation: &'static Operation,
+        operation: &'static OperationModel,
         request: &IncomingRequest,
         timer: &mut RequestTimer,
         span: &Span,
@@ -180,7 +180,7 @@ impl Endpoint {
         }
         let mut attempt = Attempt::first(
             chosen,
-            operation.is_read_only,
+            operation.id.is_read_only(),
             time_left(&request.parts.headers).ok().flatten(),
         );
         loop {
@@ -203,7 +203,7 @@ impl Endpoint {
     async fn execute_kms_on_node(
         &self,
         attempt: &Attempt,
-        operation: &'static Operation,
+        operation: &'static OperationModel,
         request: &IncomingRequest,
         (claim, mode): (Option<&SignatureClaim<'_>>, ReadMode),
         span: &Span,
@@ -222,7 +222,7 @@ impl Endpoint {
         let custom_tags = chosen.node.has_custom_tags();
         let mut input = validate::check_with_tags(operation, &request.body, custom_tags);
         // The replica's Region may not be running yet, so let the gate start it too.
-        if let ("ReplicateKey", Ok(fields)) = (operation.name, &input)
+        if let (Operation::ReplicateKey, Ok(fields)) = (operation.id, &input)
             && let Some(Value::Text(name)) = fields.get("ReplicaRegion")
             && name
                 .parse()
@@ -263,7 +263,7 @@ impl Endpoint {
         }
         let length = result.as_ref().map_or(0, Vec::len);
         chosen
-            .cross_link_to_client(request, length, !operation.is_read_only)
+            .cross_link_to_client(request, length, !operation.id.is_read_only())
             .await?;
         result
     }
@@ -272,7 +272,7 @@ impl Endpoint {
     /// feed.
     async fn respond_to_kms(
         &self,
-        operation: &'static Operation,
+        operation: &'static OperationModel,
         request: &IncomingRequest,
     ) -> Response<Full<Bytes>> {
         let mut timer = RequestTimer::kms(operation);
@@ -303,7 +303,7 @@ impl Endpoint {
     /// Authenticates and validates a request without executing it, and returns the names of its keys and caller.
     async fn resolve_names(
         &self,
-        operation: &'static Operation,
+        operation: &'static OperationModel,
         request: &IncomingRequest,
     ) -> Result<KeyAndCallerNames, ApiError> {
         let claim = SignatureClaim::parse(&request.parts)?;

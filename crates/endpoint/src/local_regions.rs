@@ -11,7 +11,7 @@ use arc_swap::ArcSwap;
 use keyrum_consensus::ReadMode;
 use keyrum_peers::faults::Faults;
 use keyrum_server::audit::Auditor;
-use keyrum_server::protocol::model::Operation;
+use keyrum_server::protocol::model::OperationModel;
 use keyrum_server::{ApiError, Backend};
 use keyrum_service::Service;
 use keyrum_types::Region;
@@ -252,6 +252,6 @@ impl RegionNodes {
 }
 
 /// Returns whether any node can serve a request without the leader.
-pub(crate) fn allows_any_node(operation: &Operation, mode: ReadMode) -> bool {
-    operation.is_read_only && matches!(mode, ReadMode::Local | ReadMode::Eventual)
+pub(crate) fn allows_any_node(operation: &OperationModel, mode: ReadMode) -> bool {
+    operation.id.is_read_only() && matches!(mode, ReadMode::Local | ReadMode::Eventual)
 }

@@ -9,7 +9,7 @@ use keyrum_consensus::ReadMode;
 use keyrum_runtime::Span;
 use keyrum_server::ApiError;
 use keyrum_server::http::IncomingRequest;
-use keyrum_server::protocol::model::Operation;
+use keyrum_server::protocol::model::OperationModel;
 
 /// The request header that selects the read mode.
 pub(crate) const CONSISTENCY_HEADER: HeaderName = HeaderName::from_static("x-keyrum-consistency");
@@ -58,7 +58,7 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, keep: impl Fn(&HeaderNa
 /// Source: the attributes follow OpenTelemetry's semantic conventions for RPC and for the AWS SDK.
 pub(crate) fn request_span(
     name: &'static str,
-    operation: &Operation,
+    operation: &OperationModel,
     request: &IncomingRequest,
 ) -> Span {
     let caller = || {

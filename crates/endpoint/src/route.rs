@@ -9,7 +9,7 @@ use keyrum_server::ApiError;
 use keyrum_server::paths::{
     LIVENESS_PATH, LOCALSTACK_HEALTH, LOCALSTACK_RESET, METRICS_PATH, READINESS_PATH,
 };
-use keyrum_server::protocol::model::{Model, Operation};
+use keyrum_server::protocol::model::{Model, OperationModel};
 use keyrum_server::sigv4::SignatureClaim;
 
 /// The header that names the operation, in KMS and most other AWS services.
@@ -21,7 +21,7 @@ const TARGET_PREFIX: &str = "TrentService.";
 /// The part of the endpoint that handles a request.
 pub(crate) enum Route {
     /// An operation of the KMS API.
-    Kms(&'static Operation),
+    Kms(&'static OperationModel),
     /// An action of STS or IAM, which share the endpoint.
     Sts,
     /// The readiness check, which reports whether requests can be served.
@@ -182,7 +182,7 @@ fn route_error(status: u16, message: &'static str) -> ApiError {
 /// Returns whether a request is for a KMS or IAM operation that can write.
 pub fn is_write(parts: &Parts, body: &[u8]) -> bool {
     match Route::from_api_request(parts) {
-        Ok(Route::Kms(operation)) => !operation.is_read_only,
+        Ok(Route::Kms(operation)) => !operation.id.is_read_only(),
         _ => keyrum_server::iam::is_write(parts, body),
     }
 }

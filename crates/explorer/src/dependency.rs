@@ -1,17 +1,7 @@
 //! Determines which earlier writes a call depends on. A call depends on a write if its result would change when it does
 //! not see that write. The `stale-read` fault applies only to such calls.
 
-use keyrum_lab::experiment::is_write;
-
-/// The writes that change a key's state.
-const STATE_CHANGES: [&str; 6] = [
-    "CancelKeyDeletion",
-    "DeleteImportedKeyMaterial",
-    "DisableKey",
-    "EnableKey",
-    "ImportKeyMaterial",
-    "ScheduleKeyDeletion",
-];
+use keyrum_types::Operation::{self, *};
 
 /// The properties of a call that determine its dependencies.
 #[derive(Debug, Clone, Default)]
@@ -28,83 +18,88 @@ pub(crate) struct CallSummary {
 
 /// Returns whether an operation uses key material.
 pub(crate) fn is_cryptographic(operation: &str) -> bool {
-    let prefixes = [
-        "Decrypt",
-        "Encrypt",
-        "ReEncrypt",
-        "Generate",
-        "Sign",
-        "Verify",
-        "Derive",
-        "Decapsulate",
-        "Encapsulate",
-    ];
-    prefixes.iter().any(|prefix| operation.starts_with(prefix))
+    Operation::from_name(operation).is_some_and(Operation::is_cryptographic)
 }
 
 /// Returns whether an operation starts a transient state, such as `Creating` or `CONNECTING`.
 pub(crate) fn starts_transition(operation: &str) -> bool {
     matches!(
-        operation,
-        "ReplicateKey"
-            | "UpdatePrimaryRegion"
-            | "RotateKeyOnDemand"
-            | "ConnectCustomKeyStore"
-            | "DisconnectCustomKeyStore"
+        Operation::from_name(operation),
+        Some(
+            ReplicateKey
+                | UpdatePrimaryRegion
+                | RotateKeyOnDemand
+                | ConnectCustomKeyStore
+                | DisconnectCustomKeyStore
+        )
     )
 }
 
 /// Returns whether an operation must use the same key as the earlier call that produced its input.
 pub(crate) fn reverses_earlier_call(operation: &str) -> bool {
-    matches!(operation, "Decrypt" | "ReEncrypt" | "Verify" | "VerifyMac")
+    matches!(
+        Operation::from_name(operation),
+        Some(Decrypt | ReEncrypt | Verify | VerifyMac)
+    )
 }
 
 /// Returns whether only the primary of a multi-Region key accepts an operation.
 pub(crate) fn needs_primary(operation: &str) -> bool {
     matches!(
-        operation,
-        "ReplicateKey" | "RotateKeyOnDemand" | "EnableKeyRotation" | "DisableKeyRotation"
+        Operation::from_name(operation),
+        Some(ReplicateKey | RotateKeyOnDemand | EnableKeyRotation | DisableKeyRotation)
     )
 }
 
 impl CallSummary {
     /// Returns whether this call's result depends on an earlier write.
     pub(crate) fn depends_on(&self, write: &Self) -> bool {
+        let operations =
+            Operation::from_name(&self.operation).zip(Operation::from_name(&write.operation));
+        let Some((operation, written)) = operations else {
+            return false;
+        };
         if self.region != write.region || self.has_grant_token {
             return false;
         }
-        let (operation, write_operation) = (self.operation.as_str(), write.operation.as_str());
-        if write_operation.ends_with("Alias") {
-            return operation == "ListAliases" || self.alias.is_some() && self.alias == write.alias;
+        if matches!(written, CreateAlias | UpdateAlias | DeleteAlias) {
+            return operation == ListAliases || self.alias.is_some() && self.alias == write.alias;
         }
-        if operation == "ListKeys" {
-            return write_operation == "CreateKey";
+        if operation == ListKeys {
+            return written == CreateKey;
         }
         if self.key.is_none() || self.key != write.key {
             return false;
         }
+        let changes_state = matches!(
+            written,
+            CancelKeyDeletion
+                | DeleteImportedKeyMaterial
+                | DisableKey
+                | EnableKey
+                | ImportKeyMaterial
+                | ScheduleKeyDeletion
+        );
+        let changes_grants = matches!(written, CreateGrant | RetireGrant | RevokeGrant);
         match operation {
             // A stale read of CreateKey does not affect decryption: a new ciphertext can always be decrypted.
-            _ if write_operation == "CreateKey" => !matches!(operation, "Decrypt" | "ReEncrypt"),
-            "RevokeGrant" | "RetireGrant" => write_operation == "CreateGrant",
-            "CancelKeyDeletion" => write_operation == "ScheduleKeyDeletion",
-            _ if is_write(operation) => false,
-            "DescribeKey" => {
-                STATE_CHANGES.contains(&write_operation)
+            _ if written == CreateKey => !matches!(operation, Decrypt | ReEncrypt),
+            RevokeGrant | RetireGrant => written == CreateGrant,
+            CancelKeyDeletion => written == ScheduleKeyDeletion,
+            DescribeKey => {
+                changes_state
                     || matches!(
-                        write_operation,
-                        "UpdateKeyDescription" | "ReplicateKey" | "UpdatePrimaryRegion"
+                        written,
+                        UpdateKeyDescription | ReplicateKey | UpdatePrimaryRegion
                     )
             }
-            "ListResourceTags" => matches!(write_operation, "TagResource" | "UntagResource"),
-            "GetKeyPolicy" => write_operation == "PutKeyPolicy",
-            "ListGrants" => write_operation.ends_with("Grant"),
-            "GetKeyRotationStatus" => write_operation.ends_with("KeyRotation"),
-            _ if is_cryptographic(operation) => {
-                let changes_permissions =
-                    write_operation.ends_with("Grant") || write_operation == "PutKeyPolicy";
-                STATE_CHANGES.contains(&write_operation)
-                    || changes_permissions && self.access_key != write.access_key
+            ListResourceTags => matches!(written, TagResource | UntagResource),
+            GetKeyPolicy => written == PutKeyPolicy,
+            ListGrants => changes_grants,
+            GetKeyRotationStatus => matches!(written, EnableKeyRotation | DisableKeyRotation),
+            _ if operation.is_cryptographic() => {
+                let changes_permissions = changes_grants || written == PutKeyPolicy;
+                changes_state || changes_permissions && self.access_key != write.access_key
             }
             _ => false,
         }

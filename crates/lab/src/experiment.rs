@@ -11,8 +11,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use keyrum_server::protocol::model::Model;
-use keyrum_types::NodeId;
+use keyrum_types::{NodeId, Operation};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -27,8 +26,7 @@ pub const DEFAULT_ACCOUNT: &str = "000000000000";
 
 /// Returns whether a KMS operation changes state.
 pub fn is_write(operation: &str) -> bool {
-    let operation = Model::get().operation(operation);
-    operation.is_some_and(|operation| !operation.is_read_only)
+    Operation::from_name(operation).is_some_and(|operation| !operation.is_read_only())
 }
 
 /// The record of a finished run.
@@ -172,6 +170,16 @@ pub struct Call {
 }
 
 impl Call {
+    /// Returns the call's operation, or `None` if a program called one that the KMS API does not have.
+    pub fn kms_operation(&self) -> Option<Operation> {
+        Operation::from_name(&self.operation)
+    }
+
+    /// Returns whether this is a call of `operation`.
+    pub fn is(&self, operation: Operation) -> bool {
+        self.operation == operation.name()
+    }
+
     /// Returns the caller's account.
     pub fn account(&self) -> &str {
         self.caller.as_deref().unwrap_or(DEFAULT_ACCOUNT)

@@ -6,7 +6,7 @@ use keyrum_service::RequestContext;
 use crate::http::IncomingRequest;
 use crate::protocol::error::ApiError;
 use crate::protocol::fields::Fields;
-use crate::protocol::model::Operation;
+use crate::protocol::model::OperationModel;
 
 /// The body of a successful response, or the error.
 pub type CallResult = Result<Vec<u8>, ApiError>;
@@ -16,7 +16,7 @@ pub trait Auditor: Send + Sync + 'static {
     /// Starts the record of a KMS request. Fails if records are required and cannot be written.
     fn begin<'a>(
         &'a self,
-        operation: &'a Operation,
+        operation: &'a OperationModel,
         request: &'a IncomingRequest,
     ) -> Result<Box<dyn AuditedCall + 'a>, ApiError>;
 

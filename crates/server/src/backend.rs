@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::iam;
 use crate::protocol::error::ApiError;
 use crate::protocol::fields::Fields;
-use crate::protocol::model::Operation;
+use crate::protocol::model::OperationModel;
 use crate::sigv4::CredentialSource;
 use crate::sts::CallerIdentity;
 
@@ -57,7 +57,7 @@ pub trait Backend: Send + Sync + 'static {
     /// Executes one KMS operation, and returns the response's body.
     fn call<'a>(
         &'a self,
-        operation: &'static Operation,
+        operation: &'static OperationModel,
         context: &'a RequestContext,
         input: Fields<'a>,
     ) -> BoxFuture<'a, Result<Vec<u8>, ApiError>>;
@@ -83,7 +83,7 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns the explanation of why a request was denied.
     fn explain(
         &self,
-        _operation: &'static Operation,
+        _operation: &'static OperationModel,
         _context: RequestContext,
         _body: Bytes,
     ) -> BoxFuture<'static, Value> {

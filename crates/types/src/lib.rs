@@ -16,6 +16,7 @@ mod grant;
 pub mod hex;
 mod import;
 mod key_store;
+mod operation;
 pub mod planted;
 pub mod record;
 mod region;
@@ -41,6 +42,7 @@ pub use key_store::{
     ConnectionError, ConnectionState, InvalidKeyStoreId, KeyStoreId, KeyStoreType,
     XksProxyConnectivity,
 };
+pub use operation::{AuditFields, Descriptor, Operation, Rate};
 pub use region::{InvalidRegion, Region};
 pub use sealed::{SEALING_FORMAT, SealedMaterial};
 pub use spec::{

@@ -18,7 +18,7 @@ use keyrum_runtime::lock;
 use keyrum_server::http::Breakage;
 use keyrum_server::protocol::json;
 use keyrum_server::protocol::json::Value;
-use keyrum_server::protocol::model::Operation;
+use keyrum_server::protocol::model::OperationModel;
 use keyrum_server::sigv4::SignatureClaim;
 use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
@@ -120,7 +120,7 @@ impl CallLog {
     /// endpoint started, so unlike the call's number it stays unique across resets.
     pub fn begin(
         &self,
-        operation: &Operation,
+        operation: &OperationModel,
         region: Option<&Region>,
         body: &[u8],
         claim: Option<&SignatureClaim<'_>>,

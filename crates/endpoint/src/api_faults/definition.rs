@@ -4,7 +4,7 @@
 
 use keyrum_server::ApiError;
 use keyrum_server::http::Breakage;
-use keyrum_server::protocol::model::{Model, Operation};
+use keyrum_server::protocol::model::{Model, OperationModel};
 use keyrum_types::{Arn, KeyId, Region};
 use serde::{Deserialize, Serialize};
 
@@ -119,7 +119,7 @@ fn invalid<T>(message: impl Into<String>) -> Result<T, InvalidApiFault> {
 }
 
 /// Returns the KMS operation of this name, or an error that suggests similar ones.
-pub fn operation_named(name: &str) -> Result<&'static Operation, InvalidApiFault> {
+pub fn operation_named(name: &str) -> Result<&'static OperationModel, InvalidApiFault> {
     let model = Model::get();
     model.operation(name).ok_or_else(|| {
         let hint = suggestion(name, model.operations().iter().map(|known| known.name));
@@ -128,7 +128,7 @@ pub fn operation_named(name: &str) -> Result<&'static Operation, InvalidApiFault
 }
 
 /// Returns the HTTP status of an error, or `None` if the operation never returns that error.
-fn error_status(operation: &Operation, error: &str) -> Option<u16> {
+fn error_status(operation: &OperationModel, error: &str) -> Option<u16> {
     let common = COMMON_ERRORS.iter().find(|(name, _)| *name == error);
     let modelled = || {
         let mut errors = operation.errors.iter();
@@ -205,9 +205,9 @@ impl ApiFault {
     fn operations_returning(
         &self,
         error: &str,
-        operations: Vec<&'static Operation>,
-    ) -> Result<Vec<&'static Operation>, InvalidApiFault> {
-        let can_return = |operation: &&Operation| error_status(operation, error).is_some();
+        operations: Vec<&'static OperationModel>,
+    ) -> Result<Vec<&'static OperationModel>, InvalidApiFault> {
+        let can_return = |operation: &&OperationModel| error_status(operation, error).is_some();
         // An error that no operation returns is unknown.
         let Some(capable) = Model::get().operations().iter().find(can_return) else {
             let modelled = Model::get().operations().iter();

@@ -8,7 +8,7 @@ use hyper::body::Bytes;
 use hyper::header::{HeaderName, HeaderValue};
 use keyrum_server::http::{Breakage, IncomingRequest, error_response};
 use keyrum_server::metrics::{RequestMetrics, RequestTimer};
-use keyrum_server::protocol::model::Operation;
+use keyrum_server::protocol::model::OperationModel;
 use keyrum_server::sigv4::SignatureClaim;
 use keyrum_server::{ApiError, FeedRecorder, RequestFeed};
 use keyrum_types::Region;
@@ -24,7 +24,7 @@ const AFTER_EXECUTION: bool = true;
 /// caller. A call that a fault fails is also added to `feed`, which lists only the responses of nodes otherwise.
 pub(crate) async fn intercept(
     faults: &ApiFaults,
-    (operation, region): (&'static Operation, Option<Region>),
+    (operation, region): (&'static OperationModel, Option<Region>),
     (request, claim): (&IncomingRequest, Option<&SignatureClaim<'_>>),
     (metrics, feed): (&RequestMetrics, Option<&RequestFeed>),
     names: impl Future<Output = KeyAndCallerNames>,
@@ -63,7 +63,7 @@ pub(crate) async fn intercept(
 async fn execute_with_faults(
     faults: &ApiFaults,
     on_failure: impl Fn(u64, &ApiError),
-    operation: &'static Operation,
+    operation: &'static OperationModel,
     region: &Region,
     metrics: &RequestMetrics,
     names: impl Future<Output = KeyAndCallerNames>,

@@ -3,7 +3,7 @@
 use keyrum_server::Backend;
 use keyrum_server::protocol::fields::Fields;
 use keyrum_server::protocol::json::Value;
-use keyrum_server::protocol::model::{Model, Operation};
+use keyrum_server::protocol::model::{Model, OperationModel};
 use keyrum_service::RequestContext;
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ const KEY_MEMBERS: [&str; 5] = [
 ];
 
 /// Returns whether a request for this operation can name a key.
-pub fn can_name_key(operation: &Operation) -> bool {
+pub fn can_name_key(operation: &OperationModel) -> bool {
     let mut members = Model::get().members(operation.input).iter();
     members.any(|member| KEY_MEMBERS.contains(&member.name))
 }

@@ -33,7 +33,7 @@ use keyrum_server::http::{
     ClientInfo, EventStream, Handler, IncomingRequest, Tls, cancellable, error_response,
 };
 use keyrum_server::metrics::{self, RequestMetrics, RequestTimer};
-use keyrum_server::protocol::model::Operation;
+use keyrum_server::protocol::model::OperationModel;
 use keyrum_server::sigv4::SignatureClaim;
 use keyrum_server::{ApiError, FeedRecorder, RequestFeed, iam, sts};
 use keyrum_types::Region;
@@ -226,7 +226,7 @@ impl Proxy {
     /// Responds to a KMS request, subject to the API faults if `meets_faults` is set.
     async fn handle_kms(
         &self,
-        operation: &'static Operation,
+        operation: &'static OperationModel,
         request: &IncomingRequest,
         meets_faults: bool,
     ) -> Response<Full<Bytes>> {
@@ -255,14 +255,14 @@ impl Proxy {
 
     async fn execute_kms(
         &self,
-        operation: &'static Operation,
+        operation: &'static OperationModel,
         request: &IncomingRequest,
         claim: &ParsedClaim<'_>,
     ) -> Response<Full<Bytes>> {
         let mut timer = RequestTimer::kms(operation);
         let kind = RequestKind {
-            is_read_only: operation.is_read_only,
-            may_generate_key_pair: operation.may_generate_key_pair(),
+            is_read_only: operation.id.is_read_only(),
+            may_generate_key_pair: operation.id.descriptor().generates_key_pair,
         };
         let (span, started_at) = (request_span("endpoint", operation, request), Instant::now());
         let response = self

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use keyrum_runtime::BoxFuture;
 use keyrum_server::protocol::fields::Fields;
 use keyrum_server::protocol::json::Value;
-use keyrum_server::protocol::model::Operation;
+use keyrum_server::protocol::model::OperationModel;
 use keyrum_server::sigv4::{CredentialError, CredentialSource, ResolvedAccessKey};
 use keyrum_server::sts::CallerIdentity;
 use keyrum_server::{ApiError, Backend};
@@ -69,7 +69,7 @@ impl Backend for FakeBackend {
 
     fn call<'a>(
         &'a self,
-        operation: &'static Operation,
+        operation: &'static OperationModel,
         context: &'a RequestContext,
         input: Fields<'a>,
     ) -> BoxFuture<'a, Result<Vec<u8>, ApiError>> {

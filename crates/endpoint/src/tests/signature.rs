@@ -15,7 +15,7 @@ use keyrum_server::http::{
     Handler, IncomingRequest, Limits, Options, ProxyToken, RequestFacts, Server, json_response,
 };
 use keyrum_server::protocol::fields::Fields;
-use keyrum_server::protocol::model::Operation;
+use keyrum_server::protocol::model::OperationModel;
 use keyrum_server::sigv4::{CredentialError, CredentialSource, ResolvedAccessKey, SignatureClaim};
 use keyrum_server::sts::CallerIdentity;
 use keyrum_server::{AcceptedCredentials, ApiError, Backend};
@@ -104,7 +104,7 @@ impl Backend for RecordingNode {
 
     fn call<'a>(
         &'a self,
-        operation: &'static Operation,
+        operation: &'static OperationModel,
         context: &'a RequestContext,
         _: Fields<'a>,
     ) -> BoxFuture<'a, Result<Vec<u8>, ApiError>> {

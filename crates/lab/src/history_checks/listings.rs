@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyrum_types::Operation;
+
 use super::model::call_fields::{Scope, is_complete_list, key_in, key_of, name_in, string_field};
 use super::model::named_grants::NamedGrants;
 use crate::experiment::{Call, Experiment, Outcome};
@@ -130,14 +132,14 @@ impl Inventory {
         let key = key_of(call);
         let alias = name_in(&call.input, "AliasName", call);
         let account = Scope::of(call).account.to_owned();
-        match (call.operation.as_str(), key, alias) {
-            ("CreateKey", Some(key), _) => {
+        match (call.kms_operation(), key, alias) {
+            (Some(Operation::CreateKey), Some(key), _) => {
                 let item = self.item(call, List::Keys(account), &key);
                 item.creations.push(change);
                 // A replica of a multi-Region key can appear without a call in this Region.
                 item.has_generated_id = !key.starts_with("mrk-");
             }
-            ("ScheduleKeyDeletion", Some(key), _) => {
+            (Some(Operation::ScheduleKeyDeletion), Some(key), _) => {
                 let deferred = ExistenceChange {
                     is_deferred: true,
                     ..change
@@ -146,22 +148,22 @@ impl Inventory {
                     .deletions
                     .push(deferred);
             }
-            ("CreateAlias", _, Some(alias)) => self
+            (Some(Operation::CreateAlias), _, Some(alias)) => self
                 .item(call, List::Aliases(account), &alias)
                 .creations
                 .push(change),
-            ("DeleteAlias", _, Some(alias)) => self
+            (Some(Operation::DeleteAlias), _, Some(alias)) => self
                 .item(call, List::Aliases(account), &alias)
                 .deletions
                 .push(change),
-            ("CreateGrant", Some(key), _) => {
+            (Some(Operation::CreateGrant), Some(key), _) => {
                 for id in named_grants.created_by(call) {
                     let item = self.item(call, List::Grants(key.clone()), id);
                     item.creations.push(change);
                     item.has_generated_id = true;
                 }
             }
-            ("RevokeGrant" | "RetireGrant", Some(key), _) => {
+            (Some(Operation::RevokeGrant | Operation::RetireGrant), Some(key), _) => {
                 if let Some(id) = string_field(&call.input, "GrantId") {
                     self.item(call, List::Grants(key), id)
                         .deletions
@@ -182,10 +184,10 @@ impl Inventory {
             if matches!(call.outcome, Outcome::Refused { .. } | Outcome::NotDone(_)) {
                 continue;
             }
-            if call.operation == "RetireGrant" && string_field(&call.input, "GrantId").is_none() {
+            if call.is(Operation::RetireGrant) && string_field(&call.input, "GrantId").is_none() {
                 regions_retiring_by_token.insert(&call.region);
             }
-            if call.operation == "ScheduleKeyDeletion"
+            if call.is(Operation::ScheduleKeyDeletion)
                 && let Some(key) = key_of(call)
             {
                 let change = ExistenceChange {
@@ -275,10 +277,10 @@ pub(super) fn completed_listings(experiment: &Experiment) -> Vec<Listing> {
             continue;
         };
         let account = Scope::of(call).account.to_owned();
-        let (list, items_field, name_field) = match call.operation.as_str() {
-            "ListKeys" => (List::Keys(account), "Keys", "KeyId"),
-            "ListAliases" => (List::Aliases(account), "Aliases", "AliasName"),
-            "ListGrants" => match key_of(call) {
+        let (list, items_field, name_field) = match call.kms_operation() {
+            Some(Operation::ListKeys) => (List::Keys(account), "Keys", "KeyId"),
+            Some(Operation::ListAliases) => (List::Aliases(account), "Aliases", "AliasName"),
+            Some(Operation::ListGrants) => match key_of(call) {
                 Some(key) => (List::Grants(key), "Grants", "GrantId"),
                 None => continue,
             },

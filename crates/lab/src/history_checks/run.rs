@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use keyrum_types::Operation;
+
 use super::checkers::left_behind::{INSPECTOR_CLIENT, LEFT_BEHIND};
 use super::{check_guarantees, checker_by_name};
 use crate::experiment::{Call, CheckResult, CheckVerdict, Experiment, Outcome};
@@ -26,7 +28,12 @@ pub fn run_checkers(experiment: &mut Experiment, expected: BTreeMap<String, Chec
         .clone()
         .filter(|call| matches!(call.outcome, Outcome::Done(_)))
         .peekable();
-    let is_listing = |call: &Call| matches!(call.operation.as_str(), "ListKeys" | "ListAliases");
+    let is_listing = |call: &Call| {
+        matches!(
+            call.kms_operation(),
+            Some(Operation::ListKeys | Operation::ListAliases)
+        )
+    };
     if succeeded.peek().is_none() {
         results.push(CheckResult::unknown(
             "calls",

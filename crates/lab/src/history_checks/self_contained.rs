@@ -8,6 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyrum_types::Operation;
+
 use super::model::call_fields::key_of;
 use super::{Checker, checker_by_name};
 use crate::experiment::{CheckResult, CheckVerdict, Experiment, Outcome, Violation};
@@ -72,7 +74,7 @@ pub(crate) fn is_self_contained(experiment: &Experiment, violation: &Violation) 
 fn key_creations(experiment: &Experiment) -> BTreeMap<(&str, String), usize> {
     let calls = experiment.calls.iter().enumerate();
     let created = calls.filter(|(_, call)| {
-        call.operation == "CreateKey" && matches!(call.outcome, Outcome::Done(_))
+        call.is(Operation::CreateKey) && matches!(call.outcome, Outcome::Done(_))
     });
     created
         .filter_map(|(number, call)| Some(((call.region.as_str(), key_of(call)?), number)))

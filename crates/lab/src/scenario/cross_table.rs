@@ -63,7 +63,8 @@ impl Scenario {
     /// Returns a failed check if a fault affects only operations that no built-in client calls. No seed can make such a
     /// fault take effect, so the scenario is invalid, and the run is not merely inconclusive.
     pub fn check_faults_are_reachable(&self) -> Option<CheckResult> {
-        let is_called = |operation: &String| OPERATIONS.contains(&operation.as_str());
+        let is_called =
+            |operation: &String| OPERATIONS.iter().any(|called| called.name() == operation);
         let findings = self.faults().filter_map(|fault| {
             let operations = fault.operations.as_ref()?;
             if operations.is_empty() || operations.iter().any(is_called) {

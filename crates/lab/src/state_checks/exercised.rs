@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use keyrum_types::NodeId;
+use keyrum_types::{NodeId, Operation};
 use serde::{Deserialize, Serialize};
 
 use super::Finding;
@@ -122,7 +122,7 @@ impl RunMetrics {
                             .as_str()
                             .map(|blob| (blob, &call.region)),
                     );
-                    if call.operation == "Decrypt" {
+                    if call.is(Operation::Decrypt) {
                         let origin = call.input["CiphertextBlob"]
                             .as_str()
                             .and_then(|blob| encrypted_in.get(blob));

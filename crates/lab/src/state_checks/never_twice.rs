@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use keyrum_consensus::HistoryEntry;
 use keyrum_state::Event;
+use keyrum_types::Operation;
 
 use super::Finding;
 use crate::experiment::Call;
@@ -35,7 +36,7 @@ pub fn check<'a>(
         .filter(|call| call.outcome.may_be_applied())
     {
         let text = |value: &'a serde_json::Value| value.as_str().unwrap_or_default();
-        if call.operation == "CreateKey" {
+        if call.is(Operation::CreateKey) {
             let counts = counts
                 .entry(creation(text(&call.input["Description"])))
                 .or_default();

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use keyrum_consensus::ReadMode;
-use keyrum_types::NodeId;
+use keyrum_types::{NodeId, Operation};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -49,7 +49,7 @@ pub(crate) struct WorkloadClient {
     /// The end of the most recent call in which an attempt had an unknown outcome.
     pub(crate) last_unknown_at: Option<Instant>,
     /// The operation and error of each rejected call since this list was last cleared.
-    pub(crate) rejections: Vec<(String, Outcome)>,
+    pub(crate) rejections: Vec<(Operation, Outcome)>,
     pub(crate) phase: Rc<Cell<Phase>>,
 }
 
@@ -113,7 +113,7 @@ impl WorkloadClient {
     }
 
     /// Makes a call in the client's home Region.
-    pub(crate) async fn call(&mut self, operation: &str, input: Value) -> Outcome {
+    pub(crate) async fn call(&mut self, operation: Operation, input: Value) -> Outcome {
         self.call_in(self.home, operation, input).await
     }
 
@@ -122,13 +122,13 @@ impl WorkloadClient {
     pub(crate) async fn call_in(
         &mut self,
         region: usize,
-        operation: &str,
+        operation: Operation,
         input: Value,
     ) -> Outcome {
         let request = Request {
             region,
             node: self.nodes[region],
-            operation,
+            operation: operation.name(),
             input: &input,
             reads: self.reads,
         };
@@ -142,8 +142,7 @@ impl WorkloadClient {
             self.last_unknown_at = Some(Instant::now());
         }
         if matches!(outcome, Outcome::Refused { .. }) {
-            self.rejections
-                .push((operation.to_owned(), outcome.clone()));
+            self.rejections.push((operation, outcome.clone()));
         }
         if self.route == Route::Random
             && !outcome.is_definite()
@@ -158,7 +157,7 @@ impl WorkloadClient {
     pub(crate) async fn call_until_definite(
         &mut self,
         region: usize,
-        operation: &str,
+        operation: Operation,
         input: Value,
     ) -> Option<Value> {
         for _ in 0..TRIES_MAX {

@@ -21,6 +21,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use keyrum_consensus::ReadMode;
+use keyrum_types::Operation;
 use serde::{Deserialize, Serialize};
 
 pub use client::{LeaderOf, Route};
@@ -110,41 +111,41 @@ impl WorkloadKind {
 }
 
 /// The KMS operations that the built-in clients call.
-pub const OPERATIONS: [&str; 34] = [
-    "CancelKeyDeletion",
-    "ConnectCustomKeyStore",
-    "CreateAlias",
-    "CreateCustomKeyStore",
-    "CreateGrant",
-    "CreateKey",
-    "Decrypt",
-    "DeleteAlias",
-    "DeleteCustomKeyStore",
-    "DescribeCustomKeyStores",
-    "DescribeKey",
-    "DisableKey",
-    "DisableKeyRotation",
-    "DisconnectCustomKeyStore",
-    "EnableKey",
-    "EnableKeyRotation",
-    "Encrypt",
-    "GenerateDataKey",
-    "GetKeyPolicy",
-    "GetKeyRotationStatus",
-    "ListAliases",
-    "ListGrants",
-    "ListKeyRotations",
-    "ListResourceTags",
-    "PutKeyPolicy",
-    "ReplicateKey",
-    "RevokeGrant",
-    "RotateKeyOnDemand",
-    "ScheduleKeyDeletion",
-    "TagResource",
-    "UntagResource",
-    "UpdateAlias",
-    "UpdateKeyDescription",
-    "UpdatePrimaryRegion",
+pub const OPERATIONS: [Operation; 34] = [
+    Operation::CancelKeyDeletion,
+    Operation::ConnectCustomKeyStore,
+    Operation::CreateAlias,
+    Operation::CreateCustomKeyStore,
+    Operation::CreateGrant,
+    Operation::CreateKey,
+    Operation::Decrypt,
+    Operation::DeleteAlias,
+    Operation::DeleteCustomKeyStore,
+    Operation::DescribeCustomKeyStores,
+    Operation::DescribeKey,
+    Operation::DisableKey,
+    Operation::DisableKeyRotation,
+    Operation::DisconnectCustomKeyStore,
+    Operation::EnableKey,
+    Operation::EnableKeyRotation,
+    Operation::Encrypt,
+    Operation::GenerateDataKey,
+    Operation::GetKeyPolicy,
+    Operation::GetKeyRotationStatus,
+    Operation::ListAliases,
+    Operation::ListGrants,
+    Operation::ListKeyRotations,
+    Operation::ListResourceTags,
+    Operation::PutKeyPolicy,
+    Operation::ReplicateKey,
+    Operation::RevokeGrant,
+    Operation::RotateKeyOnDemand,
+    Operation::ScheduleKeyDeletion,
+    Operation::TagResource,
+    Operation::UntagResource,
+    Operation::UpdateAlias,
+    Operation::UpdateKeyDescription,
+    Operation::UpdatePrimaryRegion,
 ];
 
 /// The configuration of a group of clients that send the same kind of requests.

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use keyrum_consensus::ReadMode;
+use keyrum_types::Operation;
 use serde_json::json;
 use tokio::time::{sleep, sleep_until};
 
@@ -225,7 +226,7 @@ impl Worker {
             let input =
                 json!({ "Description": description, "MultiRegion": kind.is_multi_region() });
             let created = client
-                .call_until_definite(client.home, "CreateKey", input)
+                .call_until_definite(client.home, Operation::CreateKey, input)
                 .await;
             let Some(key) = created
                 .as_ref()
@@ -281,16 +282,16 @@ impl Worker {
         let id = json!({ "KeyId": key });
         match kind {
             WorkloadKind::KeyLifecycle if client.rng.percent(40) => {
-                drop(client.call("ListResourceTags", id).await);
+                drop(client.call(Operation::ListResourceTags, id).await);
             }
-            WorkloadKind::Counters => drop(client.call("ListResourceTags", id).await),
+            WorkloadKind::Counters => drop(client.call(Operation::ListResourceTags, id).await),
             WorkloadKind::AliasMoves => alias_moves::read(client, &self.name).await,
-            WorkloadKind::Grants => drop(client.call("ListGrants", id).await),
-            WorkloadKind::PolicyRaces => drop(client.call("GetKeyPolicy", id).await),
+            WorkloadKind::Grants => drop(client.call(Operation::ListGrants, id).await),
+            WorkloadKind::PolicyRaces => drop(client.call(Operation::GetKeyPolicy, id).await),
             WorkloadKind::Lists => lists::paginate(client, client.reads).await,
             WorkloadKind::PrimaryMoves => {
                 let region = client.random_region();
-                drop(client.call_in(region, "DescribeKey", id).await);
+                drop(client.call_in(region, Operation::DescribeKey, id).await);
             }
             WorkloadKind::KeyLifecycle
             | WorkloadKind::FreshKeys
@@ -298,7 +299,7 @@ impl Worker {
             | WorkloadKind::KeyStores
             | WorkloadKind::Sessions
             | WorkloadKind::Families => {
-                drop(client.call("DescribeKey", id).await);
+                drop(client.call(Operation::DescribeKey, id).await);
             }
         }
     }
@@ -313,12 +314,14 @@ impl Worker {
                     key_lifecycle::final_reads(client, input).await
                 }
                 WorkloadKind::PrimaryMoves => drop(primary_moves::final_reads(client, input).await),
-                WorkloadKind::Grants => {
-                    drop(client.call_until_definite(home, "ListGrants", input).await)
-                }
+                WorkloadKind::Grants => drop(
+                    client
+                        .call_until_definite(home, Operation::ListGrants, input)
+                        .await,
+                ),
                 WorkloadKind::PolicyRaces => drop(
                     client
-                        .call_until_definite(home, "GetKeyPolicy", input)
+                        .call_until_definite(home, Operation::GetKeyPolicy, input)
                         .await,
                 ),
                 WorkloadKind::AliasMoves

@@ -8,7 +8,7 @@ use keyrum_state::Caller;
 use serde_json::{Map, Value, json};
 
 use super::SESSION_POLICIES;
-use crate::protocol::model::{Kind, Model, Operation};
+use crate::protocol::model::{Kind, Model, OperationModel};
 
 /// Members that are credentials, although the service model does not mark them as sensitive.
 const TOKEN_MEMBERS: [&str; 2] = ["GrantToken", "GrantTokens"];
@@ -19,7 +19,7 @@ const MEMBERS_BYTES_MAX: usize = 64 * 1024;
 /// Returns the question for a denied request. Its `omitted` member lists the request members that may affect the
 /// decision but are not included.
 pub(super) fn question(
-    operation: &Operation,
+    operation: &OperationModel,
     caller: &Caller,
     body: &[u8],
     evidence: &[Evidence],
@@ -48,7 +48,10 @@ pub(super) fn question(
 }
 
 /// Returns the members of a request that are not secret, and the names of the omitted ones that authorization reads.
-fn public_members(operation: &Operation, body: &[u8]) -> (Map<String, Value>, Vec<&'static str>) {
+fn public_members(
+    operation: &OperationModel,
+    body: &[u8],
+) -> (Map<String, Value>, Vec<&'static str>) {
     let model = Model::get();
     let mut provided: Map<String, Value> = serde_json::from_slice(body).unwrap_or_default();
     let (mut included, mut omitted, mut free_bytes) = (Map::new(), Vec::new(), MEMBERS_BYTES_MAX);

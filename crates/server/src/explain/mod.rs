@@ -24,7 +24,7 @@ pub use self::explanation::{Decision, ExplainedStatement, Explanation, MatchingG
 use crate::admin::parse_name;
 use crate::backend::Backend;
 use crate::protocol::error::ApiError;
-use crate::protocol::model::{Model, Operation};
+use crate::protocol::model::{Model, OperationModel};
 use crate::protocol::validate;
 
 /// The session name to use if the principal is a role.
@@ -114,7 +114,7 @@ pub(crate) async fn explain_question(
 /// Explains a denied request by evaluating it again. The result includes a question that reproduces the request.
 pub(crate) async fn explain_denied(
     service: &Service,
-    operation: &'static Operation,
+    operation: &'static OperationModel,
     context: &RequestContext,
     body: &[u8],
 ) -> Value {
@@ -138,7 +138,7 @@ pub(crate) async fn explain_denied(
 /// Validates a request, and executes it as a dry run.
 async fn dry_run(
     service: &Service,
-    operation: &'static Operation,
+    operation: &'static OperationModel,
     context: &RequestContext,
     body: &[u8],
 ) -> DryRunResult {
@@ -173,7 +173,7 @@ fn dry_run_context(caller: Caller) -> RequestContext {
 }
 
 /// Finds an operation by name, ignoring case, hyphens and a prefix such as `kms:`.
-fn find_operation(text: &str) -> Result<&'static Operation, String> {
+fn find_operation(text: &str) -> Result<&'static OperationModel, String> {
     let normalize = |text: &str| text.replace('-', "").to_ascii_lowercase();
     let name = text.split_once(':').map_or(text, |(_, name)| name);
     let normalized = match normalize(name) {

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::DryRunResult;
 use super::explanation::{Decision, ExplainedStatement, Explanation, MatchingGrant};
-use crate::protocol::model::Operation;
+use crate::protocol::model::OperationModel;
 
 /// The maximum number of a key's grants to search for near matches.
 const GRANTS_SEARCHED_MAX: usize = 1000;
@@ -25,7 +25,7 @@ const GRANTS_REPORTED_MAX: usize = 5;
 /// Returns the explanation of a dry run.
 pub(super) fn explanation(
     state: &State,
-    operation: &Operation,
+    operation: &OperationModel,
     caller: &Caller,
     dry_run: &DryRunResult,
 ) -> Explanation {

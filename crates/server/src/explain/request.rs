@@ -9,7 +9,7 @@ use keyrum_types::{AliasName, key_arn};
 use serde_json::{Map, Value, json};
 
 use super::{Question, SESSION_POLICIES};
-use crate::protocol::model::{Kind, Model, Operation, ShapeId};
+use crate::protocol::model::{Kind, Model, OperationModel, ShapeId};
 
 /// The condition keys whose values come from a request member, each with the name of that member.
 const MEMBER_CONDITION_KEYS: [(&str, &str); 20] = [
@@ -80,7 +80,7 @@ const PLACEHOLDER: &str = "what-if";
 pub(super) struct RequestBuilder<'a> {
     pub(super) service: &'a Service,
     pub(super) state: &'a State,
-    pub(super) operation: &'static Operation,
+    pub(super) operation: &'static OperationModel,
 }
 
 impl RequestBuilder<'_> {

@@ -18,7 +18,7 @@ use prometheus::proto::MetricFamily;
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts};
 use tokio::time::Instant;
 
-use crate::protocol::model::{Model, Operation};
+use crate::protocol::model::{Model, OperationModel};
 
 /// The upper bounds of the latency buckets, in seconds. They range from an Encrypt on an idle machine to a timeout.
 pub(super) const LATENCY_BUCKETS: [f64; 14] = [
@@ -61,7 +61,7 @@ pub struct RequestTimer {
 
 impl RequestTimer {
     /// Starts to time a KMS request.
-    pub fn kms(operation: &Operation) -> Self {
+    pub fn kms(operation: &OperationModel) -> Self {
         Self {
             operation_number: Some(operation.number),
             ..Self::other(operation.name)

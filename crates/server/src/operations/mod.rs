@@ -1,7 +1,7 @@
 //! Converts KMS requests to the service's inputs, and the service's outputs to responses. Each group of operations has
 //! its own module, with the same name as in `service` and `state`.
 //!
-//! This module implements [`Backend`] for the service, which dispatches each request by its operation's name. It also
+//! This module implements [`Backend`] for the service, which dispatches each request to its operation's function. It also
 //! has the helpers that the other modules share.
 //!
 //! These modules check nothing. The validator has already checked the request against the service model, and the
@@ -36,14 +36,14 @@ use keyrum_service::{
     TemporaryCredentials,
 };
 use keyrum_state::{Caller, KeyRef};
-use keyrum_types::EncryptionAlgorithm;
+use keyrum_types::{EncryptionAlgorithm, Operation};
 use serde_json::Value;
 
 use crate::backend::Backend;
 use crate::protocol::error::ApiError;
 use crate::protocol::fields::Fields;
 use crate::protocol::json::{Blob, ObjectWriter};
-use crate::protocol::model::Operation;
+use crate::protocol::model::OperationModel;
 use crate::sigv4::{CredentialError, CredentialSource, ResolvedAccessKey};
 use crate::sts::{self, CallerIdentity};
 use crate::{explain, iam};
@@ -98,6 +98,78 @@ impl From<keyrum_service::CredentialError> for CredentialError {
 
 pub use lifecycle::write_metadata;
 
+/// Executes a request, and returns the body of its response.
+async fn dispatch(
+    kms: &Service,
+    operation: Operation,
+    ctx: &RequestContext,
+    input: &mut Fields<'_>,
+) -> Result<Vec<u8>, ServiceError> {
+    use Operation::*;
+    match operation {
+        CancelKeyDeletion => lifecycle::cancel_key_deletion(kms, ctx, input).await,
+        ConnectCustomKeyStore => key_store::connect(kms, ctx, input).await,
+        CreateAlias => alias::create_alias(kms, ctx, input).await,
+        CreateCustomKeyStore => key_store::create(kms, ctx, input).await,
+        CreateGrant => grant::create_grant(kms, ctx, input).await,
+        CreateKey => lifecycle::create_key(kms, ctx, input).await,
+        Decapsulate => agreement::decapsulate(kms, ctx, input).await,
+        Decrypt => encryption::decrypt(kms, ctx, input).await,
+        DeleteAlias => alias::delete_alias(kms, ctx, input).await,
+        DeleteCustomKeyStore => key_store::delete(kms, ctx, input).await,
+        DeleteImportedKeyMaterial => import::delete_imported_key_material(kms, ctx, input).await,
+        DeriveSharedSecret => agreement::derive_shared_secret(kms, ctx, input).await,
+        DescribeCustomKeyStores => key_store::describe(kms, ctx, input).await,
+        DescribeKey => lifecycle::describe_key(kms, ctx, input).await,
+        DisableKey => lifecycle::disable_key(kms, ctx, input).await,
+        DisableKeyRotation => rotation::disable_key_rotation(kms, ctx, input).await,
+        DisconnectCustomKeyStore => key_store::disconnect(kms, ctx, input).await,
+        EnableKey => lifecycle::enable_key(kms, ctx, input).await,
+        EnableKeyRotation => rotation::enable_key_rotation(kms, ctx, input).await,
+        Encapsulate => agreement::encapsulate(kms, ctx, input).await,
+        Encrypt => encryption::encrypt(kms, ctx, input).await,
+        GenerateDataKey => encryption::generate_data_key(kms, ctx, input).await,
+        GenerateDataKeyPair => data_key_pair::generate_data_key_pair(kms, ctx, input).await,
+        GenerateDataKeyPairWithoutPlaintext => {
+            data_key_pair::generate_data_key_pair_without_plaintext(kms, ctx, input).await
+        }
+        GenerateDataKeyWithoutPlaintext => {
+            encryption::generate_data_key_without_plaintext(kms, ctx, input).await
+        }
+        GenerateMac => mac::generate_mac(kms, ctx, input).await,
+        GenerateRandom => encryption::generate_random(kms, ctx, input).await,
+        GetKeyLastUsage => last_use::get_key_last_usage(kms, ctx, input).await,
+        GetKeyPolicy => policy::get_key_policy(kms, ctx, input).await,
+        GetKeyRotationStatus => rotation::get_key_rotation_status(kms, ctx, input).await,
+        GetParametersForImport => import::get_parameters_for_import(kms, ctx, input).await,
+        GetPublicKey => public_key::get_public_key(kms, ctx, input).await,
+        ImportKeyMaterial => import::import_key_material(kms, ctx, input).await,
+        ListAliases => alias::list_aliases(kms, ctx, input).await,
+        ListGrants => grant::list_grants(kms, ctx, input).await,
+        ListKeyPolicies => policy::list_key_policies(kms, ctx, input).await,
+        ListKeyRotations => rotation::list_key_rotations(kms, ctx, input).await,
+        ListKeys => lifecycle::list_keys(kms, ctx, input).await,
+        ListResourceTags => tag::list_resource_tags(kms, ctx, input).await,
+        ListRetirableGrants => grant::list_retirable_grants(kms, ctx, input).await,
+        PutKeyPolicy => policy::put_key_policy(kms, ctx, input).await,
+        ReEncrypt => encryption::re_encrypt(kms, ctx, input).await,
+        ReplicateKey => replica_key::replicate_key(kms, ctx, input).await,
+        RetireGrant => grant::retire_grant(kms, ctx, input).await,
+        RevokeGrant => grant::revoke_grant(kms, ctx, input).await,
+        RotateKeyOnDemand => rotation::rotate_key_on_demand(kms, ctx, input).await,
+        ScheduleKeyDeletion => lifecycle::schedule_key_deletion(kms, ctx, input).await,
+        Sign => signing::sign(kms, ctx, input).await,
+        TagResource => tag::tag_resource(kms, ctx, input).await,
+        UntagResource => tag::untag_resource(kms, ctx, input).await,
+        UpdateAlias => alias::update_alias(kms, ctx, input).await,
+        UpdateCustomKeyStore => key_store::update(kms, ctx, input).await,
+        UpdateKeyDescription => lifecycle::update_key_description(kms, ctx, input).await,
+        UpdatePrimaryRegion => replica_key::update_primary_region(kms, ctx, input).await,
+        Verify => signing::verify(kms, ctx, input).await,
+        VerifyMac => mac::verify_mac(kms, ctx, input).await,
+    }
+}
+
 impl Backend for Service {
     fn credentials(&self) -> &dyn CredentialSource {
         self
@@ -144,106 +216,18 @@ impl Backend for Service {
 
     fn call<'a>(
         &'a self,
-        operation: &'static Operation,
+        operation: &'static OperationModel,
         context: &'a RequestContext,
         mut input: Fields<'a>,
     ) -> BoxFuture<'a, Result<Vec<u8>, ApiError>> {
         Box::pin(async move {
             let name = operation.name;
-            let (service, input) = (self, &mut input);
             let checked = self.check_caller(context).await;
             checked.map_err(|error| api_error(self, context, name, error))?;
             // Count the request against its request quota.
-            self.charge_operation(context, name)
+            self.charge_operation(context, operation.id)
                 .map_err(|error| api_error(self, context, name, error))?;
-            let result = match name {
-                "CancelKeyDeletion" => {
-                    lifecycle::cancel_key_deletion(service, context, input).await
-                }
-                "ConnectCustomKeyStore" => key_store::connect(service, context, input).await,
-                "CreateAlias" => alias::create_alias(service, context, input).await,
-                "CreateCustomKeyStore" => key_store::create(service, context, input).await,
-                "CreateGrant" => grant::create_grant(service, context, input).await,
-                "CreateKey" => lifecycle::create_key(service, context, input).await,
-                "Decapsulate" => agreement::decapsulate(service, context, input).await,
-                "Decrypt" => encryption::decrypt(service, context, input).await,
-                "DeleteAlias" => alias::delete_alias(service, context, input).await,
-                "DeleteCustomKeyStore" => key_store::delete(service, context, input).await,
-                "DeleteImportedKeyMaterial" => {
-                    import::delete_imported_key_material(service, context, input).await
-                }
-                "DeriveSharedSecret" => {
-                    agreement::derive_shared_secret(service, context, input).await
-                }
-                "DescribeCustomKeyStores" => key_store::describe(service, context, input).await,
-                "DescribeKey" => lifecycle::describe_key(service, context, input).await,
-                "DisableKey" => lifecycle::disable_key(service, context, input).await,
-                "DisableKeyRotation" => {
-                    rotation::disable_key_rotation(service, context, input).await
-                }
-                "DisconnectCustomKeyStore" => key_store::disconnect(service, context, input).await,
-                "EnableKey" => lifecycle::enable_key(service, context, input).await,
-                "EnableKeyRotation" => rotation::enable_key_rotation(service, context, input).await,
-                "Encapsulate" => agreement::encapsulate(service, context, input).await,
-                "Encrypt" => encryption::encrypt(service, context, input).await,
-                "GenerateDataKey" => encryption::generate_data_key(service, context, input).await,
-                "GenerateDataKeyPair" => {
-                    data_key_pair::generate_data_key_pair(service, context, input).await
-                }
-                "GenerateDataKeyPairWithoutPlaintext" => {
-                    data_key_pair::generate_data_key_pair_without_plaintext(service, context, input)
-                        .await
-                }
-                "GenerateDataKeyWithoutPlaintext" => {
-                    encryption::generate_data_key_without_plaintext(service, context, input).await
-                }
-                "GenerateMac" => mac::generate_mac(service, context, input).await,
-                "GenerateRandom" => encryption::generate_random(service, context, input).await,
-                "GetKeyLastUsage" => last_use::get_key_last_usage(service, context, input).await,
-                "GetKeyPolicy" => policy::get_key_policy(service, context, input).await,
-                "GetKeyRotationStatus" => {
-                    rotation::get_key_rotation_status(service, context, input).await
-                }
-                "GetParametersForImport" => {
-                    import::get_parameters_for_import(service, context, input).await
-                }
-                "GetPublicKey" => public_key::get_public_key(service, context, input).await,
-                "ImportKeyMaterial" => import::import_key_material(service, context, input).await,
-                "ListAliases" => alias::list_aliases(service, context, input).await,
-                "ListGrants" => grant::list_grants(service, context, input).await,
-                "ListKeyPolicies" => policy::list_key_policies(service, context, input).await,
-                "ListKeyRotations" => rotation::list_key_rotations(service, context, input).await,
-                "ListKeys" => lifecycle::list_keys(service, context, input).await,
-                "ListResourceTags" => tag::list_resource_tags(service, context, input).await,
-                "ListRetirableGrants" => {
-                    grant::list_retirable_grants(service, context, input).await
-                }
-                "PutKeyPolicy" => policy::put_key_policy(service, context, input).await,
-                "ReEncrypt" => encryption::re_encrypt(service, context, input).await,
-                "ReplicateKey" => replica_key::replicate_key(service, context, input).await,
-                "RetireGrant" => grant::retire_grant(service, context, input).await,
-                "RevokeGrant" => grant::revoke_grant(service, context, input).await,
-                "RotateKeyOnDemand" => {
-                    rotation::rotate_key_on_demand(service, context, input).await
-                }
-                "ScheduleKeyDeletion" => {
-                    lifecycle::schedule_key_deletion(service, context, input).await
-                }
-                "Sign" => signing::sign(service, context, input).await,
-                "TagResource" => tag::tag_resource(service, context, input).await,
-                "UntagResource" => tag::untag_resource(service, context, input).await,
-                "UpdateAlias" => alias::update_alias(service, context, input).await,
-                "UpdateCustomKeyStore" => key_store::update(service, context, input).await,
-                "UpdateKeyDescription" => {
-                    lifecycle::update_key_description(service, context, input).await
-                }
-                "UpdatePrimaryRegion" => {
-                    replica_key::update_primary_region(service, context, input).await
-                }
-                "Verify" => signing::verify(service, context, input).await,
-                "VerifyMac" => mac::verify_mac(service, context, input).await,
-                _ => return Err(ApiError::unimplemented_operation(name)),
-            };
+            let result = dispatch(self, operation.id, context, &mut input).await;
             result.map_err(|error| api_error(self, context, name, error))
         })
     }
@@ -263,7 +247,7 @@ impl Backend for Service {
 
     fn explain(
         &self,
-        operation: &'static Operation,
+        operation: &'static OperationModel,
         context: RequestContext,
         body: Bytes,
     ) -> BoxFuture<'static, Value> {

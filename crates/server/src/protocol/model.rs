@@ -5,6 +5,7 @@
 
 use std::sync::{LazyLock, OnceLock};
 
+use keyrum_types::Operation;
 use regex::Regex;
 
 use crate::protocol::json;
@@ -18,12 +19,14 @@ static MODEL: LazyLock<Model> = LazyLock::new(|| {
 /// All operations and shapes of the API.
 pub struct Model {
     /// Sorted by `sort_key`.
-    operations: Vec<Operation>,
+    operations: Vec<OperationModel>,
     shapes: Vec<Shape>,
 }
 
-/// One API operation.
-pub struct Operation {
+/// The request, response and errors of one API operation.
+pub struct OperationModel {
+    /// The operation.
+    pub id: Operation,
     /// The operation's name, such as `CreateKey`.
     pub name: &'static str,
     /// The operation's index in [`Model::operations`].
@@ -32,8 +35,6 @@ pub struct Operation {
     pub input: ShapeId,
     /// The structure of its response, if that has members.
     pub output: Option<ShapeId>,
-    /// Whether the operation changes nothing, so that it is safe to send twice.
-    pub is_read_only: bool,
     /// The errors that the operation can return, apart from those that are common to all operations.
     pub errors: Vec<ModelError>,
 }
@@ -46,41 +47,12 @@ pub struct ModelError {
     pub is_server_error: bool,
 }
 
-/// The operations for which a node may have to generate an RSA key pair, which can take long on a busy machine.
-const KEY_PAIR_OPERATIONS: &[&str] = &[
-    "CreateKey",
-    "GenerateDataKeyPair",
-    "GenerateDataKeyPairWithoutPlaintext",
-    "GetParametersForImport",
-];
-
-impl Operation {
+impl OperationModel {
     /// Returns the names of the errors that the model lists for it.
     pub fn error_names(&self) -> impl Iterator<Item = &'static str> {
         self.errors.iter().map(|error| error.name)
     }
-
-    /// Returns whether the operation may generate an RSA key pair, which can take longer than the usual timeouts allow.
-    pub fn may_generate_key_pair(&self) -> bool {
-        KEY_PAIR_OPERATIONS.contains(&self.name)
-    }
 }
-
-/// The name prefixes of the read-only operations.
-const READ_ONLY_PREFIXES: &[&str] = &[
-    "Decapsulate",
-    "Decrypt",
-    "DeriveSharedSecret",
-    "Describe",
-    "Encapsulate",
-    "Encrypt",
-    "Generate",
-    "Get",
-    "List",
-    "ReEncrypt",
-    "Sign",
-    "Verify",
-];
 
 /// An index into the model's table of shapes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -242,7 +214,7 @@ impl Model {
     }
 
     /// Returns the operation called `name`.
-    pub fn operation(&self, name: &str) -> Option<&Operation> {
+    pub fn operation(&self, name: &str) -> Option<&OperationModel> {
         let at = self
             .operations
             .binary_search_by_key(&sort_key(name), |operation| sort_key(operation.name))
@@ -251,7 +223,7 @@ impl Model {
     }
 
     /// Returns all operations, ordered by number.
-    pub fn operations(&self) -> &[Operation] {
+    pub fn operations(&self) -> &[OperationModel] {
         &self.operations
     }
 
@@ -302,14 +274,12 @@ impl Model {
             let operation = as_object(operation)?;
             let name = text_member(operation, "name")?;
             // The numbers are assigned below, after sorting.
-            operations.push(Operation {
+            operations.push(OperationModel {
+                id: Operation::from_name(name)?,
                 name,
                 number: 0,
                 input: shape_id(json::find(operation, "input")?)?,
                 output: json::find(operation, "output").and_then(shape_id),
-                is_read_only: READ_ONLY_PREFIXES
-                    .iter()
-                    .any(|prefix| name.starts_with(prefix)),
                 errors: match json::find(operation, "errors") {
                     Some(Value::List(errors)) => errors.iter().map(error).collect::<Option<_>>()?,
                     _ => Vec::new(),
@@ -516,6 +486,7 @@ mod tests {
     fn the_model_has_56_operations() {
         let model = Model::get();
         assert_eq!(model.operations().len(), 56);
+        assert_eq!(Operation::ALL.len(), 56);
         let encrypt = model.operation("Encrypt").unwrap();
         let Kind::Structure(members) = &model.shape(encrypt.input).kind else {
             panic!("the input of Encrypt is not a structure")
@@ -541,7 +512,7 @@ mod tests {
     /// Catches a write that is classified as read-only, and so could be sent twice.
     #[test]
     fn read_only_operations_are_classified() {
-        let reads = |operation: &&Operation| operation.is_read_only;
+        let reads = |operation: &&OperationModel| operation.id.is_read_only();
         let mut names: Vec<_> = Model::get()
             .operations()
             .iter()

@@ -9,13 +9,14 @@ use std::fmt::Write as _;
 
 use base64::Engine as _;
 use keyrum_service::CUSTOM_MATERIAL_TAG;
+use keyrum_types::Operation;
 
 use crate::protocol::blob_encoding::BASE64;
 use crate::protocol::error::ApiError;
 use crate::protocol::fields::Fields;
 use crate::protocol::json;
 use crate::protocol::json::{Blob, Members, Value};
-use crate::protocol::model::{Kind, Model, Operation, Shape, ShapeId};
+use crate::protocol::model::{Kind, Model, OperationModel, Shape, ShapeId};
 
 /// The maximum number of violations in one error message.
 ///
@@ -23,7 +24,7 @@ use crate::protocol::model::{Kind, Model, Operation, Shape, ShapeId};
 const VIOLATIONS_MAX: usize = 100;
 
 /// Validates a request's body, and returns the operation's fields.
-pub fn check<'a>(operation: &Operation, body: &'a [u8]) -> Result<Fields<'a>, ApiError> {
+pub fn check<'a>(operation: &OperationModel, body: &'a [u8]) -> Result<Fields<'a>, ApiError> {
     let custom_tags = false;
     check_with_tags(operation, body, custom_tags)
 }
@@ -31,7 +32,7 @@ pub fn check<'a>(operation: &Operation, body: &'a [u8]) -> Result<Fields<'a>, Ap
 /// Validates like [`check`]. If `custom_tags` is set, CreateKey accepts LocalStack's tag that provides the new key's
 /// material. That tag's value may be a whole private key, so it is exempt from the constraints on tag values.
 pub fn check_with_tags<'a>(
-    operation: &Operation,
+    operation: &OperationModel,
     body: &'a [u8],
     custom_tags: bool,
 ) -> Result<Fields<'a>, ApiError> {
@@ -43,7 +44,7 @@ pub fn check_with_tags<'a>(
         violations: Vec::new(),
         in_secret_tag: false,
         in_material_tag: false,
-        allows_material: custom_tags && operation.name == "CreateKey",
+        allows_material: custom_tags && operation.id == Operation::CreateKey,
     };
     validator.check_structure(operation.input, &mut members, None)?;
     if validator.violations.is_empty() {

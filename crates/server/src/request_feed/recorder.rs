@@ -15,7 +15,7 @@ use crate::backend::Backend;
 use crate::http::IncomingRequest;
 use crate::protocol::error::ApiError;
 use crate::protocol::json;
-use crate::protocol::model::Operation;
+use crate::protocol::model::OperationModel;
 use crate::sigv4::SignatureClaim;
 
 /// The request members that name a key, in order of precedence.
@@ -25,7 +25,7 @@ const KEY_MEMBERS: [&str; 4] = ["KeyId", "SourceKeyId", "TargetKeyId", "AliasNam
 pub struct FeedRecorder {
     feed: RequestFeed,
     entry: FeedEntry,
-    operation: &'static Operation,
+    operation: &'static OperationModel,
     /// Whether the request has passed validation. If not, its error message is not stored, because it can echo
     /// arbitrary input.
     is_validated: bool,
@@ -36,7 +36,7 @@ impl FeedRecorder {
     /// Starts an entry, or returns `None` if the feed is not recording.
     pub fn begin(
         feed: Option<&RequestFeed>,
-        operation: &'static Operation,
+        operation: &'static OperationModel,
         request: &IncomingRequest,
     ) -> Option<Self> {
         let feed = feed.filter(|feed| feed.is_recording(request.received_at))?;

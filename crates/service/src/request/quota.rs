@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use keyrum_runtime::lock;
 use keyrum_state::{Event, FamilyChange, Key, KeyStoreRef};
-use keyrum_types::{AccountId, DataKeyPairSpec, KeyFamily, Region, UnixMillis};
+use keyrum_types::{AccountId, DataKeyPairSpec, KeyFamily, Operation, Rate, Region, UnixMillis};
 
 use crate::{RequestContext, Service, ServiceError};
 
@@ -69,65 +69,19 @@ enum SharedBucket {
 /// Deviation: AWS does not publish the rate for ML-KEM. Keyrum uses the rate of the other asymmetric keys.
 const ASYMMETRIC_RATE: u32 = 1000;
 
-/// The rate per second of each operation that has its own bucket, sorted by name.
-const OPERATION_RATES: &[(&str, u32)] = &[
-    ("CancelKeyDeletion", 5),
-    ("ConnectCustomKeyStore", 5),
-    ("CreateAlias", 5),
-    ("CreateCustomKeyStore", 5),
-    ("CreateGrant", 50),
-    ("CreateKey", 5),
-    ("DeleteAlias", 15),
-    ("DeleteCustomKeyStore", 5),
-    ("DeleteImportedKeyMaterial", 15),
-    ("DescribeCustomKeyStores", 5),
-    ("DescribeKey", 2000),
-    ("DisableKey", 5),
-    ("DisableKeyRotation", 5),
-    ("DisconnectCustomKeyStore", 5),
-    ("EnableKey", 5),
-    ("EnableKeyRotation", 15),
-    ("GetKeyLastUsage", 5),
-    ("GetKeyPolicy", 1000),
-    ("GetKeyRotationStatus", 1000),
-    ("GetParametersForImport", 1),
-    ("GetPublicKey", 2000),
-    ("ImportKeyMaterial", 15),
-    ("ListAliases", 500),
-    ("ListGrants", 100),
-    ("ListKeyPolicies", 100),
-    ("ListKeyRotations", 100),
-    ("ListKeys", 500),
-    ("ListResourceTags", 2000),
-    ("ListRetirableGrants", 100),
-    ("PutKeyPolicy", 15),
-    ("ReplicateKey", 5),
-    ("RetireGrant", 50),
-    ("RevokeGrant", 50),
-    ("RotateKeyOnDemand", 5),
-    ("ScheduleKeyDeletion", 15),
-    ("TagResource", 10),
-    ("UntagResource", 5),
-    ("UpdateAlias", 5),
-    ("UpdateCustomKeyStore", 5),
-    ("UpdateKeyDescription", 5),
-    ("UpdatePrimaryRegion", 5),
-];
-
 /// The index of the first bucket for data key pairs. The shared buckets come first, then one bucket per data key pair
-/// spec, and then the operations' own buckets.
+/// spec, and then one per operation, which a cryptographic operation does not use.
 const FIRST_PAIR_BUCKET: usize = 5;
 const FIRST_OPERATION_BUCKET: usize = FIRST_PAIR_BUCKET + DataKeyPairSpec::ALL.len();
-const BUCKETS: usize = FIRST_OPERATION_BUCKET + OPERATION_RATES.len();
+const BUCKETS: usize = FIRST_OPERATION_BUCKET + Operation::ALL.len();
 
 /// The index of a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Bucket(usize);
 
 impl Bucket {
-    fn for_operation(operation: &str) -> Option<Self> {
-        let index = OPERATION_RATES.binary_search_by(|(name, _)| (*name).cmp(operation));
-        index.ok().map(|index| Self(FIRST_OPERATION_BUCKET + index))
+    fn for_operation(operation: Operation) -> Option<Self> {
+        (!operation.is_cryptographic()).then_some(Self(FIRST_OPERATION_BUCKET + operation as usize))
     }
 
     fn for_data_key_pair(spec: DataKeyPairSpec) -> Option<Self> {
@@ -188,8 +142,10 @@ impl RequestQuotas {
         for (index, spec) in DataKeyPairSpec::ALL.iter().enumerate() {
             rates[FIRST_PAIR_BUCKET + index] = pair_rate(*spec);
         }
-        for (index, (_, rate)) in OPERATION_RATES.iter().enumerate() {
-            rates[FIRST_OPERATION_BUCKET + index] = *rate;
+        for (index, operation) in Operation::ALL.iter().enumerate() {
+            if let Rate::PerSecond(rate) = operation.descriptor().rate {
+                rates[FIRST_OPERATION_BUCKET + index] = rate;
+            }
         }
         // The casts saturate, and the upper bound keeps every rate well below a counter's capacity.
         let scale = |rate: u32| ((f64::from(rate) * factor) as u32).clamp(1, 1 << (COUNT_BITS - 1));
@@ -302,7 +258,7 @@ impl Service {
     pub fn charge_operation(
         &self,
         ctx: &RequestContext,
-        operation: &str,
+        operation: Operation,
     ) -> Result<(), ServiceError> {
         let quotas = self.inner.settings.request_quotas.as_ref();
         let Some(quotas) = quotas.filter(|_| !ctx.dry_run) else {
@@ -388,12 +344,12 @@ impl Service {
         let now = self.inner.world.clock.now();
         for event in events {
             let (account, operation, requests) = match event {
-                Event::KeyReplicated { key, .. } => (key.account, "CreateKey", 2),
+                Event::KeyReplicated { key, .. } => (key.account, Operation::CreateKey, 2),
                 Event::FamilyChanged {
                     key,
                     change: FamilyChange::MoveReserved { .. },
                     ..
-                } => (key.account, "UpdatePrimaryRegion", 1),
+                } => (key.account, Operation::UpdatePrimaryRegion, 1),
                 _ => continue,
             };
             if let Some(bucket) = Bucket::for_operation(operation) {
@@ -421,21 +377,25 @@ mod tests {
         u32::try_from(results.take_while(Result::is_ok).count()).unwrap()
     }
 
-    /// Catches a rate that differs from the table, requests that are counted for another account, bucket or second, and
-    /// an unsorted table in which an operation is not found.
+    /// Catches a rate that differs from its descriptor, and requests that are counted for another account, bucket or
+    /// second.
     #[test]
     fn buckets_are_independent() {
         let quotas = RequestQuotas::new(&"us-east-2".parse().unwrap(), 1.0);
-        // The table is sorted, and each operation gets its listed rate.
-        for ((name, rate), next) in OPERATION_RATES.iter().zip(OPERATION_RATES.iter().skip(1)) {
-            assert!(*name < next.0);
-            let bucket = Bucket::for_operation(name).unwrap();
-            assert_eq!(exhaust(&quotas, account(1), bucket, NOW), *rate, "{name}");
+        for &operation in Operation::ALL {
+            if let Rate::PerSecond(rate) = operation.descriptor().rate {
+                let bucket = Bucket::for_operation(operation).unwrap();
+                assert_eq!(
+                    exhaust(&quotas, account(1), bucket, NOW),
+                    rate,
+                    "{operation}"
+                );
+            }
         }
-        assert_eq!(Bucket::for_operation("Encrypt"), None);
+        assert_eq!(Bucket::for_operation(Operation::Encrypt), None);
 
         // An exhausted bucket affects only its own account, and only until the next second.
-        let bucket = Bucket::for_operation("CreateKey").unwrap();
+        let bucket = Bucket::for_operation(Operation::CreateKey).unwrap();
         assert_eq!(exhaust(&quotas, account(1), bucket, NOW.plus_ms(999)), 0);
         assert_eq!(exhaust(&quotas, account(2), bucket, NOW), 5);
         assert_eq!(exhaust(&quotas, account(1), bucket, NOW.plus_ms(1000)), 5);
@@ -490,7 +450,7 @@ mod tests {
     #[test]
     fn accounts_are_bounded() {
         let quotas = RequestQuotas::new(&"us-east-1".parse().unwrap(), 1.0);
-        let bucket = Bucket::for_operation("CreateKey").unwrap();
+        let bucket = Bucket::for_operation(Operation::CreateKey).unwrap();
         // CreateKey allows 5 requests per second, of which another Region has used 2.
         quotas.add_requests(account(0), bucket, NOW, 2);
         assert_eq!(exhaust(&quotas, account(0), bucket, NOW), 3);

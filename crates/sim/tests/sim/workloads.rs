@@ -154,7 +154,10 @@ fn assert_checkers_pass(experiment: &Experiment) {
     }
     assert!(history_checks::check_guarantees(experiment).len() >= 8);
     for call in &experiment.calls {
-        assert!(OPERATIONS.contains(&call.operation.as_str()), "{call:?}");
+        assert!(
+            OPERATIONS.contains(&call.kms_operation().unwrap()),
+            "{call:?}"
+        );
     }
     // This run also changes state without a client's call: replicas arrive, primaries move and key stores disconnect.
     // Both checkers must accept that.

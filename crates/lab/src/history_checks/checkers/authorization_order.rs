@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyrum_types::Operation;
 use serde_json::Value;
 
 use crate::experiment::{Call, CheckResult, Experiment, Outcome};
@@ -126,8 +127,8 @@ pub(crate) fn find_stale_authorizations(
         // First check for an outdated denial: the call was explicitly denied, although no possibly active policy has a
         // Deny statement. The two excluded operations also depend on the policy of a second key.
         if matches!(&call.outcome, Outcome::Refused { message, .. } if message.contains("explicit deny in a resource-based policy"))
-            && call.operation != "UpdatePrimaryRegion"
-            && call.operation != "ReEncrypt"
+            && !call.is(Operation::UpdatePrimaryRegion)
+            && !call.is(Operation::ReEncrypt)
             && policies.iter().all(lacks_deny)
         {
             violations.push(StaleAuthorization {
@@ -263,7 +264,7 @@ fn collect_permissions(experiment: &Experiment) -> BTreeMap<(&str, String), KeyP
             Outcome::Refused { .. } | Outcome::NotDone(_) => continue,
         };
         let Some(id) = key_of(call) else { continue };
-        if call.operation == "ReplicateKey" {
+        if call.is(Operation::ReplicateKey) {
             let regions = experiment.regions.iter().map(|region| region.name.as_str());
             let replica_region =
                 regions.filter(|region| string_field(&call.input, "ReplicaRegion") == Some(region));
@@ -271,8 +272,8 @@ fn collect_permissions(experiment: &Experiment) -> BTreeMap<(&str, String), KeyP
         }
         let key = keys.entry((&call.region, id)).or_default();
         let end_us = call.end_us.filter(|_| is_acknowledged);
-        match call.operation.as_str() {
-            "CreateKey" => {
+        match call.kms_operation() {
+            Some(Operation::CreateKey) => {
                 let arn =
                     metadata(response).and_then(|key_metadata| string_field(key_metadata, "Arn"));
                 key.owner = arn.and_then(account_of_arn).map(str::to_owned);
@@ -280,7 +281,7 @@ fn collect_permissions(experiment: &Experiment) -> BTreeMap<(&str, String), KeyP
                 key.initial_policy =
                     Some(string_field(&call.input, "Policy").unwrap_or(DEFAULT_POLICY));
             }
-            "DescribeKey" => {
+            Some(Operation::DescribeKey) => {
                 let arn =
                     metadata(response).and_then(|key_metadata| string_field(key_metadata, "Arn"));
                 key.owner = arn
@@ -288,16 +289,16 @@ fn collect_permissions(experiment: &Experiment) -> BTreeMap<(&str, String), KeyP
                     .map(str::to_owned)
                     .or(key.owner.take());
             }
-            "ScheduleKeyDeletion" => key.may_be_deleted = true,
-            "PutKeyPolicy" => key.policies.extend(string_field(&call.input, "Policy").map(
-                |policy| PolicyWrite {
+            Some(Operation::ScheduleKeyDeletion) => key.may_be_deleted = true,
+            Some(Operation::PutKeyPolicy) => key.policies.extend(
+                string_field(&call.input, "Policy").map(|policy| PolicyWrite {
                     call: number,
                     start_us: call.start_us,
                     end_us,
                     policy,
-                },
-            )),
-            "CreateGrant" => {
+                }),
+            ),
+            Some(Operation::CreateGrant) => {
                 let creation = (call.start_us, &call.input);
                 match string_field(response, "GrantId") {
                     Some(grant) => key
@@ -309,13 +310,13 @@ fn collect_permissions(experiment: &Experiment) -> BTreeMap<(&str, String), KeyP
                     None => key.unidentified_grants.push(creation),
                 }
             }
-            "ListGrants" => {
+            Some(Operation::ListGrants) => {
                 let listed = array_field(response, "Grants").iter();
                 for grant in listed.filter_map(|grant| string_field(grant, "GrantId")) {
                     key.grants.entry(grant.to_owned()).or_default();
                 }
             }
-            "RevokeGrant" | "RetireGrant" => {
+            Some(Operation::RevokeGrant | Operation::RetireGrant) => {
                 if let (Some(grant), Some(end)) = (string_field(&call.input, "GrantId"), end_us) {
                     let grant = key.grants.entry(grant.to_owned()).or_default();
                     grant.revocations.push((number, end));

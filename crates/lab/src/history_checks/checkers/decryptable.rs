@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyrum_types::Operation;
 use serde_json::Value;
 
 use crate::experiment::{Call, CheckResult, Experiment, Outcome};
@@ -29,20 +30,25 @@ struct Ciphertext<'e> {
 pub(crate) fn check(experiment: &Experiment) -> CheckResult {
     let mut builder = ResultBuilder::new("decryptable");
     let known_ciphertexts = ciphertexts(experiment);
-    let deleted = ["ScheduleKeyDeletion", "DeleteImportedKeyMaterial"]
-        .map(|operation| affected_by(experiment, operation));
+    let deleted = [
+        Operation::ScheduleKeyDeletion,
+        Operation::DeleteImportedKeyMaterial,
+    ]
+    .map(|operation| affected_by(experiment, operation));
     let mut decrypted = 0;
     for (number, call) in experiment.calls.iter().enumerate() {
-        let (blob, algorithm_field) = match call.operation.as_str() {
-            "Decrypt" => (&call.input["CiphertextBlob"], "EncryptionAlgorithm"),
-            "ReEncrypt" => (&call.input["CiphertextBlob"], "SourceEncryptionAlgorithm"),
+        let (blob, algorithm_field) = match call.kms_operation() {
+            Some(Operation::Decrypt) => (&call.input["CiphertextBlob"], "EncryptionAlgorithm"),
+            Some(Operation::ReEncrypt) => {
+                (&call.input["CiphertextBlob"], "SourceEncryptionAlgorithm")
+            }
             _ => continue,
         };
         let Some(ciphertext) = blob.as_str().and_then(|blob| known_ciphertexts.get(blob)) else {
             continue;
         };
-        let (context, key_field) = match call.operation.as_str() {
-            "Decrypt" => (&call.input["EncryptionContext"], "KeyId"),
+        let (context, key_field) = match call.kms_operation() {
+            Some(Operation::Decrypt) => (&call.input["EncryptionContext"], "KeyId"),
             _ => (&call.input["SourceEncryptionContext"], "SourceKeyId"),
         };
         // Skip a request whose parameters differ from those of the encryption, because it must not succeed. An alias,
@@ -63,7 +69,7 @@ pub(crate) fn check(experiment: &Experiment) -> CheckResult {
             Outcome::Done(response) => {
                 decrypted += 1;
                 let returned_plaintext = response.get("Plaintext");
-                if call.operation == "Decrypt"
+                if call.is(Operation::Decrypt)
                     && ciphertext.plaintext.is_some()
                     && returned_plaintext != ciphertext.plaintext
                 {
@@ -113,15 +119,17 @@ fn ciphertexts(experiment: &Experiment) -> BTreeMap<&str, Ciphertext<'_>> {
         };
         // The plaintext, if the call shows it, and the names of two request fields. A data key's request has no
         // algorithm field.
-        let (plaintext, algorithm_field, context_field) = match call.operation.as_str() {
-            "Encrypt" => (
+        let (plaintext, algorithm_field, context_field) = match call.kms_operation() {
+            Some(Operation::Encrypt) => (
                 call.input.get("Plaintext"),
                 "EncryptionAlgorithm",
                 "EncryptionContext",
             ),
-            "GenerateDataKey" => (response.get("Plaintext"), "", "EncryptionContext"),
-            "GenerateDataKeyWithoutPlaintext" => (None, "", "EncryptionContext"),
-            "ReEncrypt" => (
+            Some(Operation::GenerateDataKey) => {
+                (response.get("Plaintext"), "", "EncryptionContext")
+            }
+            Some(Operation::GenerateDataKeyWithoutPlaintext) => (None, "", "EncryptionContext"),
+            Some(Operation::ReEncrypt) => (
                 None,
                 "DestinationEncryptionAlgorithm",
                 "DestinationEncryptionContext",
@@ -158,11 +166,11 @@ fn same_context(one: &Value, other: &Value) -> bool {
 }
 
 /// Returns the keys to which an operation may have been applied.
-fn affected_by(experiment: &Experiment, operation: &str) -> BTreeSet<String> {
+fn affected_by(experiment: &Experiment, operation: Operation) -> BTreeSet<String> {
     let calls = experiment
         .calls
         .iter()
-        .filter(|call| call.operation == operation && call.outcome.may_be_applied());
+        .filter(|call| call.is(operation) && call.outcome.may_be_applied());
     calls.filter_map(key_of).collect()
 }
 
@@ -187,7 +195,7 @@ fn explain_wrong_error(
     // IDs.
     let id = ciphertext.key.split('@').next().unwrap_or_default();
     let missing = missing
-        && (call.operation != "ReEncrypt"
+        && (!call.is(Operation::ReEncrypt)
             || message.contains(id)
                 && key_in(&call.input, "DestinationKeyId", call).is_none_or(|destination| {
                     !destination.starts_with(id) || destination == ciphertext.key

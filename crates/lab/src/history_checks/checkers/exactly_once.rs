@@ -7,6 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyrum_types::Operation;
+
 use crate::experiment::{Call, CheckResult, Experiment, Outcome};
 use crate::formatting::count;
 use crate::history_checks::ResultBuilder;
@@ -35,12 +37,15 @@ pub(crate) fn check(experiment: &Experiment) -> CheckResult {
         if let Some(label) = requested_label(call) {
             requests.entry(label).or_default().push(number);
         }
-        if ["UpdateKeyDescription", "ReplicateKey"].contains(&call.operation.as_str()) {
+        if matches!(
+            call.kms_operation(),
+            Some(Operation::UpdateKeyDescription | Operation::ReplicateKey)
+        ) {
             // A key with this description need not come from a CreateKey call with the same description.
             ambiguous_descriptions
                 .extend(string_field(&call.input, "Description").map(str::to_owned));
         }
-        if call.operation == "CreateKey"
+        if call.is(Operation::CreateKey)
             && matches!(call.outcome, Outcome::Done(_))
             && let Some(key) = key_of(call)
             && let Some(first) = creating_call_by_key.insert(key.clone(), number)
@@ -139,16 +144,16 @@ fn check_rotations(experiment: &Experiment, builder: &mut ResultBuilder) {
         .enumerate()
         .filter(|(_, call)| call.outcome.may_be_applied())
     {
-        match (call.operation.as_str(), key_of(call)) {
-            ("CreateKey", Some(key)) if !key.starts_with("mrk-") => {
+        match (call.kms_operation(), key_of(call)) {
+            (Some(Operation::CreateKey), Some(key)) if !key.starts_with("mrk-") => {
                 drop(requests.insert(key, Vec::new()))
             }
-            ("RotateKeyOnDemand", Some(key)) => requests
+            (Some(Operation::RotateKeyOnDemand), Some(key)) => requests
                 .get_mut(&key)
                 .into_iter()
                 .for_each(|key_requests| key_requests.push(number)),
             // The key behind an alias is not known, so no count can be trusted.
-            ("RotateKeyOnDemand", None) => return,
+            (Some(Operation::RotateKeyOnDemand), None) => return,
             _ => {}
         }
     }
@@ -156,7 +161,7 @@ fn check_rotations(experiment: &Experiment, builder: &mut ResultBuilder) {
         .calls
         .iter()
         .enumerate()
-        .filter(|(_, call)| call.operation == "ListKeyRotations")
+        .filter(|(_, call)| call.is(Operation::ListKeyRotations))
     {
         let response = call
             .outcome
@@ -202,13 +207,13 @@ fn check_rotations(experiment: &Experiment, builder: &mut ResultBuilder) {
 /// Returns the label of the key or grant that a call requests, if the request has a description or name.
 fn requested_label(call: &Call) -> Option<CreationLabel> {
     let region = call.region.clone();
-    match call.operation.as_str() {
-        "CreateKey" => {
+    match call.kms_operation() {
+        Some(Operation::CreateKey) => {
             let description =
                 string_field(&call.input, "Description").filter(|text| !text.is_empty())?;
             Some(CreationLabel::Description(region, description.to_owned()))
         }
-        "CreateGrant" => {
+        Some(Operation::CreateGrant) => {
             let name = string_field(&call.input, "Name")?.to_owned();
             Some(CreationLabel::GrantName(region, key_of(call)?, name))
         }
@@ -233,7 +238,7 @@ fn returned_ids(call: &Call) -> Vec<(CreationLabel, String)> {
     let Some(key) = key_of(call) else {
         return returned;
     };
-    if call.operation == "CreateGrant"
+    if call.is(Operation::CreateGrant)
         && let (Some(name), Some(id)) = (
             string_field(&call.input, "Name"),
             string_field(response, "GrantId"),

@@ -10,6 +10,7 @@
 
 use std::collections::BTreeSet;
 
+use keyrum_types::Operation;
 use serde_json::Value;
 
 use crate::experiment::{Call, CheckResult, Experiment, Outcome};
@@ -46,7 +47,7 @@ pub fn check(experiment: &Experiment) -> CheckResult {
     let known_keys = keys_of(|call| !is_read_or_rejected(call));
     let read_keys = keys_of(is_read_or_rejected);
     let discarded = keys_of(|call| {
-        call.operation == "ScheduleKeyDeletion"
+        call.is(Operation::ScheduleKeyDeletion)
             && matches!(call.outcome, Outcome::Done(_) | Outcome::Unknown(_))
     });
     // The create requests for which the application has adopted a key.
@@ -57,7 +58,10 @@ pub fn check(experiment: &Experiment) -> CheckResult {
     let mut unknown_creations: Vec<usize> = application_calls()
         .filter(|(_, call)| {
             matches!(call.outcome, Outcome::Unknown(_))
-                && matches!(&*call.operation, "CreateKey" | "CreateGrant")
+                && matches!(
+                    call.kms_operation(),
+                    Some(Operation::CreateKey | Operation::CreateGrant)
+                )
         })
         .map(|(number, _)| number)
         .collect();
@@ -97,7 +101,7 @@ pub fn check(experiment: &Experiment) -> CheckResult {
             let retry =
                 creator.and_then(|creator| find_successful_retry(experiment, creator, &discarded));
             // Apply the adoption rule of the module comment.
-            if call.operation == "DescribeKey"
+            if call.is(Operation::DescribeKey)
                 && retry.is_none()
                 && key_of(call).is_some_and(|key| read_keys.contains(&key))
             {
@@ -148,8 +152,8 @@ fn candidates(
     known_keys: &BTreeSet<String>,
     known_grants: &BTreeSet<&str>,
 ) -> Vec<(String, Value)> {
-    match &*call.operation {
-        "DescribeKey" => {
+    match call.kms_operation() {
+        Some(Operation::DescribeKey) => {
             let key = metadata(response).filter(|key| {
                 let state = string_field(key, "KeyState").unwrap_or_default();
                 key["KeyManager"] != "AWS" && !state.ends_with("Deletion")
@@ -161,7 +165,7 @@ fn candidates(
                 .into_iter()
                 .collect()
         }
-        "ListGrants" => array_field(response, "Grants")
+        Some(Operation::ListGrants) => array_field(response, "Grants")
             .iter()
             .filter_map(|grant| {
                 let id = string_field(grant, "GrantId").filter(|id| !known_grants.contains(id))?;
@@ -191,8 +195,8 @@ fn may_have_created(creator: &Call, inspection: &Call, resource: &Value) -> bool
     let same_scope =
         creator.region == inspection.region && creator.account() == inspection.account();
     same_scope
-        && match &*creator.operation {
-            "CreateKey" => {
+        && match creator.kms_operation() {
+            Some(Operation::CreateKey) => {
                 resource["GrantId"].is_null()
                     && METADATA_FIELDS.iter().all(|field| field_matches(field))
             }
@@ -232,12 +236,14 @@ fn find_successful_retry(
     let first = &experiment.calls[creator];
     let later = experiment.calls.iter().enumerate().skip(creator + 1);
     let mut retries = later.filter(|(_, call)| is_same_request(first, call));
-    retries.find_map(|(number, call)| match (&call.outcome, &*call.operation) {
-        (Outcome::Done(_), "CreateKey") => {
-            let key = key_of(call).filter(|key| !discarded.contains(key))?;
-            Some((number, format!("key {key}")))
-        }
-        (Outcome::Done(_), _) => Some((number, format!("grant {}", grant_of(call)?))),
-        _ => None,
-    })
+    retries.find_map(
+        |(number, call)| match (&call.outcome, call.kms_operation()) {
+            (Outcome::Done(_), Some(Operation::CreateKey)) => {
+                let key = key_of(call).filter(|key| !discarded.contains(key))?;
+                Some((number, format!("key {key}")))
+            }
+            (Outcome::Done(_), _) => Some((number, format!("grant {}", grant_of(call)?))),
+            _ => None,
+        },
+    )
 }

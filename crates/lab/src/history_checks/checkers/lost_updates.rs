@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use keyrum_types::Operation;
+
 use crate::experiment::{CheckResult, Experiment, Outcome};
 use crate::formatting::count;
 use crate::history_checks::ResultBuilder;
@@ -15,7 +17,7 @@ pub(crate) fn check(experiment: &Experiment) -> CheckResult {
     // The highest acknowledged value and its call number, by client, Region, key and tag.
     let mut counters: BTreeMap<(usize, &str, &str, &str), (u64, usize)> = BTreeMap::new();
     for (number, call) in experiment.calls.iter().enumerate() {
-        if call.operation != "TagResource" || !matches!(call.outcome, Outcome::Done(_)) {
+        if !call.is(Operation::TagResource) || !matches!(call.outcome, Outcome::Done(_)) {
             continue;
         }
         let key = call.input["KeyId"].as_str().unwrap_or_default();

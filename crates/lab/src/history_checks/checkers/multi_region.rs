@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use keyrum_types::Operation;
 use serde_json::{Value, json};
 
 use crate::experiment::{Call, CheckResult, Experiment, LogEvent};
@@ -18,11 +19,11 @@ use crate::history_checks::model::call_fields::{array_field, key_of, string_fiel
 /// key.
 fn calls_by_key<'e>(
     experiment: &'e Experiment,
-    operations: &[&str],
+    operations: &[Operation],
 ) -> BTreeMap<String, Vec<(usize, &'e Call)>> {
     let mut keys = BTreeMap::<_, Vec<_>>::new();
     for (number, call) in experiment.calls.iter().enumerate() {
-        if operations.contains(&call.operation.as_str())
+        if operations.iter().any(|operation| call.is(*operation))
             && call.outcome.may_be_applied()
             && let Some(key) = key_of(call).filter(|key| key.starts_with("mrk-"))
         {
@@ -43,7 +44,7 @@ fn end_us(call: &Call) -> u64 {
 /// key is moved from any other Region, and at the latest when the cluster has recovered.
 pub(crate) fn check_moves_complete(experiment: &Experiment) -> CheckResult {
     let mut builder = ResultBuilder::new("moves-complete");
-    for (key, moves) in calls_by_key(experiment, &["UpdatePrimaryRegion"]) {
+    for (key, moves) in calls_by_key(experiment, &[Operation::UpdatePrimaryRegion]) {
         // The checkers append `@ACCOUNT` to some key IDs, but observations have the bare ID.
         let id = key.split('@').next().unwrap_or_default();
         let observations: Vec<_> = experiment
@@ -124,11 +125,18 @@ pub(crate) fn check_moves_complete(experiment: &Experiment) -> CheckResult {
 pub(crate) fn check_families_agree(experiment: &Experiment) -> CheckResult {
     let mut builder = ResultBuilder::new("families-agree");
     let from_us = experiment.final_reads_from_us.unwrap_or(u64::MAX);
-    let setting_changes = calls_by_key(experiment, &["EnableKeyRotation", "DisableKeyRotation"]);
-    let rotations = calls_by_key(experiment, &["RotateKeyOnDemand"]);
+    let setting_changes = calls_by_key(
+        experiment,
+        &[Operation::EnableKeyRotation, Operation::DisableKeyRotation],
+    );
+    let rotations = calls_by_key(experiment, &[Operation::RotateKeyOnDemand]);
     for (key, mut reads) in calls_by_key(
         experiment,
-        &["DescribeKey", "GetKeyRotationStatus", "ListKeyRotations"],
+        &[
+            Operation::DescribeKey,
+            Operation::GetKeyRotationStatus,
+            Operation::ListKeyRotations,
+        ],
     ) {
         reads.retain(|(_, call)| call.start_us >= from_us);
         let reads = || {
@@ -145,12 +153,12 @@ pub(crate) fn check_families_agree(experiment: &Experiment) -> CheckResult {
         // Compare each read with the first read of the same operation, in any Region.
         let mut first_reads = BTreeMap::new();
         for (number, call, response) in reads()
-            .filter(|(_, call, _)| call.operation != "GetKeyRotationStatus" || is_enabled(call))
+            .filter(|(_, call, _)| !call.is(Operation::GetKeyRotationStatus) || is_enabled(call))
         {
             builder.checked(1);
             let shared = shared_properties(response);
             let (other, expected) = first_reads
-                .entry(&call.operation)
+                .entry(call.kms_operation())
                 .or_insert((number, shared.clone()));
             if shared != *expected {
                 let message = format_args!(
@@ -171,10 +179,10 @@ pub(crate) fn check_families_agree(experiment: &Experiment) -> CheckResult {
         });
         if let (Some((write, call)), Some((read, status))) = (
             last_change,
-            first_reads.get(&"GetKeyRotationStatus".to_owned()),
+            first_reads.get(&Some(Operation::GetKeyRotationStatus)),
         ) {
             let days = call.input["RotationPeriodInDays"].as_u64();
-            let is_on = call.operation == "EnableKeyRotation";
+            let is_on = call.is(Operation::EnableKeyRotation);
             if status["enabled"] != is_on || days.is_some_and(|days| status["days"] != days) {
                 builder.report_violation(format_args!("key {key} has the rotation status {status}, which is not that of call #{write}"), vec![*write, *read]);
             }
@@ -186,8 +194,8 @@ pub(crate) fn check_families_agree(experiment: &Experiment) -> CheckResult {
             .get(&key)
             .and_then(|calls| calls.iter().find(|(_, call)| call.outcome.is_definite()));
         if let (Some((write, _)), Some((read, list))) =
-            (rotated, first_reads.get(&"ListKeyRotations".to_owned()))
-            && first_reads.contains_key(&"GetKeyRotationStatus".to_owned())
+            (rotated, first_reads.get(&Some(Operation::ListKeyRotations)))
+            && first_reads.contains_key(&Some(Operation::GetKeyRotationStatus))
             && !array_field(list, "rotations")
                 .iter()
                 .any(|rotation| rotation[1] == "ON_DEMAND")

@@ -18,6 +18,8 @@
 
 use std::collections::BTreeMap;
 
+use keyrum_types::Operation;
+
 use super::linearizability::{call_numbers, real_time_entry};
 use crate::experiment::{Call, CheckResult, Experiment, FaultWindow};
 use crate::formatting::count;
@@ -68,7 +70,10 @@ fn is_weak_read(op: &ObjectOp) -> bool {
 /// Returns whether a call falls back to the latest state if its node's view lacks the ciphertext's key or material. The
 /// session's next read may then return an older state.
 fn may_skip_ahead(call: &Call) -> bool {
-    matches!(call.operation.as_str(), "Decrypt" | "ReEncrypt")
+    matches!(
+        call.kms_operation(),
+        Some(Operation::Decrypt | Operation::ReEncrypt)
+    )
 }
 
 /// Returns a search entry for an operation that may take effect at any time before its end, as a stale read does.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use keyrum_types::Operation;
+
 use crate::experiment::{CheckResult, Experiment, Outcome};
 use crate::formatting::count;
 use crate::history_checks::ResultBuilder;
@@ -21,7 +23,9 @@ pub(crate) fn check(experiment: &Experiment) -> CheckResult {
     // The uses of each new key, by its creator's client number, its Region and its ID.
     let mut created_keys: BTreeMap<(usize, &str, &str), KeyUses> = BTreeMap::new();
     for (number, call) in experiment.calls.iter().enumerate() {
-        if let ("CreateKey", Outcome::Done(response)) = (call.operation.as_str(), &call.outcome) {
+        if let (Some(Operation::CreateKey), Outcome::Done(response)) =
+            (call.kms_operation(), &call.outcome)
+        {
             if let Some(key) = response["KeyMetadata"]["KeyId"].as_str() {
                 let uses = KeyUses {
                     created: number,

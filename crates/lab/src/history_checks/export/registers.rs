@@ -3,6 +3,8 @@
 //! Each object of the lab's own model, such as a key's state, a tag or an alias, becomes one register. The model
 //! represents the states of keys and grants as bit sets, which are exported as state names.
 
+use keyrum_types::Operation;
+
 use super::super::model::call_fields::key_of;
 use super::super::model::{
     Object, ObjectHistory, ObjectId, ObjectModel, ObjectOp, history_index, key_state,
@@ -128,7 +130,7 @@ fn initial_write(
         Spec::Register { initial, .. } => history.values[*initial as usize].clone(),
     };
     let call = experiment.calls.iter().position(|call| {
-        call.operation == "CreateKey"
+        call.is(Operation::CreateKey)
             && call.region == object.region
             && key_of(call).is_some_and(|created| created == *key)
     });

@@ -2,6 +2,7 @@
 //!
 //! Key IDs and aliases are returned *qualified*, which means with their account (see [`Scope::qualify`]).
 
+use keyrum_types::Operation;
 use serde_json::Value;
 
 use crate::experiment::{Call, DEFAULT_ACCOUNT, Experiment, Outcome};
@@ -115,10 +116,10 @@ pub(in crate::history_checks) fn metadata(response: &Value) -> Option<&Value> {
 }
 
 /// Returns the name of the request parameter that identifies the key of an operation.
-fn key_parameter(operation: &str) -> &'static str {
-    match operation {
-        "CreateAlias" | "UpdateAlias" => "TargetKeyId",
-        "ReEncrypt" => "DestinationKeyId",
+fn key_parameter(call: &Call) -> &'static str {
+    match call.kms_operation() {
+        Some(Operation::CreateAlias | Operation::UpdateAlias) => "TargetKeyId",
+        Some(Operation::ReEncrypt) => "DestinationKeyId",
         _ => "KeyId",
     }
 }
@@ -141,7 +142,7 @@ pub(in crate::history_checks) fn key_of(call: &Call) -> Option<String> {
         }
         Outcome::NotDone(_) | Outcome::Unknown(_) => None,
     };
-    returned.or_else(|| key_in(&call.input, key_parameter(&call.operation), call))
+    returned.or_else(|| key_in(&call.input, key_parameter(call), call))
 }
 
 /// Returns the first ARN in a message, without surrounding quotes or punctuation.

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyrum_types::Operation;
 use serde_json::Value;
 
 use super::super::spec::{EMPTY, Effect, ObjectState, Spec, UNOBSERVED};
@@ -157,17 +158,17 @@ impl HistoryIndex {
             .or_default()
             .extend(tags);
         // Index the facts that only a particular operation reveals.
-        match call.operation.as_str() {
-            "CreateKey" => {
+        match call.kms_operation() {
+            Some(Operation::CreateKey) => {
                 self.creation_inputs.insert(regional_key, input.clone());
             }
-            "ImportKeyMaterial" | "DeleteImportedKeyMaterial" => {
+            Some(Operation::ImportKeyMaterial | Operation::DeleteImportedKeyMaterial) => {
                 self.imported_keys.insert(key);
             }
-            "ScheduleKeyDeletion" => {
+            Some(Operation::ScheduleKeyDeletion) => {
                 self.deletion_scheduled.insert(regional_key);
             }
-            "ReplicateKey" => {
+            Some(Operation::ReplicateKey) => {
                 if let Some(replica_region) = string_field(input, "ReplicaRegion") {
                     *self
                         .replica_creations
@@ -175,7 +176,7 @@ impl HistoryIndex {
                         .or_default() += 1;
                 }
             }
-            "CreateGrant" => {
+            Some(Operation::CreateGrant) => {
                 if let Some(id) = string_field(response, "GrantId") {
                     self.created_grants.insert(id.to_owned());
                     self.grants
@@ -187,7 +188,7 @@ impl HistoryIndex {
                     }
                 }
             }
-            "ListGrants" => {
+            Some(Operation::ListGrants) => {
                 let listed = array_field(response, "Grants").iter();
                 let ids = listed.filter_map(|grant| string_field(grant, "GrantId"));
                 self.grants

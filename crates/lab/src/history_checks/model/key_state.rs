@@ -9,6 +9,7 @@
 //! As a result, the checkers cannot detect that a key was deleted too early. If a response fits several states, the
 //! model allows all of them.
 
+use keyrum_types::Operation::{self, *};
 use serde_json::Value;
 
 use super::super::spec::{Effect, Spec};
@@ -122,50 +123,25 @@ const NAMES: [&str; 10] = [
 /// Returns the effect on a key's state of a call that succeeded or has an unknown outcome. `response` is null in the
 /// latter case. Returns `None` if the operation neither reveals nor changes the state.
 pub(super) fn effect_of_call(
-    operation: &str,
+    operation: Operation,
     response: &Value,
     traits: KeyTraits,
 ) -> Option<Effect> {
-    // Returns the states that a key can have after its deletion is canceled.
-    let after_cancel = || {
-        let mut to = DISABLED;
-        if traits.is_imported {
-            to |= PENDING_IMPORT;
-        }
-        if traits.is_in_custom_key_store {
-            to |= UNAVAILABLE;
-        }
-        if traits.is_multi_region {
-            to |= CREATING;
-        }
-        to
-    };
-    // EnableKey and DisableKey also succeed on an `Unavailable` key, which stays in that state.
-    let enable_or_disable = |to: u16| {
-        let mut transitions = match Effect::transition(ENABLED | DISABLED, to) {
-            Effect::Transition(transitions) => transitions,
-            Effect::Access(..) => {
-                unreachable!("`Effect::transition` always returns a `Transition`")
-            }
-        };
-        transitions[UNAVAILABLE.trailing_zeros() as usize] = UNAVAILABLE;
-        Effect::Transition(transitions)
-    };
     let reported_state = |value: &Value| value["KeyState"].as_str().and_then(parse_state);
     Some(match operation {
-        "CreateKey" => {
+        CreateKey => {
             let to = response.get("KeyMetadata").and_then(reported_state);
             Effect::transition(ABSENT, to.unwrap_or(ENABLED))
         }
-        "DescribeKey" => Effect::observe(
+        DescribeKey => Effect::observe(
             response
                 .get("KeyMetadata")
                 .and_then(reported_state)
                 .unwrap_or(EXISTING),
         ),
-        "EnableKey" => enable_or_disable(ENABLED),
-        "DisableKey" => enable_or_disable(DISABLED),
-        "ScheduleKeyDeletion" => {
+        EnableKey => enable_or_disable(ENABLED),
+        DisableKey => enable_or_disable(DISABLED),
+        ScheduleKeyDeletion => {
             let from = ENABLED | DISABLED | PENDING_IMPORT | UNAVAILABLE | CREATING;
             Effect::transition(
                 from,
@@ -175,83 +151,108 @@ pub(super) fn effect_of_call(
                 }),
             )
         }
-        "CancelKeyDeletion" => Effect::transition(DELETION_SCHEDULED, after_cancel()),
-        "ImportKeyMaterial" => {
+        CancelKeyDeletion => Effect::transition(DELETION_SCHEDULED, after_cancel(traits)),
+        ImportKeyMaterial => {
             let from = ENABLED | DISABLED | PENDING_IMPORT | UPDATING;
             Effect::transition(from, ENABLED | DISABLED | PENDING_IMPORT)
         }
-        "DeleteImportedKeyMaterial" => {
-            // The call is impossible (0) for a key that is missing, `Creating` or `Updating`. A key that is pending
-            // deletion keeps its state. Any other key keeps its state or becomes `PendingImport`.
-            let mut transitions = super::super::spec::Transitions::default();
-            for (bit, to) in transitions.iter_mut().enumerate() {
-                let from = 1 << bit;
-                *to = match from & EXISTING & !(CREATING | UPDATING) {
-                    0 => 0,
-                    scheduled if scheduled & DELETION_SCHEDULED != 0 => scheduled,
-                    other => other | PENDING_IMPORT,
-                };
-            }
-            Effect::Transition(transitions)
-        }
+        DeleteImportedKeyMaterial => delete_material(),
         // The remaining operations leave the state unchanged. Their success shows which states the key can be in.
-        "CreateGrant" => Effect::observe(ENABLED | UPDATING | UNAVAILABLE),
-        "ReplicateKey" | "UpdatePrimaryRegion" => Effect::observe(ENABLED),
-        "GetPublicKey" => Effect::observe(ENABLED | DISABLED | UPDATING),
-        "TagResource"
-        | "UntagResource"
-        | "UpdateKeyDescription"
-        | "CreateAlias"
-        | "UpdateAlias" => Effect::observe(EXISTING & !DELETION_SCHEDULED),
-        "GetKeyPolicy"
-        | "PutKeyPolicy"
-        | "ListKeyPolicies"
-        | "ListGrants"
-        | "RevokeGrant"
-        | "ListResourceTags"
-        | "GetKeyRotationStatus"
-        | "ListKeyRotations"
-        | "GetKeyLastUsage" => Effect::observe(EXISTING),
-        _ if NEED_USABLE_KEY.binary_search(&operation).is_ok() => {
-            Effect::observe(ENABLED | UPDATING)
+        CreateGrant => Effect::observe(ENABLED | UPDATING | UNAVAILABLE),
+        ReplicateKey | UpdatePrimaryRegion => Effect::observe(ENABLED),
+        GetPublicKey => Effect::observe(ENABLED | DISABLED | UPDATING),
+        TagResource | UntagResource | UpdateKeyDescription | CreateAlias | UpdateAlias => {
+            Effect::observe(EXISTING & !DELETION_SCHEDULED)
         }
-        _ => return None,
+        GetKeyPolicy | PutKeyPolicy | ListKeyPolicies | ListGrants | RevokeGrant
+        | ListResourceTags | GetKeyRotationStatus | ListKeyRotations | GetKeyLastUsage => {
+            Effect::observe(EXISTING)
+        }
+        Decapsulate
+        | Decrypt
+        | DeriveSharedSecret
+        | DisableKeyRotation
+        | EnableKeyRotation
+        | Encapsulate
+        | Encrypt
+        | GenerateDataKey
+        | GenerateDataKeyPair
+        | GenerateDataKeyPairWithoutPlaintext
+        | GenerateDataKeyWithoutPlaintext
+        | GenerateMac
+        | ReEncrypt
+        | RotateKeyOnDemand
+        | Sign
+        | Verify
+        | VerifyMac => Effect::observe(ENABLED | UPDATING),
+        ConnectCustomKeyStore
+        | CreateCustomKeyStore
+        | DeleteAlias
+        | DeleteCustomKeyStore
+        | DescribeCustomKeyStores
+        | DisconnectCustomKeyStore
+        | GenerateRandom
+        | GetParametersForImport
+        | ListAliases
+        | ListKeys
+        | ListRetirableGrants
+        | RetireGrant
+        | UpdateCustomKeyStore => return None,
     })
 }
 
-/// Returns whether an operation can change the state of its key.
-pub(super) fn changes_state(operation: &str) -> bool {
-    matches!(
-        operation,
-        "EnableKey"
-            | "DisableKey"
-            | "ScheduleKeyDeletion"
-            | "CancelKeyDeletion"
-            | "ImportKeyMaterial"
-            | "DeleteImportedKeyMaterial"
-    )
+/// Returns the states that a key can have after its deletion is canceled.
+fn after_cancel(traits: KeyTraits) -> u16 {
+    let mut to = DISABLED;
+    if traits.is_imported {
+        to |= PENDING_IMPORT;
+    }
+    if traits.is_in_custom_key_store {
+        to |= UNAVAILABLE;
+    }
+    if traits.is_multi_region {
+        to |= CREATING;
+    }
+    to
 }
 
-/// The operations that require a usable key, in alphabetical order for binary search.
-const NEED_USABLE_KEY: [&str; 17] = [
-    "Decapsulate",
-    "Decrypt",
-    "DeriveSharedSecret",
-    "DisableKeyRotation",
-    "EnableKeyRotation",
-    "Encapsulate",
-    "Encrypt",
-    "GenerateDataKey",
-    "GenerateDataKeyPair",
-    "GenerateDataKeyPairWithoutPlaintext",
-    "GenerateDataKeyWithoutPlaintext",
-    "GenerateMac",
-    "ReEncrypt",
-    "RotateKeyOnDemand",
-    "Sign",
-    "Verify",
-    "VerifyMac",
-];
+/// Returns the effect of EnableKey or DisableKey. Both also succeed on an `Unavailable` key, which stays in that state.
+fn enable_or_disable(to: u16) -> Effect {
+    let Effect::Transition(mut transitions) = Effect::transition(ENABLED | DISABLED, to) else {
+        unreachable!("`Effect::transition` always returns a `Transition`")
+    };
+    transitions[UNAVAILABLE.trailing_zeros() as usize] = UNAVAILABLE;
+    Effect::Transition(transitions)
+}
+
+/// Returns the effect of DeleteImportedKeyMaterial.
+fn delete_material() -> Effect {
+    // The call is impossible (0) for a key that is missing, `Creating` or `Updating`. A key that is pending
+    // deletion keeps its state. Any other key keeps its state or becomes `PendingImport`.
+    let mut transitions = super::super::spec::Transitions::default();
+    for (bit, to) in transitions.iter_mut().enumerate() {
+        let from = 1 << bit;
+        *to = match from & EXISTING & !(CREATING | UPDATING) {
+            0 => 0,
+            scheduled if scheduled & DELETION_SCHEDULED != 0 => scheduled,
+            other => other | PENDING_IMPORT,
+        };
+    }
+    Effect::Transition(transitions)
+}
+
+/// Returns whether an operation can change the state of its key.
+pub(super) fn changes_state(operation: Operation) -> bool {
+    matches!(
+        operation,
+        EnableKey
+            | DisableKey
+            | ScheduleKeyDeletion
+            | CancelKeyDeletion
+            | ImportKeyMaterial
+            | DeleteImportedKeyMaterial
+    )
+}
 
 /// Returns the observation of a key's state that an error implies, or `None` if the error does not reveal the state.
 pub(super) fn effect_of_error(error: &str, message: &str) -> Option<Effect> {

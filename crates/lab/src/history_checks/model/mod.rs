@@ -18,6 +18,7 @@ pub(super) mod named_grants;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use keyrum_types::Operation;
 use serde_json::Value;
 
 use super::spec::{EMPTY, Effect, ObjectState, Precondition, Spec, UNOBSERVED};
@@ -203,7 +204,7 @@ impl CallTranslator<'_> {
             }
             Outcome::Refused { error, message } => self.add_error_reads(error, message),
             Outcome::Unknown(_) => {
-                if key_state::changes_state(&call.operation) {
+                if call.kms_operation().is_some_and(key_state::changes_state) {
                     self.add_key_state_ops(&Value::Null);
                 }
                 self.add_writes();
@@ -296,7 +297,9 @@ impl CallTranslator<'_> {
     /// Adds the call's operation on the state of its key, and for ReEncrypt also on the state of the source key.
     fn add_key_state_ops(&mut self, response: &Value) {
         let call = self.call;
-        let operation = call.operation.as_str();
+        let Some(operation) = call.kms_operation() else {
+            return;
+        };
         let weak = is_weak(call);
         if call.input["PrimaryRegion"] == call.region {
             // UpdatePrimaryRegion to the current primary Region succeeds in any state, and changes nothing.
@@ -323,18 +326,18 @@ impl CallTranslator<'_> {
         let input = &call.input;
         let Some(key) = key_of(call) else {
             // Only DeleteAlias, and RetireGrant with a grant token, write without naming a key.
-            if call.operation == "DeleteAlias"
+            if call.is(Operation::DeleteAlias)
                 && let Some(alias) = name_in(input, "AliasName", call)
             {
                 let must_exist = |_: &mut ObjectHistory| Precondition::Not(EMPTY);
                 self.add_register_write(ObjectId::Alias(alias), must_exist, None);
-            } else if call.operation == "RetireGrant" {
+            } else if call.is(Operation::RetireGrant) {
                 self.add_grant_retirement();
             }
             return;
         };
-        match call.operation.as_str() {
-            "UpdateKeyDescription" => {
+        match call.kms_operation() {
+            Some(Operation::UpdateKeyDescription) => {
                 let description = string_field(input, "Description");
                 let object_id = ObjectId::Description(key);
                 self.add_register_write(
@@ -343,7 +346,7 @@ impl CallTranslator<'_> {
                     Some(description.unwrap_or_default()),
                 );
             }
-            "PutKeyPolicy" => {
+            Some(Operation::PutKeyPolicy) => {
                 if let Some(policy) = string_field(input, "Policy") {
                     let policy = call_fields::canonical_policy(policy);
                     self.add_register_write(
@@ -353,7 +356,7 @@ impl CallTranslator<'_> {
                     );
                 }
             }
-            "TagResource" => {
+            Some(Operation::TagResource) => {
                 for tag in array_field(input, "Tags") {
                     if let (Some(name), Some(value)) =
                         (string_field(tag, "TagKey"), string_field(tag, "TagValue"))
@@ -363,7 +366,7 @@ impl CallTranslator<'_> {
                     }
                 }
             }
-            "UntagResource" => {
+            Some(Operation::UntagResource) => {
                 for name in array_field(input, "TagKeys")
                     .iter()
                     .filter_map(Value::as_str)
@@ -372,29 +375,29 @@ impl CallTranslator<'_> {
                     self.add_register_write(object_id, |_| Precondition::Any, None);
                 }
             }
-            "CreateAlias" | "UpdateAlias" => {
+            Some(Operation::CreateAlias | Operation::UpdateAlias) => {
                 if let Some(alias) = name_in(input, "AliasName", call) {
-                    let precondition = match call.operation.as_str() {
-                        "CreateAlias" => Precondition::Is(EMPTY),
+                    let precondition = match call.kms_operation() {
+                        Some(Operation::CreateAlias) => Precondition::Is(EMPTY),
                         _ => Precondition::Not(EMPTY),
                     };
                     self.add_register_write(ObjectId::Alias(alias), |_| precondition, Some(&key));
                 }
             }
-            "CreateGrant" => {
+            Some(Operation::CreateGrant) => {
                 for id in self.index.named_grants.created_by(call) {
                     let is_named = string_field(input, "Name").is_some();
                     let effect = history_index::grant_created(is_named);
                     self.add_write_op(ObjectId::Grant(key.clone(), id.to_owned()), |_| effect);
                 }
             }
-            "RevokeGrant" => {
+            Some(Operation::RevokeGrant) => {
                 if let Some(id) = string_field(input, "GrantId") {
                     let effect = history_index::grant_revoked();
                     self.add_write_op(ObjectId::Grant(key, id.to_owned()), |_| effect);
                 }
             }
-            "RetireGrant" => self.add_grant_retirement(),
+            Some(Operation::RetireGrant) => self.add_grant_retirement(),
             _ => {}
         }
     }
@@ -412,14 +415,14 @@ impl CallTranslator<'_> {
         if let (Some(alias), Some(key)) = (alias_used(call), key_of(call)) {
             self.add_register_read(ObjectId::Alias(alias), Some(&key));
         }
-        match call.operation.as_str() {
-            "DescribeKey" => {
+        match call.kms_operation() {
+            Some(Operation::DescribeKey) => {
                 if let (Some(key_metadata), Some(key)) = (metadata(response), key_of(call)) {
                     let description = string_field(key_metadata, "Description").unwrap_or_default();
                     self.add_register_read(ObjectId::Description(key), Some(description));
                 }
             }
-            "GetKeyPolicy" => {
+            Some(Operation::GetKeyPolicy) => {
                 if let (Some(policy), Some(key)) = (string_field(response, "Policy"), key_of(call))
                 {
                     self.add_register_read(
@@ -428,10 +431,10 @@ impl CallTranslator<'_> {
                     );
                 }
             }
-            "ListResourceTags" => self.add_tag_reads(response),
-            "ListAliases" => self.add_alias_reads(response),
-            "ListGrants" => self.add_grant_reads(response),
-            "ListKeys" => self.add_key_list_reads(response),
+            Some(Operation::ListResourceTags) => self.add_tag_reads(response),
+            Some(Operation::ListAliases) => self.add_alias_reads(response),
+            Some(Operation::ListGrants) => self.add_grant_reads(response),
+            Some(Operation::ListKeys) => self.add_key_list_reads(response),
             _ => {}
         }
     }
@@ -557,7 +560,7 @@ impl CallTranslator<'_> {
                     self.add_register_read(ObjectId::Alias(alias), None);
                 }
             }
-            "AlreadyExistsException" if call.operation == "CreateAlias" => {
+            "AlreadyExistsException" if call.is(Operation::CreateAlias) => {
                 if let Some(alias) = alias {
                     let effect =
                         |_: &mut ObjectHistory| Effect::Access(Precondition::Not(EMPTY), None);

@@ -5,6 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyrum_types::Operation;
+
 use super::call_fields::{array_field, key_of, string_field};
 use crate::experiment::{Call, Experiment, Outcome};
 
@@ -27,7 +29,7 @@ impl NamedGrants {
     pub(in crate::history_checks) fn of(experiment: &Experiment) -> Self {
         let mut grants = Self::default();
         for call in &experiment.calls {
-            if call.operation == "CreateGrant"
+            if call.is(Operation::CreateGrant)
                 && let (Some(request), Some(id)) = (named_request(call), returned_id(call))
             {
                 grants.0.entry(request).or_default().insert(id.to_owned());

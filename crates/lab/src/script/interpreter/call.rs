@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use keyrum_server::protocol::model::Model;
+use keyrum_types::Operation;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -56,8 +57,9 @@ impl ScriptClient<'_> {
                 reads: call.reads.unwrap_or(run.default_reads),
             };
             let outcome = self.api.call(request, call.attempts, &mut self.rng).await;
-            has_unknown_write |=
-                self.api.had_unknown_attempt && !operation.is_read_only && run.has_random_faults;
+            has_unknown_write |= self.api.had_unknown_attempt
+                && !operation.id.is_read_only()
+                && run.has_random_faults;
             let (is_expected, actual) = self.match_outcome(call, &outcome)?;
             // If an earlier attempt was applied, KMS may reject the retry as a duplicate. That counts as success if the
             // line expects a plain `ok` and saves no response.
@@ -164,12 +166,16 @@ impl ScriptClient<'_> {
 
 /// Returns the error with which KMS rejects an operation because the same request has already been applied.
 fn duplicate_request_error(operation: &str) -> Option<&'static str> {
-    match operation {
-        "CreateAlias" | "ReplicateKey" => Some("AlreadyExistsException"),
-        "DeleteAlias" | "RetireGrant" | "RevokeGrant" => Some("NotFoundException"),
-        "CancelKeyDeletion" | "ScheduleKeyDeletion" | "UpdatePrimaryRegion" => {
-            Some("KMSInvalidStateException")
+    match Operation::from_name(operation) {
+        Some(Operation::CreateAlias | Operation::ReplicateKey) => Some("AlreadyExistsException"),
+        Some(Operation::DeleteAlias | Operation::RetireGrant | Operation::RevokeGrant) => {
+            Some("NotFoundException")
         }
+        Some(
+            Operation::CancelKeyDeletion
+            | Operation::ScheduleKeyDeletion
+            | Operation::UpdatePrimaryRegion,
+        ) => Some("KMSInvalidStateException"),
         _ => None,
     }
 }

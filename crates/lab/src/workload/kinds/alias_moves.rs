@@ -1,5 +1,6 @@
 //! The `alias-moves` workload: clients create, update, delete and resolve a few shared aliases.
 
+use keyrum_types::Operation;
 use serde_json::json;
 
 use crate::workload::SharedState;
@@ -18,21 +19,27 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, work
     let input = json!({ "AliasName": alias, "TargetKeyId": key });
     // The width of each range is the call's probability in percent.
     match client.rng.below(100) {
-        0..20 => client.call("CreateAlias", input).await,
-        20..45 => client.call("UpdateAlias", input).await,
+        0..20 => client.call(Operation::CreateAlias, input).await,
+        20..45 => client.call(Operation::UpdateAlias, input).await,
         45..55 => {
             client
-                .call("DeleteAlias", json!({ "AliasName": alias }))
+                .call(Operation::DeleteAlias, json!({ "AliasName": alias }))
                 .await
         }
-        _ => client.call("DescribeKey", json!({ "KeyId": alias })).await,
+        _ => {
+            client
+                .call(Operation::DescribeKey, json!({ "KeyId": alias }))
+                .await
+        }
     };
 }
 
 /// Resolves a random alias with DescribeKey.
 pub(crate) async fn read(client: &mut WorkloadClient, workload_name: &str) {
     let alias = alias(workload_name, client.rng.index(ALIAS_COUNT));
-    client.call("DescribeKey", json!({ "KeyId": alias })).await;
+    client
+        .call(Operation::DescribeKey, json!({ "KeyId": alias }))
+        .await;
 }
 
 /// Resolves every alias, and lists the aliases of every key.
@@ -44,10 +51,14 @@ pub(crate) async fn final_reads(
     let home = client.home;
     for number in 0..ALIAS_COUNT {
         let input = json!({ "KeyId": alias(workload_name, number) });
-        client.call_until_definite(home, "DescribeKey", input).await;
+        client
+            .call_until_definite(home, Operation::DescribeKey, input)
+            .await;
     }
     for key in 0..shared.key_count() {
         let input = json!({ "KeyId": shared.key(key) });
-        client.call_until_definite(home, "ListAliases", input).await;
+        client
+            .call_until_definite(home, Operation::ListAliases, input)
+            .await;
     }
 }

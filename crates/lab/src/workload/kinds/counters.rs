@@ -1,6 +1,7 @@
 //! The `counters` workload: each client reads a counter in a tag of its own key, and writes it back incremented. A
 //! stale read loses the increments since the value that it returned.
 
+use keyrum_types::Operation;
 use serde_json::{Value, json};
 
 use crate::workload::client::WorkloadClient;
@@ -13,7 +14,7 @@ const COUNTER_TAG: &str = "count";
 /// Increments the counter, unless it cannot be read.
 pub(crate) async fn step(client: &mut WorkloadClient, key: &str) {
     let Outcome::Done(tags) = client
-        .call("ListResourceTags", json!({ "KeyId": key }))
+        .call(Operation::ListResourceTags, json!({ "KeyId": key }))
         .await
     else {
         return;
@@ -25,7 +26,7 @@ pub(crate) async fn step(client: &mut WorkloadClient, key: &str) {
     let incremented = Value::String((number + 1).to_string());
     let tags = json!([{ "TagKey": COUNTER_TAG, "TagValue": incremented }]);
     let input = json!({ "KeyId": key, "Tags": tags });
-    client.call("TagResource", input).await;
+    client.call(Operation::TagResource, input).await;
     // Let the next read go to a different node.
     client.switch_nodes();
 }

@@ -7,6 +7,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_consensus::ReadMode;
+use keyrum_types::Operation;
 use serde_json::{Value, json};
 
 use super::{primary_moves, sessions};
@@ -49,7 +50,7 @@ struct Family {
 /// A request about one of the client's keys.
 struct KeyRequest {
     region: usize,
-    operation: &'static str,
+    operation: Operation,
     input: Value,
 }
 
@@ -94,7 +95,11 @@ pub(crate) async fn run(worker: &Worker, client: WorkloadClient, rival: Workload
         for region in enabled_regions {
             for (_, blob) in ciphertexts.iter().filter(|(key, _)| *key == index) {
                 client
-                    .call_until_definite(region, "Decrypt", json!({ "CiphertextBlob": blob }))
+                    .call_until_definite(
+                        region,
+                        Operation::Decrypt,
+                        json!({ "CiphertextBlob": blob }),
+                    )
                     .await;
             }
         }
@@ -119,7 +124,7 @@ impl Family {
     fn request(
         &self,
         region: usize,
-        operation: &'static str,
+        operation: Operation,
         parameter: Option<(&str, Value)>,
     ) -> KeyRequest {
         let mut input = json!({ "KeyId": self.id });
@@ -157,17 +162,21 @@ impl Family {
         let parameter = ("PrimaryRegion", json!(client.region_name(to)));
         (
             to,
-            self.request(self.primary, "UpdatePrimaryRegion", Some(parameter)),
+            self.request(
+                self.primary,
+                Operation::UpdatePrimaryRegion,
+                Some(parameter),
+            ),
         )
     }
 
     /// Returns a request that schedules the key's deletion in a Region, or cancels a scheduled deletion.
     fn deletion_request(&self, client: &mut WorkloadClient, region: usize) -> KeyRequest {
         if self.members[region] == KnownState::Deleting {
-            return self.request(region, "CancelKeyDeletion", None);
+            return self.request(region, Operation::CancelKeyDeletion, None);
         }
         let days = ("PendingWindowInDays", json!(client.rng.pick(&[7, 7, 30])));
-        self.request(region, "ScheduleKeyDeletion", Some(days))
+        self.request(region, Operation::ScheduleKeyDeletion, Some(days))
     }
 
     /// Updates the client's knowledge of the key from the outcome of a request. If an error shows that the assumed
@@ -179,7 +188,7 @@ impl Family {
             .or(region_index(&request.input["PrimaryRegion"]));
         let (request_region, target_region) = (request.region, target.unwrap_or(request.region));
         match (request.operation, outcome.response(), outcome.error()) {
-            ("DescribeKey", Some(response), _) => {
+            (Operation::DescribeKey, Some(response), _) => {
                 let key = &response["KeyMetadata"];
                 self.primary =
                     region_index(&key["MultiRegionConfiguration"]["PrimaryKey"]["Region"])
@@ -190,17 +199,18 @@ impl Family {
                     _ => KnownState::Usable,
                 };
             }
-            ("ReplicateKey" | "EnableKey", Some(_), _) | (_, _, Some("AlreadyExistsException")) => {
+            (Operation::ReplicateKey | Operation::EnableKey, Some(_), _)
+            | (_, _, Some("AlreadyExistsException")) => {
                 self.members[target_region] = KnownState::Usable
             }
-            ("DisableKey" | "CancelKeyDeletion", Some(_), _) => {
+            (Operation::DisableKey | Operation::CancelKeyDeletion, Some(_), _) => {
                 self.members[request_region] = KnownState::Disabled
             }
-            ("ScheduleKeyDeletion", Some(_), _) => {
+            (Operation::ScheduleKeyDeletion, Some(_), _) => {
                 self.members[request_region] = KnownState::Deleting
             }
-            ("UpdatePrimaryRegion", Some(_), _) => self.primary = target_region,
-            ("UpdatePrimaryRegion", _, Some("ValidationException")) => {
+            (Operation::UpdatePrimaryRegion, Some(_), _) => self.primary = target_region,
+            (Operation::UpdatePrimaryRegion, _, Some("ValidationException")) => {
                 self.members[target_region] = KnownState::Absent
             }
             (_, _, Some(error @ ("NotFoundException" | "UnsupportedOperationException"))) => {
@@ -247,25 +257,29 @@ impl FamilyClient {
                 };
                 family.request(
                     primary,
-                    "ReplicateKey",
+                    Operation::ReplicateKey,
                     Some(("ReplicaRegion", json!(client.region_name(to)))),
                 )
             }
             3..22 => family.move_request(client).1,
-            22..31 => family.request(primary, "RotateKeyOnDemand", None),
-            31..33 => family.request(primary, "DisableKeyRotation", None),
+            22..31 => family.request(primary, Operation::RotateKeyOnDemand, None),
+            31..33 => family.request(primary, Operation::DisableKeyRotation, None),
             33..37 => {
                 let days = json!(client.rng.pick(&[90, 90, 91, 365]));
                 family.request(
                     primary,
-                    "EnableKeyRotation",
+                    Operation::EnableKeyRotation,
                     Some(("RotationPeriodInDays", days)),
                 )
             }
             37..54 => {
                 let length = 1 + client.rng.index(64);
                 let plaintext = json!(STANDARD.encode(client.rng.bytes(length)));
-                family.request(member_region, "Encrypt", Some(("Plaintext", plaintext)))
+                family.request(
+                    member_region,
+                    Operation::Encrypt,
+                    Some(("Plaintext", plaintext)),
+                )
             }
             54..72 if !self.ciphertexts.is_empty() => return self.decrypt(worker).await,
             72..83 => {
@@ -274,13 +288,17 @@ impl FamilyClient {
                     family.members[region] == KnownState::Usable && client.rng.percent(10);
                 family.request(
                     region,
-                    if disables { "DisableKey" } else { "EnableKey" },
+                    if disables {
+                        Operation::DisableKey
+                    } else {
+                        Operation::EnableKey
+                    },
                     None,
                 )
             }
             83..89 => family.deletion_request(client, member_region),
             89..94 => return self.race(index).await,
-            _ => family.request(member_region, "DescribeKey", None),
+            _ => family.request(member_region, Operation::DescribeKey, None),
         };
         let outcome = request.send(client).await;
         family.update(&request, &outcome, client);
@@ -294,7 +312,7 @@ impl FamilyClient {
         if client.rng.percent(25) {
             client.switch_nodes();
             let region = client.rng.pick(&[request.region, member_region]);
-            let request = family.request(region, "DescribeKey", None);
+            let request = family.request(region, Operation::DescribeKey, None);
             let outcome = request.send(client).await;
             family.update(&request, &outcome, client);
         }
@@ -304,7 +322,10 @@ impl FamilyClient {
         let primary = self.client.random_region();
         let input =
             json!({ "MultiRegion": true, "Description": worker.shared.unique_name(&worker.name) });
-        let created = self.client.call_in(primary, "CreateKey", input).await;
+        let created = self
+            .client
+            .call_in(primary, Operation::CreateKey, input)
+            .await;
         if let Some(id) = created
             .response()
             .and_then(|response| response["KeyMetadata"]["KeyId"].as_str())
@@ -329,7 +350,11 @@ impl FamilyClient {
             client.reads = ReadMode::Local;
         }
         client
-            .call_in(region, "Decrypt", json!({ "CiphertextBlob": blob }))
+            .call_in(
+                region,
+                Operation::Decrypt,
+                json!({ "CiphertextBlob": blob }),
+            )
             .await;
     }
 
@@ -341,11 +366,11 @@ impl FamilyClient {
             0 | 1 => {
                 let denied_action = client.rng.percent(40).then_some("kms:UpdatePrimaryRegion");
                 let policy = sessions::policy(denied_action);
-                family.request(to, "PutKeyPolicy", Some(("Policy", json!(policy))))
+                family.request(to, Operation::PutKeyPolicy, Some(("Policy", json!(policy))))
             }
-            2 => family.request(to, "DisableKey", None),
+            2 => family.request(to, Operation::DisableKey, None),
             3 => family.deletion_request(client, to),
-            4 => family.request(family.primary, "RotateKeyOnDemand", None),
+            4 => family.request(family.primary, Operation::RotateKeyOnDemand, None),
             _ => family.move_request(client).1,
         };
         let (move_outcome, rival_outcome) = tokio::join!(

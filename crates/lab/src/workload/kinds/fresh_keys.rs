@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use keyrum_types::Operation;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -26,7 +27,7 @@ pub(crate) async fn step(
 ) {
     let description = shared.unique_name(workload_name);
     let input = json!({ "Description": description });
-    let Outcome::Done(created) = client.call("CreateKey", input).await else {
+    let Outcome::Done(created) = client.call(Operation::CreateKey, input).await else {
         return;
     };
     let Some(key) = created["KeyMetadata"]["KeyId"].as_str() else {
@@ -36,7 +37,7 @@ pub(crate) async fn step(
     for _ in 0..tries {
         client.switch_nodes();
         let input = json!({ "KeyId": key, "Plaintext": "AAAA" });
-        match client.call("Encrypt", input).await {
+        match client.call(Operation::Encrypt, input).await {
             Outcome::Refused { error, .. } if error == "NotFoundException" => {
                 sleep(wait).await;
                 wait *= 2;

@@ -1,5 +1,6 @@
 //! The `grants` workload: the owning account creates and revokes grants while a guest account uses them.
 
+use keyrum_types::Operation;
 use serde_json::json;
 
 use crate::experiment::Outcome;
@@ -16,7 +17,7 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, is_g
     let arn = shared.key(key_index);
     if is_guest {
         let input = json!({ "KeyId": arn, "Plaintext": "AAAA" });
-        client.call("Encrypt", input).await;
+        client.call(Operation::Encrypt, input).await;
         return;
     }
     let home = client.home;
@@ -30,7 +31,8 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, is_g
                 "GranteePrincipal": format!("arn:aws:iam::{GUEST}:root"),
                 "Name": shared.unique_name("grant"),
             });
-            if let Outcome::Done(response) = client.call_in(home, "CreateGrant", input).await
+            if let Outcome::Done(response) =
+                client.call_in(home, Operation::CreateGrant, input).await
                 && let Some(id) = response["GrantId"].as_str()
             {
                 shared.publish(key_index, id);
@@ -41,12 +43,16 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, is_g
                 return;
             };
             let input = json!({ "KeyId": shared.key(grant.key), "GrantId": grant.text });
-            let outcome = client.call("RevokeGrant", input).await;
+            let outcome = client.call(Operation::RevokeGrant, input).await;
             if !matches!(outcome, Outcome::NotDone(_)) {
                 let mut live_grants = shared.artifacts.borrow_mut();
                 live_grants.retain(|other| other.text != grant.text);
             }
         }
-        _ => drop(client.call("ListGrants", json!({ "KeyId": arn })).await),
+        _ => drop(
+            client
+                .call(Operation::ListGrants, json!({ "KeyId": arn }))
+                .await,
+        ),
     }
 }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_consensus::ReadMode;
+use keyrum_types::Operation;
 use keyrum_xks::{
     MOCK_CLUSTER_ID, MOCK_INITIAL_PASSWORD, MOCK_PROXY_CREDENTIAL, MOCK_PROXY_HOST, MOCK_PROXY_PATH,
 };
@@ -118,7 +119,7 @@ pub(crate) async fn run(worker: &Worker, client: WorkloadClient) {
 }
 
 impl StoreClient<'_> {
-    async fn call(&mut self, operation: &str, input: Value) -> Outcome {
+    async fn call(&mut self, operation: Operation, input: Value) -> Outcome {
         self.client.call(operation, input).await
     }
 
@@ -190,7 +191,7 @@ impl StoreClient<'_> {
             .as_object_mut()
             .expect("the input is a JSON object")
             .extend(settings);
-        if let Outcome::Done(response) = self.call("CreateCustomKeyStore", input).await {
+        if let Outcome::Done(response) = self.call(Operation::CreateCustomKeyStore, input).await {
             let id = response["CustomKeyStoreId"].as_str().map(str::to_owned);
             if id.is_none() {
                 self.report(format_args!(
@@ -209,7 +210,7 @@ impl StoreClient<'_> {
     async fn connect(&mut self, store_index: usize) {
         self.stores[store_index].is_disconnected = false;
         let id = self.store_input(store_index);
-        self.call("ConnectCustomKeyStore", id).await;
+        self.call(Operation::ConnectCustomKeyStore, id).await;
         // Even a call that succeeded may have had an attempt with an unknown outcome.
         self.stores[store_index].may_connect_until = self
             .client
@@ -223,7 +224,7 @@ impl StoreClient<'_> {
         let may_connect_until = self.stores[store_index].may_connect_until;
         let no_connect_in_flight = may_connect_until.is_none_or(|until| Instant::now() > until);
         let id = self.store_input(store_index);
-        if let Outcome::Done(_) = self.call("DisconnectCustomKeyStore", id).await {
+        if let Outcome::Done(_) = self.call(Operation::DisconnectCustomKeyStore, id).await {
             self.stores[store_index].is_disconnected = no_connect_in_flight;
         }
     }
@@ -231,7 +232,7 @@ impl StoreClient<'_> {
     /// Returns a store's connection state, or `None` if it cannot be read.
     async fn connection_state(&mut self, store_index: usize) -> Option<String> {
         let id = self.store_input(store_index);
-        match self.call("DescribeCustomKeyStores", id).await {
+        match self.call(Operation::DescribeCustomKeyStores, id).await {
             Outcome::Done(response) => {
                 let state = &response["CustomKeyStores"][0]["ConnectionState"];
                 state.as_str().map(str::to_owned)
@@ -270,10 +271,10 @@ impl StoreClient<'_> {
                 .await;
         }
         let id = self.store_input(store_index);
-        if let Outcome::Done(_) = self.call("DeleteCustomKeyStore", id.clone()).await {
+        if let Outcome::Done(_) = self.call(Operation::DeleteCustomKeyStore, id.clone()).await {
             let store = &mut self.stores[store_index];
             (store.id, store.may_connect_until) = (None, None);
-            if let Outcome::Done(response) = self.call("DescribeCustomKeyStores", id).await
+            if let Outcome::Done(response) = self.call(Operation::DescribeCustomKeyStores, id).await
                 && self.has_strong_reads()
             {
                 self.report(format_args!(
@@ -316,7 +317,7 @@ impl StoreClient<'_> {
             }
             _ => return self.decrypt_random().await,
         };
-        if let Outcome::Done(response) = self.call("CreateKey", input).await {
+        if let Outcome::Done(response) = self.call(Operation::CreateKey, input).await {
             let id = response["KeyMetadata"]["KeyId"]
                 .as_str()
                 .unwrap_or_default()
@@ -357,10 +358,13 @@ impl StoreClient<'_> {
         let (operation, input) = match self.client.rng.percent(70) {
             true => {
                 let plaintext = STANDARD.encode(self.client.rng.bytes(PLAINTEXT_BYTES));
-                ("Encrypt", json!({ "KeyId": id, "Plaintext": plaintext }))
+                (
+                    Operation::Encrypt,
+                    json!({ "KeyId": id, "Plaintext": plaintext }),
+                )
             }
             false => (
-                "GenerateDataKey",
+                Operation::GenerateDataKey,
                 json!({ "KeyId": id, "NumberOfBytes": PLAINTEXT_BYTES }),
             ),
         };
@@ -404,7 +408,7 @@ impl StoreClient<'_> {
         } = &self.ciphertexts[ciphertext_index];
         let (key, plaintext) = (*key, plaintext.clone());
         let input = json!({ "CiphertextBlob": blob });
-        let outcome = self.call("Decrypt", input).await;
+        let outcome = self.call(Operation::Decrypt, input).await;
         let Some(response) = self.check_key_use(key, outcome.clone()) else {
             return Err(outcome);
         };
@@ -439,7 +443,7 @@ impl StoreClient<'_> {
             true => json!({ "KeyId": key, "CiphertextBlob": foreign.blob }),
             false => json!({ "CiphertextBlob": splice_outer_layer(&foreign.blob, &own.blob) }),
         };
-        if let Outcome::Done(_) = self.call("Decrypt", input).await {
+        if let Outcome::Done(_) = self.call(Operation::Decrypt, input).await {
             self.report(format_args!(
                 "key {key} decrypted a ciphertext of another KMS key that uses the same external \
                  key"
@@ -452,7 +456,10 @@ impl StoreClient<'_> {
         let Key { id, store, .. } = &self.keys[key];
         let id = id.clone();
         let must_be_unavailable = self.stores[*store].is_disconnected && self.has_strong_reads();
-        if let Outcome::Done(response) = self.call("DescribeKey", json!({ "KeyId": id })).await {
+        if let Outcome::Done(response) = self
+            .call(Operation::DescribeKey, json!({ "KeyId": id }))
+            .await
+        {
             let state = &response["KeyMetadata"]["KeyState"];
             if must_be_unavailable && state == "Enabled" {
                 self.report(format_args!(

@@ -1,6 +1,7 @@
 //! The `lists` workload: clients create and delete aliases while some of them paginate through the list of aliases.
 
 use keyrum_consensus::ReadMode;
+use keyrum_types::Operation;
 use serde_json::json;
 
 use crate::workload::SharedState;
@@ -27,10 +28,10 @@ pub(crate) async fn step(
     let key = shared.key(client.rng.index(shared.key_count()));
     if client.rng.percent(60) {
         let input = json!({ "AliasName": alias, "TargetKeyId": key });
-        client.call("CreateAlias", input).await;
+        client.call(Operation::CreateAlias, input).await;
     } else {
         client
-            .call("DeleteAlias", json!({ "AliasName": alias }))
+            .call(Operation::DeleteAlias, json!({ "AliasName": alias }))
             .await;
     }
 }
@@ -39,7 +40,7 @@ pub(crate) async fn step(
 pub(crate) async fn paginate(client: &mut WorkloadClient, reads: ReadMode) {
     let previous_reads = std::mem::replace(&mut client.reads, reads);
     let mut input = json!({ "Limit": PAGE_SIZE });
-    while let Outcome::Done(response) = client.call("ListAliases", input.clone()).await {
+    while let Outcome::Done(response) = client.call(Operation::ListAliases, input.clone()).await {
         if response["Truncated"] != true {
             break;
         }

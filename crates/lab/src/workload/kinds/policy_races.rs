@@ -1,6 +1,7 @@
 //! The `policy-races` workload: the owning account changes key policies to allow and deny a guest account, while the
 //! guest uses the keys.
 
+use keyrum_types::Operation;
 use serde_json::json;
 
 use crate::workload::client::WorkloadClient;
@@ -25,14 +26,16 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState, is_g
     let arn = shared.key(client.rng.index(shared.key_count()));
     if is_guest {
         let input = json!({ "KeyId": arn, "Plaintext": "AAAA" });
-        client.call("Encrypt", input).await;
+        client.call(Operation::Encrypt, input).await;
         return;
     }
     if client.rng.percent(30) {
-        client.call("GetKeyPolicy", json!({ "KeyId": arn })).await;
+        client
+            .call(Operation::GetKeyPolicy, json!({ "KeyId": arn }))
+            .await;
         return;
     }
     let allows_guest = client.rng.percent(50);
     let input = json!({ "KeyId": arn, "Policy": policy(allows_guest) });
-    client.call("PutKeyPolicy", input).await;
+    client.call(Operation::PutKeyPolicy, input).await;
 }

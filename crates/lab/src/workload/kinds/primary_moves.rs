@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use keyrum_types::Operation;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -26,11 +27,11 @@ pub(crate) async fn replicate_everywhere(
         let to = client.region_name(region);
         let input = json!({ "KeyId": key, "ReplicaRegion": to });
         client
-            .call_until_definite(home, "ReplicateKey", input)
+            .call_until_definite(home, Operation::ReplicateKey, input)
             .await;
         for _ in (0..POLLS_MAX).take_while(|_| phase.get() == Phase::Load) {
             let input = json!({ "KeyId": key });
-            let outcome = client.call_in(region, "DescribeKey", input).await;
+            let outcome = client.call_in(region, Operation::DescribeKey, input).await;
             if matches!(&outcome, Outcome::Done(response) if response["KeyMetadata"]["KeyState"] == "Enabled")
             {
                 break;
@@ -51,17 +52,21 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState) {
             let to = client.rng.index(client.region_count());
             let to = client.region_name(to);
             let input = json!({ "KeyId": id, "PrimaryRegion": to });
-            client.call_in(region, "UpdatePrimaryRegion", input).await;
+            client
+                .call_in(region, Operation::UpdatePrimaryRegion, input)
+                .await;
         }
         20..25 => {
             let input = json!({ "KeyId": id });
-            client.call_in(region, "RotateKeyOnDemand", input).await;
+            client
+                .call_in(region, Operation::RotateKeyOnDemand, input)
+                .await;
         }
         25..50 => {
             // Build a unique plaintext that is valid Base64: `AAAA/NUMBER`, padded with `A` to 16 characters.
             let text = shared.unique_name("AAAA").replace('-', "/");
             let input = json!({ "KeyId": id, "Plaintext": format!("{text:A<16}") });
-            if let Outcome::Done(response) = client.call_in(region, "Encrypt", input).await
+            if let Outcome::Done(response) = client.call_in(region, Operation::Encrypt, input).await
                 && let Some(blob) = response["CiphertextBlob"].as_str()
             {
                 // The ciphertext becomes an *artifact*, a value that all clients of the workload can use.
@@ -71,12 +76,12 @@ pub(crate) async fn step(client: &mut WorkloadClient, shared: &SharedState) {
         50..75 => {
             if let Some(ciphertext) = shared.random_artifact(&mut client.rng) {
                 let input = json!({ "CiphertextBlob": ciphertext.text });
-                client.call_in(region, "Decrypt", input).await;
+                client.call_in(region, Operation::Decrypt, input).await;
             }
         }
         _ => drop(
             client
-                .call_in(region, "DescribeKey", json!({ "KeyId": id }))
+                .call_in(region, Operation::DescribeKey, json!({ "KeyId": id }))
                 .await,
         ),
     }
@@ -89,16 +94,16 @@ pub(crate) async fn final_reads(client: &mut WorkloadClient, key_input: Value) -
     let list_input = json!({ "KeyId": key_input["KeyId"], "IncludeKeyMaterial": "ALL_KEY_MATERIAL", "Limit": 1000 });
     for region in 0..client.region_count() {
         let Some(key) = client
-            .call_until_definite(region, "DescribeKey", key_input.clone())
+            .call_until_definite(region, Operation::DescribeKey, key_input.clone())
             .await
         else {
             continue;
         };
         client
-            .call_until_definite(region, "GetKeyRotationStatus", key_input.clone())
+            .call_until_definite(region, Operation::GetKeyRotationStatus, key_input.clone())
             .await;
         client
-            .call_until_definite(region, "ListKeyRotations", list_input.clone())
+            .call_until_definite(region, Operation::ListKeyRotations, list_input.clone())
             .await;
         if key["KeyMetadata"]["KeyState"] == "Enabled" {
             enabled.push(region);
@@ -113,7 +118,9 @@ pub(crate) async fn decrypt_all(client: &mut WorkloadClient, shared: &SharedStat
     for ciphertext in ciphertexts {
         for region in 0..client.region_count() {
             let input = json!({ "CiphertextBlob": ciphertext.text });
-            client.call_until_definite(region, "Decrypt", input).await;
+            client
+                .call_until_definite(region, Operation::Decrypt, input)
+                .await;
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The `sessions` workload: each client changes its own keys and aliases, and often reads them back immediately from
 //! another node.
 
+use keyrum_types::Operation;
 use serde_json::{Value, json};
 
 use super::{alias_moves, key_lifecycle};
@@ -60,7 +61,9 @@ pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
                 let key = key_lifecycle::step(&mut client, &own, &name).await;
                 if client.rng.percent(25) {
                     client.switch_nodes();
-                    let operation = client.rng.pick(&["DescribeKey", "ListResourceTags"]);
+                    let operation = client
+                        .rng
+                        .pick(&[Operation::DescribeKey, Operation::ListResourceTags]);
                     client.call(operation, json!({ "KeyId": key })).await;
                 }
             }
@@ -79,7 +82,7 @@ pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
         client
             .call_until_definite(
                 client.home,
-                "Decrypt",
+                Operation::Decrypt,
                 json!({ "CiphertextBlob": ciphertext.text }),
             )
             .await;
@@ -88,7 +91,7 @@ pub(crate) async fn run(worker: &Worker, mut client: WorkloadClient) {
 
 async fn create_key(client: &mut WorkloadClient, own: &SharedState, name: &str) -> Option<String> {
     let input = json!({ "Description": own.unique_name(name) });
-    let created = client.call("CreateKey", input).await;
+    let created = client.call(Operation::CreateKey, input).await;
     Some(
         created.response()?["KeyMetadata"]["KeyId"]
             .as_str()?
@@ -99,7 +102,7 @@ async fn create_key(client: &mut WorkloadClient, own: &SharedState, name: &str) 
 /// Encrypts with a key, and keeps the ciphertext among the `artifacts` of `own`.
 async fn encrypt(client: &mut WorkloadClient, own: &SharedState, key: &str) {
     let input = json!({ "KeyId": key, "Plaintext": "Z3VhcmRlZA==" });
-    if let Outcome::Done(response) = client.call("Encrypt", input).await {
+    if let Outcome::Done(response) = client.call(Operation::Encrypt, input).await {
         // The key index is a placeholder, because decryption needs only the ciphertext.
         own.publish(0, response["CiphertextBlob"].as_str().unwrap_or_default());
     }
@@ -112,16 +115,22 @@ async fn rotate(client: &mut WorkloadClient, key: &str) -> bool {
         let denied_action = client.rng.percent(50).then_some("kms:RotateKeyOnDemand");
         let policy = policy(denied_action);
         client
-            .call("PutKeyPolicy", json!({ "KeyId": key, "Policy": policy }))
+            .call(
+                Operation::PutKeyPolicy,
+                json!({ "KeyId": key, "Policy": policy }),
+            )
             .await;
         client.switch_nodes();
     }
     let rotated = client
-        .call("RotateKeyOnDemand", json!({ "KeyId": key }))
+        .call(Operation::RotateKeyOnDemand, json!({ "KeyId": key }))
         .await;
     if client.rng.percent(25) {
         client
-            .call("ListKeyRotations", json!({ "KeyId": key, "Limit": 1000 }))
+            .call(
+                Operation::ListKeyRotations,
+                json!({ "KeyId": key, "Limit": 1000 }),
+            )
             .await;
     }
     // A later policy can undo a denial, but any other rejection, such as the limit on rotations, is permanent.

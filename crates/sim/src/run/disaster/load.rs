@@ -14,6 +14,7 @@ use keyrum_lab::seeded_rng::SeededRng;
 use keyrum_lab::workload::ClientHost;
 use keyrum_lab::workload::api::RecordingClient;
 use keyrum_lab::workload::recorder::Recorder;
+use keyrum_types::Operation;
 use serde_json::{Value, json};
 
 use crate::cluster;
@@ -80,12 +81,12 @@ impl Load {
         &self,
         api: &mut RecordingClient,
         region: usize,
-        operation: &str,
+        operation: Operation,
         input: Value,
     ) -> Option<Value> {
         let node: NodeLocation = *self.roster.nodes_in(region).first()?;
         match api
-            .call_node(node, operation, &input, ReadMode::Linearizable)
+            .call_node(node, operation.name(), &input, ReadMode::Linearizable)
             .await
         {
             Outcome::Done(response) => Some(response),
@@ -129,7 +130,12 @@ impl Load {
         // Create a key in 4% of the calls, and whenever too few keys exist.
         let Some(key) = key.filter(|_| !rng.percent(4)) else {
             let created = self
-                .call(api, region, "CreateKey", json!({ "MultiRegion": true }))
+                .call(
+                    api,
+                    region,
+                    Operation::CreateKey,
+                    json!({ "MultiRegion": true }),
+                )
                 .await?;
             self.keys
                 .borrow_mut()
@@ -142,7 +148,7 @@ impl Load {
             .call(
                 api,
                 region,
-                "GenerateDataKey",
+                Operation::GenerateDataKey,
                 json!({ "KeyId": key, "KeySpec": "AES_256" }),
             )
             .await?;
@@ -154,7 +160,7 @@ impl Load {
         }
         // Look up the key's primary Region, and send it a random change.
         let described = self
-            .call(api, region, "DescribeKey", json!({ "KeyId": key }))
+            .call(api, region, Operation::DescribeKey, json!({ "KeyId": key }))
             .await?;
         let primary = cluster::region_index(
             described["KeyMetadata"]["MultiRegionConfiguration"]["PrimaryKey"]["Region"]
@@ -163,14 +169,14 @@ impl Load {
         let target = cluster::region(target);
         let (operation, input) = match rng.below(5) {
             0 | 1 => (
-                "ReplicateKey",
+                Operation::ReplicateKey,
                 json!({ "KeyId": key, "ReplicaRegion": target }),
             ),
             2 | 3 => (
-                "UpdatePrimaryRegion",
+                Operation::UpdatePrimaryRegion,
                 json!({ "KeyId": key, "PrimaryRegion": target }),
             ),
-            _ => ("RotateKeyOnDemand", json!({ "KeyId": key })),
+            _ => (Operation::RotateKeyOnDemand, json!({ "KeyId": key })),
         };
         self.call(api, primary, operation, input).await.map(drop)
     }
@@ -186,7 +192,7 @@ impl Load {
                 let described = api
                     .call_node(
                         node,
-                        "DescribeKey",
+                        Operation::DescribeKey.name(),
                         &json!({ "KeyId": key }),
                         ReadMode::Linearizable,
                     )
@@ -196,7 +202,12 @@ impl Load {
                     continue;
                 }
                 match api
-                    .call_node(node, "Decrypt", &input, ReadMode::Linearizable)
+                    .call_node(
+                        node,
+                        Operation::Decrypt.name(),
+                        &input,
+                        ReadMode::Linearizable,
+                    )
                     .await
                 {
                     Outcome::Done(_) => total += 1,
