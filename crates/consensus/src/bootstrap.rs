@@ -19,14 +19,14 @@
 //!
 //! Trade-off: a Region cannot bootstrap while one of its hosts is down.
 
+pub(crate) mod progress;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use keyrum_peers::{CallError, RpcKind};
-use keyrum_runtime::lock;
 use keyrum_types::{NodeId, UnixMillis};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -76,14 +76,9 @@ type PresenceResponses = BTreeMap<NodeId, Result<PresenceResponse, CallError>>;
 impl Inner {
     /// Records a peer's start number, and returns the response to its poll.
     pub(crate) fn handle_presence(&self, request: PresenceRequest) -> PresenceResponse {
-        let mut starts = lock(&self.peer_start_numbers);
-        let newest = starts.get(&request.node).copied().max(request.start);
-        if let Some(newest) = newest {
-            starts.insert(request.node, newest);
-        }
         PresenceResponse {
-            start: newest,
-            is_admitted: !self.is_newcomer.load(Ordering::Acquire),
+            start: self.bootstrap.record_start(request.node, request.start),
+            is_admitted: !self.bootstrap.is_newcomer(),
             voters: if self.is_unused_restore() {
                 BTreeSet::new()
             } else {
@@ -143,7 +138,7 @@ impl Inner {
     /// Sends this node's presence to all configured peers and known members, and returns their responses.
     async fn poll_peers(&self, start_number: u64) -> PresenceResponses {
         let me = self.config.node;
-        let is_newcomer = self.is_newcomer.load(Ordering::Acquire);
+        let is_newcomer = self.bootstrap.is_newcomer();
         let request = PresenceRequest {
             node: me,
             start: (!is_newcomer).then_some(start_number),
@@ -192,7 +187,7 @@ impl Inner {
             .run(move || data_loss::mark_admitted(&store))
             .await
         {
-            Ok(()) => self.is_newcomer.store(false, Ordering::Release),
+            Ok(()) => self.bootstrap.admit(),
             Err(error) => {
                 tracing::warn!(%error, "cannot record that this node has taken part in bootstrapping its Region's Raft group")
             }
@@ -204,7 +199,7 @@ impl Inner {
         let received: Vec<_> = responses.values().flatten().collect();
         let group_has_run = received.iter().any(|response| !response.voters.is_empty());
         let all_responded = received.len() == responses.len();
-        if self.is_newcomer.load(Ordering::Acquire) {
+        if self.bootstrap.is_newcomer() {
             if group_has_run {
                 let me = self.config.node;
                 self.stop(format!(
@@ -231,7 +226,7 @@ impl Inner {
         if matches!(self.raft.is_initialized().await, Ok(true)) {
             return true;
         }
-        let is_newcomer = self.is_newcomer.load(Ordering::Acquire);
+        let is_newcomer = self.bootstrap.is_newcomer();
         let received: Vec<_> = responses.values().flatten().collect();
         if received.iter().any(|response| !response.voters.is_empty()) {
             // A group exists. An admitted node waits for its leader. A newcomer must first check that it is not a voter

@@ -6,7 +6,6 @@
 //! clock does not follow a large jump until an operator accepts it. If the system clock is corrected instead, the
 //! Region recovers automatically.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyrum_types::UnixMillis;
@@ -23,14 +22,14 @@ const IDLE_MAX_MS: u64 = 3_600_000;
 impl Group {
     /// Turns on the guard against large clock jumps of a sole voter. Test clusters leave it off.
     pub fn guard_clock(&self) {
-        self.inner.guards_clock.store(true, Ordering::Relaxed);
+        self.inner.proposer.guard_clock();
     }
 
     /// Returns the Region's clock, less any offset that a test has added, if `now` is more than `lag_max_ms` ahead of
     /// it and the guard applies. The guard applies if it is turned on, the group has one voter, and a deletion or an
     /// expiry is scheduled.
     fn guarded_time(&self, now: UnixMillis, lag_max_ms: u64) -> Option<UnixMillis> {
-        if !self.inner.guards_clock.load(Ordering::Relaxed) {
+        if !self.inner.proposer.guards_clock() {
             return None;
         }
         let state = self.state();

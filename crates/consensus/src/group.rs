@@ -8,34 +8,34 @@ pub(crate) mod node_identity;
 mod shutdown;
 mod start;
 pub(crate) mod status;
+pub(crate) mod stop_signals;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use arc_swap::ArcSwapOption;
-use keyrum_peers::{PeerClient, TlsStatus};
+use keyrum_peers::TlsStatus;
 use keyrum_runtime::World;
 use keyrum_state::State;
 use keyrum_store::Store;
-use keyrum_types::{LogIndex, NodeId, Region, UnixMillis};
+use keyrum_types::{LogIndex, NodeId, Region};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
-use crate::election::leader_contact::LeaderContact;
-use crate::election::timing::VOTE_HOLD_MAX;
-use crate::election::vote_tracker::VoteTracker;
+use crate::bootstrap::progress::Bootstrap;
+use crate::election::leadership::Leadership;
 use crate::history::HistoryEntry;
-use crate::multi_region::wire_types::Receiver;
+use crate::multi_region::remote_regions::RemoteRegions;
+use crate::propose::proposer::Proposer;
 use crate::raft::types::{Metrics, TypeConfig};
-use crate::reads::rounds::ReadRounds;
+use crate::reads::rounds::Reads;
 use crate::rpc::peer_directory::PeerDirectory;
+use crate::snapshot::activity::Snapshots;
 use crate::state_machine::StateMachine;
 use crate::state_machine::shared::SharedState;
 use config::{GroupConfig, StopReason};
-use node_identity::RequestIdGenerator;
+use stop_signals::Shutdown;
 
 /// openraft's handle for this node.
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -55,8 +55,8 @@ pub struct Group {
 /// The state behind a [`Group`], shared by the node's background tasks and RPC handlers.
 ///
 /// `world` provides time, randomness, the network and threads, and the simulator replaces it. `directory` holds the
-/// addresses and RPC clients of the peers. `shared` is the state that the state machine publishes.
-/// `linearizable_rounds` and `lease_rounds` let concurrent reads of each mode share one request to the leader.
+/// addresses and RPC clients of the peers. `shared` is the state that the state machine publishes. The fields from
+/// `readiness` on each keep the private state of one concern.
 pub(crate) struct Inner {
     pub(crate) config: GroupConfig,
     pub(crate) world: World,
@@ -65,64 +65,17 @@ pub(crate) struct Inner {
     pub(crate) shared: Arc<SharedState>,
     pub(crate) store: Store,
     pub(crate) peer_addr: SocketAddr,
-    pub(crate) request_ids: RequestIdGenerator,
-    /// Whether this node is a *newcomer*: it has no data, and its peers have yet to confirm that it never had any. See
-    /// the `data_loss` module.
-    pub(crate) is_newcomer: AtomicBool,
-    /// The highest start number, which increases with each start of a node, that each peer has reported. See the
-    /// `bootstrap` module.
-    pub(crate) peer_start_numbers: Mutex<BTreeMap<NodeId, u64>>,
-    /// The latest time that the clocks of a majority confirmed. The lock is held while this node queries those clocks.
-    pub(crate) confirmed_clock: tokio::sync::Mutex<UnixMillis>,
-    /// Whether a sole voter distrusts a jump of its clock. See the `clock_guard` module.
-    pub(crate) guards_clock: AtomicBool,
-    pub(crate) linearizable_rounds: Arc<ReadRounds>,
-    pub(crate) lease_rounds: Arc<ReadRounds>,
-    /// When this node started, if it had voted in an earlier run. It withholds its vote for a while after that.
-    pub(crate) restarted_at: Option<Instant>,
-    /// Whether all nodes of the group were down when this node started, so that no earlier lease can still exist.
-    pub(crate) is_full_restart: AtomicBool,
-    /// Why this node stopped itself, if it did.
-    pub(crate) stop: watch::Sender<Option<StopReason>>,
-    /// Becomes true at shutdown, which ends the node's tasks.
-    pub(crate) closing: watch::Sender<bool>,
-    /// The leader that this node knows of.
-    pub(crate) leader: watch::Sender<Option<NodeId>>,
-    /// Why writes are suspended, if they are: the nodes' states differ, and no majority agrees on one.
-    pub(crate) mutations_stopped: ArcSwapOption<String>,
     /// openraft's most recently published metrics.
     pub(crate) metrics: Metrics,
-    pub(crate) leader_contact: LeaderContact,
-    /// The node that this node votes for or follows.
-    pub(crate) vote_tracker: VoteTracker,
-    /// How many leadership checks to each peer are still waiting for a response.
-    pub(crate) pending_leadership_checks: Arc<Mutex<BTreeMap<NodeId, u32>>>,
-    /// The latest term in which this node, as leader, has applied the term's first entry; 0 if there is none.
-    pub(crate) lease_term: AtomicU64,
-    /// Whether this node has started to transfer its leadership.
-    pub(crate) handing_over: AtomicBool,
-    /// Whether this leader has lost its quorum and pauses its heartbeats. See the `heartbeat` module.
-    pub(crate) heartbeats_paused: AtomicBool,
-    /// How many proposals of this node are waiting for their outcome.
-    pub(crate) pending_proposals: AtomicU64,
-    /// How many of the proposals and deliveries that this node has sent to other nodes have had no response, and so may
-    /// still reach a log. Those that were abandoned count forever.
-    pub(crate) unresolved_writes: AtomicU64,
-    /// How many times this node has learned of a new leader.
-    pub(crate) leader_changes: AtomicU64,
-    /// The highest log index for which a caller has requested a snapshot.
-    pub(crate) snapshot_requested: watch::Sender<LogIndex>,
-    /// How many snapshot transfers this node has begun to receive.
-    pub(crate) snapshots_begun: AtomicU64,
     pub(crate) readiness: crate::readiness::ReadinessMonitor,
-    /// The nodes of other Regions.
-    pub(crate) remote_regions: Mutex<RemoteRegions>,
-    /// The service's handler for deliveries from other Regions, once it is registered.
-    pub(crate) receiver: Mutex<Option<Arc<dyn Receiver>>>,
+    pub(crate) proposer: Proposer,
+    pub(crate) reads: Reads,
+    pub(crate) leadership: Leadership,
+    pub(crate) bootstrap: Bootstrap,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) shutdown: Shutdown,
+    pub(crate) remote_regions: RemoteRegions,
 }
-
-/// The peer address and RPC client of each node of each other Region.
-pub(crate) type RemoteRegions = BTreeMap<Region, BTreeMap<NodeId, (String, PeerClient)>>;
 
 impl Group {
     /// Returns the address on which this node listens for its peers.
@@ -158,7 +111,7 @@ impl Group {
 
     /// Returns whether this node considers itself the leader. It may have been deposed without knowing it.
     pub fn is_leader(&self) -> bool {
-        *self.inner.leader.borrow() == Some(self.inner.config.node)
+        self.inner.leadership.leader() == Some(self.inner.config.node)
     }
 
     /// Returns the latest term that this node knows of.
@@ -168,12 +121,12 @@ impl Group {
 
     /// Returns how many snapshot transfers this node has begun to receive since it started.
     pub fn snapshots_begun(&self) -> u64 {
-        self.inner.snapshots_begun.load(Ordering::Relaxed)
+        self.inner.snapshots.transfers_begun()
     }
 
     /// Returns a receiver for the leader that this node knows of.
     pub fn leader(&self) -> watch::Receiver<Option<NodeId>> {
-        self.inner.leader.subscribe()
+        self.inner.leadership.watch_leader()
     }
 
     /// Returns a receiver for the index of the last entry that this node has applied.
@@ -184,7 +137,7 @@ impl Group {
     /// Waits until this node has stopped itself, for example because its storage failed or its state differs from the
     /// majority's. The node rejects all requests from then on.
     pub async fn stopped(&self) -> StopReason {
-        let mut stop = self.inner.stop.subscribe();
+        let mut stop = self.inner.shutdown.watch_stop();
         match stop.wait_for(Option::is_some).await {
             Ok(reason) => reason
                 .clone()
@@ -247,53 +200,22 @@ impl Inner {
     /// Returns a request ID that this node has never used.
     pub(crate) fn next_request(&self) -> keyrum_state::RequestId {
         let newest_start_number = self.shared.newest_start_number.load(Ordering::Relaxed);
-        self.request_ids.generate(newest_start_number)
+        self.proposer.next_request(newest_start_number)
     }
 
     /// Fails while a leader's lease may depend on this node withholding its vote, including a lease from before a
     /// restart.
     pub(crate) fn check_may_vote(&self) -> Result<(), String> {
-        let earlier_lease_may_exist = !self.is_full_restart.load(Ordering::Acquire);
-        match self.restarted_at.filter(|_| earlier_lease_may_exist) {
-            Some(restarted) if restarted.elapsed() < VOTE_HOLD_MAX => {
-                Err("this node has just restarted and does not grant votes yet".to_owned())
-            }
-            _ => self.directory.vote_hold.check(),
+        if self.leadership.may_owe_earlier_lease() {
+            return Err("this node has just restarted and does not grant votes yet".to_owned());
         }
-    }
-
-    pub(crate) fn stop_reason(&self) -> Option<String> {
-        self.stop.borrow().as_ref().map(|reason| reason.0.clone())
-    }
-
-    /// Returns why this node can no longer change the log, if it has stopped itself or is shutting down.
-    pub(crate) fn stop_or_shutdown_reason(&self) -> Option<String> {
-        let shutdown = || {
-            self.is_closing()
-                .then(|| "the node is shutting down".to_owned())
-        };
-        self.stop_reason().or_else(shutdown)
-    }
-
-    /// Returns a receiver that changes when this node stops itself.
-    pub(crate) fn stop_watch(&self) -> watch::Receiver<Option<StopReason>> {
-        self.stop.subscribe()
-    }
-
-    pub(crate) fn is_closing(&self) -> bool {
-        *self.closing.borrow()
+        self.directory.vote_hold.check()
     }
 
     /// Stops this node until its next start. If it has stopped already, the first reason is kept.
     pub(crate) fn stop(&self, reason: String) {
-        self.stop.send_if_modified(|stop| {
-            let first = stop.is_none();
-            if first {
-                tracing::error!(region = %self.config.region, node = self.config.node, %reason,
-                    "this node is stopping");
-                *stop = Some(StopReason(reason));
-            }
-            first
+        self.shutdown.stop(reason, |reason| {
+            tracing::error!(region = %self.config.region, node = self.config.node, %reason, "this node is stopping");
         });
     }
 

@@ -74,9 +74,9 @@ impl Group {
     /// Sends a change to the current leader, and retries until it has a result or times out.
     async fn change_membership(&self, change: MembershipChange) -> Result<(), MembershipError> {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
-        let mut leaders = self.inner.leader.subscribe();
+        let mut leaders = self.inner.leadership.watch_leader();
         while Instant::now() < deadline {
-            if let Some(reason) = self.inner.stop_or_shutdown_reason() {
+            if let Some(reason) = self.inner.shutdown.reason() {
                 let node = self.node();
                 let reason = format!(
                     "node {node} stopped during the membership change, which may still take effect: {reason}"

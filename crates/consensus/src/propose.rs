@@ -8,8 +8,9 @@
 //! clock* (the time in the replicated state), and raising the *feature level* (the replicated number that selects the
 //! state machine's rules).
 
+pub(crate) mod proposer;
+
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use keyrum_peers::{CallError, RpcKind};
@@ -101,7 +102,7 @@ impl Group {
         command: Command,
     ) -> Result<ProposalResult, ProposeError> {
         let deadline = deadline_within(PROPOSE_TIMEOUT);
-        let _pending = PendingProposal::begin(&self.inner.pending_proposals);
+        let _pending = self.inner.proposer.begin();
         let span = Span::begin("propose");
         let mut proposal = Proposal {
             request: self.inner.next_request(),
@@ -148,7 +149,7 @@ impl Group {
         deadline: Instant,
         accepted_by_operator: bool,
     ) -> Result<UnixMillis, ProposeError> {
-        let pending = self.inner.confirmed_clock.lock();
+        let pending = self.inner.proposer.confirmed_clock();
         let Ok(mut last_confirmed) = tokio::time::timeout_at(deadline, pending).await else {
             return Err(ProposeError::NoQuorum);
         };
@@ -311,10 +312,10 @@ impl Group {
         span: &Span,
     ) -> Result<(LogIndex, Applied), ProposeError> {
         let mut traceparent = span.traceparent();
-        let mut leaders = self.inner.leader.subscribe();
+        let mut leaders = self.inner.leadership.watch_leader();
         let mut pause = FIRST_RETRY_PAUSE;
         loop {
-            if let Some(reason) = self.inner.stop_or_shutdown_reason() {
+            if let Some(reason) = self.inner.shutdown.reason() {
                 return Err(unknown_if_sent(*sent, ProposeError::Stopped { reason }));
             }
             if Instant::now() >= deadline {
@@ -368,7 +369,7 @@ impl Group {
         }
         let peer = self.inner.directory.request_client(leader);
         let limit = deadline - Instant::now();
-        self.inner.unresolved_writes.fetch_add(1, Ordering::SeqCst);
+        self.inner.proposer.record_sent(1);
         let response = match &*traceparent {
             None => peer.call(RpcKind::Propose, proposal, limit).await,
             Some(parent) => {
@@ -376,9 +377,7 @@ impl Group {
                     .await
             }
         };
-        if !matches!(response, Err(CallError::NoResponse { .. })) {
-            self.inner.unresolved_writes.fetch_sub(1, Ordering::SeqCst);
-        }
+        self.inner.proposer.record_result(1, &response);
         match response {
             Ok(response) => response,
             Err(CallError::NoResponse { .. }) => ProposeResponse::Unknown,
@@ -398,12 +397,10 @@ impl Inner {
         proposal: EncodedProposal,
         span: &Span,
     ) -> ProposeResponse {
-        if let Some(reason) = self.mutations_stopped.load_full() {
-            return ProposeResponse::MutationsStopped {
-                reason: (*reason).clone(),
-            };
+        if let Some(reason) = self.proposer.suspension() {
+            return ProposeResponse::MutationsStopped { reason };
         }
-        if self.heartbeats_paused.load(Ordering::Acquire) {
+        if self.leadership.heartbeats_paused() {
             return ProposeResponse::NotLeader;
         }
         let started_at = span_time();
@@ -428,22 +425,6 @@ impl Inner {
                 ProposeResponse::Unknown
             }
         }
-    }
-}
-
-/// Counts a proposal as pending until it is dropped.
-struct PendingProposal<'c>(&'c AtomicU64);
-
-impl<'c> PendingProposal<'c> {
-    fn begin(count: &'c AtomicU64) -> Self {
-        count.fetch_add(1, Ordering::Relaxed);
-        Self(count)
-    }
-}
-
-impl Drop for PendingProposal<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

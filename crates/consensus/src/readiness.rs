@@ -153,7 +153,7 @@ impl Group {
     /// Returns why this node cannot serve requests now, or `None` if it is ready.
     pub fn not_ready(&self) -> Option<NotReady> {
         let (inner, monitor) = (&self.inner, &self.inner.readiness);
-        if let Some(reason) = inner.stop_reason() {
+        if let Some(reason) = inner.shutdown.stop_reason() {
             let cause = inner
                 .store
                 .failure()
@@ -169,7 +169,7 @@ impl Group {
             let reason = "its disk is full; free some space in the data directory's file system";
             return Some(Cause::Disk.because(reason));
         }
-        let diverged = || Some(Cause::Diverged.because(inner.mutations_stopped.load().as_deref()?));
+        let diverged = || Some(Cause::Diverged.because(inner.proposer.suspension()?));
         contact_failure
             .or_else(|| skew::not_ready_reason(monitor.clock_skew_ms()))
             .or_else(diverged)
@@ -208,7 +208,7 @@ impl Group {
 
 /// Runs the probes until the node closes or stops itself.
 pub(crate) async fn watch(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {
-    let mut stop = inner.stop_watch();
+    let mut stop = inner.shutdown.watch_stop();
     tokio::select! {
         biased;
         _ = closing.wait_for(|closing| *closing) => {}

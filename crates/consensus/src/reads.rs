@@ -15,9 +15,7 @@
 //! quorum confirms Keyrum's check, for example because the peers run an older version. We would switch to openraft's
 //! check if its followers responded from memory.
 //!
-//! With 24 clients and three Regions, a linearizable Encrypt takes 0.26 to 0.29 ms with Keyrum's check, and 0.36 ms
-//! with openraft's. Keyrum's check also lowers p99 latency from 1.0 ms to between 0.6 and 0.9 ms, and CPU use from 0.43
-//! to 0.31 cores. Trade-off: unlike a heartbeat, it neither renews the lease nor sends the commit index to followers.
+//! Trade-off: unlike a heartbeat, the check neither renews the lease nor sends the commit index to followers.
 //!
 //! # Leases
 //!
@@ -62,10 +60,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// How long one round may take, including the RPC to the leader and the leader's check with its followers.
 const ROUND_TIMEOUT: Duration = Duration::from_millis(1500);
-
-/// The most leadership checks that may be in flight to one follower. It exceeds what the reads of all nodes need at
-/// once, and bounds the backlog for a paused follower.
-const PENDING_CHECKS_MAX: u32 = 16;
 
 /// The read mode determines how fresh the result of a read is. The modes are ordered from strongest to weakest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -153,7 +147,7 @@ impl Group {
     pub async fn read(&self, mode: ReadMode) -> Result<Arc<State>, ReadError> {
         let inner = &self.inner;
         let stopped = |reason| ReadError::Stopped { reason };
-        if let Some(reason) = inner.stop_reason() {
+        if let Some(reason) = inner.shutdown.stop_reason() {
             return Err(stopped(reason));
         }
         let use_lease = match mode {
@@ -175,7 +169,7 @@ impl Group {
                 return Ok(state);
             }
             // The index of a leader that is replaced before it commits its first entry may never be reached.
-            let mut leaders = inner.leader.subscribe();
+            let mut leaders = inner.leadership.watch_leader();
             match until_new_leader(&mut leaders, inner.state_at(index, deadline)).await {
                 Some(Some(state)) => return Ok(state),
                 // The deadline passed or the node stopped.
@@ -184,21 +178,27 @@ impl Group {
                 None => {}
             }
         }
-        Err(inner.stop_reason().map_or(ReadError::NoQuorum, stopped))
+        Err(inner
+            .shutdown
+            .stop_reason()
+            .map_or(ReadError::NoQuorum, stopped))
     }
 }
 
 /// Runs rounds until no read is waiting. Each round gets one read index for all reads that arrived before it began.
 async fn run_rounds(inner: Arc<Inner>, rounds: Arc<ReadRounds>, use_lease: bool) {
     let mut readers = Vec::new();
-    let mut leaders = inner.leader.subscribe();
+    let mut leaders = inner.leadership.watch_leader();
     loop {
         {
             let mut waiting = lock(&rounds.0);
             readers.append(&mut waiting.readers);
             // Drop the reads that have timed out, so that no round runs without a reader.
             readers.retain(|reader: &oneshot::Sender<LogIndex>| !reader.is_closed());
-            if readers.is_empty() || inner.stop_reason().is_some() || inner.is_closing() {
+            if readers.is_empty()
+                || inner.shutdown.stop_reason().is_some()
+                || inner.shutdown.is_closing()
+            {
                 waiting.running = false;
                 return;
             }
@@ -254,10 +254,7 @@ impl Inner {
         if use_lease && let Some(index) = self.index_by_lease() {
             return Some(index);
         }
-        let rounds = match use_lease {
-            true => &self.lease_rounds,
-            false => &self.linearizable_rounds,
-        };
+        let rounds = self.reads.rounds(use_lease);
         let (reader, receiver) = oneshot::channel();
         let index = async { tokio::time::timeout_at(deadline, receiver).await.ok()?.ok() };
         let is_first_reader = {
@@ -308,7 +305,7 @@ impl Inner {
                 }
             }
         };
-        let mut stop = self.stop_watch();
+        let mut stop = self.shutdown.watch_stop();
         tokio::select! {
             biased;
             state = tokio::time::timeout_at(deadline, caught_up) => state.ok().flatten(),
@@ -328,9 +325,9 @@ impl Inner {
         let membership = metrics.membership_config.membership();
         metrics.state == ServerState::Leader
             // `lease_term` is set once this node has applied the first entry of that term.
-            && metrics.current_term == self.lease_term.load(Ordering::Acquire)
+            && metrics.current_term == self.reads.lease_term()
             // After a leadership transfer or a removal, another node can lead before the lease expires.
-            && !self.handing_over.load(Ordering::Acquire)
+            && !self.leadership.is_transferring()
             && membership.get_joint_config().iter().all(|voters| voters.contains(&me))
             && acked.elapsed() < self.config.timing.lease()
     }
@@ -359,7 +356,7 @@ impl Inner {
     /// `None` if no quorum confirms this leader, or if it is not yet known to have applied the first entry of its term.
     pub(crate) async fn index_by_quorum_check(&self) -> Option<LogIndex> {
         // A leader has applied all entries of earlier terms once it has applied the first entry of its own.
-        let term = self.lease_term.load(Ordering::Acquire);
+        let term = self.reads.lease_term();
         let index = self.highest_visible_index();
         self.confirm_leadership(term).await.then_some(index)
     }
@@ -379,7 +376,7 @@ impl Inner {
             let membership = metrics.membership_config.membership();
             membership.get_joint_config().clone()
         };
-        if self.vote_tracker.current_vote() != Some((term, me)) {
+        if self.leadership.votes().current_vote() != Some((term, me)) {
             return false;
         }
         // Query every other voter, except those that already have too many checks in flight.
@@ -387,23 +384,15 @@ impl Inner {
         let (sender, mut confirmations) = mpsc::channel(voters.len().max(1));
         let mut calls = Vec::new();
         for node in voters.into_iter().filter(|node| *node != me) {
-            let pending_checks = self.pending_leadership_checks.clone();
-            {
-                let mut pending_checks = lock(&pending_checks);
-                let in_flight = pending_checks.entry(node).or_default();
-                if *in_flight >= PENDING_CHECKS_MAX {
-                    continue;
-                }
-                *in_flight += 1;
-            }
+            let Some(end_check) = self.reads.begin_check(node) else {
+                continue;
+            };
             let (peer, sender) = (self.directory.request_client(node), sender.clone());
             calls.push(async move {
                 let request = ReadRequest::Follows(term, me);
                 let response: Result<ReadResponse, _> =
                     peer.call(RpcKind::ReadIndex, &request, ROUND_TIMEOUT).await;
-                if let Some(in_flight) = lock(&pending_checks).get_mut(&node) {
-                    *in_flight -= 1;
-                }
+                end_check();
                 let follows = match response {
                     Ok(response) => response == ReadResponse::Follows(true),
                     // An older version does not support this request.
@@ -454,7 +443,7 @@ impl Inner {
             return Some(index);
         }
         // openraft's check is a heartbeat, which would keep followers from electing another leader.
-        if self.heartbeats_paused.load(Ordering::Acquire) {
+        if self.leadership.heartbeats_paused() {
             return None;
         }
         // Fall back to openraft's check, which is correct even before the first entry of the term is applied.
@@ -465,7 +454,7 @@ impl Inner {
                 // use leases and Keyrum's check.
                 if self.shared.index() >= read_log_id.index() {
                     let term = read_log_id.committed_leader_id().term;
-                    self.lease_term.store(term, Ordering::Release);
+                    self.reads.set_lease_term(term);
                 }
                 Some(read_log_id.index())
             }
@@ -482,7 +471,7 @@ impl Inner {
             // Respond from memory, without waiting for the disk or the state machine.
             ReadRequest::Follows(term, leader) => {
                 return ReadResponse::Follows(
-                    self.vote_tracker.current_vote() == Some((term, leader)),
+                    self.leadership.votes().current_vote() == Some((term, leader)),
                 );
             }
             ReadRequest::LeaseIndex => {

@@ -12,11 +12,10 @@
 //! After a failed rewind, the caller must stop all nodes and replace their files.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use keyrum_runtime::{Span, lock};
+use keyrum_runtime::Span;
 use keyrum_state::{Command, Proposal, State, command};
 use keyrum_store::LogRow;
 use keyrum_types::{LogIndex, NodeId, Region, UnixMillis};
@@ -81,7 +80,7 @@ impl Group {
 
     /// Returns whether a proposal or a delivery that this node has sent may still reach a log.
     pub fn has_unresolved_writes(&self) -> bool {
-        self.inner.unresolved_writes.load(Ordering::SeqCst) > 0
+        self.inner.proposer.has_unresolved_writes()
     }
 
     /// Returns whether `nodes` are a whole, healthy group that can be rewound to `point`.
@@ -89,7 +88,7 @@ impl Group {
         nodes.iter().all(|node| {
             node.members().into_iter().eq(nodes.iter().map(Self::node))
                 && node.not_ready().is_none()
-                && *node.inner.leader.borrow() == Some(point.leader)
+                && node.inner.leadership.leader() == Some(point.leader)
                 && node.known_regions() == point.remote_regions
                 && node.inner.shared.index() >= point.index
                 && node.inner.store.is_history_intact()
@@ -149,7 +148,7 @@ impl Group {
     async fn store_rewind(&self, point: &RewindPoint, at: LogIndex) -> Option<()> {
         let inner = &self.inner;
         // The earlier state lacks the later confirmations of the clock.
-        *inner.confirmed_clock.lock().await = UnixMillis::default();
+        *inner.proposer.confirmed_clock().await = UnixMillis::default();
         let (store, history) = (inner.store.clone(), point.history.clone());
         let replace = move || store.replace_history(history);
         inner.world.blocking.run(replace).await.ok()?;
@@ -170,6 +169,6 @@ impl Group {
 
     /// Returns the other Regions whose addresses this node has, including removed ones.
     fn known_regions(&self) -> Vec<Region> {
-        lock(&self.inner.remote_regions).keys().cloned().collect()
+        self.inner.remote_regions.names().into_iter().collect()
     }
 }

@@ -4,6 +4,7 @@
 //! snapshot file at a time: an installation waits for a running build, and a build that an installation has overtaken
 //! writes nothing.
 
+pub(crate) mod activity;
 pub(crate) mod compaction;
 pub(crate) mod transfer;
 pub(crate) mod transfer_tracker;

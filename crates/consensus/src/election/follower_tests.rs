@@ -96,11 +96,18 @@ async fn leaders_of_one_term_are_ordered_by_node() {
     // A late append from an earlier leader is merely rejected.
     let late = append(&group, term, earlier_leader).await.unwrap();
     assert!(matches!(late, AppendEntriesResponse::HigherVote(_)));
-    assert_eq!(group.inner.stop_reason(), None);
+    assert_eq!(group.inner.shutdown.stop_reason(), None);
 
     // A later leader has other entries at the committed indexes, so the node stops permanently.
     append(&group, term, later_leader).await.unwrap_err();
-    assert!(group.inner.stop_reason().unwrap().contains("diverged"));
+    assert!(
+        group
+            .inner
+            .shutdown
+            .stop_reason()
+            .unwrap()
+            .contains("diverged")
+    );
     assert!(crate::clear_unreliable_marker(&group.inner.store).is_err());
 }
 

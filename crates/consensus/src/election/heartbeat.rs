@@ -16,7 +16,6 @@
 //! disk, so a slow disk would depose a healthy leader.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -72,7 +71,7 @@ impl Inner {
     /// Sends heartbeats whenever this node leads, until openraft stops.
     async fn send_heartbeats(&self) {
         while self.wait_for_followers().await {
-            let is_paused = self.heartbeats_paused.load(Ordering::Acquire);
+            let is_paused = self.leadership.heartbeats_paused();
             if !is_paused && self.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
@@ -88,7 +87,7 @@ impl Inner {
 
     /// Returns whether this node considers itself the leader.
     fn leads(&self) -> bool {
-        *self.leader.borrow() == Some(self.config.node)
+        self.leadership.leader() == Some(self.config.node)
     }
 
     /// Returns whether this node leads, but no quorum confirms it. Heartbeat responses wait for the follower's disk, so
@@ -119,7 +118,7 @@ impl Inner {
     async fn pause_heartbeats(&self, periods: u32) -> bool {
         tracing::warn!(region = %self.config.region, node = self.config.node,
             "this leader has lost its quorum and is pausing heartbeats so that another node can be elected");
-        self.heartbeats_paused.store(true, Ordering::Release);
+        self.leadership.set_heartbeats_paused(true);
         let mut lacks_quorum = true;
         for period in 0..periods {
             // A voter that rejects this node may have voted in a later term, and only a heartbeat makes this node learn
@@ -137,7 +136,7 @@ impl Inner {
                 sleep(PAUSED_CHECK_INTERVAL).await;
             }
         }
-        self.heartbeats_paused.store(false, Ordering::Release);
+        self.leadership.set_heartbeats_paused(false);
         lacks_quorum
     }
 

@@ -1,6 +1,8 @@
 //! Elects a leader and keeps it in office: election timers, heartbeats, votes, and the *vote hold*, the time for which
 //! a follower withholds its vote to protect its leader's read lease.
 
+pub(crate) mod leadership;
+
 #[cfg(test)]
 mod follower_tests;
 pub(crate) mod heartbeat;

@@ -59,7 +59,7 @@ impl Inner {
         // The arrival time of the leader's message after which this node last campaigned.
         let mut campaigned_after = None;
         loop {
-            let Contact { accepted, closed } = self.leader_contact.get(leader);
+            let Contact { accepted, closed } = self.leadership.contact().get(leader);
             // When the election timeout will expire, or `None` if it has expired or no message has arrived.
             let expiry = accepted.map(|accepted| accepted + timing.election_timeout());
             let expiry = expiry.filter(|expiry| *expiry > Instant::now());
@@ -86,7 +86,7 @@ impl Inner {
         let turns = (1..=TURNS).zip(candidates.iter().cycle());
         for (turn, _) in turns.filter(|(_, node)| **node == self.config.node) {
             sleep_until(started + turn_length * turn).await;
-            if self.leader_contact.get(leader).accepted != accepted {
+            if self.leadership.contact().get(leader).accepted != accepted {
                 return;
             }
             if self.check_may_vote().is_ok() {

@@ -9,7 +9,6 @@
 
 use std::collections::BTreeSet;
 use std::future::pending;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyrum_peers::RpcKind;
@@ -18,7 +17,6 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::type_config::TypeConfigExt;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::group::config::StopReason;
 use crate::group::{Group, Inner};
 use crate::raft::types::TypeConfig;
 use crate::reads::{ReadRequest, ReadResponse};
@@ -36,7 +34,7 @@ impl Group {
     /// Shuts the node down gracefully: transfers its leadership if it leads, then ends its tasks and closes its store.
     /// Requests in flight get their responses where possible.
     pub async fn shutdown(&self) {
-        if self.inner.stop_reason().is_none() {
+        if self.inner.shutdown.stop_reason().is_none() {
             let _ = timeout(HANDOVER_TIMEOUT, self.inner.hand_over()).await;
         }
         self.shutdown_without_handover().await;
@@ -45,7 +43,7 @@ impl Group {
     /// Shuts the node down like [`Group::shutdown`], but without a leadership transfer. Use it when all nodes of the
     /// group stop, so that no successor would remain.
     pub async fn shutdown_without_handover(&self) {
-        self.inner.closing.send_replace(true);
+        self.inner.shutdown.close();
         self.inner.directory.close();
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(%error, "the consensus layer did not shut down cleanly");
@@ -57,8 +55,7 @@ impl Group {
     /// Stops the node as a crash would: it transfers no leadership, and pending requests fail. Writes that are already
     /// queued for the disk complete, as they do when a process is killed.
     pub async fn crash(&self) {
-        let reason = StopReason("the node was killed".to_owned());
-        self.inner.stop.send_replace(Some(reason));
+        self.inner.shutdown.kill();
         self.shutdown_without_handover().await;
     }
 }
@@ -71,7 +68,7 @@ impl Inner {
     async fn hand_over(&self) -> Option<()> {
         let me = self.config.node;
         let mut metrics = self.raft.metrics();
-        let mut leaders = self.leader.subscribe();
+        let mut leaders = self.leadership.watch_leader();
         let mut candidates: BTreeSet<NodeId> = self.voters();
         candidates.remove(&me);
         if *leaders.borrow() != Some(me) || candidates.is_empty() {
@@ -111,7 +108,7 @@ impl Inner {
                     continue;
                 };
                 candidates.remove(&successor);
-                self.handing_over.store(true, Ordering::Release);
+                self.leadership.begin_transfer();
                 self.raft.trigger().transfer_leader(successor).await.ok()?;
                 sleep(CANDIDACY_TIMEOUT).await;
                 // A successor that no longer follows this node has begun its election, and may be saving its vote to a

@@ -7,26 +7,27 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
 use keyrum_peers::Links;
-use keyrum_runtime::{BoxFuture, World, spawn};
+use keyrum_runtime::{BoxFuture, Listener, World, spawn};
 use keyrum_store::Store;
 use keyrum_types::NodeId;
 use keyrum_types::planted::{self, Bug};
 use openraft::{RaftState, SnapshotPolicy};
 use tokio::sync::watch;
-use tokio::time::Instant;
 
+use crate::bootstrap::progress::Bootstrap;
+use crate::election::leadership::Leadership;
 use crate::election::timing::VOTE_HOLD_MAX;
 use crate::election::{heartbeat, timer};
 use crate::group::config::{GroupConfig, StartError};
 use crate::group::node_identity::RequestIdGenerator;
 use crate::group::{Group, Inner, Raft, domain_key_check, node_identity};
 use crate::history::backfill;
+use crate::propose::proposer::Proposer;
 use crate::raft::log_storage::LogStorage;
 use crate::raft::monitor::monitor;
 use crate::raft::types::{Peer, Runtime, TypeConfig};
@@ -49,6 +50,66 @@ enum Deployment {
     SingleHost,
     /// Each node runs on its own host.
     MultiHost,
+}
+
+/// How a node starts, which follows from its configuration and its store.
+struct StartPlan {
+    /// Identifies this run of the node.
+    start_number: u64,
+    is_multi_host: bool,
+    /// Whether the store holds only the state from a backup, and has not been used since.
+    is_multi_host_restore: bool,
+    /// On several hosts, the nodes agree on the bootstrap by polling each other. On one host, each decides alone.
+    bootstraps_with_peers: bool,
+    bootstraps_locally: bool,
+    has_voted: bool,
+    is_new: bool,
+    /// Whether the node has no data of its own, and must first learn from its peers that it has not lost any.
+    is_newcomer: bool,
+}
+
+impl StartPlan {
+    /// Checks the store, and records this start in it.
+    async fn make(
+        deployment: Deployment,
+        config: &GroupConfig,
+        world: &World,
+        store: &Store,
+    ) -> Result<Self, StartError> {
+        // A node without configured peers cannot query them, so it starts as it would on a single host.
+        let knows_others = config.peers.keys().any(|peer| *peer != config.node);
+        let is_multi_host = deployment == Deployment::MultiHost && knows_others;
+        let is_multi_host_restore = is_multi_host && data_loss::is_unused_restore(store)?;
+        let bootstraps_with_peers = (is_multi_host && config.bootstrap) || is_multi_host_restore;
+        let bootstraps_locally = config.bootstrap && !bootstraps_with_peers;
+        let has_voted = store.vote()?.is_some();
+        // A node is *admitted* once its disk records that it may participate in Raft.
+        let (start_number, is_admitted) = {
+            let (config, store) = (config.clone(), store.clone());
+            let now = world.clock.now();
+            let check = move || {
+                let start_number = node_identity::register_start(&config, &store, now)?;
+                data_loss::check_no_marker(&store)?;
+                let is_admitted = data_loss::is_admitted(&store)?;
+                if bootstraps_locally && !is_admitted {
+                    data_loss::mark_admitted(&store)?;
+                }
+                Ok::<_, StartError>((start_number, is_admitted || bootstraps_locally))
+            };
+            world.blocking.run(check).await?
+        };
+        let is_new = domain_key_check::is_new(store);
+        Ok(Self {
+            start_number,
+            is_multi_host,
+            is_multi_host_restore,
+            bootstraps_with_peers,
+            bootstraps_locally,
+            has_voted,
+            is_new,
+            is_newcomer: (is_new || is_multi_host_restore) && !is_admitted && knows_others,
+        })
+    }
 }
 
 /// The future of a start. It is boxed, so that openraft is compiled only in this crate and not in each crate that
@@ -93,177 +154,27 @@ impl Group {
         store: Store,
         links: Links,
     ) -> Result<Self, StartError> {
-        // A node without configured peers cannot query them, so it starts as it would on a single host.
-        let knows_others = config.peers.keys().any(|peer| *peer != config.node);
-        let is_multi_host = deployment == Deployment::MultiHost && knows_others;
-        // Whether the store holds only the state from a backup, and has not been used since.
-        let is_multi_host_restore = is_multi_host && data_loss::is_unused_restore(&store)?;
-        // On several hosts, the nodes agree on the bootstrap by polling each other. On one host, each decides alone.
-        let bootstraps_with_peers = (is_multi_host && config.bootstrap) || is_multi_host_restore;
-        let bootstraps_locally = config.bootstrap && !bootstraps_with_peers;
-        let has_voted = store.vote()?.is_some();
-        // Check the store and the domain key. A node is *admitted* once its disk records that it may take part in Raft.
-        // `start_number` identifies this run of the node.
-        let (start_number, is_admitted) = {
-            let (config, store) = (config.clone(), store.clone());
-            let now = world.clock.now();
-            let check = move || {
-                let start_number = node_identity::register_start(&config, &store, now)?;
-                data_loss::check_no_marker(&store)?;
-                let is_admitted = data_loss::is_admitted(&store)?;
-                if bootstraps_locally && !is_admitted {
-                    data_loss::mark_admitted(&store)?;
-                }
-                Ok::<_, StartError>((start_number, is_admitted || bootstraps_locally))
-            };
-            world.blocking.run(check).await?
-        };
-        let is_new = domain_key_check::is_new(&store);
-        if is_new {
+        let plan = StartPlan::make(deployment, &config, &world, &store).await?;
+        if plan.is_new {
             domain_key_check::check_peers(&config, &world, &links).await?;
         }
-        // Open the peer port and the state machine.
-        let mut listener = world
+        let listen_error = |source| StartError::Listen {
+            addr: config.listen.clone(),
+            source,
+        };
+        let listener = world
             .network
             .listen(&config.listen)
             .await
-            .map_err(|source| StartError::Listen {
-                addr: config.listen.clone(),
-                source,
-            })?;
-        let peer_addr = listener.local_addr().map_err(|source| StartError::Listen {
-            addr: config.listen.clone(),
-            source,
-        })?;
-
-        let (machine, shared) = {
-            let (region, node) = (config.region.clone(), config.node);
-            let (store, blocking) = (store.clone(), world.blocking);
-            let open = move || StateMachine::open(&region, node, store, blocking);
-            let opened = world.blocking.run(open).await;
-            opened.map_err(|error| StartError::Storage(error.to_string()))?
+            .map_err(listen_error)?;
+        let peer_addr = listener.local_addr().map_err(listen_error)?;
+        let inner = Inner::open(config, world, store, &links, peer_addr, &plan).await?;
+        let group = Self {
+            inner: Arc::new(inner),
         };
-        // Start openraft.
-        let log = LogStorage::new(store.clone(), world.blocking);
-        let vote_tracker = log.vote_tracker();
-        let directory = PeerDirectory::new(&config, links.clone(), world.clone());
-        // A restarted node must not stand for election yet. Planted bugs, which only tests enable, break such rules.
-        let enable_elections = !has_voted || planted::is(Bug::CandidateAtOnce);
-        let raft_config = raft_config(&config, enable_elections).map_err(StartError::Raft)?;
-        let mut seed = [0; 8];
-        world.entropy.fill(&mut seed);
-        let factory = RaftClientFactory {
-            directory: directory.clone(),
-            vote_tracker: vote_tracker.clone(),
-            timing: config.timing,
-        };
-        let starting = Raft::new(config.node, Arc::new(raft_config), factory, log, machine);
-        let starting = Runtime::scope(u64::from_le_bytes(seed), starting);
-        let raft = world
-            .tasks
-            .in_background(starting)
-            .await
-            .map_err(|error| StartError::Raft(error.to_string()))?;
-
-        let metrics = raft.metrics();
-        let request_ids = RequestIdGenerator::new(config.node, start_number);
-        // A *newcomer* has no data of its own, and must first learn from its peers that it has not lost any.
-        let is_newcomer = (is_new || is_multi_host_restore) && !is_admitted && knows_others;
-        let inner = Arc::new(Inner {
-            config,
-            world,
-            directory,
-            raft,
-            shared,
-            store,
-            peer_addr,
-            request_ids,
-            is_newcomer: AtomicBool::new(is_newcomer),
-            peer_start_numbers: Mutex::default(),
-            confirmed_clock: tokio::sync::Mutex::default(),
-            guards_clock: AtomicBool::new(false),
-            linearizable_rounds: Arc::default(),
-            lease_rounds: Arc::default(),
-            restarted_at: has_voted.then(Instant::now),
-            is_full_restart: AtomicBool::new(false),
-            stop: watch::Sender::new(None),
-            closing: watch::Sender::new(false),
-            leader: watch::Sender::new(None),
-            mutations_stopped: ArcSwapOption::empty(),
-            metrics,
-            leader_contact: Default::default(),
-            vote_tracker,
-            pending_leadership_checks: Arc::default(),
-            lease_term: AtomicU64::new(0),
-            handing_over: AtomicBool::new(false),
-            heartbeats_paused: AtomicBool::new(false),
-            pending_proposals: AtomicU64::new(0),
-            unresolved_writes: AtomicU64::new(0),
-            leader_changes: AtomicU64::new(0),
-            snapshot_requested: watch::Sender::new(0),
-            snapshots_begun: AtomicU64::new(0),
-            readiness: readiness::ReadinessMonitor::default(),
-            remote_regions: Mutex::default(),
-            receiver: Mutex::new(None),
-        });
-        // Start the peer listener and the background tasks.
-        let handler = Arc::new(NodeHandler::new(Arc::downgrade(&inner)));
-        if let Some(credentials) = links.credentials() {
-            spawn(keyrum_peers::watch_credentials(
-                credentials.clone(),
-                inner.world.clone(),
-                inner.closing.subscribe(),
-            ));
-        }
-        let closing = inner.closing.subscribe();
-        spawn(domain_key_check::watch(
-            inner.clone(),
-            links.clone(),
-            is_new,
-            inner.closing.subscribe(),
-        ));
-        let tasks = inner.world.tasks.clone();
-        let connection_tasks = tasks.clone();
-        spawn(async move {
-            accept_peers(&mut *listener, links, handler, connection_tasks, closing).await;
-        });
-        tasks.spawn_background(monitor(inner.clone(), inner.closing.subscribe()));
-        tasks.spawn_background(digest_check::compare_forever(
-            inner.clone(),
-            inner.closing.subscribe(),
-        ));
-        tasks.spawn_background(backfill::fill_forever(
-            inner.clone(),
-            inner.closing.subscribe(),
-        ));
-        tasks.spawn_background(heartbeat::watch(inner.clone(), inner.closing.subscribe()));
-        tasks.spawn_background(timer::watch(inner.clone(), inner.closing.subscribe()));
-        tasks.spawn_background(readiness::watch(inner.clone(), inner.closing.subscribe()));
-        if has_voted && !is_multi_host_restore {
-            inner.allow_elections_later();
-        }
-
-        // Bootstrap the group, or find out whether this node may join the existing one.
-        let group = Self { inner };
+        group.inner.start_tasks(listener, links, &plan);
         group.set_remote_regions(&group.inner.config.remote_regions);
-        if is_multi_host {
-            let (inner, closing) = (group.inner.clone(), group.inner.closing.subscribe());
-            group
-                .inner
-                .world
-                .tasks
-                .spawn_background(inner.run_multi_host(
-                    start_number,
-                    bootstraps_with_peers,
-                    is_multi_host_restore,
-                    closing,
-                ));
-        }
-        if is_newcomer && !bootstraps_with_peers && !group.inner.resolve_newcomer().await {
-            let (inner, closing) = (group.inner.clone(), group.inner.closing.subscribe());
-            spawn(async move { inner.retry_resolve_newcomer(closing).await });
-        }
-        if let Err(error) = group.bootstrap_and_elect(bootstraps_locally).await {
+        if let Err(error) = group.join(&plan).await {
             // Otherwise the node's tasks would keep the peer port open.
             group.shutdown_without_handover().await;
             return Err(error);
@@ -271,12 +182,33 @@ impl Group {
         Ok(group)
     }
 
+    /// Bootstraps the group, or finds out whether this node may join the existing one.
+    async fn join(&self, plan: &StartPlan) -> Result<(), StartError> {
+        let inner = &self.inner;
+        if plan.is_multi_host {
+            inner
+                .world
+                .tasks
+                .spawn_background(inner.clone().run_multi_host(
+                    plan.start_number,
+                    plan.bootstraps_with_peers,
+                    plan.is_multi_host_restore,
+                    inner.shutdown.watch_closing(),
+                ));
+        }
+        if plan.is_newcomer && !plan.bootstraps_with_peers && !inner.resolve_newcomer().await {
+            let (inner, closing) = (inner.clone(), inner.shutdown.watch_closing());
+            spawn(async move { inner.retry_resolve_newcomer(closing).await });
+        }
+        self.bootstrap_and_elect(plan.bootstraps_locally).await
+    }
+
     /// Lets the nodes of a group elect a leader at once, instead of waiting for the leases of their previous runs to
     /// expire. The caller guarantees that all members were down at the same time before these were started: a lease
     /// ends with the node that holds it.
     pub async fn elect_after_full_restart(nodes: &[Self]) {
         for node in nodes {
-            node.inner.is_full_restart.store(true, Ordering::Release);
+            node.inner.leadership.record_full_restart();
         }
         // Only a voter whose log is as recent as the others' can win. Prefer the lowest ID, as a new group does.
         let statuses = nodes.iter().map(|node| (node.status(), node));
@@ -290,7 +222,7 @@ impl Group {
         });
         if let Some((status, node)) = best
             && status.voters.len() > 1
-            && node.inner.restarted_at.is_some()
+            && node.inner.leadership.has_restarted()
         {
             // If this fails, the usual election timeout applies.
             let _ = node.inner.raft.trigger().elect(WITH_PRE_VOTE).await;
@@ -349,9 +281,100 @@ impl Group {
 }
 
 impl Inner {
+    /// Opens the state machine, and starts openraft.
+    async fn open(
+        config: GroupConfig,
+        world: World,
+        store: Store,
+        links: &Links,
+        peer_addr: SocketAddr,
+        plan: &StartPlan,
+    ) -> Result<Self, StartError> {
+        let (machine, shared) = {
+            let (region, node) = (config.region.clone(), config.node);
+            let (store, blocking) = (store.clone(), world.blocking);
+            let open = move || StateMachine::open(&region, node, store, blocking);
+            let opened = world.blocking.run(open).await;
+            opened.map_err(|error| StartError::Storage(error.to_string()))?
+        };
+        let log = LogStorage::new(store.clone(), world.blocking);
+        let vote_tracker = log.vote_tracker();
+        let directory = PeerDirectory::new(&config, links.clone(), world.clone());
+        // A restarted node must not stand for election yet. Planted bugs, which only tests enable, break such rules.
+        let enable_elections = !plan.has_voted || planted::is(Bug::CandidateAtOnce);
+        let raft_config = raft_config(&config, enable_elections).map_err(StartError::Raft)?;
+        let mut seed = [0; 8];
+        world.entropy.fill(&mut seed);
+        let factory = RaftClientFactory {
+            directory: directory.clone(),
+            vote_tracker: vote_tracker.clone(),
+            timing: config.timing,
+        };
+        let starting = Raft::new(config.node, Arc::new(raft_config), factory, log, machine);
+        let starting = Runtime::scope(u64::from_le_bytes(seed), starting);
+        let raft = world.tasks.in_background(starting).await;
+        let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
+        Ok(Self {
+            metrics: raft.metrics(),
+            readiness: readiness::ReadinessMonitor::default(),
+            proposer: Proposer::new(RequestIdGenerator::new(config.node, plan.start_number)),
+            reads: Default::default(),
+            leadership: Leadership::new(vote_tracker, plan.has_voted),
+            bootstrap: Bootstrap::new(plan.is_newcomer),
+            snapshots: Default::default(),
+            shutdown: Default::default(),
+            remote_regions: Default::default(),
+            config,
+            world,
+            directory,
+            raft,
+            shared,
+            store,
+            peer_addr,
+        })
+    }
+
+    /// Starts the peer listener and the background tasks.
+    fn start_tasks(
+        self: &Arc<Self>,
+        mut listener: Box<dyn Listener>,
+        links: Links,
+        plan: &StartPlan,
+    ) {
+        let (tasks, closing) = (&self.world.tasks, || self.shutdown.watch_closing());
+        let handler = Arc::new(NodeHandler::new(Arc::downgrade(self)));
+        if let Some(credentials) = links.credentials() {
+            let (credentials, world) = (credentials.clone(), self.world.clone());
+            spawn(keyrum_peers::watch_credentials(
+                credentials,
+                world,
+                closing(),
+            ));
+        }
+        spawn(domain_key_check::watch(
+            self.clone(),
+            links.clone(),
+            plan.is_new,
+            closing(),
+        ));
+        let (connection_tasks, closed) = (tasks.clone(), closing());
+        spawn(async move {
+            accept_peers(&mut *listener, links, handler, connection_tasks, closed).await;
+        });
+        tasks.spawn_background(monitor(self.clone(), closing()));
+        tasks.spawn_background(digest_check::compare_forever(self.clone(), closing()));
+        tasks.spawn_background(backfill::fill_forever(self.clone(), closing()));
+        tasks.spawn_background(heartbeat::watch(self.clone(), closing()));
+        tasks.spawn_background(timer::watch(self.clone(), closing()));
+        tasks.spawn_background(readiness::watch(self.clone(), closing()));
+        if plan.has_voted && !plan.is_multi_host_restore {
+            self.allow_elections_later();
+        }
+    }
+
     /// Starts the task that enables elections on this node once no read lease from its previous run can remain.
     pub(crate) fn allow_elections_later(self: &Arc<Self>) {
-        let (inner, closing) = (self.clone(), self.closing.subscribe());
+        let (inner, closing) = (self.clone(), self.shutdown.watch_closing());
         self.world
             .tasks
             .spawn_background(async move { inner.allow_elections_after_hold(closing).await });

@@ -1,7 +1,6 @@
 //! The status that a node reports about itself through the admin API.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 
 use keyrum_peers::TlsStatus;
 use keyrum_state::State;
@@ -223,7 +222,7 @@ impl Group {
         let inner = &self.inner;
         let metrics = inner.raft.metrics().borrow_watched().clone();
         let view = inner.shared.view();
-        let stopped = inner.stop_reason();
+        let stopped = inner.shutdown.stop_reason();
         let role = match metrics.state {
             _ if stopped.is_some() => Role::Stopped,
             ServerState::Leader => Role::Leader,
@@ -273,8 +272,8 @@ impl Group {
                     .map(|(state, count)| (state.name().to_owned(), count))
                     .collect()
             },
-            proposing: inner.pending_proposals.load(Ordering::Relaxed),
-            leader_changes: inner.leader_changes.load(Ordering::Relaxed),
+            proposing: inner.proposer.pending(),
+            leader_changes: inner.leadership.leader_changes(),
             region_clock: view.state.clock(),
             clock_offset_ms: view.state.clock_offset_ms(),
             channels: self
@@ -292,10 +291,7 @@ impl Group {
             process: None,
             machine_clock: None,
             stopped,
-            mutations_stopped: inner
-                .mutations_stopped
-                .load_full()
-                .map(|reason| (*reason).clone()),
+            mutations_stopped: inner.proposer.suspension(),
         }
     }
 }

@@ -93,7 +93,7 @@ impl Group {
             .blocking
             .run(move || view.state.replay_digests())
             .await;
-        let (mut applied, mut stop) = (self.applied(), self.inner.stop_watch());
+        let (mut applied, mut stop) = (self.applied(), self.inner.shutdown.watch_stop());
         tokio::select! {
             () = async { drop(applied.wait_for(|applied| *applied >= index).await) } => {}
             () = async { drop(stop.wait_for(Option::is_some).await) } => {}

@@ -7,11 +7,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use keyrum_peers::{NodeName, RpcKind, codec};
-use keyrum_runtime::lock;
+use keyrum_peers::{RpcKind, codec};
 use keyrum_types::{NodeId, Region};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -24,18 +22,15 @@ use crate::rpc::pacer::transmit_allowance;
 impl Group {
     /// Registers the receiver for deliveries from other Regions. Until then, deliveries fail and their couriers retry.
     pub fn set_receiver(&self, receiver: Arc<dyn Receiver>) {
-        *lock(&self.inner.receiver) = Some(receiver);
+        self.inner.remote_regions.set_receiver(receiver);
     }
 
     /// Returns the other Regions of the cluster, except those that were removed.
     pub fn remote_regions(&self) -> Vec<Region> {
         let state = self.state();
-        let known = lock(&self.inner.remote_regions);
-        known
-            .keys()
-            .filter(|region| !state.is_removed(region))
-            .cloned()
-            .collect()
+        let mut regions = self.inner.remote_regions.names();
+        regions.retain(|region| !state.is_removed(region));
+        regions
     }
 
     /// Returns the known nodes of another Region. A removed Region has none.
@@ -43,39 +38,20 @@ impl Group {
         if self.state().is_removed(region) {
             return Vec::new();
         }
-        let remote_regions = lock(&self.inner.remote_regions);
-        let nodes = remote_regions.get(region).into_iter().flatten();
-        nodes.map(|(node, _)| *node).collect()
+        self.inner.remote_regions.nodes_of(region)
     }
 
     /// Updates the peer addresses of the nodes of the given Regions. A node whose address is unchanged keeps its
     /// connection.
     pub fn set_remote_regions(&self, addresses: &BTreeMap<Region, BTreeMap<NodeId, String>>) {
-        let mut remote_regions = lock(&self.inner.remote_regions);
-        for (region, addresses) in addresses {
-            let known = remote_regions.entry(region.clone()).or_default();
-            known.retain(|node, (addr, _)| addresses.get(node) == Some(addr));
-            for (node, addr) in addresses {
-                known.entry(*node).or_insert_with(|| {
-                    let (region, node) = (region.clone(), *node);
-                    let target = NodeName { region, id: node };
-                    let client = self.inner.directory.courier_client(target, addr.clone());
-                    (addr.clone(), client)
-                });
-            }
-        }
+        self.inner
+            .remote_regions
+            .update(addresses, &self.inner.directory);
     }
 
     /// Closes the connections to another Region's nodes, once their calls have ended.
     pub fn disconnect_from(&self, region: &Region) {
-        let remote_regions = lock(&self.inner.remote_regions);
-        for (_, client) in remote_regions
-            .get(region)
-            .into_iter()
-            .flat_map(BTreeMap::values)
-        {
-            client.disconnect();
-        }
+        self.inner.remote_regions.disconnect_from(region);
     }
 
     /// Sends a delivery to one node of another Region. The timeout is extended in proportion to the delivery's size.
@@ -120,20 +96,11 @@ impl Group {
             region: region.clone(),
             reason,
         };
-        let peer = {
-            let remote_regions = lock(&self.inner.remote_regions);
-            let nodes = remote_regions.get(region);
-            nodes
-                .and_then(|nodes| nodes.get(&node))
-                .map(|(_, client)| client.clone())
-        };
+        let peer = self.inner.remote_regions.client(region, node);
         let peer = peer.ok_or_else(|| undelivered(format!("the Region has no node {node}")))?;
-        let unresolved_writes = &self.inner.unresolved_writes;
-        unresolved_writes.fetch_add(writes, Ordering::SeqCst);
+        self.inner.proposer.record_sent(writes);
         let response = peer.call(kind, request, timeout).await;
-        if !matches!(response, Err(keyrum_peers::CallError::NoResponse { .. })) {
-            unresolved_writes.fetch_sub(writes, Ordering::SeqCst);
-        }
+        self.inner.proposer.record_result(writes, &response);
         response.map_err(|error| undelivered(error.to_string()))
     }
 
@@ -156,7 +123,7 @@ pub(crate) async fn handle_cross_region_rpc(
         return Err("a node of another Region may only deliver replication messages, and may not send other \
             requests".to_owned());
     }
-    let receiver = lock(&inner.receiver).clone();
+    let receiver = inner.remote_regions.receiver();
     let receiver = receiver.ok_or("the node is still starting")?;
     if kind == RpcKind::Identities {
         return Ok(codec::encode(&receiver.identity_progress(from).await?));
@@ -171,7 +138,7 @@ mod tests {
     use std::path::Path;
     use std::sync::Mutex;
 
-    use keyrum_peers::{CallError, Links, PeerClient, Purpose, certs};
+    use keyrum_peers::{CallError, Links, NodeName, PeerClient, Purpose, certs};
     use keyrum_runtime::{BoxFuture, World};
     use keyrum_store::{RealDisk, Store, StoreConfig};
     use keyrum_types::SealedMaterial;

@@ -1,7 +1,6 @@
 //! The background task that reacts to changes in openraft's metrics.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
@@ -13,9 +12,9 @@ use crate::snapshot::compaction::Compaction;
 /// node after a fatal error in openraft, and shuts openraft down once the node has stopped itself.
 pub(crate) async fn monitor(inner: Arc<Inner>, mut closing: watch::Receiver<bool>) {
     let mut metrics = inner.raft.metrics();
-    let mut stop = inner.stop.subscribe();
+    let mut stop = inner.shutdown.watch_stop();
     let mut known_membership = None;
-    let mut snapshot_requested = inner.snapshot_requested.subscribe();
+    let mut snapshot_requested = inner.snapshots.watch_requests();
     let mut compaction = Compaction::default();
     loop {
         let (leader, fatal, latest_snapshot) = {
@@ -38,16 +37,9 @@ pub(crate) async fn monitor(inner: Arc<Inner>, mut closing: watch::Receiver<bool
                 metrics.snapshot.map(|id| id.index),
             )
         };
-        inner.leader.send_if_modified(|known| {
-            let changed = *known != leader;
-            *known = leader;
-            if changed && leader.is_some() {
-                inner.leader_changes.fetch_add(1, Ordering::Relaxed);
-            }
-            changed
-        });
+        inner.leadership.set_leader(leader);
         if let Some(fatal) = fatal {
-            if !inner.is_closing() {
+            if !inner.shutdown.is_closing() {
                 // Prefer the store's own error, because it is written for operators.
                 let failure = inner.store.failure();
                 inner.stop(failure.map_or(fatal, |failure| failure.to_string()));

@@ -34,13 +34,17 @@ fn grace_period(inner: &Inner) -> Duration {
 /// Probes forever and publishes the debounced result.
 pub(super) async fn watch(inner: &Inner) {
     let published = &inner.readiness.contact;
-    let mut leaders = inner.leader.subscribe();
+    let mut leaders = inner.leadership.watch_leader();
     let mut failing_since = None;
     let mut backoff = BACKOFF_MIN;
     let mut is_first_success = true;
     loop {
         // The store also writes in the background. openraft would notice such a failure only at the next log entry.
-        if let Some(failure) = inner.store.failure().filter(|_| !inner.is_closing()) {
+        if let Some(failure) = inner
+            .store
+            .failure()
+            .filter(|_| !inner.shutdown.is_closing())
+        {
             return inner.stop(failure.to_string());
         }
         let leader = *leaders.borrow_and_update();

@@ -63,7 +63,7 @@ impl Group {
         if delay.is_zero() {
             return;
         }
-        let (group, mut closing) = (self.clone(), self.inner.closing.subscribe());
+        let (group, mut closing) = (self.clone(), self.inner.shutdown.watch_closing());
         spawn(async move {
             let keeping = async {
                 if group.ready().await.is_ok() {

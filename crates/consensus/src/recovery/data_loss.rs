@@ -203,7 +203,7 @@ impl Inner {
 
     /// Fails while this node is a newcomer, because it may be a voter that lost its data.
     pub(crate) fn check_admitted(&self) -> Result<(), String> {
-        match self.is_newcomer.load(Ordering::Acquire) {
+        match self.bootstrap.is_newcomer() {
             false => Ok(()),
             true => Err(
                 "this node has no data, so it rejects Raft requests until its peers confirm that it is a new node \
@@ -246,7 +246,7 @@ impl Inner {
             tracing::warn!(%error, "cannot record that this node is new, and not a voter that lost its data");
             return false;
         }
-        self.is_newcomer.store(false, Ordering::Release);
+        self.bootstrap.admit();
         true
     }
 

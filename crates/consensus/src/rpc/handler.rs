@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use keyrum_peers::{RpcHandler, RpcKind, codec};
-use keyrum_runtime::{BoxFuture, Span, lock};
+use keyrum_runtime::{BoxFuture, Span};
 use keyrum_state::FEATURE_LEVEL_SUPPORTED;
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{LogIndex, NodeId, Region, UnixMillis};
@@ -57,7 +57,7 @@ impl NodeHandler {
     /// Reports that a connection for a leader's heartbeats or log entries has closed.
     pub(crate) fn leader_disconnected(&self, leader: NodeId) {
         if let Some(inner) = self.node.upgrade() {
-            inner.leader_contact.record_closed(leader);
+            inner.leadership.contact().record_closed(leader);
         }
     }
 
@@ -85,7 +85,7 @@ impl RpcHandler for NodeHandler {
     ) -> BoxFuture<'static, Result<Vec<u8>, String>> {
         Box::pin(async move {
             let inner = self.node.upgrade().ok_or("the node has shut down")?;
-            if let Some(reason) = inner.stop_reason() {
+            if let Some(reason) = inner.shutdown.stop_reason() {
                 return Err(reason);
             }
             match self.remote_region.clone() {
@@ -118,7 +118,7 @@ async fn handle_rpc(
             let (leader, arrived) = (request.vote.leader_id.node_id, Instant::now());
             let response = raft.append_entries(request).await;
             if !matches!(response, Ok(AppendEntriesResponse::HigherVote(_))) {
-                inner.leader_contact.record_accepted(leader, arrived);
+                inner.leadership.contact().record_accepted(leader, arrived);
             }
             encode_raft_response(response)
         }
@@ -138,10 +138,10 @@ async fn handle_rpc(
         RpcKind::PreVote => {
             inner.check_admitted()?;
             inner.check_may_vote()?;
-            inner.vote_tracker.check_no_election()?;
+            inner.leadership.votes().check_no_election()?;
             let response = raft.pre_vote(decode_raft_request(body)?).await;
             // Check again, because this request may have been queued behind a vote that started an election.
-            inner.vote_tracker.check_no_election()?;
+            inner.leadership.votes().check_no_election()?;
             encode_raft_response(response)
         }
         RpcKind::TransferLeader => encode_raft_response(
@@ -212,7 +212,7 @@ async fn handle_rpc(
         )),
         RpcKind::DomainKey => {
             let version: u32 = decode_request(body)?;
-            let receiver = lock(&inner.receiver).clone();
+            let receiver = inner.remote_regions.receiver();
             let wrapped = receiver.and_then(|receiver| receiver.domain_key(version));
             Ok(codec::encode(&wrapped))
         }

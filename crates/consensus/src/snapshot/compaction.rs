@@ -81,7 +81,7 @@ impl Inner {
         if snapshot > 0 && planted::is(Bug::SnapshotsStop) {
             return false;
         }
-        if *self.snapshot_requested.borrow() > snapshot {
+        if self.snapshots.requested() > snapshot {
             return true;
         }
         // A restart has to apply these entries again.
@@ -103,10 +103,9 @@ impl Group {
     pub async fn snapshot(&self) -> Result<(), StopReason> {
         let inner = &self.inner;
         let target = inner.shared.live().index();
-        let requested = &inner.snapshot_requested;
-        requested.send_modify(|requested| *requested = target.max(*requested));
+        inner.snapshots.request(target);
         let mut latest = inner.shared.snapshot_index.subscribe();
-        let mut closing = inner.closing.subscribe();
+        let mut closing = inner.shutdown.watch_closing();
         let reason = tokio::select! {
             biased;
             _ = latest.wait_for(|latest| *latest >= target) => return Ok(()),
@@ -143,7 +142,7 @@ impl Group {
             // The trigger is repeated, because a leader postpones the purge while it sends those entries to a follower.
             let triggered = self.inner.raft.trigger().purge_log(target).await;
             triggered.map_err(|error| StopReason(error.to_string()))?;
-            if Instant::now() > deadline || self.inner.stop_reason().is_some() {
+            if Instant::now() > deadline || self.inner.shutdown.stop_reason().is_some() {
                 return Err(StopReason("the Raft log was not purged".to_owned()));
             }
             tokio::time::sleep(PURGE_PAUSE).await;

@@ -5,7 +5,6 @@
 
 use std::error::Error;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyrum_peers::{CallError, PeerClient, RpcKind, codec};
@@ -117,7 +116,7 @@ impl IncomingSnapshot {
             codec::decode(body).or_else(|_| codec::decode(body).map(|header| (header, false)))?;
         let last = header.meta.last_log_id.into_iter();
         inner.check_log_not_diverged(&header.vote, last).await?;
-        inner.snapshots_begun.fetch_add(1, Ordering::Relaxed);
+        inner.snapshots.begin_transfer();
         Ok(Self {
             header,
             in_pieces,

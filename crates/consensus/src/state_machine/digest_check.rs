@@ -65,7 +65,7 @@ pub(crate) async fn compare_forever(inner: Arc<Inner>, mut closing: watch::Recei
         }
         let voters = inner.voters();
         // A node that does not know its group yet has no peers to compare with.
-        if voters.is_empty() || inner.stop_reason().is_some() {
+        if voters.is_empty() || inner.shutdown.stop_reason().is_some() {
             agreed_at = Some(*applied.borrow());
             continue;
         }
@@ -104,7 +104,7 @@ async fn compare(inner: &Inner, voters: impl Iterator<Item = NodeId>) -> Option<
     }
     match check_digests(own_digest, digests.values().copied(), voter_count) {
         Verdict::Agreed => {
-            if inner.mutations_stopped.swap(None).is_some() {
+            if inner.proposer.resume_writes() {
                 tracing::warn!(
                     index,
                     "a majority of the Region's nodes has the same state digest again; writes resume"
@@ -126,7 +126,7 @@ async fn compare(inner: &Inner, voters: impl Iterator<Item = NodeId>) -> Option<
                 format_digests(&digests)
             );
             tracing::error!(%reason, "writes are suspended");
-            inner.mutations_stopped.store(Some(Arc::new(reason)));
+            inner.proposer.suspend_writes(reason);
         }
     }
     None

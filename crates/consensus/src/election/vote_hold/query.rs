@@ -21,7 +21,7 @@ impl Inner {
         // There is nothing to query if openraft's own timeout covers the maximum hold, if the message is from an
         // outdated leader, or if this leader was already queried.
         if self.config.timing.vote_hold() == VOTE_HOLD_MAX
-            || self.vote_tracker.current_vote() > Some((leader.term, leader.node_id))
+            || self.leadership.votes().current_vote() > Some((leader.term, leader.node_id))
             || !self.directory.vote_hold.renew(leader)
         {
             return;
