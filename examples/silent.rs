@@ -98,19 +98,18 @@ async fn retry(repaired: bool) -> Outcome {
     let run_tag = Tag::builder().tag_key("order").tag_value(run_tag).build();
     let run_tag = run_tag.map_err(|error| error.to_string())?;
     wait_for_outage(HOME_REGION).await?;
-    let key = match repaired {
-        true => create_key_once(&run_tag).await,
-        false => {
-            let created = client(HOME_REGION, MANY_ATTEMPTS, SHORT_TIMEOUT)
-                .create_key()
-                .tags(run_tag.clone());
-            let created = created.send().await.map_err(|error| describe(&error))?;
-            sleep(EFFECT_DELAY_MAX).await;
-            created
-                .key_metadata
-                .map(|key| key.key_id)
-                .unwrap_or_default()
-        }
+    let key = if repaired {
+        create_key_once(&run_tag).await
+    } else {
+        let created = client(HOME_REGION, MANY_ATTEMPTS, SHORT_TIMEOUT)
+            .create_key()
+            .tags(run_tag.clone());
+        let created = created.send().await.map_err(|error| describe(&error))?;
+        sleep(EFFECT_DELAY_MAX).await;
+        created
+            .key_metadata
+            .map(|key| key.key_id)
+            .unwrap_or_default()
     };
     match keys_with_tag(&client(HOME_REGION, MANY_ATTEMPTS, LONG_TIMEOUT), &run_tag).await {
         Ok(found) if found == [key] => Ok("exactly one key was created".to_owned()),
@@ -192,9 +191,10 @@ async fn failover(repaired: bool) -> Outcome {
         .map_err(|error| describe(&error))?
         .ciphertext_blob;
     wait_for_outage(HOME_REGION).await?;
-    let failover_arn = match repaired {
-        true => arn.replace(HOME_REGION, FAILOVER_REGION),
-        false => arn,
+    let failover_arn = if repaired {
+        arn.replace(HOME_REGION, FAILOVER_REGION)
+    } else {
+        arn
     };
     let decrypt = client(FAILOVER_REGION, MANY_ATTEMPTS, SHORT_TIMEOUT)
         .decrypt()

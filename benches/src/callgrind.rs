@@ -53,9 +53,10 @@ impl Counts {
                 has_totals = true;
             }
         }
-        match has_totals {
-            true => Ok(()),
-            false => Err("callgrind wrote an incomplete profile; is the disk full?".into()),
+        if has_totals {
+            Ok(())
+        } else {
+            Err("callgrind wrote an incomplete profile; is the disk full?".into())
         }
     }
 }

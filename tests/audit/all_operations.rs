@@ -87,9 +87,10 @@ impl SecretTrackingClient {
             RawRequest::kms(operation, body.to_string()).with_dummy_signature(account, region);
         let request = request.header("user-agent", "walker");
         let response = request.send(&self.url).await.expect("the server responds");
-        let value = match response.body.is_empty() {
-            true => Value::Null,
-            false => response.json(),
+        let value = if response.body.is_empty() {
+            Value::Null
+        } else {
+            response.json()
         };
         // Skip errors: they contain no secret, but their text may be in a field named `Message`.
         if value["__type"].is_null() {

@@ -218,9 +218,10 @@ impl RegionClient {
 
 /// Parses an HTTP response. If the status is neither 200 nor 400, the error code is prefixed with the status.
 pub(crate) fn parse_response(response: &RawResponse) -> ApiResult {
-    let body = match response.body.is_empty() {
-        true => Value::Null,
-        false => response.json(),
+    let body = if response.body.is_empty() {
+        Value::Null
+    } else {
+        response.json()
     };
     let text = |name: &str| body[name].as_str().unwrap_or_default().to_owned();
     let message = text("message") + &text("Message");

@@ -288,9 +288,10 @@ async fn only_named_or_authorized_principals_retire_grants() {
                 body["RetiringPrincipal"] = retiring.arn.clone().into();
             }
             let created = fixture.ok("CreateGrant", body).await;
-            let body = match by_token {
-                true => json!({"GrantToken": created["GrantToken"]}),
-                false => json!({"KeyId": key, "GrantId": created["GrantId"]}),
+            let body = if by_token {
+                json!({"GrantToken": created["GrantToken"]})
+            } else {
+                json!({"KeyId": key, "GrantId": created["GrantId"]})
             };
             let retired = fixture.client.call(caller, "RetireGrant", &body).await;
             assert_eq!(is_allowed(&retired), expected, "case {number}: {retired:?}");

@@ -143,9 +143,10 @@ fn column_setup<'p>(
             .iter()
             .filter(|(_, resource_name)| is_key_resource(resource_name)),
     );
-    let required_actions = match required_actions.is_empty() {
-        true => actions(permissions.iter()),
-        false => required_actions,
+    let required_actions = if required_actions.is_empty() {
+        actions(permissions.iter())
+    } else {
+        required_actions
     };
     let allow = |principal: &str| key_statement("Allow", principal, &required_actions);
     let deny = |caller: &Caller| key_statement("Deny", &caller.arn, &required_actions);
@@ -400,9 +401,10 @@ async fn every_operation_is_authorized_as_documented() {
     let width = table.columns.len() - LABEL_COLUMNS;
     let lines = table.rows.iter().zip(results.chunks(width));
     let lines = merge_rows(lines.map(|(row, cells)| {
-        let request = match row[1].strip_suffix("@key") == Some(row[0]) {
-            true => row[0].to_owned(),
-            false => format!("{} `{}`", row[0], row[1]),
+        let request = if row[1].strip_suffix("@key") == Some(row[0]) {
+            row[0].to_owned()
+        } else {
+            format!("{} `{}`", row[0], row[1])
         };
         let cells = cells.iter().flatten().cloned();
         [request].into_iter().chain(cells).collect()

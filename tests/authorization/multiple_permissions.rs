@@ -50,12 +50,11 @@ fn add_user_lacking(
 fn key_setup_lacking(caller: &Caller, missing: Permission, denied: bool) -> KeySetup {
     let (action, resource_name) = missing;
     let complete = vec![root_statement()];
-    let lacking = match denied {
-        false => vec![],
-        true => {
-            let deny = key_statement("Deny", &caller.arn, &[format!("kms:{action}")]);
-            vec![root_statement(), deny]
-        }
+    let lacking = if denied {
+        let deny = key_statement("Deny", &caller.arn, &[format!("kms:{action}")]);
+        vec![root_statement(), deny]
+    } else {
+        vec![]
     };
     let (key, second) = match resource_name {
         "key" => (lacking, complete),
@@ -104,9 +103,10 @@ async fn every_required_permission_is_checked() {
             let response = fixture
                 .client
                 .call(caller, &request.operation, &request.body);
-            let response = match cell.ends_with("@new key") {
-                true => mask_new_key_id(response.await),
-                false => response.await,
+            let response = if cell.ends_with("@new key") {
+                mask_new_key_id(response.await)
+            } else {
+                response.await
             };
             check_response(cell, expected.as_ref(), &response)
                 .map_err(|error| format!("{row}, {missing:?}: {error}"))

@@ -69,9 +69,10 @@ fn event_names(cluster: &Cluster, id: &str) -> (Vec<String>, String) {
 fn key_state_at(cluster: &Cluster, id: &str, at: &str) -> Result<Value, String> {
     let args = ["show", "--region", FIRST_REGION, "--key-id", id, "--at", at];
     let output = cluster.keyrum("log", &args).output().unwrap();
-    match output.status.success() {
-        true => Ok(serde_json::from_slice(&output.stdout).unwrap()),
-        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+    if output.status.success() {
+        Ok(serde_json::from_slice(&output.stdout).unwrap())
+    } else {
+        Err(String::from_utf8_lossy(&output.stderr).into_owned())
     }
 }
 

@@ -33,9 +33,10 @@ fn combined_output(output: &Output) -> String {
 /// failed.
 fn domain_key(cluster: &Cluster, args: &[&str]) -> Result<String, String> {
     let output = cluster.keyrum("domain-key", args).output().unwrap();
-    match output.status.success() {
-        true => Ok(combined_output(&output)),
-        false => Err(combined_output(&output)),
+    if output.status.success() {
+        Ok(combined_output(&output))
+    } else {
+        Err(combined_output(&output))
     }
 }
 
@@ -86,9 +87,10 @@ fn files_below(dir: &Path) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
-        match path.is_dir() {
-            true => paths.extend(files_below(&path)),
-            false => paths.push(path),
+        if path.is_dir() {
+            paths.extend(files_below(&path))
+        } else {
+            paths.push(path)
         }
     }
     paths

@@ -70,9 +70,10 @@ impl KmsClient {
 
     /// Returns the ARN of a KMS resource in this account and Region.
     pub(crate) fn arn(&self, resource: &str) -> String {
-        let partition = match self.region.starts_with("cn-") {
-            true => "aws-cn",
-            false => "aws",
+        let partition = if self.region.starts_with("cn-") {
+            "aws-cn"
+        } else {
+            "aws"
         };
         format!(
             "arn:{partition}:kms:{}:{}:{resource}",
@@ -94,18 +95,18 @@ impl KmsClient {
             .send(&self.endpoint)
             .await
             .expect("the endpoint responds");
-        let response_body = match response.body.is_empty() {
-            true => Value::Null,
-            false => response.json(),
+        let response_body = if response.body.is_empty() {
+            Value::Null
+        } else {
+            response.json()
         };
-        let response = match response.status.is_success() {
-            true => Ok(response_body),
-            false => {
-                let text = |name: &str| response_body[name].as_str().unwrap_or_default();
-                // An error has its message in one of these two members.
-                let message = [text("message"), text("Message")].concat();
-                Err(ApiError::new(text("__type"), &message))
-            }
+        let response = if response.status.is_success() {
+            Ok(response_body)
+        } else {
+            let text = |name: &str| response_body[name].as_str().unwrap_or_default();
+            // An error has its message in one of these two members.
+            let message = [text("message"), text("Message")].concat();
+            Err(ApiError::new(text("__type"), &message))
         };
         let mut coverage = self
             .coverage

@@ -131,10 +131,7 @@ fn expected_result(
         _ => false,
     };
     if wrong_origin {
-        let origin = match kind.imported {
-            true => "EXTERNAL",
-            false => "AWS_KMS",
-        };
+        let origin = if kind.imported { "EXTERNAL" } else { "AWS_KMS" };
         return unsupported(format!(
             "{arn} origin is {origin} which is not valid for this operation."
         ));

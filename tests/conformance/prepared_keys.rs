@@ -72,9 +72,10 @@ pub(crate) async fn import_request(
 
 /// Returns an algorithm that can wrap the material of this key spec.
 fn wrapping_algorithm(spec: &str) -> &'static str {
-    match spec.starts_with("RSA_") {
-        true => "RSA_AES_KEY_WRAP_SHA_256",
-        false => WRAPPING_ALGORITHM,
+    if spec.starts_with("RSA_") {
+        "RSA_AES_KEY_WRAP_SHA_256"
+    } else {
+        WRAPPING_ALGORITHM
     }
 }
 
@@ -254,9 +255,10 @@ impl PreparedKey {
         // Some operations consume another operation's output, such as a ciphertext. A key with the wrong usage has no
         // such output, so its request gets a placeholder.
         if let Some((_, member)) = input_source(row) {
-            body[member] = match self.kind.usage == KeyKind::for_operation(row).usage {
-                true => self.sample_output.clone(),
-                false => self.other_ciphertext.clone(),
+            body[member] = if self.kind.usage == KeyKind::for_operation(row).usage {
+                self.sample_output.clone()
+            } else {
+                self.other_ciphertext.clone()
             };
         }
         body

@@ -31,9 +31,10 @@ impl Client {
             .with_dummy_signature(ACCOUNT, self.region);
         let request = request.header("x-keyrum-consistency", "linearizable");
         let response = request.send(&self.endpoint).await.unwrap();
-        match response.status.is_success() {
-            true => Ok(serde_json::from_str(&response.text()).unwrap_or_default()),
-            false => Err(response.text()),
+        if response.status.is_success() {
+            Ok(serde_json::from_str(&response.text()).unwrap_or_default())
+        } else {
+            Err(response.text())
         }
     }
 

@@ -127,9 +127,10 @@ impl ControlledCluster {
     pub(super) async fn try_run(&self, line: &str) -> (bool, String) {
         let mut command = Command::new(keyrum());
         command.args(line.split(' '));
-        match self.over_http {
-            true => command.args(["--endpoint", &self.endpoint]),
-            false => command.arg("--data").arg(&self.data),
+        if self.over_http {
+            command.args(["--endpoint", &self.endpoint])
+        } else {
+            command.arg("--data").arg(&self.data)
         };
         let output = Blocking::Threads
             .run(move || command.output().unwrap())

@@ -67,9 +67,10 @@ impl Site {
     }
 
     fn host_directory(&self, host: Host) -> PathBuf {
-        let directory = match self.layout.is_multi_host {
-            true => self.directory.join(format!("host{host}")),
-            false => self.directory.join("machine"),
+        let directory = if self.layout.is_multi_host {
+            self.directory.join(format!("host{host}"))
+        } else {
+            self.directory.join("machine")
         };
         std::fs::create_dir_all(&directory).unwrap();
         directory

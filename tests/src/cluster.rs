@@ -55,9 +55,12 @@ impl ClusterSpec {
             self.credentials, self.test_clock, self.snapshot_entries, self.extra_config
         );
         for (number, (name, nodes)) in (1..).zip(&self.regions) {
-            let node = |id| match self.distinct_addresses {
-                true => format!("{{ id = {id}, address = \"127.0.{number}.{id}\" }}"),
-                false => format!("{{ id = {id} }}"),
+            let node = |id| {
+                if self.distinct_addresses {
+                    format!("{{ id = {id}, address = \"127.0.{number}.{id}\" }}")
+                } else {
+                    format!("{{ id = {id} }}")
+                }
             };
             let nodes: Vec<_> = (1..=*nodes).map(node).collect();
             let nodes = nodes.join(", ");

@@ -11,9 +11,10 @@ pub fn wrap(algorithm: &str, public: &[u8], material: &[u8]) -> Vec<u8> {
     let public =
         PublicEncryptingKey::from_der(public).expect("the wrapping key is an RSA public key");
     let public = OaepPublicEncryptingKey::new(public).expect("an RSA key supports OAEP");
-    let hash = match algorithm.ends_with("SHA_1") {
-        true => &OAEP_SHA1_MGF1SHA1,
-        false => &OAEP_SHA256_MGF1SHA256,
+    let hash = if algorithm.ends_with("SHA_1") {
+        &OAEP_SHA1_MGF1SHA1
+    } else {
+        &OAEP_SHA256_MGF1SHA256
     };
     let oaep = |bytes: &[u8]| {
         let mut out = vec![0; public.ciphertext_size()];

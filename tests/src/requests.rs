@@ -167,10 +167,7 @@ impl KeyKind {
 
     /// Returns a CreateKey request for a key of this kind.
     pub fn create_request(self, multi_region: bool) -> Value {
-        let origin = match self.imported {
-            true => "EXTERNAL",
-            false => "AWS_KMS",
-        };
+        let origin = if self.imported { "EXTERNAL" } else { "AWS_KMS" };
         json!({"KeySpec": self.spec, "KeyUsage": self.usage, "MultiRegion": multi_region, "Origin": origin})
     }
 

@@ -80,9 +80,10 @@ fn expand(
 fn paths(module: &Module, source: &str) -> Vec<Module> {
     let (tokens, mut position, mut relative_paths) = (tokens(source), 0, Vec::new());
     while position + 1 < tokens.len() {
-        match tokens[position + 1] == "::" {
-            true => expand(&tokens, &mut position, Vec::new(), &mut relative_paths),
-            false => position += 1,
+        if tokens[position + 1] == "::" {
+            expand(&tokens, &mut position, Vec::new(), &mut relative_paths)
+        } else {
+            position += 1
         }
     }
     let resolve = |path: Vec<String>| {

@@ -169,9 +169,10 @@ fn disk_usage(dir: &Path) -> std::io::Result<u64> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let metadata = entry.metadata()?;
-        bytes += match metadata.is_dir() {
-            true => disk_usage(&entry.path())?,
-            false => metadata.blocks() * 512,
+        bytes += if metadata.is_dir() {
+            disk_usage(&entry.path())?
+        } else {
+            metadata.blocks() * 512
         };
     }
     Ok(bytes)

@@ -105,12 +105,11 @@ impl Cluster {
         let output =
             output.map_err(|error| Error(format!("{}: {error}", self.program.display())))?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        match output.status.success() {
-            true => {
-                forward_warnings(&text(&output.stderr));
-                Ok(text(&output.stdout))
-            }
-            false => Err(Error(text(&output.stderr).trim_end().to_owned())),
+        if output.status.success() {
+            forward_warnings(&text(&output.stderr));
+            Ok(text(&output.stdout))
+        } else {
+            Err(Error(text(&output.stderr).trim_end().to_owned()))
         }
     }
 

@@ -147,9 +147,12 @@ impl Response {
 
 /// Returns `text` percent-encoded for use in a path or a query.
 pub(crate) fn encode(text: &str) -> String {
-    let encode_byte = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
+    let encode_byte = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     };
     text.bytes().map(encode_byte).collect()
 }

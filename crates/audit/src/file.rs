@@ -216,9 +216,10 @@ impl TrailFile {
         }
         // Only a regular file has a length. A pipe, for example, has none.
         Ok(
-            match open_file.is_file() && open_file.len() < self.position.bytes {
-                true => FileStatus::Truncated(open_file.len()),
-                false => FileStatus::Intact,
+            if open_file.is_file() && open_file.len() < self.position.bytes {
+                FileStatus::Truncated(open_file.len())
+            } else {
+                FileStatus::Intact
             },
         )
     }
@@ -379,9 +380,10 @@ impl TrailFile {
     ) -> io::Result<BTreeSet<[u8; 16]>> {
         let mut ids = BTreeSet::new();
         for number in position.file..=self.position.file {
-            let path = match number == self.position.file {
-                true => self.current_path(),
-                false => self.rotated_path(number),
+            let path = if number == self.position.file {
+                self.current_path()
+            } else {
+                self.rotated_path(number)
             };
             let mut file = match File::open(path) {
                 Ok(file) => file,

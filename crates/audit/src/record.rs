@@ -209,9 +209,10 @@ impl Record<'_> {
             line.text(&resource.arn).literal(b"}");
         }
         // The record's classification, its recipient and the TLS details.
-        match self.is_service_event {
-            true => line.literal(br#"],"eventType":"AwsServiceEvent""#),
-            false => line.literal(br#"],"eventType":"AwsApiCall""#),
+        if self.is_service_event {
+            line.literal(br#"],"eventType":"AwsServiceEvent""#)
+        } else {
+            line.literal(br#"],"eventType":"AwsApiCall""#)
         };
         line.literal(br#","managementEvent":true,"recipientAccountId":""#);
         line.account(recipient);

@@ -265,10 +265,13 @@ impl PendingRecord<'_> {
             at: self.audit.0.service.group().shifted_now(),
             actor: Actor::Caller(identity(context)),
             source: self.metadata.request_source(&source),
-            error: result.as_ref().err().map(|error| match self.is_validated {
-                true => (error_code(error), &*error.message),
-                // The message would repeat unvalidated input.
-                false => (error_code(error), ""),
+            error: result.as_ref().err().map(|error| {
+                if self.is_validated {
+                    (error_code(error), &*error.message)
+                } else {
+                    // The message would repeat unvalidated input.
+                    (error_code(error), "")
+                }
             }),
             parameters: &parameters,
             response: &response,

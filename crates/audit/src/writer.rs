@@ -121,9 +121,10 @@ impl Trail {
             return Ok(());
         }
         let current = self.shared.progress.borrow();
-        match current.failure.is_some() || current.is_closed {
-            true => Err(current.write_error()),
-            false => Ok(()),
+        if current.failure.is_some() || current.is_closed {
+            Err(current.write_error())
+        } else {
+            Ok(())
         }
     }
 
@@ -241,9 +242,10 @@ impl Trail {
         };
         let current = progress.wait_for(is_finished).await;
         let current = current.expect("the trail owns the progress sender, so the channel is open");
-        match current.written_bytes >= end {
-            true => Ok(()),
-            false => Err(current.write_error()),
+        if current.written_bytes >= end {
+            Ok(())
+        } else {
+            Err(current.write_error())
         }
     }
 

@@ -342,9 +342,10 @@ fn requirements_for(
     let requirements = Requirements::for_match(principal_match)?;
     // An AWS service has no account whose identity policies could allow the request.
     Some(
-        match is_same_account || requester.kind == PrincipalKind::Service {
-            true => requirements,
-            false => Requirements::ALL,
+        if is_same_account || requester.kind == PrincipalKind::Service {
+            requirements
+        } else {
+            Requirements::ALL
         },
     )
 }

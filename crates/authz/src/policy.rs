@@ -77,9 +77,10 @@ impl Policy {
         kind: PolicyKind,
         is_stored: bool,
     ) -> Result<Self, MalformedPolicy> {
-        let document = match is_stored {
-            false => Json::parse(text),
-            true => Json::parse_allowing_duplicates(text),
+        let document = if is_stored {
+            Json::parse_allowing_duplicates(text)
+        } else {
+            Json::parse(text)
         };
         let document = document.map_err(|error| MalformedPolicy::NotJson {
             line: error.detected_line,

@@ -101,10 +101,9 @@ impl<'q> RequestView<'q> {
                 PrincipalKind::FederatedUser => "FederatedUser",
                 PrincipalKind::Service => return None,
             })),
-            "aws:principalisawsservice" => one(Cow::Borrowed(match is_service {
-                true => "true",
-                false => "false",
-            })),
+            "aws:principalisawsservice" => {
+                one(Cow::Borrowed(if is_service { "true" } else { "false" }))
+            }
             "aws:principalservicename" if is_service => one(Cow::Borrowed(requester.arn)),
             "aws:principalservicename" => None,
             // The rules below feature level 6 do not derive this key.

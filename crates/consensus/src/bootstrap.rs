@@ -114,9 +114,10 @@ impl Inner {
                 }
                 warnings.check_clock_skew(self.world.clock.now(), &responses);
                 if is_bootstrapping {
-                    let is_finished = match is_restored {
-                        true => self.advance_restored_bootstrap(&responses).await,
-                        false => self.advance_bootstrap(&responses).await,
+                    let is_finished = if is_restored {
+                        self.advance_restored_bootstrap(&responses).await
+                    } else {
+                        self.advance_bootstrap(&responses).await
                     };
                     is_bootstrapping = !is_finished;
                     warnings.check_missing_peers(is_bootstrapping, &responses);

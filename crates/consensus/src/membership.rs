@@ -146,9 +146,10 @@ impl Group {
                     return Some(Err(MembershipError::Refused { reason }));
                 }
                 let nodes = BTreeSet::from([node]);
-                let change = match voters.contains(&node) {
-                    true => ChangeMembers::RemoveVoters(nodes),
-                    false => ChangeMembers::RemoveNodes(nodes),
+                let change = if voters.contains(&node) {
+                    ChangeMembers::RemoveVoters(nodes)
+                } else {
+                    ChangeMembers::RemoveNodes(nodes)
                 };
                 // A retained voter would stay in the group as a learner.
                 let retain_removed_voters = false;

@@ -231,9 +231,10 @@ async fn run_round(
         return inner.read_index_as_leader().await;
     }
     let peer = inner.directory.request_client(leader);
-    let request = match use_lease {
-        true => ReadRequest::LeaseIndex,
-        false => ReadRequest::Index,
+    let request = if use_lease {
+        ReadRequest::LeaseIndex
+    } else {
+        ReadRequest::Index
     };
     match peer.call(RpcKind::ReadIndex, &request, ROUND_TIMEOUT).await {
         Ok(ReadResponse::Index(index)) => Some(index),

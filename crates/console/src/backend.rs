@@ -266,9 +266,10 @@ impl Backend {
     /// Clears one fault. Without a number, clears all faults and also restarts and resumes nodes.
     async fn heal(&self, number: Option<u64>) -> JsonResult {
         let healed = self.controller.heal(number).await?;
-        match healed.failed.is_empty() {
-            true => Ok(json!({ "done": healed.done })),
-            false => Err(HttpError(409, healed.failed.join("; "))),
+        if healed.failed.is_empty() {
+            Ok(json!({ "done": healed.done }))
+        } else {
+            Err(HttpError(409, healed.failed.join("; ")))
         }
     }
 }

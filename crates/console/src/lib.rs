@@ -293,11 +293,10 @@ impl Console {
             return ConsoleOutcome::Response(hook_response(error_response(403, message)));
         }
         if parts.method == Method::POST && name == API_ROUTE {
-            return match self.read_only && is_write(parts, &request.body) {
-                true => {
-                    ConsoleOutcome::Response(hook_response(error_response(403, READ_ONLY_MESSAGE)))
-                }
-                false => ConsoleOutcome::ApiRequest,
+            return if self.read_only && is_write(parts, &request.body) {
+                ConsoleOutcome::Response(hook_response(error_response(403, READ_ONLY_MESSAGE)))
+            } else {
+                ConsoleOutcome::ApiRequest
             };
         }
         if let Some((location, token)) = &self.operator

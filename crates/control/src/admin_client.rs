@@ -523,13 +523,15 @@ impl AdminClient {
         let stream = stream.map_err(|error| self.no_response(error.to_string()))?;
         let response_bytes_max = usize::MAX;
         let response = client::exchange(stream, request, response_bytes_max).await;
-        let response =
-            response.map_err(|error| match OperatorConnector::is_revoked_in(&*error) {
-                true => AdminError::Revoked {
+        let response = response.map_err(|error| {
+            if OperatorConnector::is_revoked_in(&*error) {
+                AdminError::Revoked {
                     addr: self.addr.clone(),
-                },
-                false => self.no_response(error.to_string()),
-            })?;
+                }
+            } else {
+                self.no_response(error.to_string())
+            }
+        })?;
         Ok((response.status(), response.into_body()))
     }
 

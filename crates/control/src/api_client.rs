@@ -34,9 +34,10 @@ impl FromStr for EndpointUrl {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let url = match text.contains(':') && !text.contains("://") {
-            true => format!("http://{text}"),
-            false => text.to_owned(),
+        let url = if text.contains(':') && !text.contains("://") {
+            format!("http://{text}")
+        } else {
+            text.to_owned()
         };
         let uri: Uri = url.parse().unwrap_or_default();
         let is_plain = matches!(uri.path(), "" | "/") && !text.contains(['@', '?', '#']);

@@ -418,8 +418,9 @@ impl Controller {
 
 /// Rejects text that cannot be a snapshot's handle, before it becomes part of a path.
 fn validate_handle(text: &str) -> Result<String, ControlError> {
-    match !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-        true => Ok(text.to_owned()),
-        false => Err(ControlError::NotFound(NO_SUCH_SNAPSHOT.to_owned())),
+    if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        Ok(text.to_owned())
+    } else {
+        Err(ControlError::NotFound(NO_SUCH_SNAPSHOT.to_owned()))
     }
 }

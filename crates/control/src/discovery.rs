@@ -153,9 +153,10 @@ impl RunningCluster {
         };
         let cluster = Self::standalone(&data_dir)?;
         // In a multi-host cluster, the nodes of this host may all be down while the cluster is running.
-        match data_dir.record().is_multi_host() || cluster.is_any_node_running().await {
-            true => Ok(cluster),
-            false => Err(not_running.into()),
+        if data_dir.record().is_multi_host() || cluster.is_any_node_running().await {
+            Ok(cluster)
+        } else {
+            Err(not_running.into())
         }
     }
 
@@ -221,12 +222,13 @@ impl RunningCluster {
 
     /// Fails unless the cluster has this Region.
     pub fn check_region(&self, region: &Region) -> Result<(), NoSuchTarget> {
-        match self.regions.contains_key(region) {
-            true => Ok(()),
-            false => Err(NoSuchTarget {
+        if self.regions.contains_key(region) {
+            Ok(())
+        } else {
+            Err(NoSuchTarget {
                 target: format!("Region {region}"),
                 existing: self.region_names(),
-            }),
+            })
         }
     }
 
@@ -263,9 +265,10 @@ impl RunningCluster {
 
     /// Returns the text with which status reports describe the process of a running node.
     pub fn running_label(&self) -> &'static str {
-        match self.is_single_process {
-            true => "in one process",
-            false => "running",
+        if self.is_single_process {
+            "in one process"
+        } else {
+            "running"
         }
     }
 

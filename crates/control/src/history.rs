@@ -179,11 +179,12 @@ pub async fn key_at_index(
 
 /// Fails unless the cluster has this Region.
 pub fn check_region(cluster: &RunningCluster, region: &Region) -> Result<(), ControlError> {
-    match cluster.regions.contains_key(region) {
-        true => Ok(()),
-        false => Err(ControlError::Invalid(format!(
+    if cluster.regions.contains_key(region) {
+        Ok(())
+    } else {
+        Err(ControlError::Invalid(format!(
             "the running cluster has no Region {region}; it has {}",
             cluster.region_names()
-        ))),
+        )))
     }
 }

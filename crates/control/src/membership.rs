@@ -171,9 +171,10 @@ impl GroupStatus {
         if group.voters.contains(&node.id) {
             return Err(SupervisorError::AlreadyVoter { node: node.clone() });
         }
-        match self.status_of(node).is_some_and(|own| has_left(own, group)) {
-            true => Err(SupervisorError::HasLeft { node: node.clone() }),
-            false => Ok(()),
+        if self.status_of(node).is_some_and(|own| has_left(own, group)) {
+            Err(SupervisorError::HasLeft { node: node.clone() })
+        } else {
+            Ok(())
         }
     }
 

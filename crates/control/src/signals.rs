@@ -34,9 +34,10 @@ impl Signals {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
-            hang_up: match ignores_hang_up() {
-                true => None,
-                false => Some(signal(SignalKind::hangup())?),
+            hang_up: if ignores_hang_up() {
+                None
+            } else {
+                Some(signal(SignalKind::hangup())?)
             },
         })
     }

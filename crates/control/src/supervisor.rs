@@ -200,10 +200,13 @@ impl Supervisor {
         let listeners =
             listeners.ok_or_else(|| io::Error::other(crate::supervisor::protocol::BUSY))?;
         let slots = self.slots();
-        let pid = |name: &NodeName| match self.host.is_in_process() {
-            true => Some(std::process::id()),
-            // A locked slot is being changed by another operation, which updates the file when it finishes.
-            false => slots.get(name)?.try_lock().ok()?.node.pid(),
+        let pid = |name: &NodeName| {
+            if self.host.is_in_process() {
+                Some(std::process::id())
+            } else {
+                // A locked slot is being changed by another operation, which updates the file when it finishes.
+                slots.get(name)?.try_lock().ok()?.node.pid()
+            }
         };
         let data_dir = self.data_dir();
         let addresses = ClusterAddresses::from_data_dir(

@@ -180,9 +180,10 @@ impl AttestationRoots {
             let algorithm = alg_id::ECDSA_P384.as_ref();
             // Skip the tag and length of the AlgorithmIdentifier.
             let key = anchor.subject_public_key_info.get(2..);
-            match key.is_some_and(|key| key.starts_with(algorithm)) {
-                true => Ok(anchor.to_owned()),
-                false => Err(InvalidAttestationRoots::UnsupportedCurve { number }),
+            if key.is_some_and(|key| key.starts_with(algorithm)) {
+                Ok(anchor.to_owned())
+            } else {
+                Err(InvalidAttestationRoots::UnsupportedCurve { number })
             }
         });
         Ok(Self {

@@ -204,9 +204,10 @@ impl FirstUseGate {
             self.starts_in_progress.fetch_add(1, Ordering::SeqCst);
         }
         let started = Instant::now();
-        let added = match exists() {
-            true => Ok(()),
-            false => self.add(&region).await,
+        let added = if exists() {
+            Ok(())
+        } else {
+            self.add(&region).await
         };
         // A concurrent `cluster add-region` may have added it.
         let outcome = if exists() { Ok(()) } else { added };

@@ -71,9 +71,10 @@ impl DevHooks {
             return (503, json!({ "status": "starting" }));
         }
         let (is_healthy, regions) = self.host.health();
-        let (status, mut body) = match is_healthy {
-            true => (200, json!({ "status": "ok", "regions": regions })),
-            false => (503, json!({ "status": "degraded", "regions": regions })),
+        let (status, mut body) = if is_healthy {
+            (200, json!({ "status": "ok", "regions": regions }))
+        } else {
+            (503, json!({ "status": "degraded", "regions": regions }))
         };
         if !self.scripts.is_empty() {
             let (completed, _) = self.scripts.progress();
@@ -115,11 +116,10 @@ impl DevHooks {
         restarted.map_err(|error| error.to_string())?;
         self.scripts.reset_states();
         self.had_data.store(!self.is_disposable, Ordering::SeqCst);
-        output::print_stderr(match self.is_disposable {
-            true => "keyrum: restarted on request, without any keys",
-            false => {
-                "keyrum: restarted on request; the data directory is persistent, so all keys were kept"
-            }
+        output::print_stderr(if self.is_disposable {
+            "keyrum: restarted on request, without any keys"
+        } else {
+            "keyrum: restarted on request; the data directory is persistent, so all keys were kept"
         });
         let mut emptied = Ok(());
         if let Some(upstream) = self.upstream.as_deref().filter(|_| self.is_disposable) {

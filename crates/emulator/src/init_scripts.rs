@@ -207,14 +207,16 @@ async fn run_script(
     let is_python = script
         .extension()
         .is_some_and(|extension| extension == "py");
-    let interpreters: &[&str] = match is_python {
-        true => &["python3"],
-        false => &["bash", "sh"],
+    let interpreters: &[&str] = if is_python {
+        &["python3"]
+    } else {
+        &["bash", "sh"]
     };
     // A Python script always runs with its interpreter. This placeholder error selects that path below.
-    let mut started = match is_python {
-        true => Err(ErrorKind::PermissionDenied.into()),
-        false => command(script, None).spawn(),
+    let mut started = if is_python {
+        Err(ErrorKind::PermissionDenied.into())
+    } else {
+        command(script, None).spawn()
     };
     // A script may lack the execute permission or a `#!` line. In that case, run it with an interpreter.
     let needs_interpreter = |error: &io::Error| {
@@ -230,11 +232,10 @@ async fn run_script(
         }
     }
     let mut running = ProcessGroupGuard(started.map_err(|error| match error.kind() {
-        ErrorKind::NotFound => io::Error::other(match is_python {
-            true => "python3 was not found on the PATH",
-            false => {
-                "the interpreter in its #! line was not found, or the script has Windows line endings"
-            }
+        ErrorKind::NotFound => io::Error::other(if is_python {
+            "python3 was not found on the PATH"
+        } else {
+            "the interpreter in its #! line was not found, or the script has Windows line endings"
         }),
         _ => error,
     })?);

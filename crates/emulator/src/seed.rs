@@ -418,12 +418,15 @@ fn validate_key(entry: RawKey, defaults: &SeedDefaults<'_>) -> Result<SeedFileKe
                 &format!("contains the invalid alias {text}: {error}"),
             )
         });
-        name.and_then(|name| match name.is_aws_reserved() {
-            true => Err(field_error(
-                "aliases",
-                &format!("contains {text}, which is reserved for AWS managed keys"),
-            )),
-            false => Ok(name),
+        name.and_then(|name| {
+            if name.is_aws_reserved() {
+                Err(field_error(
+                    "aliases",
+                    &format!("contains {text}, which is reserved for AWS managed keys"),
+                ))
+            } else {
+                Ok(name)
+            }
         })
     };
     if !entry.replicas.is_empty() && !key_id.is_multi_region() {

@@ -46,9 +46,12 @@ impl ChosenNode {
             faults.cross_client_link(Direction::Out, length),
         )
         .await;
-        sent.map_err(|_| match is_write {
-            true => no_response_to_write(&self.region),
-            false => no_node_responded(&self.region),
+        sent.map_err(|_| {
+            if is_write {
+                no_response_to_write(&self.region)
+            } else {
+                no_node_responded(&self.region)
+            }
         })
     }
 }

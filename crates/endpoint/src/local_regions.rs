@@ -194,9 +194,10 @@ impl RegionNodes {
             .iter()
             .filter(|node| node.backend.is_leader() && eligible(node));
         leaders.reduce(|newest, other| {
-            match other.backend.leader_rank() > newest.backend.leader_rank() {
-                true => other,
-                false => newest,
+            if other.backend.leader_rank() > newest.backend.leader_rank() {
+                other
+            } else {
+                newest
             }
         })
     }

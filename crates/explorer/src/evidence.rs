@@ -111,16 +111,17 @@ pub(crate) fn last_lines(output: &[OutputLine], lines_max: usize) -> Vec<String>
     });
     let shortened = |line: &&str| {
         let (characters, half): (Vec<char>, _) = (line.chars().collect(), LINE_CHARACTERS_MAX / 2);
-        match characters.len() > LINE_CHARACTERS_MAX {
-            true => [
+        if characters.len() > LINE_CHARACTERS_MAX {
+            [
                 &characters[..half],
                 &['…'],
                 &characters[characters.len() - half..],
             ]
             .concat()
             .into_iter()
-            .collect(),
-            false => (*line).to_owned(),
+            .collect()
+        } else {
+            (*line).to_owned()
         }
     };
     let start = end.saturating_sub(lines_max);

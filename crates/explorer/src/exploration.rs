@@ -137,9 +137,10 @@ pub(crate) struct Case {
 impl Case {
     /// Returns the status of the case. An accepted case counts as passed.
     pub(crate) fn status(&self) -> Status {
-        match self.accepted {
-            true => Status::Passed,
-            false => self.verdict.status(),
+        if self.accepted {
+            Status::Passed
+        } else {
+            self.verdict.status()
         }
     }
 

@@ -378,9 +378,10 @@ fn details(call: &ObservedCall) -> impl Iterator<Item = (String, String)> {
             .flat_map(str::chars)
             .filter(|c| !c.is_ascii_digit())
             .collect();
-        match value.starts_with("alias/") {
-            true => (member.clone(), value.clone()),
-            false => (member.clone(), words),
+        if value.starts_with("alias/") {
+            (member.clone(), value.clone())
+        } else {
+            (member.clone(), words)
         }
     });
     let client = [
@@ -409,9 +410,10 @@ fn mask_variable_words(member: &str, value: &str) -> String {
         // The API's own constants, such as AES_256, begin with a capital.
         let has_digit =
             word.contains(|c: char| c.is_ascii_digit()) && !word.starts_with(char::is_uppercase);
-        match is_hex || has_digit {
-            true => format!("*{}", &part[word.len()..]),
-            false => part.to_owned(),
+        if is_hex || has_digit {
+            format!("*{}", &part[word.len()..])
+        } else {
+            part.to_owned()
         }
     };
     value.split_inclusive(is_separator).map(word).collect()

@@ -119,9 +119,10 @@ pub async fn explore(
     join_all(clusters.into_iter().map(DevCluster::stop)).await;
     let (result, is_interrupted) = explored?;
     print_and_write(&result, options)?;
-    Ok(ExitCode::from(match is_interrupted {
-        true => INTERRUPTED,
-        false => result.status().exit_code(),
+    Ok(ExitCode::from(if is_interrupted {
+        INTERRUPTED
+    } else {
+        result.status().exit_code()
     }))
 }
 

@@ -91,13 +91,14 @@ impl Operator {
         let stream = self.world.network.connect(address).await?;
         let response = exchange(stream, request, usize::MAX).await?;
         let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
-        match response.status().is_success() {
-            true => Ok(body),
-            false => Err(format!(
+        if response.status().is_success() {
+            Ok(body)
+        } else {
+            Err(format!(
                 "{operation} failed with {}",
                 body["__type"].as_str().unwrap_or("an error")
             )
-            .into()),
+            .into())
         }
     }
 }

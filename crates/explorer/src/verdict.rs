@@ -141,9 +141,10 @@ impl VerdictRules<'_> {
             has_not_recovered && !run.succeeded() && run.tail() >= self.usual_tail + STAYED_DOWN;
         let kept_running = call.span >= KEPT_RUNNING
             && run.tail() >= self.usual_tail + KEPT_RUNNING.max(call.span / 2);
-        match stayed_down || has_stopped && (is_ignored || kept_running) {
-            true => Some(Cause::NoRecovery),
-            false => is_ignored.then_some(Cause::Ignored(operation)),
+        if stayed_down || has_stopped && (is_ignored || kept_running) {
+            Some(Cause::NoRecovery)
+        } else {
+            is_ignored.then_some(Cause::Ignored(operation))
         }
     }
 

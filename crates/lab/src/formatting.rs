@@ -25,9 +25,10 @@ pub fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
 /// Quotes a word for a POSIX shell, unless it contains only safe characters.
 pub fn shell_quote(word: &str) -> String {
     let is_safe = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@%+".contains(c);
-    match !word.is_empty() && word.chars().all(is_safe) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
+    if !word.is_empty() && word.chars().all(is_safe) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
     }
 }
 

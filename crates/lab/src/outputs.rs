@@ -105,9 +105,10 @@ fn check_path(file: &Path) -> Result<(), String> {
 /// names the option in error messages.
 pub fn write_output(flag: &str, file: &Path, bytes: &[u8]) -> Result<(), Failure> {
     let is_special_file = fs::metadata(file).is_ok_and(|metadata| !metadata.is_file());
-    let written = match is_special_file {
-        true => fs::write(file, bytes),
-        false => files::replace(file, bytes),
+    let written = if is_special_file {
+        fs::write(file, bytes)
+    } else {
+        files::replace(file, bytes)
     };
     written.map_err(|error| format!("{flag} {}: {error}", file.display()))?;
     Ok(())

@@ -138,12 +138,11 @@ pub async fn run(args: &RunOptions) -> Result<ExitCode, Failure> {
         );
     }
     // This must happen before anything is started, because it may re-execute this process in a network namespace.
-    let packets = match args.hosts {
-        true => {
-            hosts::check_scenario(&scenario, process_mode(None))?;
-            Some(PacketFilter::open_hosts(&scenario.topology)?)
-        }
-        false => args.packets.then(PacketFilter::open).transpose()?,
+    let packets = if args.hosts {
+        hosts::check_scenario(&scenario, process_mode(None))?;
+        Some(PacketFilter::open_hosts(&scenario.topology)?)
+    } else {
+        args.packets.then(PacketFilter::open).transpose()?
     };
     let packets = packets.map(Rc::new);
     let mut signals = Signals::catch()?;
@@ -259,16 +258,15 @@ async fn run_seed(
     // A scenario's expectations describe its built-in clients. If a program replaces them, only the expectation for
     // `left-behind` applies, because that checker is meant for programs.
     let mut expected = scenario.expected();
-    match args.command.is_empty() {
-        true => {
-            experiment
-                .check_results
-                .extend(scenario.check_faults_are_reachable());
-            experiment
-                .gaps
-                .extend(history_checks::untested_settings(scenario, &experiment));
-        }
-        false => expected.retain(|checker, _| checker == LEFT_BEHIND),
+    if args.command.is_empty() {
+        experiment
+            .check_results
+            .extend(scenario.check_faults_are_reachable());
+        experiment
+            .gaps
+            .extend(history_checks::untested_settings(scenario, &experiment));
+    } else {
+        expected.retain(|checker, _| checker == LEFT_BEHIND)
     }
     history_checks::run_checkers(&mut experiment, expected);
     let status = outputs::print_and_write(&experiment, args.seed, &args.outputs)?;
@@ -404,22 +402,21 @@ async fn run_experiment(
             .as_ref()
             .map(|(script, _)| Box::pin(script.clone().execute()) as ClientTask),
     );
-    let program = match has_program {
-        false => None,
-        true => {
-            let command = &args.command;
-            let seed = args.seed;
-            let started = Program::start(
-                command,
-                &world,
-                &cluster,
-                &recorder,
-                &scenario.topology,
-                seed,
-                &api_faults,
-            );
-            Some(started.await?)
-        }
+    let program = if has_program {
+        let command = &args.command;
+        let seed = args.seed;
+        let started = Program::start(
+            command,
+            &world,
+            &cluster,
+            &recorder,
+            &scenario.topology,
+            seed,
+            &api_faults,
+        );
+        Some(started.await?)
+    } else {
+        None
     };
     // Plan the faults.
     let duration = Duration::from_secs_f64(scenario.minutes() * 60.0);
@@ -589,9 +586,12 @@ impl ActiveRun {
         let client_progress = &self.client_progress;
         // Builds a condition for `wait_until_ready` that holds once `is_done` is true for every client.
         let all_clients = |is_done: fn(&ClientProgress) -> bool| {
-            move || match client_progress.iter().all(|progress| is_done(progress)) {
-                true => None,
-                false => Some("a client's call has not completed".to_owned()),
+            move || {
+                if client_progress.iter().all(|progress| is_done(progress)) {
+                    None
+                } else {
+                    Some("a client's call has not completed".to_owned())
+                }
             }
         };
         let quiesced = wait_until_ready(

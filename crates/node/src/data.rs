@@ -208,9 +208,10 @@ impl DataDir {
     /// between, the directory still counts as new, or as being reset.
     fn initialize(&mut self, entropy: &dyn Entropy) -> Result<(), DataError> {
         // After the cluster has been created, this host needs no files for the nodes that other hosts run.
-        let own_nodes = match self.is_new {
-            true => self.nodes(),
-            false => self.own_nodes(),
+        let own_nodes = if self.is_new {
+            self.nodes()
+        } else {
+            self.own_nodes()
         };
         self.ensure_certs_of(&own_nodes)?;
         let names = self.record.regions.iter().map(|region| region.name.clone());
@@ -226,9 +227,10 @@ impl DataDir {
             let pinned = &mut self.record.regions[position].public_key;
             if pinned.is_none() {
                 let path = self.root.join(name.as_str()).join(REGION_KEY);
-                let key = match path.exists() {
-                    true => keyrum_crypto::load_region_key(&path)?,
-                    false => keyrum_crypto::create_region_key(&path, entropy)?,
+                let key = if path.exists() {
+                    keyrum_crypto::load_region_key(&path)?
+                } else {
+                    keyrum_crypto::create_region_key(&path, entropy)?
                 };
                 *pinned = Some(key.public().to_string());
             }

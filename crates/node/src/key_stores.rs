@@ -62,11 +62,12 @@ impl std::str::FromStr for ProxyAddress {
                 && host.split_terminator('.').all(is_label)
                 && port.parse::<std::num::NonZeroU16>().is_ok()
         });
-        match is_name || text.parse::<SocketAddr>().is_ok() {
-            true => Ok(Self(text.to_owned())),
-            false => Err(
+        if is_name || text.parse::<SocketAddr>().is_ok() {
+            Ok(Self(text.to_owned()))
+        } else {
+            Err(
                 "expected a host name or IP address with a port, such as localhost:8443 or [::1]:8443",
-            ),
+            )
         }
     }
 }

@@ -33,9 +33,10 @@ pub fn report(text: &str, json: &Value) -> io::Result<()> {
 
 /// Like [`report`], but for JSON that is already formatted, such as one line in a stream of results.
 pub fn report_line(text: &str, json: &str) -> io::Result<()> {
-    print_file(&match is_json() {
-        true => escape_for_terminal(&format!("{}\n", json.trim_end())).into_owned(),
-        false => colour::highlight(&escape_for_terminal(text)),
+    print_file(&if is_json() {
+        escape_for_terminal(&format!("{}\n", json.trim_end())).into_owned()
+    } else {
+        colour::highlight(&escape_for_terminal(text))
     })
 }
 

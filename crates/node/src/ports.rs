@@ -146,9 +146,10 @@ pub fn is_local_ip(ip: IpAddr) -> bool {
 
 /// Returns the wildcard address: `::`, which covers IPv6 and IPv4, or `0.0.0.0` if the host has no IPv6.
 pub fn wildcard_address() -> IpAddr {
-    match is_free((Ipv6Addr::UNSPECIFIED, 0).into()) {
-        true => Ipv6Addr::UNSPECIFIED.into(),
-        false => Ipv4Addr::UNSPECIFIED.into(),
+    if is_free((Ipv6Addr::UNSPECIFIED, 0).into()) {
+        Ipv6Addr::UNSPECIFIED.into()
+    } else {
+        Ipv4Addr::UNSPECIFIED.into()
     }
 }
 

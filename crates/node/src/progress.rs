@@ -86,9 +86,10 @@ impl Progress {
                 () = sleep_until(next) => {}
             }
             shown = true;
-            match is_terminal {
-                true => rewrite(&self.line()),
-                false => output::print_stderr(&self.line()),
+            if is_terminal {
+                rewrite(&self.line())
+            } else {
+                output::print_stderr(&self.line())
             }
             next = Instant::now()
                 + if is_terminal {

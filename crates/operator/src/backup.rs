@@ -134,12 +134,13 @@ pub async fn copy(
     }
     // Prepare the final message now, because writing the backup consumes the image.
     let (path, contents, gaps) = (to.display(), image.describe(), image.gaps());
-    let mut text = match gaps.is_empty() {
-        true => format!(
+    let mut text = if gaps.is_empty() {
+        format!(
             "{path} contains a consistent copy of {contents}, including the domain keys and every write that was acknowledged \
              before this command started, but no history."
-        ),
-        false => format!("{path} contains a partial copy of {contents}, without history."),
+        )
+    } else {
+        format!("{path} contains a partial copy of {contents}, without history.")
     };
     let partial_flag = if gaps.is_empty() { "" } else { " --partial" };
     let can_start_directly = is_directory && !image.record.is_multi_host();
@@ -163,11 +164,14 @@ pub async fn copy(
                  was created. It can be restored as a new cluster, but not with --authority-only";
     }
     // A backup to a directory is written by restoring the image there.
-    let write = move |stop: &CancelFlag| match is_directory {
-        true => image
-            .restore(&to, &to, RestoreLayout::Copy, &*world.entropy, stop)
-            .map(drop),
-        false => image.write_file(&to, key, stop),
+    let write = move |stop: &CancelFlag| {
+        if is_directory {
+            image
+                .restore(&to, &to, RestoreLayout::Copy, &*world.entropy, stop)
+                .map(drop)
+        } else {
+            image.write_file(&to, key, stop)
+        }
     };
     run_interruptibly(&mut signals, "writing the copy", write).await?;
     print_line(&(text + &list_gaps(&gaps)))
@@ -209,11 +213,12 @@ async fn read_running(
         Err(_) => RunningCluster::standalone(data_dir)?,
     };
     let nodes = backup::responding_nodes(&cluster).await;
-    match nodes.is_empty() {
-        true => Ok(None),
-        false => backup::read(&cluster, data_dir, &nodes, may_be_partial)
+    if nodes.is_empty() {
+        Ok(None)
+    } else {
+        backup::read(&cluster, data_dir, &nodes, may_be_partial)
             .await
-            .map(Some),
+            .map(Some)
     }
 }
 
@@ -301,25 +306,22 @@ pub async fn restore(
     }
     // Read the backup, which is either a data directory or a file that may be encrypted.
     let path = backup.to_owned();
-    let image = match backup.is_dir() {
-        true => read_directory(backup, may_be_partial, &mut signals).await?,
-        false => {
-            let file = run_read_only(&mut signals, "reading the backup", move || {
-                BackupFile::read(&path)
-            })
-            .await?;
-            let passphrase = match file.is_encrypted() {
-                true => {
-                    unlock::read_passphrase(&world, passphrase_file, "the backup", &mut signals)
-                        .await?
-                }
-                false => String::new().into(),
-            };
-            run_read_only(&mut signals, "decrypting the backup", move || {
-                file.open(&passphrase)
-            })
-            .await?
-        }
+    let image = if backup.is_dir() {
+        read_directory(backup, may_be_partial, &mut signals).await?
+    } else {
+        let file = run_read_only(&mut signals, "reading the backup", move || {
+            BackupFile::read(&path)
+        })
+        .await?;
+        let passphrase = if file.is_encrypted() {
+            unlock::read_passphrase(&world, passphrase_file, "the backup", &mut signals).await?
+        } else {
+            String::new().into()
+        };
+        run_read_only(&mut signals, "decrypting the backup", move || {
+            file.open(&passphrase)
+        })
+        .await?
     };
     // Verify it. Each problem that verification finds counts as a gap.
     let (image, path) = (Arc::new(image), backup.to_owned());
@@ -382,12 +384,13 @@ pub async fn restore(
             let data_dir =
                 run_interruptibly(&mut signals, "writing the data directory", write).await?;
             let root = data_dir.root();
-            let next_step = match data_dir.record().is_multi_host() {
-                true => next_steps::multi_host_instructions(&data_dir),
-                false => format!(
+            let next_step = if data_dir.record().is_multi_host() {
+                next_steps::multi_host_instructions(&data_dir)
+            } else {
+                format!(
                     "To start it, run {}",
                     supervisor::start_command(root, root.join(TOPOLOGY).exists())
-                ),
+                )
             };
             print_line(&format!(
                 "restored {contents} as a new cluster in {}. {next_step}{gaps}",

@@ -377,13 +377,14 @@ impl ClusterCerts {
             };
             output::print(&format!("{node}: {line}\n"))?;
         }
-        match unresponsive.is_empty() {
-            true => Ok(()),
-            false => Err(CertsError::Skipped {
+        if unresponsive.is_empty() {
+            Ok(())
+        } else {
+            Err(CertsError::Skipped {
                 unresponsive,
                 remaining,
             }
-            .into()),
+            .into())
         }
     }
 
@@ -402,9 +403,10 @@ impl ClusterCerts {
             }
         }
         if !unresponsive.is_empty() {
-            return Err(match self.data_dir.record().is_multi_host() {
-                true => CertsError::UnreachableNodes { unresponsive }.into(),
-                false => CertsError::UnresponsiveNodes { unresponsive }.into(),
+            return Err(if self.data_dir.record().is_multi_host() {
+                CertsError::UnreachableNodes { unresponsive }.into()
+            } else {
+                CertsError::UnresponsiveNodes { unresponsive }.into()
             });
         }
         // Step 1: every node trusts both CAs.

@@ -485,12 +485,13 @@ fn select_regions<'r>(
         return Ok(all.collect());
     };
     let matching: Vec<_> = all.filter(|(name, _)| *name == region).collect();
-    match matching.is_empty() {
-        false => Ok(matching),
-        true => Err(DomainKeyError::NoSuchRegion {
+    if matching.is_empty() {
+        Err(DomainKeyError::NoSuchRegion {
             region: region.clone(),
             available: join_names(running.regions.keys()),
-        }),
+        })
+    } else {
+        Ok(matching)
     }
 }
 

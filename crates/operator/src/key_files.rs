@@ -656,9 +656,10 @@ fn existing_file_error(error: KeyFileError) -> Failure {
 /// Returns the message that describes what a restore has changed.
 fn describe_restore(region: &Region, backup: &Backup, restored: &RestoredKeyFiles) -> String {
     let backup_versions: BTreeSet<u32> = backup.versions().into_keys().collect();
-    let locked = match backup.is_locked() && restored.created_domain_key {
-        true => " (locked with the backup's passphrase or shares)",
-        false => "",
+    let locked = if backup.is_locked() && restored.created_domain_key {
+        " (locked with the backup's passphrase or shares)"
+    } else {
+        ""
     };
     let domain_key = match (restored.created_domain_key, restored.added.is_empty()) {
         (true, _) => format!(

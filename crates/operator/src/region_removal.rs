@@ -167,14 +167,15 @@ fn is_stopped(data_dir: &DataDir, error: &ControlError) -> bool {
 
 /// Fails if a key still needs repair.
 pub(crate) fn check_finished(outcome: &ReconcileOutcome) -> Result<(), Failure> {
-    match outcome.unfinished.is_empty() {
-        true => Ok(()),
-        false => Err(format!(
+    if outcome.unfinished.is_empty() {
+        Ok(())
+    } else {
+        Err(format!(
             "these multi-Region keys could not be reconciled, because they keep changing or a Region does not receive their \
              messages (see `keyrum cluster status`): {}",
             list_keys(&outcome.unfinished)
         )
-        .into()),
+        .into())
     }
 }
 
@@ -325,12 +326,13 @@ impl Removal {
             .blocking
             .run(|| io::stdin().lines().next())
             .await;
-        match reply
+        if reply
             .transpose()?
             .is_some_and(|reply| reply.trim() == "yes")
         {
-            true => Ok(()),
-            false => Err(nothing_changed_error("the removal was not confirmed")),
+            Ok(())
+        } else {
+            Err(nothing_changed_error("the removal was not confirmed"))
         }
     }
 
@@ -338,16 +340,17 @@ impl Removal {
     async fn deregister(&self, cluster: &RunningCluster) -> Result<(), Failure> {
         let root = cluster.directory();
         for region in self.regions.iter().cloned() {
-            match cluster.is_standalone() {
-                true => drop(DataDir::record_region_removed(root, &region)?),
-                false => drop(
+            if cluster.is_standalone() {
+                drop(DataDir::record_region_removed(root, &region)?)
+            } else {
+                drop(
                     cluster
                         .execute(Request::RemoveRegion {
                             region,
                             check: false,
                         })
                         .await?,
-                ),
+                )
             }
         }
         output::print(&format!(

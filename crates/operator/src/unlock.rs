@@ -227,16 +227,16 @@ pub async fn read_bundle_code(
     prompt: &str,
     signals: &mut Signals,
 ) -> Result<Zeroizing<String>, Failure> {
-    let line = match io::stdin().is_terminal() {
-        true => prompt_hidden(world, prompt, 1, signals).await?,
-        false => read_line()?,
+    let line = if io::stdin().is_terminal() {
+        prompt_hidden(world, prompt, 1, signals).await?
+    } else {
+        read_line()?
     };
-    match line.trim().is_empty() {
-        true => {
-            Err("nothing was changed: no code was entered; type the bundle's code at the prompt, or pass it on \
+    if line.trim().is_empty() {
+        Err("nothing was changed: no code was entered; type the bundle's code at the prompt, or pass it on \
                  standard input".into())
-        }
-        false => Ok(line),
+    } else {
+        Ok(line)
     }
 }
 

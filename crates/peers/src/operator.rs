@@ -134,11 +134,13 @@ impl ClientCertVerifier for OperatorVerifier {
             .verify_client_cert(presented, intermediates, now)?;
         let is_operator = webpki::EndEntityCert::try_from(presented)
             .is_ok_and(|cert| cert.verify_is_valid_for_subject_name(&self.name).is_ok());
-        match is_operator {
-            true if self.removed.revokes(presented) => Err(CertificateError::Revoked.into()),
-            true => Ok(verified),
-            false => Err(CertificateError::NotValidForName.into()),
+        if !is_operator {
+            return Err(CertificateError::NotValidForName.into());
         }
+        if self.removed.revokes(presented) {
+            return Err(CertificateError::Revoked.into());
+        }
+        Ok(verified)
     }
 
     fn verify_tls12_signature(

@@ -56,8 +56,9 @@ pub fn check_available(needed: usize) -> Result<(), Shortage> {
     // Without a listing, assume that all descriptors are open if only the reserve is left, and none otherwise.
     let open = listed.map_or_else(|| if are_scarce() { limit } else { 0 }, Iterator::count);
     let client_share = CLIENT_SHARE_MAX.min(limit / 8);
-    match open + needed <= limit - reserve(limit) - client_share {
-        true => Ok(()),
-        false => Err(Shortage { limit, open }),
+    if open + needed <= limit - reserve(limit) - client_share {
+        Ok(())
+    } else {
+        Err(Shortage { limit, open })
     }
 }

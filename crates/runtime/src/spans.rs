@@ -64,9 +64,10 @@ impl Span {
             return Self::default();
         }
         let parent = Context::current();
-        match parent.has_active_span() {
-            true => Self::start(SpanBuilder::from_name(name), &parent),
-            false => Self::default(),
+        if parent.has_active_span() {
+            Self::start(SpanBuilder::from_name(name), &parent)
+        } else {
+            Self::default()
         }
     }
 

@@ -247,9 +247,10 @@ impl Admin {
             }
             (&Method::POST, "/clock/advance") => {
                 let advance: AdvanceClockRequest = parse_body(body)?;
-                let advanced = match advance.is_step {
-                    true => self.service.advance_clock(advance.by_ms).await?,
-                    false => self.service.advance_clock_and_settle(advance.by_ms).await?,
+                let advanced = if advance.is_step {
+                    self.service.advance_clock(advance.by_ms).await?
+                } else {
+                    self.service.advance_clock_and_settle(advance.by_ms).await?
                 };
                 Ok(json!(ClockAdvanceResult {
                     region_clock_ms: advanced.now.0,
@@ -268,13 +269,13 @@ impl Admin {
                     with: other_region,
                     resend,
                 } = parse_body(body)?;
-                let resent_keys = match resend {
-                    true => self.service.resend_shared_keys(&other_region).await?,
-                    false => self
-                        .service
+                let resent_keys = if resend {
+                    self.service.resend_shared_keys(&other_region).await?
+                } else {
+                    self.service
                         .resume_channel(&other_region)
                         .await
-                        .map(|()| 0)?,
+                        .map(|()| 0)?
                 };
                 Ok(json!(ResumeChannelResponse { keys: resent_keys }))
             }

@@ -112,10 +112,7 @@ impl Action {
 /// Returns an object's JSON, or no bytes if the object has no members.
 fn unless_empty(object: ObjectWriter) -> Vec<u8> {
     let json = object.finish();
-    match json == b"{}" {
-        true => Vec::new(),
-        false => json,
-    }
+    if json == b"{}" { Vec::new() } else { json }
 }
 
 /// The result of an STS action.
@@ -219,12 +216,13 @@ fn parse_assume_role(form: &Form) -> Result<AssumeRoleInput, ApiError> {
 ///
 /// Deviation: Keyrum has no MFA devices, so every code is rejected as invalid.
 fn reject_mfa(form: &Form) -> Result<(), ApiError> {
-    match form.contains_key("SerialNumber") || form.contains_key("TokenCode") {
-        false => Ok(()),
-        true => Err(ApiError::client(
+    if form.contains_key("SerialNumber") || form.contains_key("TokenCode") {
+        Err(ApiError::client(
             "AccessDenied",
             "MultiFactorAuthentication failed with invalid MFA one time pass code.",
-        )),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -167,9 +167,10 @@ impl Service {
             leader.borrow_and_update();
             let done = !group.is_leader() || group.raise_feature_level().await;
             let retry = async {
-                match done {
-                    true => std::future::pending().await,
-                    false => sleep(FEATURE_LEVEL_RETRY_INTERVAL).await,
+                if done {
+                    std::future::pending().await
+                } else {
+                    sleep(FEATURE_LEVEL_RETRY_INTERVAL).await
                 }
             };
             let changed = tokio::select! {
@@ -202,13 +203,12 @@ impl Service {
             leader.borrow_and_update();
             // Scan the cache if that is due. Otherwise wake up for it later, so that it is also scanned after the last
             // change. `wait_ms` is the time until the next wake-up, and `None` means that only a change wakes the loop.
-            let mut wait_ms = match Instant::now() >= evict_at {
-                true => {
-                    self.evict_unusable_material(&group.state());
-                    evict_at = Instant::now() + Duration::from_millis(EVICTION_INTERVAL_MS);
-                    None
-                }
-                false => (self.inner.materials.len() > 0).then_some(EVICTION_INTERVAL_MS),
+            let mut wait_ms = if Instant::now() >= evict_at {
+                self.evict_unusable_material(&group.state());
+                evict_at = Instant::now() + Duration::from_millis(EVICTION_INTERVAL_MS);
+                None
+            } else {
+                (self.inner.materials.len() > 0).then_some(EVICTION_INTERVAL_MS)
             };
             let is_suspended = group.is_leader() && group.unconfirmed_clock_jump().is_some();
             if is_suspended && !was_suspended {

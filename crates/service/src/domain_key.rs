@@ -220,9 +220,10 @@ impl Service {
             last_reason = reason;
             sleep(POLL_PAUSE).await;
             let wake_up = async {
-                match is_synced {
-                    true => self.watch_key_files().await,
-                    false => sleep(RETRY_INTERVAL).await,
+                if is_synced {
+                    self.watch_key_files().await
+                } else {
+                    sleep(RETRY_INTERVAL).await
                 }
             };
             let changed = tokio::select! {
@@ -303,10 +304,11 @@ impl Service {
                 | DomainKeyStage::Withdrawn => {}
             }
         }
-        match self.inner.group.is_leader() {
-            true => self.advance_versions_as_leader().await,
+        if self.inner.group.is_leader() {
+            self.advance_versions_as_leader().await
+        } else {
             // If this node becomes the leader, the loop runs again.
-            false => Ok(true),
+            Ok(true)
         }
     }
 

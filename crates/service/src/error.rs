@@ -556,8 +556,9 @@ impl From<keyrum_crypto::InvalidCiphertext> for ServiceError {
 
 /// Rejects a key spec that the Region's partition does not offer.
 pub(crate) fn check_spec_in_region(spec: KeySpec, region: &Region) -> Result<(), ServiceError> {
-    match spec.is_offered_in(region.partition()) {
-        true => Ok(()),
-        false => Err(ServiceError::SpecNotInRegion { spec }),
+    if spec.is_offered_in(region.partition()) {
+        Ok(())
+    } else {
+        Err(ServiceError::SpecNotInRegion { spec })
     }
 }

@@ -329,9 +329,10 @@ impl Service {
         let span = Span::begin("read");
         let state = self.inner.group.read(mode).await?;
         drop(span);
-        match mode == ReadMode::Eventual || state.credentials_are_valid(&ctx.caller) {
-            true => Ok(state),
-            false => Err(Refusal::CredentialsInvalid.into()),
+        if mode == ReadMode::Eventual || state.credentials_are_valid(&ctx.caller) {
+            Ok(state)
+        } else {
+            Err(Refusal::CredentialsInvalid.into())
         }
     }
 
@@ -344,9 +345,10 @@ impl Service {
         ctx: &RequestContext,
         grant_tokens: &[String],
     ) -> Result<Arc<State>, ServiceError> {
-        let mode = match grant_tokens.is_empty() {
-            true => ctx.mode,
-            false => ReadMode::Linearizable,
+        let mode = if grant_tokens.is_empty() {
+            ctx.mode
+        } else {
+            ReadMode::Linearizable
         };
         self.read_with_mode(ctx, mode).await
     }

@@ -154,9 +154,10 @@ impl KeySeed {
 
     /// Returns the aliases that the seed gives the key in `region`.
     pub fn aliases_in(&self, region: &Region) -> &[AliasName] {
-        match *region == self.region || self.replicas.contains_key(region) {
-            true => &self.settings_in(region).aliases,
-            false => &[],
+        if *region == self.region || self.replicas.contains_key(region) {
+            &self.settings_in(region).aliases
+        } else {
+            &[]
         }
     }
 
@@ -362,17 +363,14 @@ impl Service {
     ) -> Result<bool, ServiceError> {
         let absent = state.key(seed.key).is_none();
         if absent {
-            let materials = match seed.materials.is_empty() && seed.origin == Origin::AwsKms {
-                true => {
-                    // Generate one key at a time, because an RSA key that queues behind others would time out.
-                    let _guard = generation_lock.lock().await;
-                    let secret = self.generate_secret(seed.spec).await?;
-                    vec![self.seal_material(seed.key, &secret)]
-                }
-                false => {
-                    let seal = |secret| self.seal_material(seed.key, secret);
-                    seed.materials.iter().map(seal).collect()
-                }
+            let materials = if seed.materials.is_empty() && seed.origin == Origin::AwsKms {
+                // Generate one key at a time, because an RSA key that queues behind others would time out.
+                let _guard = generation_lock.lock().await;
+                let secret = self.generate_secret(seed.spec).await?;
+                vec![self.seal_material(seed.key, &secret)]
+            } else {
+                let seal = |secret| self.seal_material(seed.key, secret);
+                seed.materials.iter().map(seal).collect()
             };
             let now = state.region_time(self.inner.world.clock.now());
             self.propose_as_region(seed.command(self.region(), materials, now))

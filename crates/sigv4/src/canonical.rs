@@ -110,13 +110,12 @@ impl CanonicalRequest<'_> {
         }
         // For a few headers, a linear search is faster than hashing each name.
         let mut header_list = [("", None); LINEAR_SEARCH_HEADERS_MAX];
-        let header_list = match self.headers.len() <= LINEAR_SEARCH_HEADERS_MAX {
-            true => {
-                let all = header_list.iter_mut().zip(self.headers);
-                all.for_each(|(slot, (name, value))| *slot = (name.as_str(), Some(value)));
-                Some(&header_list[..self.headers.len()])
-            }
-            false => None,
+        let header_list = if self.headers.len() <= LINEAR_SEARCH_HEADERS_MAX {
+            let all = header_list.iter_mut().zip(self.headers);
+            all.for_each(|(slot, (name, value))| *slot = (name.as_str(), Some(value)));
+            Some(&header_list[..self.headers.len()])
+        } else {
+            None
         };
         // Write one `name:value` line for each signed header.
         let mut previous = "";

@@ -142,10 +142,12 @@ fn run_and_check(options: SimOptions, records_messages: bool) -> (Verdict, Exper
     }
     let time = SimTime::default();
     let trace = Trace::new(time.clone(), trace);
-    let minutes = match minutes.is_finite() {
-        true if scenario.is_some() => minutes,
-        true => minutes.max(MINUTES_MIN),
-        false => MINUTES_MIN,
+    let minutes = if !minutes.is_finite() {
+        MINUTES_MIN
+    } else if scenario.is_some() {
+        minutes
+    } else {
+        minutes.max(MINUTES_MIN)
     };
     // The verdict counts as failed until the checks below have reached a conclusion.
     let mut verdict = Verdict {
@@ -633,9 +635,10 @@ impl Run {
             healed::check(members).map_err(|finding| in_region(region, finding))?;
         }
         self.check_domain_keys_settled()?;
-        match self.has_families() {
-            true => self.check_families_converged(),
-            false => Ok(()),
+        if self.has_families() {
+            self.check_families_converged()
+        } else {
+            Ok(())
         }
     }
 }

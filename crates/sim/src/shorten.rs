@@ -134,10 +134,11 @@ mod tests {
             let tried = RefCell::new(0);
             let run = |faults: BTreeSet<usize>| {
                 *tried.borrow_mut() += 1;
-                let check = match needed.is_subset(&faults) {
-                    true => Some("lost"),
+                let check = if needed.is_subset(&faults) {
+                    Some("lost")
+                } else {
                     // Some of these runs fail, but with a different check.
-                    false => Some("not-healed").filter(|_| faults.len() % 2 == 1),
+                    Some("not-healed").filter(|_| faults.len() % 2 == 1)
                 };
                 ready(Some(verdict(Some(faults), check)))
             };

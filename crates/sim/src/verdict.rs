@@ -102,13 +102,14 @@ impl Verdict {
 
 /// Formats fault numbers as the value of the `--faults` option.
 pub fn format_fault_numbers(faults: &BTreeSet<usize>) -> String {
-    match faults.is_empty() {
-        true => "none".to_owned(),
-        false => faults
+    if faults.is_empty() {
+        "none".to_owned()
+    } else {
+        faults
             .iter()
             .map(usize::to_string)
             .collect::<Vec<_>>()
-            .join(","),
+            .join(",")
     }
 }
 

@@ -111,9 +111,10 @@ pub(crate) fn advance_base(state: &mut State, now: UnixMillis) {
     // A planted bug, which only tests enable: a proposal that is over 10 seconds behind sets the clock back.
     let may_go_back = planted::is(Bug::ClockGoesBack);
     state.edit_registers(|registers| {
-        registers.clock_base = match may_go_back && now.plus_ms(10_000) < registers.clock_base {
-            true => now,
-            false => registers.clock_base.max(now),
+        registers.clock_base = if may_go_back && now.plus_ms(10_000) < registers.clock_base {
+            now
+        } else {
+            registers.clock_base.max(now)
         };
     });
 }

@@ -218,9 +218,10 @@ pub(crate) fn reseal(state: &State, requested: &[ResealedSecrets]) -> Outcome {
             });
         }
     }
-    Ok(match resealed.is_empty() {
-        true => vec![],
-        false => vec![Event::SecretsResealed { resealed }],
+    Ok(if resealed.is_empty() {
+        vec![]
+    } else {
+        vec![Event::SecretsResealed { resealed }]
     })
 }
 

@@ -28,11 +28,12 @@ pub use view::{
 
 /// Fails if `region` has been removed from the cluster.
 pub(crate) fn require_not_removed(state: &State, region: &Region) -> Result<(), Refusal> {
-    match state.is_removed(region) {
-        true => Err(Refusal::RegionRemoved {
+    if state.is_removed(region) {
+        Err(Refusal::RegionRemoved {
             region: region.clone(),
-        }),
-        false => Ok(()),
+        })
+    } else {
+        Ok(())
     }
 }
 

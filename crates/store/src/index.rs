@@ -391,15 +391,16 @@ fn scan(shared: &Shared, ranges: &Ranges, newest_first: bool) -> Result<SearchSt
     else {
         return Ok((rows, None));
     };
-    let window = match newest_first {
-        true => (
+    let window = if newest_first {
+        (
             last_range_start.max(through.saturating_sub(WINDOW_ROWS - 1)),
             through,
-        ),
-        false => (
+        )
+    } else {
+        (
             from,
             first_range_end.min(from.saturating_add(WINDOW_ROWS - 1)),
-        ),
+        )
     };
     shared.visit_history(window, &mut |row| {
         rows.push(row);
@@ -424,9 +425,10 @@ fn fetch(
     for group in indexes.chunk_by(|one, next| one / WINDOW_ROWS == next / WINDOW_ROWS) {
         let (first, last) = (group[0], group[group.len() - 1]);
         if bytes >= RESULT_BYTES_MAX {
-            rest = Some(match search.newest_first {
-                true => (search.range.0, first),
-                false => (first, search.range.1),
+            rest = Some(if search.newest_first {
+                (search.range.0, first)
+            } else {
+                (first, search.range.1)
             });
             break;
         }

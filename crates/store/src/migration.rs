@@ -298,12 +298,13 @@ fn copy_old_journal(
     }
     // Nothing was written after a record until that record was durable, so a later intact record proves corruption.
     let mut later = (offset..bytes.len()).step_by(PAGE_BYTES);
-    match later.any(|page| parse_old_journal_record(&bytes[page..], mark_sequence).is_some()) {
-        true => corrupt(
+    if later.any(|page| parse_old_journal_record(&bytes[page..], mark_sequence).is_some()) {
+        corrupt(
             format!("record {next_record}"),
             "checksum mismatch in a record that is not the last one",
-        ),
-        false => Ok(()),
+        )
+    } else {
+        Ok(())
     }
 }
 
@@ -408,9 +409,10 @@ impl OldDatabase {
             self.mark.rare = rare;
         }
         let (acknowledged, actual) = (self.mark.rare.named_value_count, named_values.len() as u64);
-        match actual < acknowledged {
-            true => Err(self.data_loss_error("metadata records", acknowledged, Some(actual))),
-            false => Ok(named_values),
+        if actual < acknowledged {
+            Err(self.data_loss_error("metadata records", acknowledged, Some(actual)))
+        } else {
+            Ok(named_values)
         }
     }
 
@@ -449,9 +451,10 @@ impl OldDatabase {
             }
             let block = Block::decode(&bytes).filter(|block| block.first == first);
             let block = block.ok_or_else(unreadable)?;
-            match block.last < keep_from {
-                true => Ok(()),
-                false => visit(block),
+            if block.last < keep_from {
+                Ok(())
+            } else {
+                visit(block)
             }
         })
     }
@@ -476,9 +479,10 @@ impl OldDatabase {
             last = Some(block.last);
             let rows = block.rows.into_iter().filter(|row| row.index >= begins);
             let needs_flush = history.put(dir, rows)?;
-            match needs_flush {
-                true => history.flush(dir)?.sync(dir, metadata),
-                false => Ok(()),
+            if needs_flush {
+                history.flush(dir)?.sync(dir, metadata)
+            } else {
+                Ok(())
             }
         })?;
         history.flush(dir)?.sync(dir, metadata)?;

@@ -62,9 +62,10 @@ pub(crate) fn recover(dir: &dyn StoreDir, file_bytes_max: u64) -> Result<Recover
     migration::remove(dir)?;
     // Read and verify the log, the history and the newest snapshot.
     let is_new = acknowledged_records == 0 && journal::list_segments(dir, LOG)?.is_empty();
-    let (mut log, committed) = match is_new {
-        true => (new_log(dir, mark, file_bytes_max)?, None),
-        false => read_log(dir, mark, acknowledged_records, file_bytes_max)?,
+    let (mut log, committed) = if is_new {
+        (new_log(dir, mark, file_bytes_max)?, None)
+    } else {
+        read_log(dir, mark, acknowledged_records, file_bytes_max)?
     };
     let mut coverage = Coverage::load(&log.metadata, Patch::list(dir)?);
     // A marker exists if history files were deleted while the store could not write its metadata.

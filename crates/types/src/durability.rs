@@ -16,8 +16,5 @@ pub fn is_disposable() -> bool {
 
 /// Runs `sync`, which syncs a part of the data directory to disk, unless the data is disposable.
 pub fn sync<E>(sync: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
-    match is_disposable() {
-        true => Ok(()),
-        false => sync(),
-    }
+    if is_disposable() { Ok(()) } else { sync() }
 }

@@ -36,8 +36,9 @@ pub(crate) fn transport_error(error: hyper::Error) -> CallError {
         Some(source) => format!("{error}: {source}"),
         None => error.to_string(),
     };
-    match error.is_parse() {
-        true => MalformedResponse::NotHttp { cause }.into(),
-        false => CallError::ConnectionClosed { cause },
+    if error.is_parse() {
+        MalformedResponse::NotHttp { cause }.into()
+    } else {
+        CallError::ConnectionClosed { cause }
     }
 }

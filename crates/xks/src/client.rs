@@ -411,13 +411,14 @@ fn parse_response(body: &[u8]) -> Result<XksResponse<'_>, CallError> {
     // The parser's own message may quote a value, which may be a secret.
     serde_json::from_slice(body).map_err(|error| {
         let (line, column) = (error.line(), error.column());
-        match error.is_data() {
-            true => MalformedResponse::Type {
+        if error.is_data() {
+            MalformedResponse::Type {
                 member: member_at(body, line, column)
                     .unwrap_or("the body")
                     .to_owned(),
-            },
-            false => MalformedResponse::NotJson { line, column },
+            }
+        } else {
+            MalformedResponse::NotJson { line, column }
         }
         .into()
     })
@@ -528,9 +529,10 @@ fn read_ciphertext(
     let value = require_base64(response.ciphertext_data_integrity_value.as_ref(), member)?;
     // The planted bug, a deliberate defect that tests can enable, accepts a wrong integrity value.
     let is_intact = value.as_slice() == integrity_value(additional_data, &encrypted);
-    match is_intact || planted::is(Bug::IntegrityUnchecked) {
-        true => Ok(encrypted),
-        false => Err(MalformedResponse::Integrity.into()),
+    if is_intact || planted::is(Bug::IntegrityUnchecked) {
+        Ok(encrypted)
+    } else {
+        Err(MalformedResponse::Integrity.into())
     }
 }
 

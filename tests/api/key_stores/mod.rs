@@ -61,9 +61,10 @@ impl Fixture {
         };
         let response = wait::until(operation, wait::LONG, attempt).await;
         assert_eq!(response.status, 200, "{operation}: {}", response.text());
-        match response.body.is_empty() {
-            true => Value::Null,
-            false => response.json(),
+        if response.body.is_empty() {
+            Value::Null
+        } else {
+            response.json()
         }
     }
 

@@ -47,9 +47,10 @@ impl Operator {
         self.used_regions += 1;
         self.site.layout.regions.push(Region::new(region));
         self.site.layout.nodes.extend(nodes.clone());
-        let started = match self.site.layout.is_multi_host {
-            true => self.site.install(&nodes, "").await,
-            false => self.site.find_urls().await,
+        let started = if self.site.layout.is_multi_host {
+            self.site.install(&nodes, "").await
+        } else {
+            self.site.find_urls().await
         };
         started.expect("a registered Region can be started");
         let first = self.site.layout.first_region();

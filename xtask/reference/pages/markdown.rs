@@ -57,9 +57,10 @@ pub(crate) fn code(text: impl AsRef<str>) -> String {
 
 /// Returns text that ends with a period, unless it is empty or already ends with punctuation.
 pub(crate) fn sentence(text: &str) -> String {
-    match text.is_empty() || text.ends_with(['.', ':', '?']) {
-        true => text.to_owned(),
-        false => format!("{text}."),
+    if text.is_empty() || text.ends_with(['.', ':', '?']) {
+        text.to_owned()
+    } else {
+        format!("{text}.")
     }
 }
 

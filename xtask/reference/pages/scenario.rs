@@ -64,9 +64,10 @@ fn fault_kinds(source: &SourceTree) -> String {
             .iter()
             .map(|setting| code(snake_case(setting)))
             .collect();
-        let settings = match settings.is_empty() {
-            true => "none".to_owned(),
-            false => settings.join(", "),
+        let settings = if settings.is_empty() {
+            "none".to_owned()
+        } else {
+            settings.join(", ")
         };
         let doc = variant_doc(kinds, cells[0]);
         vec![name_as_code(cells[1]), settings, doc]

@@ -33,9 +33,10 @@ impl SerdeOptions {
                     SUPPORTED.contains(&name.as_str()),
                     "xtask/reference does not support #[serde({name})] yet"
                 );
-                let value = match option.input.peek(Token![=]) {
-                    true => option.value()?.parse::<LitStr>()?.value(),
-                    false => String::new(),
+                let value = if option.input.peek(Token![=]) {
+                    option.value()?.parse::<LitStr>()?.value()
+                } else {
+                    String::new()
                 };
                 options.push((name, value));
                 Ok(())

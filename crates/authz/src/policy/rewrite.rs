@@ -37,9 +37,10 @@ pub fn replace_principals(text: &str, replace: impl Fn(&str) -> Option<String>) 
             (*principal, is_changed) = (replacement, true);
         }
     }
-    match is_changed {
-        true => compact(&document).into(),
-        false => text.into(),
+    if is_changed {
+        compact(&document).into()
+    } else {
+        text.into()
     }
 }
 

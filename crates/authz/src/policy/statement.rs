@@ -52,13 +52,14 @@ impl Principals {
         if !self.negated {
             return matches.max().unwrap_or(PrincipalMatch::NoMatch);
         }
-        let covered = match deny {
+        let covered = if deny {
             // A Deny with `NotPrincipal` exempts a requester only if it lists the requester itself, its role if it has
             // one, and its account. Source: IAM User Guide, "Using NotPrincipal with Deny".
-            true => view.is_never_exempt || !self.exempts(requester, revised_rules),
-            false => matches
+            view.is_never_exempt || !self.exempts(requester, revised_rules)
+        } else {
+            matches
                 .max()
-                .is_none_or(|strongest| strongest == PrincipalMatch::NoMatch),
+                .is_none_or(|strongest| strongest == PrincipalMatch::NoMatch)
         };
         if covered {
             PrincipalMatch::Direct
@@ -155,9 +156,10 @@ impl Statement {
             None => PrincipalMatch::Direct,
             Some(principals) => principals.match_requester(view, self.deny),
         };
-        let completed = match view.request.revised_rules {
-            true => &self.completed_resources[..],
-            false => &[],
+        let completed = if view.request.revised_rules {
+            &self.completed_resources[..]
+        } else {
+            &[]
         };
         let resource = view.request.resource;
         if principal_match == PrincipalMatch::NoMatch {
@@ -419,9 +421,10 @@ fn parse_actions(
         .map(|text| Pattern::parse(&text.to_ascii_lowercase(), supports_variables))
         .collect::<Result<_, _>>()
         .expect("parsing cannot fail when variables are disabled");
-    Ok(match negated {
-        false => PatternSet::AnyOf(patterns),
-        true => PatternSet::NoneOf(patterns),
+    Ok(if negated {
+        PatternSet::NoneOf(patterns)
+    } else {
+        PatternSet::AnyOf(patterns)
     })
 }
 
@@ -456,21 +459,22 @@ fn parse_resources(
             });
         }
         // A stored policy with a malformed variable is parsed again, with variables disabled.
-        let pattern =
-            Pattern::parse(text, options.supports_variables).or_else(|error| {
-                match options.is_stored {
-                    true => Pattern::parse(text, false),
-                    false => Err(error),
-                }
-            });
+        let pattern = Pattern::parse(text, options.supports_variables).or_else(|error| {
+            if options.is_stored {
+                Pattern::parse(text, false)
+            } else {
+                Err(error)
+            }
+        });
         patterns.push(pattern.map_err(|_| syntax(format!("{text:?} is not a resource")))?);
         if options.kind != PolicyKind::Key {
             completed.extend(Pattern::complete_arn(text, options.supports_variables));
         }
     }
-    let resources = match negated {
-        false => PatternSet::AnyOf(patterns.into()),
-        true => PatternSet::NoneOf(patterns.into()),
+    let resources = if negated {
+        PatternSet::NoneOf(patterns.into())
+    } else {
+        PatternSet::AnyOf(patterns.into())
     };
     Ok((resources, completed.into()))
 }

@@ -355,10 +355,10 @@ fn conditions(rng: &mut SeededRng) -> Value {
         let (operator, values) = match rng.below(10) {
             0 => ("Null".to_owned(), vec![rng.pick(&["true", "false"])]),
             _ => {
-                let set_prefixes: &[&str] = match spec.is_multivalued {
-                    true if rng.one_in(12) => &[""],
-                    true => &["ForAllValues:", "ForAnyValue:"],
-                    false => &[""],
+                let set_prefixes: &[&str] = if spec.is_multivalued && !rng.one_in(12) {
+                    &["ForAllValues:", "ForAnyValue:"]
+                } else {
+                    &[""]
                 };
                 let suffix = if rng.one_in(5) { "IfExists" } else { "" };
                 let [prefix, name] = [rng.pick(set_prefixes), rng.pick(spec.operators)];
@@ -456,18 +456,20 @@ pub(crate) fn pair(seed: u64) -> Value {
     let [kind, account, arn, role_arn, unique_id] = REQUESTERS[rng.below(REQUESTERS.len())];
     // Aliases are not used across accounts.
     let on_alias = account == KEY_ACCOUNT && rng.one_in(10);
-    let (action, resource) = match on_alias {
-        true => ("DeleteAlias", ALIAS),
-        false => (rng.pick(REQUESTED_ACTIONS), KEY),
+    let (action, resource) = if on_alias {
+        ("DeleteAlias", ALIAS)
+    } else {
+        (rng.pick(REQUESTED_ACTIONS), KEY)
     };
     let mut context = Map::new();
     for spec in CONDITION_KEYS {
         if spec.request_values.is_empty() || rng.one_in(3) {
             continue;
         }
-        let value = match spec.is_multivalued {
-            true => json!(rng.pick_several(spec.request_values)),
-            false => json!(rng.pick(spec.request_values)),
+        let value = if spec.is_multivalued {
+            json!(rng.pick_several(spec.request_values))
+        } else {
+            json!(rng.pick(spec.request_values))
         };
         context.insert(spec.key.to_owned(), value);
     }
@@ -475,11 +477,12 @@ pub(crate) fn pair(seed: u64) -> Value {
     // result only as a coin toss. They must stay, because the recorded decisions depend on the exact random sequence.
     let mut maybe_policies = |one_in: usize, up_to: usize| -> Vec<Value> {
         let is_key_policy = false;
-        match rng.one_in(one_in) {
-            true => vec![],
-            false => (0..1 + rng.below(up_to))
+        if rng.one_in(one_in) {
+            vec![]
+        } else {
+            (0..1 + rng.below(up_to))
                 .map(|_| policy(rng, is_key_policy))
-                .collect(),
+                .collect()
         }
     };
     let identity = if kind == "Root" {

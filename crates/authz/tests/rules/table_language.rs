@@ -127,9 +127,10 @@ fn patterns() {
         let is_condition = !element.ends_with("Action") && !element.ends_with("Resource");
         let context = TableContext(is_condition.then(|| json!(requested)));
         let mut request = decrypt_request(requester("ada"), &context);
-        let elements = match is_condition {
-            true => json!({"Condition": {element: {"t:k": values}}}),
-            false => json!({element: values}),
+        let elements = if is_condition {
+            json!({"Condition": {element: {"t:k": values}}})
+        } else {
+            json!({element: values})
         };
         if element.ends_with("Action") {
             let (service, action) = requested.split_once(':').unwrap();
@@ -191,9 +192,10 @@ fn documents() {
             other => panic!("unknown policy kind {other}"),
         };
         // A cell that starts with a quote holds the members of one statement. Any other cell is a whole document.
-        let text = match document.starts_with('"') {
-            true => format!(r#"{{"Version":"2012-10-17","Statement":[{{{document}}}]}}"#),
-            false => document.to_owned(),
+        let text = if document.starts_with('"') {
+            format!(r#"{{"Version":"2012-10-17","Statement":[{{{document}}}]}}"#)
+        } else {
+            document.to_owned()
         };
         match Policy::parse(&text, kind) {
             Ok(_) => "ok".to_owned(),

@@ -69,9 +69,10 @@ impl VoteTracker {
     /// Fails while a new election would interrupt one that is waiting for disks.
     pub(crate) fn check_no_election(&self) -> Result<(), String> {
         let state = lock(&self.0);
-        match state.is_saving || state.paused_until > Some(Instant::now()) {
-            true => Err("an election is in progress".to_owned()),
-            false => Ok(()),
+        if state.is_saving || state.paused_until > Some(Instant::now()) {
+            Err("an election is in progress".to_owned())
+        } else {
+            Ok(())
         }
     }
 }

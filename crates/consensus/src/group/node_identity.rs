@@ -72,11 +72,12 @@ pub(crate) fn register_start(
         store.put_meta(OWNER_KEY, owner(region, node, cluster).as_bytes())?;
     }
     let previous_start = last_start(store)?;
-    let start_number = match now.0 > previous_start {
-        true => now.0,
+    let start_number = if now.0 > previous_start {
+        now.0
+    } else {
         // The clock was set back. Adding the clock's low digits, and not just 1, still gives different numbers to two
         // starts on copies of the same data.
-        false => previous_start.saturating_add(1 + now.0 % START_NUMBER_SPREAD),
+        previous_start.saturating_add(1 + now.0 % START_NUMBER_SPREAD)
     };
     store.put_meta(START_NUMBER_KEY, &codec::encode(&start_number))?;
     Ok(start_number)

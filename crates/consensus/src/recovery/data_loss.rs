@@ -27,7 +27,6 @@
 //! know which entries the node had acknowledged.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyrum_peers::{CallError, RpcKind};
@@ -182,9 +181,10 @@ impl Inner {
             .raft
             .with_raft_state(|state| state.vote_ref().leader_id);
         let own_leader = own_leader.await.map_err(|error| error.to_string())?;
-        let deposed = match planted::is(Bug::TermsCompared) {
-            true => vote.leader_id.term < own_leader.term,
-            false => vote.leader_id < own_leader,
+        let deposed = if planted::is(Bug::TermsCompared) {
+            vote.leader_id.term < own_leader.term
+        } else {
+            vote.leader_id < own_leader
         };
         if deposed {
             return Ok(());
@@ -203,12 +203,13 @@ impl Inner {
 
     /// Fails while this node is a newcomer, because it may be a voter that lost its data.
     pub(crate) fn check_admitted(&self) -> Result<(), String> {
-        match self.bootstrap.is_newcomer() {
-            false => Ok(()),
-            true => Err(
+        if self.bootstrap.is_newcomer() {
+            Err(
                 "this node has no data, so it rejects Raft requests until its peers confirm that it is a new node \
                  and not a voter that lost its data".to_owned(),
-            ),
+            )
+        } else {
+            Ok(())
         }
     }
 

@@ -87,9 +87,10 @@ impl Pacer {
             return;
         }
         // A minimal batch resets the latency estimate. A larger one can only lower the estimate.
-        self.latency = match bytes.min(self.batch_bytes) <= BATCH_BYTES_MIN {
-            true => elapsed,
-            false => self.latency.min(elapsed),
+        self.latency = if bytes.min(self.batch_bytes) <= BATCH_BYTES_MIN {
+            elapsed
+        } else {
+            self.latency.min(elapsed)
         };
         let transmit = elapsed - self.latency;
         // If the batch was too slow, shrink to the size that fits the target, and at least by half. If it was fast,

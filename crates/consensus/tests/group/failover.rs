@@ -148,13 +148,15 @@ async fn leadership_is_handed_to_a_follower_that_responds() {
             absent.status().last_log == old_leader.status().last_log
         })
         .await;
-        match is_follower_isolated {
-            true => drop(cluster.inject(absent.node(), ISOLATE)),
-            false => absent.crash().await,
+        if is_follower_isolated {
+            cluster.inject(absent.node(), ISOLATE);
+        } else {
+            absent.crash().await
         }
-        match is_leader_removed {
-            true => old_leader.remove(old_leader.node()).await.unwrap(),
-            false => old_leader.shutdown().await,
+        if is_leader_removed {
+            old_leader.remove(old_leader.node()).await.unwrap()
+        } else {
+            old_leader.shutdown().await
         }
         wait_for_successor(&followers).await;
     }

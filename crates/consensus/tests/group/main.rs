@@ -170,9 +170,10 @@ impl Cluster {
         let links = Links::mutual_tls(&self.certs(), CLUSTER, &region(), node, World::real().clock)
             .unwrap();
         let links = links.with_domain_key(domain_key).with_faults(faults);
-        match self.is_multi_host {
-            true => Group::start_multi_host(config, World::real(), store, links).await,
-            false => Group::start(config, World::real(), store, links).await,
+        if self.is_multi_host {
+            Group::start_multi_host(config, World::real(), store, links).await
+        } else {
+            Group::start(config, World::real(), store, links).await
         }
     }
 

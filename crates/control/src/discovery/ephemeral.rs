@@ -23,9 +23,10 @@ pub struct AmbiguousCluster(String);
 
 /// Creates a temporary data directory. The private cluster of a test fixture must not be `discoverable`.
 pub fn create(discoverable: bool) -> io::Result<TempDir> {
-    match discoverable {
-        true => TempDir::with_prefix(PREFIX),
-        false => TempDir::new(),
+    if discoverable {
+        TempDir::with_prefix(PREFIX)
+    } else {
+        TempDir::new()
     }
 }
 

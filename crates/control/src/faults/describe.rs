@@ -31,9 +31,10 @@ pub(super) fn parts(parts: impl Iterator<Item = (String, String)>, nodes: &[Stri
             let region = holder.split('/').next().unwrap_or(holder);
             let is_in_region = |node: &&String| node.split('/').next() == Some(region);
             let in_region = Vec::from_iter(nodes.iter().filter(is_in_region));
-            match in_region.len() > 1 && in_region.iter().all(|node| holders.contains(node)) {
-                true => region,
-                false => holder.as_str(),
+            if in_region.len() > 1 && in_region.iter().all(|node| holders.contains(node)) {
+                region
+            } else {
+                holder.as_str()
             }
         }));
         names.dedup();
@@ -70,9 +71,10 @@ pub(super) fn node_effects(effects: &Effects) -> String {
         .filter(|(count, _)| *count > 0)
         .map(|(count, label)| format!("{count} {label}"))
         .collect();
-    match counters.is_empty() {
-        true => "no effect yet".to_owned(),
-        false => counters.join(", "),
+    if counters.is_empty() {
+        "no effect yet".to_owned()
+    } else {
+        counters.join(", ")
     }
 }
 
@@ -133,9 +135,10 @@ pub(super) fn api_fault(active: &ActiveApiFault) -> String {
         ApiFaultEffect::Reset => "a connection reset".to_owned(),
         ApiFaultEffect::Truncate => "a truncated response".to_owned(),
     };
-    text += match fault.operations.is_empty() {
-        true => " for all operations",
-        false => " for ",
+    text += if fault.operations.is_empty() {
+        " for all operations"
+    } else {
+        " for "
     };
     text += &fault.operations.join(", ");
     for (prefix, filter) in [

@@ -51,9 +51,10 @@ impl MockStores {
     pub(super) fn find(world: &World, cluster: &RunningCluster) -> Result<Self, FaultError> {
         // Nodes that were started individually with `keyrum node` do not run the mocks, even if an earlier `cluster up`
         // left the mocks' files.
-        let found = match cluster.is_standalone() {
-            true => None,
-            false => MockKeyStores::find(world, cluster.directory())?,
+        let found = if cluster.is_standalone() {
+            None
+        } else {
+            MockKeyStores::find(world, cluster.directory())?
         };
         // `MockKeyStores::find` returns the mocks in this order.
         let mocks = [MockStore::Proxy, MockStore::Hsm].into_iter();
@@ -89,13 +90,14 @@ impl MockStores {
                 affected.push(*store);
             }
         }
-        match affected.is_empty() {
-            true => Err(FaultError::Invalid(
+        if affected.is_empty() {
+            Err(FaultError::Invalid(
                 "this fault does not apply to the selected key store: only the mock HSM can lock out its crypto \
                  user, and only the mock XKS proxy can rotate keys"
                     .to_owned(),
-            )),
-            false => Ok(affected),
+            ))
+        } else {
+            Ok(affected)
         }
     }
 

@@ -320,9 +320,10 @@ pub async fn heal(
         let active = list(injector).await?.faults;
         let numbers: BTreeSet<_> = active.iter().map(|fault| fault.number).collect();
         let numbers: Vec<_> = numbers.iter().map(u64::to_string).collect();
-        let active_faults = match numbers.is_empty() {
-            true => "no fault is active".to_owned(),
-            false => format!("the active faults are {}", numbers.join(", ")),
+        let active_faults = if numbers.is_empty() {
+            "no fault is active".to_owned()
+        } else {
+            format!("the active faults are {}", numbers.join(", "))
         };
         let active_faults = [vec![active_faults], unreachable].concat().join("; ");
         return Err(FaultError::NoSuchFault {

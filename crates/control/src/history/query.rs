@@ -154,9 +154,10 @@ impl HistoryQuery {
             let _ = write!(url, "&{name}=");
             // Percent-encode the value.
             for byte in value.bytes() {
-                let _ = match byte.is_ascii_alphanumeric() || byte == b'-' {
-                    true => write!(url, "{}", char::from(byte)),
-                    false => write!(url, "%{byte:02X}"),
+                let _ = if byte.is_ascii_alphanumeric() || byte == b'-' {
+                    write!(url, "{}", char::from(byte))
+                } else {
+                    write!(url, "%{byte:02X}")
                 };
             }
         }
@@ -380,10 +381,13 @@ impl fmt::Display for TimeBound {
 /// Parses a key ID or a key ARN.
 pub fn parse_key(text: &str) -> Result<KeyId, String> {
     let id = text.split_once(":key/").map_or(text, |(_, id)| id);
-    id.parse().map_err(|_| match text.contains("alias/") {
-        true => "this is an alias; use the alias filter, or the ID of the key that it points to"
-            .to_owned(),
-        false => "expected a key ID or a key ARN".to_owned(),
+    id.parse().map_err(|_| {
+        if text.contains("alias/") {
+            "this is an alias; use the alias filter, or the ID of the key that it points to"
+                .to_owned()
+        } else {
+            "expected a key ID or a key ARN".to_owned()
+        }
     })
 }
 
@@ -403,13 +407,14 @@ pub fn parse_principal(text: &str) -> Result<String, String> {
         .and_then(|rest| rest.splitn(4, ':').nth(3))
         .unwrap_or(text);
     let (account, resource) = name.split_once(':').unwrap_or((name, "root"));
-    match account.parse::<AccountId>().is_ok() && (resource == "root" || resource.contains('/')) {
-        true => Ok(text.to_owned()),
-        false => Err(
+    if account.parse::<AccountId>().is_ok() && (resource == "root" || resource.contains('/')) {
+        Ok(text.to_owned())
+    } else {
+        Err(
             "expected an ARN, an account (111122223333), a user (111122223333:user/ada) or a role \
                       (111122223333:role/ops)"
                 .to_owned(),
-        ),
+        )
     }
 }
 

@@ -140,9 +140,10 @@ impl RegionNodes {
                 .map_or(0, |history| history.through)
         };
         let first = &self.sources[0];
-        match first.status.leads_quorum() {
-            true => applied(first),
-            false => self.sources.iter().map(applied).max().unwrap_or(0),
+        if first.status.leads_quorum() {
+            applied(first)
+        } else {
+            self.sources.iter().map(applied).max().unwrap_or(0)
         }
     }
 
@@ -204,9 +205,10 @@ impl RegionNodes {
             };
             // Find the next log index to search, skipping the indexes that no node has.
             let available = self.available().within(from, through);
-            let next = match request.newest_first {
-                true => available.last().map(|(_, last)| last),
-                false => available.first().map(|(first, _)| first),
+            let next = if request.newest_first {
+                available.last().map(|(_, last)| last)
+            } else {
+                available.first().map(|(first, _)| first)
             };
             let Some(next) = next else {
                 return Ok(result);

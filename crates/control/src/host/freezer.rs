@@ -55,9 +55,10 @@ impl Freezer {
         }
         drop(waiting);
         // Check again, because the node may have been unfrozen before the waker was registered.
-        match self.is_frozen.load(Ordering::SeqCst) {
-            true => Poll::Pending,
-            false => Poll::Ready(()),
+        if self.is_frozen.load(Ordering::SeqCst) {
+            Poll::Pending
+        } else {
+            Poll::Ready(())
         }
     }
 

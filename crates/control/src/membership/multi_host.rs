@@ -88,9 +88,10 @@ fn next_steps(data_dir: &DataDir, node: &NodeName) -> String {
     let record = data_dir
         .node(node)
         .expect("the caller has registered the node");
-    let signing_host = match certs::can_sign(&data_dir.certs()) {
-        true => "on this machine",
-        false => "on the machine where the cluster was created",
+    let signing_host = if certs::can_sign(&data_dir.certs()) {
+        "on this machine"
+    } else {
+        "on the machine where the cluster was created"
     };
     format!(
         "{node} is registered at {} but is not running yet. To finish adding it:\n\

@@ -100,13 +100,14 @@ pub async fn add_region(
     };
     let admission_warning = super::describe_admission(region, admins, ADMISSION_WAIT).await;
     let node_count = nodes.len();
-    let awareness = match unaware.is_empty() {
-        true => "every node of the other Regions knows about the new Region".to_owned(),
-        false => format!(
+    let awareness = if unaware.is_empty() {
+        "every node of the other Regions knows about the new Region".to_owned()
+    } else {
+        format!(
             "these nodes of other Regions do not respond, and will learn about the new Region when they are \
              reachable: {}",
             unaware.join(", ")
-        ),
+        )
     };
     Ok(format!(
         "{region} has joined with {node_count} nodes; {awareness}{clock_warning}{admission_warning}"
@@ -126,9 +127,10 @@ fn next_steps(data_dir: &DataDir, region: &Region, missing: &[NodeName]) -> Stri
         .last()
         .expect("`missing` was checked to be non-empty");
     let root = data_dir.root().display();
-    let signing_host = match certs::can_sign(&data_dir.certs()) {
-        true => "on this machine",
-        false => "on the machine where the cluster was created",
+    let signing_host = if certs::can_sign(&data_dir.certs()) {
+        "on this machine"
+    } else {
+        "on the machine where the cluster was created"
     };
     let start = local_node.map_or_else(String::new, |node| {
         format!(

@@ -29,9 +29,10 @@ async fn respond(node: NodeId, removals: Removals, request: Request<Incoming>) -
         }
         return json!({});
     }
-    let (leader, term) = match node == 1 || lock(&removals).is_empty() {
-        true => (1, 1),
-        false => (3, 2),
+    let (leader, term) = if node == 1 || lock(&removals).is_empty() {
+        (1, 1)
+    } else {
+        (3, 2)
     };
     let role = if node == leader { "leader" } else { "follower" };
     json!(NodeStatus {

@@ -55,14 +55,15 @@ pub async fn read(
         files: data_dir.shared_files()?,
         states: BTreeMap::new(),
     };
-    let record_gap_or_fail = |image: &mut ClusterImage, problem: String| match may_be_partial {
-        true => {
+    let record_gap_or_fail = |image: &mut ClusterImage, problem: String| {
+        if may_be_partial {
             image.add_gap(&problem);
             Ok(())
+        } else {
+            Err(format!(
+                "{problem}. To back up what remains, pass --partial"
+            ))
         }
-        false => Err(format!(
-            "{problem}. To back up what remains, pass --partial"
-        )),
     };
     // Find the leaders, and pin their states. For a partial backup, a Region without a leader is read further below.
     let mut leaders_by_region = BTreeMap::new();

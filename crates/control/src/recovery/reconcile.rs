@@ -309,9 +309,10 @@ impl Reconciler {
             }
             Ok::<_, Failure>(())
         };
-        match self.is_quiet {
-            true => all.await?,
-            false => progress.report_during(all).await?,
+        if self.is_quiet {
+            all.await?
+        } else {
+            progress.report_during(all).await?
         }
         outcome.repaired = &outcome.repaired - &outcome.unfinished;
         Ok(outcome)

@@ -101,9 +101,10 @@ impl Drop for PausedNodes {
 /// Returns the command that starts the cluster in a data directory on one host. `keyrum dev` has no topology file.
 pub fn start_command(directory: &Path, has_topology: bool) -> String {
     let to = directory.display();
-    match has_topology {
-        true => format!("`keyrum cluster up --config {to}/topology.toml --data {to}`"),
-        false => format!("`keyrum dev --data {to}`, plus the flags that the original cluster uses"),
+    if has_topology {
+        format!("`keyrum cluster up --config {to}/topology.toml --data {to}`")
+    } else {
+        format!("`keyrum dev --data {to}`, plus the flags that the original cluster uses")
     }
 }
 

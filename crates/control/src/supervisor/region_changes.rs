@@ -73,12 +73,13 @@ impl Supervisor {
                 .collect()
         };
         let admission_warning = describe_admission(&region, admins, Duration::ZERO).await;
-        let awareness = match unnotified.is_empty() {
-            true => "every node of the other Regions knows about the new Region".to_owned(),
-            false => format!(
+        let awareness = if unnotified.is_empty() {
+            "every node of the other Regions knows about the new Region".to_owned()
+        } else {
+            format!(
                 "these nodes of other Regions will learn about the new Region when they are reachable: {}",
                 unnotified.join(", ")
-            ),
+            )
         };
         Ok(format!(
             "{region} has joined with {members}; {awareness}{admission_warning}"
@@ -108,16 +109,15 @@ impl Supervisor {
         new_nodes: usize,
         existing_nodes: usize,
     ) -> Result<(), SupervisorError> {
-        let needed = match self.host.is_in_process() {
+        let needed = if self.host.is_in_process() {
             // These are estimates. This process holds both ends of every connection.
-            true => {
-                let files_and_listeners = 8;
-                let for_peers = 4 * (new_nodes + 2 * existing_nodes);
-                let for_other_regions = 6 * self.data_dir().record().regions.len();
-                new_nodes * (files_and_listeners + for_peers) + for_other_regions
-            }
+            let files_and_listeners = 8;
+            let for_peers = 4 * (new_nodes + 2 * existing_nodes);
+            let for_other_regions = 6 * self.data_dir().record().regions.len();
+            new_nodes * (files_and_listeners + for_peers) + for_other_regions
+        } else {
             // The supervisor has only a node's pipes, and the endpoint's connections to it: about 6 descriptors.
-            false => new_nodes * 6,
+            new_nodes * 6
         };
         descriptors::check_available(needed).map_err(SupervisorError::TooFewDescriptors)
     }

@@ -280,9 +280,10 @@ impl Supervisor {
                 return;
             }
             let was_paused = slot.state == ProcessState::Paused;
-            let undone = match was_paused {
-                true => slot.resume(),
-                false => slot.restart().await,
+            let undone = if was_paused {
+                slot.resume()
+            } else {
+                slot.restart().await
             };
             let node = slot.name.clone();
             drop(slot);

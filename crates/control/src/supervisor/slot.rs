@@ -148,12 +148,13 @@ impl NodeSlot {
 
     fn check_up(&mut self) -> Result<(), SupervisorError> {
         self.poll_exit();
-        match self.state.is_up() {
-            true => Ok(()),
-            false => Err(SupervisorError::NodeDown {
+        if self.state.is_up() {
+            Ok(())
+        } else {
+            Err(SupervisorError::NodeDown {
                 node: self.name.clone(),
                 condition: self.state.clone(),
-            }),
+            })
         }
     }
 

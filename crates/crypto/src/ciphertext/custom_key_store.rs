@@ -104,9 +104,10 @@ impl TwoLayerBlobBuilder {
 /// Builds the outer layer's additional authenticated data, and hashes it if it is too long for a proxy.
 fn additional_data(header: &[u8], name: &[u8], context: &EncryptionContext) -> Vec<u8> {
     let data = associated_data(&[header, name].concat(), context);
-    match data.len() > ADDITIONAL_DATA_MAX {
-        true => digest(&SHA256, &data).as_ref().to_vec(),
-        false => data,
+    if data.len() > ADDITIONAL_DATA_MAX {
+        digest(&SHA256, &data).as_ref().to_vec()
+    } else {
+        data
     }
 }
 

@@ -140,9 +140,10 @@ impl Archive {
                 .by_ref()
                 .take(length.into())
                 .read_to_end(&mut bytes)?;
-            match bytes.len() == length as usize {
-                true => Ok(bytes),
-                false => Err(corrupt("it is truncated or damaged")),
+            if bytes.len() == length as usize {
+                Ok(bytes)
+            } else {
+                Err(corrupt("it is truncated or damaged"))
             }
         };
         // Read frames up to the end marker, and hash everything for the checksum that follows it.
@@ -159,9 +160,10 @@ impl Archive {
             checksum.update(&frame);
             frames.push(frame);
         }
-        match read_exact(SHA256_OUTPUT_LEN as u32)? == checksum.finish().as_ref() {
-            true => Ok(Self { lock, frames }),
-            false => Err(corrupt("it is damaged: its checksum does not match")),
+        if read_exact(SHA256_OUTPUT_LEN as u32)? == checksum.finish().as_ref() {
+            Ok(Self { lock, frames })
+        } else {
+            Err(corrupt("it is damaged: its checksum does not match"))
         }
     }
 

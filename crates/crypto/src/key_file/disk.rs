@@ -294,9 +294,10 @@ fn publish(draft: &Path, path: &Path) -> io::Result<()> {
         Err(error) if is_hard_link_unsupported(&error) => {
             // Without hard links, the file lock excludes other processes that are creating the file.
             let _lock = lock(path)?;
-            match path.try_exists()? {
-                true => Err(ErrorKind::AlreadyExists.into()),
-                false => fs::rename(draft, path),
+            if path.try_exists()? {
+                Err(ErrorKind::AlreadyExists.into())
+            } else {
+                fs::rename(draft, path)
             }
         }
         linked => linked,

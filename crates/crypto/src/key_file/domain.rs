@@ -60,9 +60,10 @@ impl DomainKeyContents {
             versions,
         } = listed_fingerprints(bytes)?;
         let marker = marker.and_then(|marker| parse_marker(&String::from_utf8_lossy(marker)));
-        match marker.is_some_and(|marker| marker.domain_key_fingerprint != fingerprint) {
-            true => Err("the file contains a different domain key than the Region uses"),
-            false => Ok(Self { versions, keyring }),
+        if marker.is_some_and(|marker| marker.domain_key_fingerprint != fingerprint) {
+            Err("the file contains a different domain key than the Region uses")
+        } else {
+            Ok(Self { versions, keyring })
         }
     }
 }
@@ -275,11 +276,12 @@ impl DomainKeyFile {
 
     /// Fails unless `fingerprint` identifies the domain key that this handle was opened with.
     pub(super) fn check_fingerprint(&self, fingerprint: Fingerprint) -> Result<(), KeyFileError> {
-        match fingerprint == self.fingerprint {
-            true => Ok(()),
-            false => Err(KeyFileError::DifferentDomainKey {
+        if fingerprint == self.fingerprint {
+            Ok(())
+        } else {
+            Err(KeyFileError::DifferentDomainKey {
                 path: self.location.path.clone(),
-            }),
+            })
         }
     }
 

@@ -201,9 +201,10 @@ impl<'t> BodyParser<'t> {
         let version = version.ok_or(corrupt)?;
         let secret = self.decode_secret(&format!("{VERSION} {head}"), encoded);
         let secret = DomainSecret::from_bytes(secret.ok_or(CORRUPT_KEY)?);
-        match fingerprint.parse() == Ok(secret.fingerprint()) {
-            true => Ok((version, secret)),
-            false => Err(KEY_MISMATCH),
+        if fingerprint.parse() == Ok(secret.fingerprint()) {
+            Ok((version, secret))
+        } else {
+            Err(KEY_MISMATCH)
         }
     }
 
@@ -270,9 +271,10 @@ impl KeyFileContents {
         let secret = field(lines.next(), "key").ok_or(MISSING_KEY)?;
         let secret = decode_base64(secret).ok_or(CORRUPT_KEY)?;
         let contents = Self::with_first_version(DomainSecret::from_bytes(secret));
-        match contents.fingerprint == fingerprint {
-            true => Ok(contents),
-            false => Err(KEY_MISMATCH),
+        if contents.fingerprint == fingerprint {
+            Ok(contents)
+        } else {
+            Err(KEY_MISMATCH)
         }
     }
 
@@ -478,9 +480,10 @@ pub(super) fn verify_checksum(text: &str) -> Result<&str, &'static str> {
     let at = body.rfind('\n').ok_or(truncated)? + 1;
     let (lines, last) = body.split_at(at);
     let checksum = field(Some(last), "check").ok_or(truncated)?;
-    match checksum == checksum_hex(lines.as_bytes()) {
-        true => Ok(lines),
-        false => Err("the file is corrupt: its checksum does not match"),
+    if checksum == checksum_hex(lines.as_bytes()) {
+        Ok(lines)
+    } else {
+        Err("the file is corrupt: its checksum does not match")
     }
 }
 

@@ -133,9 +133,10 @@ impl Share {
             of: count(of)?,
             secret: unhex(secret).ok_or(mistyped)?,
         };
-        match share.checksum() == checksum {
-            true => Ok(share),
-            false => Err(mistyped),
+        if share.checksum() == checksum {
+            Ok(share)
+        } else {
+            Err(mistyped)
         }
     }
 }

@@ -395,9 +395,10 @@ fn an_interrupted_update_leaves_a_complete_file() {
                 old_contents,
                 &mut || {
                     steps += 1;
-                    match steps > crash_step {
-                        true => Err(io::Error::other("simulated power failure")),
-                        false => Ok(()),
+                    if steps > crash_step {
+                        Err(io::Error::other("simulated power failure"))
+                    } else {
+                        Ok(())
                     }
                 },
             );

@@ -157,9 +157,10 @@ impl Unlock {
                 LineKind::Passphrase => unlock.passphrase = Some(Zeroizing::new(text.to_owned())),
             }
         }
-        match unlock.is_empty() {
-            true => Err(InvalidUnlock::Empty),
-            false => Ok(unlock),
+        if unlock.is_empty() {
+            Err(InvalidUnlock::Empty)
+        } else {
+            Ok(unlock)
         }
     }
 

@@ -354,8 +354,9 @@ fn suggestion<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
         .collect();
     known.sort_unstable();
     known.dedup();
-    match known.is_empty() {
-        true => "; the AWS KMS API Reference lists them".to_owned(),
-        false => format!("; did you mean {}?", known.join(" or ")),
+    if known.is_empty() {
+        "; the AWS KMS API Reference lists them".to_owned()
+    } else {
+        format!("; did you mean {}?", known.join(" or "))
     }
 }

@@ -71,9 +71,10 @@ async fn execute_with_faults(
 ) -> Response<Full<Bytes>> {
     let mut timer = RequestTimer::kms(operation);
     timer.set_region(region);
-    let names = match faults.needs_names(operation.name, region) {
-        true => names.await,
-        false => KeyAndCallerNames::default(),
+    let names = if faults.needs_names(operation.name, region) {
+        names.await
+    } else {
+        KeyAndCallerNames::default()
     };
     // A fault that withholds the response is logged at once, because the client may disconnect while it waits.
     let on_silence = |fault| on_failure(fault, &ApiError::server("NoResponse", ""));

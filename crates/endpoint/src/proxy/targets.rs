@@ -94,9 +94,10 @@ impl RegionNodes {
             leaders().filter(|other| other == majority_leader).count() * 2 > self.nodes.len()
         };
         let avoids_suspect_nodes = is_write && !fixed_order;
-        let majority_leader = match avoids_suspect_nodes {
-            true => leaders().find(has_majority),
-            false => None,
+        let majority_leader = if avoids_suspect_nodes {
+            leaders().find(has_majority)
+        } else {
+            None
         };
         let is_avoided = |node: &Node| {
             avoids_suspect_nodes && node.is_slow()

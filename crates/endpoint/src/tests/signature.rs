@@ -295,9 +295,10 @@ async fn signatures_survive_the_proxy() {
         // Send the request directly to the node, and then through the proxy.
         for url in &fixture.urls {
             let addr = url.strip_prefix("http://").unwrap();
-            let mut client = match http2 {
-                true => Client::http2(&world, addr).await,
-                false => Client::http1(&world, addr).await,
+            let mut client = if http2 {
+                Client::http2(&world, addr).await
+            } else {
+                Client::http1(&world, addr).await
             };
             let authority = "http://kms.us-east-1.amazonaws.com";
             let target = format!("{}/?{}", if http2 { authority } else { "" }, signer.query);

@@ -105,11 +105,12 @@ fn finding_section(finding: &Finding) -> String {
 
 /// Returns lines as a `<pre>` element, or an empty string if there are none.
 fn preformatted(lines: &[String]) -> String {
-    match lines.is_empty() {
-        true => String::new(),
-        false => format!(
+    if lines.is_empty() {
+        String::new()
+    } else {
+        format!(
             "<pre class=\"printed\" tabindex=\"0\">{}</pre>\n",
             Html(&lines.join("\n"))
-        ),
+        )
     }
 }

@@ -121,9 +121,12 @@ impl CommandLine {
         let is_setting = |arg: &&Arg| !matches!(arg.get_id().as_str(), "help" | "version");
         let mut args = dev.get_arguments().filter(is_setting);
         let Some(arg) = args.find(|arg| long_names(arg).contains(&&*flag)) else {
-            let matches_name = |entry: &&str| match entry.ends_with('_') {
-                true => name.starts_with(*entry),
-                false => name == *entry,
+            let matches_name = |entry: &&str| {
+                if entry.ends_with('_') {
+                    name.starts_with(*entry)
+                } else {
+                    name == *entry
+                }
             };
             if !NON_FLAG_VARIABLES
                 .iter()

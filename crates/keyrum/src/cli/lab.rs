@@ -215,9 +215,12 @@ const MINUTES_MAX: f64 = 86_400.0;
 /// Returns the parser for a scenario's path. It prefixes `./` to a path that starts with a dash, so that a printed
 /// replay command does not pass the path as a flag.
 fn scenario_file_parser() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().map(|file| match file.to_string_lossy().starts_with('-') {
-        true => PathBuf::from(".").join(file),
-        false => file,
+    PathBufValueParser::new().map(|file| {
+        if file.to_string_lossy().starts_with('-') {
+            PathBuf::from(".").join(file)
+        } else {
+            file
+        }
     })
 }
 

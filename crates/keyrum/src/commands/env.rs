@@ -42,10 +42,11 @@ pub(crate) async fn run(args: Env) -> Result<ExitCode, Failure> {
         };
         values.insert(name.to_owned(), json!(value));
     }
-    match output::is_json() {
-        true => output::report("", &values.into())?,
+    if output::is_json() {
+        output::report("", &values.into())?
+    } else {
         // The shell must receive each value unchanged, so control characters are not escaped.
-        false => output::print_file(&script)?,
+        output::print_file(&script)?
     }
     Ok(ExitCode::SUCCESS)
 }

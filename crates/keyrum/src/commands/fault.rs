@@ -51,23 +51,26 @@ async fn inject(controller: &Controller, request: FaultRequest) -> Result<ExitCo
 /// Clears the fault with this number, or all faults.
 async fn heal(controller: &Controller, number: Option<u64>) -> Result<ExitCode, Failure> {
     let report = controller.heal(number).await?;
-    let text = match report.done.is_empty() && report.failed.is_empty() {
-        true => "there were no faults to clear\n".to_owned(),
-        false => report.done.iter().map(|line| format!("{line}\n")).collect(),
+    let text = if report.done.is_empty() && report.failed.is_empty() {
+        "there were no faults to clear\n".to_owned()
+    } else {
+        report.done.iter().map(|line| format!("{line}\n")).collect()
     };
     output::report(&text, &json!(report))?;
-    match report.failed.is_empty() {
-        true => Ok(ExitCode::SUCCESS),
-        false => Err(report.failed.join("\n").into()),
+    if report.failed.is_empty() {
+        Ok(ExitCode::SUCCESS)
+    } else {
+        Err(report.failed.join("\n").into())
     }
 }
 
 async fn status(controller: &Controller, watch: bool) -> Result<ExitCode, Failure> {
     let render = async || {
         let report = controller.faults().await?;
-        Ok(match output::is_json() {
-            true => format!("{:#}\n", to_json(&report)),
-            false => table(&report),
+        Ok(if output::is_json() {
+            format!("{:#}\n", to_json(&report))
+        } else {
+            table(&report)
         })
     };
     watch::show(watch, render).await?;

@@ -79,12 +79,13 @@ fn check_init_scripts(scripts: &Value) -> Result<(), String> {
     }
     let failed = scripts["failed"].as_array().into_iter().flatten();
     let failed: Vec<_> = failed.filter_map(Value::as_str).collect();
-    match failed.is_empty() || scripts["on_existing_data"] == true {
-        true => Ok(()),
-        false => Err(format!(
+    if failed.is_empty() || scripts["on_existing_data"] == true {
+        Ok(())
+    } else {
+        Err(format!(
             "init script failed: {}; see the cluster's log",
             failed.join(", ")
-        )),
+        ))
     }
 }
 

@@ -35,12 +35,11 @@ pub(crate) async fn unlock(selector: &cli::ClusterSelector) -> Result<ExitCode, 
 /// Unlocks the crypto user of one mock HSM, and returns a message with the result and the next steps.
 fn unlock_one(directory: &Path) -> io::Result<String> {
     let hsm = MockKeyStore::open(&World::real(), directory)?;
-    let mut report = String::from(match hsm.unlock_user()? {
-        true => {
-            "unlocked the crypto user of the mock HSM. If a key store is in the FAILED state, disconnect it and \
+    let mut report = String::from(if hsm.unlock_user()? {
+        "unlocked the crypto user of the mock HSM. If a key store is in the FAILED state, disconnect it and \
              connect it again."
-        }
-        false => "the mock HSM's crypto user is not locked.",
+    } else {
+        "the mock HSM's crypto user is not locked."
     });
     if !hsm.active_faults()?.is_empty() {
         report += " An injected fault is still active: clear it with `keyrum fault heal`.";

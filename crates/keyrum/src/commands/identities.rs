@@ -153,9 +153,12 @@ fn find_identity<'a>(all_identities: &'a IdentityList, name: &str) -> Option<Lis
 fn table(accounts: &[ListedAccount]) -> String {
     let mut text = String::new();
     let keys = |keys: &[ListedAccessKey]| {
-        let key = |key: &ListedAccessKey| match key.active {
-            true => format!("  {}", key.id),
-            false => format!("  {} (disabled)", key.id),
+        let key = |key: &ListedAccessKey| {
+            if key.active {
+                format!("  {}", key.id)
+            } else {
+                format!("  {} (disabled)", key.id)
+            }
         };
         keys.iter().map(key).collect::<String>()
     };
@@ -180,9 +183,10 @@ fn table(accounts: &[ListedAccount]) -> String {
             text += &format!("  {}  {}\n", role.principal.arn, role.principal.id);
         }
     }
-    match text.is_empty() {
-        true => "no accounts are declared\n".to_owned(),
-        false => text,
+    if text.is_empty() {
+        "no accounts are declared\n".to_owned()
+    } else {
+        text
     }
 }
 

@@ -82,9 +82,10 @@ pub(crate) async fn key_files(command: KeyFiles) -> Result<ExitCode, Failure> {
             // Update the data directory's list of nodes from the cluster's other hosts.
             selection::refreshed_data_dir(&args.cluster).await?;
             let files = select_key_files(&args.cluster, args.region, args.unlock_args).await?;
-            let source = match args.running {
-                true => BackupSource::RunningNode,
-                false => BackupSource::Files,
+            let source = if args.running {
+                BackupSource::RunningNode
+            } else {
+                BackupSource::Files
             };
             key_files::back_up(
                 files,

@@ -92,9 +92,10 @@ pub(crate) async fn run(selector: &cli::ClusterSelector) -> Result<ExitCode, Fai
     let json =
         json!({ "endpoint": endpoint, "data": data, "regions": regions, "faults": summaries });
     output::report(&text, &json)?;
-    Ok(match is_available {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
+    Ok(if is_available {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
     })
 }
 

@@ -122,11 +122,10 @@ fn set_faults(args: &XksFault) -> Result<ExitCode, Failure> {
         forgotten_keys: args.forget.clone(),
     };
     open_existing(&args.data)?.set_faults(&faults)?;
-    output::print(match faults == MockFaults::default() {
-        true => "cleared all faults of the mock XKS proxy\n",
-        false => {
-            "the faults are now active on the mock XKS proxy; run the command without fault flags to clear them\n"
-        }
+    output::print(if faults == MockFaults::default() {
+        "cleared all faults of the mock XKS proxy\n"
+    } else {
+        "the faults are now active on the mock XKS proxy; run the command without fault flags to clear them\n"
     })?;
     Ok(ExitCode::SUCCESS)
 }

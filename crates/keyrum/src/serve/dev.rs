@@ -204,9 +204,10 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
         .with_control(ControlServer::open(cluster))
         .with_console(console);
     // Each node enforces request quotas separately, so send all of a Region's requests to its leader.
-    let endpoint = Arc::new(match topology.request_quotas {
-        true => endpoint.with_leader_only_routing(),
-        false => endpoint,
+    let endpoint = Arc::new(if topology.request_quotas {
+        endpoint.with_leader_only_routing()
+    } else {
+        endpoint
     });
     // Open the endpoint's ports. Without --tls-cert, each port serves both HTTP and HTTPS, with a self-signed
     // certificate.
@@ -296,9 +297,10 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
 
 /// Prints to standard output, or to standard error if the user's command owns standard output.
 fn print_status(runs_command: bool, text: &str) {
-    match runs_command {
-        true => output::print_stderr(text.trim_end()),
-        false => output::print_best_effort(text),
+    if runs_command {
+        output::print_stderr(text.trim_end())
+    } else {
+        output::print_best_effort(text)
     }
 }
 
@@ -360,9 +362,10 @@ impl Session<'_> {
     /// Starts the cluster, and waits for an interrupt or for the command to exit.
     async fn run(&self, listeners: Listeners, signals: &mut Signals) -> Result<ExitCode, Failure> {
         let mut stdin_closed = pin!(async {
-            match self.until_stdin_closes {
-                true => wait_for_stdin_close().await,
-                false => std::future::pending().await,
+            if self.until_stdin_closes {
+                wait_for_stdin_close().await
+            } else {
+                std::future::pending().await
             }
         });
         // If the command never runs, do not report success.

@@ -54,11 +54,12 @@ pub(crate) fn optional_tls(world: &World, certs: &Path) -> Option<Tls> {
 /// Fails if the `--forward` URL points at this endpoint itself.
 pub(crate) fn check_upstream(url: &UpstreamUrl, ports: &[u16]) -> Result<(), String> {
     let is_local = ["localhost", "127.0.0.1", "0.0.0.0", "[::1]"].contains(&url.host.as_str());
-    match is_local && ports.contains(&url.port) {
-        true => Err(format!(
+    if is_local && ports.contains(&url.port) {
+        Err(format!(
             "--forward {url} is Keyrum's own endpoint; pass the URL of the emulator that serves the other services"
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -46,9 +46,10 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
         tasks,
         ..World::real()
     };
-    let supervisor_keys = match args.supervised {
-        true => Some(unlock::read_supervisor_keys()?),
-        false => None,
+    let supervisor_keys = if args.supervised {
+        Some(unlock::read_supervisor_keys()?)
+    } else {
+        None
     };
     // Find the node in the data directory.
     let mut topology = Topology::load(&args.config)?;
@@ -61,10 +62,11 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
         None => only_node(&DataDir::read(&data)?, &args.region)?,
     };
     let data_dir = DataDir::read_for_node(&data, &name)?;
-    let data_dir = match args.supervised {
+    let data_dir = if args.supervised {
         // The supervisor has already applied the topology to the data directory, and holds the directory's lock.
-        true => data_dir,
-        false => data_dir.update_addresses(&topology)?,
+        data_dir
+    } else {
+        data_dir.update_addresses(&topology)?
     };
     let own_address = data_dir.node(&name).map(|record| record.address);
     if let (true, Some(Address::Ip(IpAddr::V4(own_ip)))) = (args.supervised, own_address)

@@ -65,9 +65,10 @@ pub fn html(experiment: &Experiment) -> String {
         ("title", Html(title).to_string()),
         (
             "kind",
-            match experiment.simulated {
-                true => "simulated run",
-                false => "run on real processes",
+            if experiment.simulated {
+                "simulated run"
+            } else {
+                "run on real processes"
             }
             .to_owned(),
         ),

@@ -255,9 +255,10 @@ pub(super) fn violations(experiment: &Experiment) -> String {
     if html.is_empty() {
         return html;
     }
-    let heading = match all_expected {
-        true => "Expected violations",
-        false => "Violations",
+    let heading = if all_expected {
+        "Expected violations"
+    } else {
+        "Violations"
     };
     format!("<section id=\"violations\"><h2>{heading}</h2>\n{html}</section>\n")
 }

@@ -102,9 +102,10 @@ impl TimeScale {
         let is_stretched = gaps.iter().any(|gap| gap / total * 100.0 < GAP_PERCENT_MIN);
         // The order of events is what proves a violation, so use a logarithmic scale if a short gap would vanish next
         // to a long one.
-        let shares: Vec<f64> = match is_stretched {
-            true => gaps.iter().map(|gap| 1.0 + (1.0 + gap).log10()).collect(),
-            false => gaps,
+        let shares: Vec<f64> = if is_stretched {
+            gaps.iter().map(|gap| 1.0 + (1.0 + gap).log10()).collect()
+        } else {
+            gaps
         };
         let total: f64 = shares.iter().sum::<f64>().max(1.0);
         // The marks span 2% to 92% of the width, which leaves a margin on both sides.
@@ -196,9 +197,10 @@ fn draw(
         }
         html.push_str("</ol></section>\n");
     }
-    let note = match scale.is_stretched {
-        true => "The order of calls is exact, but the time axis is stretched around busy periods.",
-        false => "The time axis is to scale.",
+    let note = if scale.is_stretched {
+        "The order of calls is exact, but the time axis is stretched around busy periods."
+    } else {
+        "The time axis is to scale."
     };
     let _ = writeln!(
         html,
@@ -262,12 +264,13 @@ fn call_row(
     is_offender: bool,
 ) {
     // Write the heading: the call's number, operation and outcome.
-    let (row, mark) = match is_offender {
-        true => (
+    let (row, mark) = if is_offender {
+        (
             " class=\"offender\"",
             " <strong class=\"offends\">offending call</strong>",
-        ),
-        false => ("", ""),
+        )
+    } else {
+        ("", "")
     };
     let (class, outcome_label) = outcome_style(&call.outcome);
     let location = match call.node {

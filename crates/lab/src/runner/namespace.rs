@@ -137,9 +137,10 @@ fn current_namespace() -> io::Result<OsString> {
 fn choose_unshare_flags(programs: &Programs) -> Result<&'static [&'static str], NamespaceError> {
     const AS_ROOT: &[&str] = &["--net"];
     const WITH_USER_NAMESPACE: &[&str] = &["--user", "--map-root-user", "--net"];
-    let flag_sets = match rustix::process::geteuid().is_root() {
-        true => &[AS_ROOT, WITH_USER_NAMESPACE][..],
-        false => &[WITH_USER_NAMESPACE],
+    let flag_sets = if rustix::process::geteuid().is_root() {
+        &[AS_ROOT, WITH_USER_NAMESPACE][..]
+    } else {
+        &[WITH_USER_NAMESPACE]
     };
     let mut cause = String::new();
     for flags in flag_sets {
@@ -167,9 +168,10 @@ pub(super) fn run_command(command: &mut Command) -> Result<(), String> {
     }
     let stderr = String::from_utf8_lossy(&output.stderr);
     let stderr = stderr.trim().replace('\n', ", ");
-    Err(match stderr.is_empty() {
-        true => output.status.to_string(),
-        false => stderr,
+    Err(if stderr.is_empty() {
+        output.status.to_string()
+    } else {
+        stderr
     })
 }
 

@@ -148,12 +148,11 @@ async fn run_nft(mut nft: Command, script: &str) -> Result<String, Failure> {
         stdin.write_all(script.as_bytes()).await?;
     }
     let output = child.wait_with_output().await?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => {
-            let stderr = String::from_utf8_lossy(&output.stderr);
-            Err(format!("cannot drop packets because nft failed: {}", stderr.trim()).into())
-        }
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    } else {
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        Err(format!("cannot drop packets because nft failed: {}", stderr.trim()).into())
     }
 }
 
@@ -252,12 +251,13 @@ fn rules(node: &NodeName, fault: &Fault, nodes: &NodeAddresses) -> Result<Vec<St
             );
         }
     };
-    let sampling = match share < 1.0 {
-        true => format!(
+    let sampling = if share < 1.0 {
+        format!(
             "numgen random mod {LOSS_DENOMINATOR} < {} ",
             (share * f64::from(LOSS_DENOMINATOR)) as u32
-        ),
-        false => String::new(),
+        )
+    } else {
+        String::new()
     };
     let outbound = format!("ip saddr {own} ip daddr {others} {sampling}counter drop");
     let inbound = format!("ip saddr {others} ip daddr {own} {sampling}counter drop");

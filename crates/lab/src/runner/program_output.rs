@@ -118,12 +118,11 @@ impl OutputCapture {
 fn echo(chunk: &[u8], is_stderr: bool) {
     // Ignore errors, because the reader of this process's output may be gone.
     // With `--json`, standard output carries only the verdict.
-    let _ = match is_stderr || keyrum_node::output::is_json() {
-        true => std::io::stderr().lock().write_all(chunk),
-        false => {
-            let mut out = std::io::stdout().lock();
-            out.write_all(chunk).and_then(|()| out.flush())
-        }
+    let _ = if is_stderr || keyrum_node::output::is_json() {
+        std::io::stderr().lock().write_all(chunk)
+    } else {
+        let mut out = std::io::stdout().lock();
+        out.write_all(chunk).and_then(|()| out.flush())
     };
 }
 

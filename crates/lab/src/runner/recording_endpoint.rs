@@ -226,10 +226,11 @@ impl Handler for RecordingEndpoint {
                 .get("x-keyrum-outcome")
                 .is_some_and(|outcome| outcome == "unknown");
             let value = serde_json::from_slice(&body).unwrap_or(Value::Null);
-            let outcome = match parts.headers.contains_key(FAULT_HEADER) && !is_outcome_unknown {
+            let outcome = if parts.headers.contains_key(FAULT_HEADER) && !is_outcome_unknown {
                 // An injected API error reveals nothing about the cluster's state.
-                true => Outcome::NotDone("an injected fault produced the response".to_owned()),
-                false => outcome_of(parts.status.as_u16(), is_outcome_unknown, value),
+                Outcome::NotDone("an injected fault produced the response".to_owned())
+            } else {
+                outcome_of(parts.status.as_u16(), is_outcome_unknown, value)
             };
             in_flight.outcome = Some(outcome);
             Response::from_parts(parts, Full::new(body))

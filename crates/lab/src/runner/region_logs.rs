@@ -89,9 +89,10 @@ fn parse_event(event: &Value, region: &str) -> Vec<LogEvent> {
     if let (Some(primary), Some(key)) = (primary, key)
         && key.starts_with("mrk-")
     {
-        steps.push(match primary {
-            true => LogEvent::Primary(key.to_owned()),
-            false => LogEvent::NotPrimary(key.to_owned()),
+        steps.push(if primary {
+            LogEvent::Primary(key.to_owned())
+        } else {
+            LogEvent::NotPrimary(key.to_owned())
         });
     }
     // `sent` has one line per outgoing message, which starts with the destination: `eu-west-1: record 1.3`.

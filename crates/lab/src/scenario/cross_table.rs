@@ -151,9 +151,10 @@ impl Scenario {
                 && other.when.is_none()
                 && other.at < fault.at
         };
-        match earlier_faults().any(removes_target) {
-            true => Err(format!("an earlier fault removes node {node} of {region}")),
-            false => Ok(()),
+        if earlier_faults().any(removes_target) {
+            Err(format!("an earlier fault removes node {node} of {region}"))
+        } else {
+            Ok(())
         }
     }
 }

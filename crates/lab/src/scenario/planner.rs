@@ -268,9 +268,10 @@ impl Planner {
         // The gap between two faults is uniform from 10% to 190% of the mean.
         let gap_ms =
             |rng: &mut SeededRng| (mean_ms.saturating_mul(rng.between(10, 190)) / 100).max(1);
-        let mut at_ms = match self.is_scripted {
-            true => rng.below(mean_ms.clamp(1, SCRIPT_FIRST_FAULT_MS)),
-            false => RANDOM_FROM_MS + gap_ms(rng),
+        let mut at_ms = if self.is_scripted {
+            rng.below(mean_ms.clamp(1, SCRIPT_FIRST_FAULT_MS))
+        } else {
+            RANDOM_FROM_MS + gap_ms(rng)
         };
         while at_ms < self.until_ms {
             let kind = rng.pick(kinds);

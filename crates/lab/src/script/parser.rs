@@ -214,11 +214,11 @@ impl Parser<'_> {
                 self.blocks.pop();
                 // Variables that a `repeat` block defines stay in scope, except for its counter. Each concurrent client
                 // has its own variables, so those of a `clients` block do not.
-                match is_repeat {
-                    true => self
-                        .scope
-                        .retain(|name, _| name != "i" || outer_scope.contains_key(name)),
-                    false => self.scope = outer_scope,
+                if is_repeat {
+                    self.scope
+                        .retain(|name, _| name != "i" || outer_scope.contains_key(name))
+                } else {
+                    self.scope = outer_scope
                 }
             }
             statements.push(statement);
@@ -338,11 +338,12 @@ impl Parser<'_> {
             .scope
             .insert(name.to_owned(), kind)
             .is_some_and(|old| old != kind && !self.blocks.is_empty());
-        match is_retyped || self.constants.contains_key(name) {
-            true => Err(format!(
+        if is_retyped || self.constants.contains_key(name) {
+            Err(format!(
                 "`{name}` already holds another kind of value; choose another name"
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

@@ -428,9 +428,10 @@ impl Template {
                 (false, _, value) => text += &value.to_string(),
             }
         }
-        match self.is_null {
-            true => Ok((Value::Null, None)),
-            false => Ok((text_to_json(&text, self.shape, now_s)?, Some(text))),
+        if self.is_null {
+            Ok((Value::Null, None))
+        } else {
+            Ok((text_to_json(&text, self.shape, now_s)?, Some(text)))
         }
     }
 }

@@ -259,10 +259,11 @@ impl RecordingClient {
             .headers()
             .get("x-keyrum-outcome")
             .is_some_and(|value| value == "unknown");
-        let body = match response.body().is_empty() {
-            true => Value::Null,
-            false => serde_json::from_slice(response.body())
-                .map_err(|error| Outcome::Unknown(error.to_string()))?,
+        let body = if response.body().is_empty() {
+            Value::Null
+        } else {
+            serde_json::from_slice(response.body())
+                .map_err(|error| Outcome::Unknown(error.to_string()))?
         };
         Ok(outcome_of(response.status().as_u16(), is_unknown, body))
     }

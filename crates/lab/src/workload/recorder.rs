@@ -280,9 +280,10 @@ impl Inner {
             Value::Object(members) => {
                 let member = |(name, value): (&String, &Value)| {
                     let hidden = FINGERPRINTED.binary_search(&name.as_str()).is_ok();
-                    let value = match hidden {
-                        true => self.fingerprints(value),
-                        false => self.without_secrets(value),
+                    let value = if hidden {
+                        self.fingerprints(value)
+                    } else {
+                        self.without_secrets(value)
                     };
                     (name.clone(), value)
                 };

@@ -63,12 +63,13 @@ pub(super) fn peers_world(world: &World, record: &NodeRecord) -> World {
 pub(super) fn check_address(node: &NodeName, record: &NodeRecord) -> Result<(), NodeError> {
     // Only the IP address matters here, so the port is a placeholder.
     let ip = record.listen_address(0).ip();
-    match ports::is_local_ip(ip) {
-        true => Ok(()),
-        false => Err(NodeError::AddressNotLocal {
+    if ports::is_local_ip(ip) {
+        Ok(())
+    } else {
+        Err(NodeError::AddressNotLocal {
             node: node.clone(),
             ip,
-        }),
+        })
     }
 }
 

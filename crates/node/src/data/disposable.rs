@@ -47,10 +47,11 @@ pub(super) fn is_disposable(root: &Path, path: &Path) -> bool {
 /// Returns whether this is a file that is still being written, or was left by a crash during the write.
 fn is_temporary(relative: &Path) -> bool {
     let name = relative.file_name().unwrap_or_default().to_string_lossy();
-    match relative.starts_with("key-stores") {
+    if relative.starts_with("key-stores") {
         // Users choose the names of a mock key store's keys, so a name that ends in `.tmp` may be a real key.
-        true => name.ends_with(keyrum_xks::TEMPORARY_SUFFIX),
-        false => name.ends_with(".tmp") || name.ends_with(".draft"),
+        name.ends_with(keyrum_xks::TEMPORARY_SUFFIX)
+    } else {
+        name.ends_with(".tmp") || name.ends_with(".draft")
     }
 }
 

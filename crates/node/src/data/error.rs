@@ -268,9 +268,10 @@ pub enum DataError {
 }
 
 fn describe_host_mode(is_multi_host: bool) -> &'static str {
-    match is_multi_host {
-        true => "on several hosts",
-        false => "on one host",
+    if is_multi_host {
+        "on several hosts"
+    } else {
+        "on one host"
     }
 }
 

@@ -182,9 +182,10 @@ impl DataDir {
             return Ok(self);
         }
         // Another node on this host may be starting.
-        let _lock = match self.record.is_multi_host() {
-            true => lock_within(&self.root, COMMAND_WAIT)?,
-            false => lock(&self.root)?,
+        let _lock = if self.record.is_multi_host() {
+            lock_within(&self.root, COMMAND_WAIT)?
+        } else {
+            lock(&self.root)?
         };
         if let Some(record) = read_record(&self.root)? {
             self.record = record;

@@ -60,12 +60,13 @@ pub(super) fn add_new_regions(
 /// Fails if the directory has data of a Region that `cluster.json` does not list. A new Region must not reuse that
 /// data.
 pub(super) fn check_no_data(root: &Path, region: &Region) -> Result<(), DataError> {
-    match region_has_data(root, region) {
-        true => Err(DataError::UnlistedRegionData {
+    if region_has_data(root, region) {
+        Err(DataError::UnlistedRegionData {
             region: region.clone(),
             dir: root.join(region.as_str()),
-        }),
-        false => Ok(()),
+        })
+    } else {
+        Ok(())
     }
 }
 
@@ -116,11 +117,12 @@ impl DataDir {
     }
 
     pub(super) fn check_not_removed(&self, name: &Region) -> Result<(), DataError> {
-        match self.record.removed_regions.contains(name) {
-            true => Err(DataError::RegionRemoved {
+        if self.record.removed_regions.contains(name) {
+            Err(DataError::RegionRemoved {
                 region: name.clone(),
-            }),
-            false => Ok(()),
+            })
+        } else {
+            Ok(())
         }
     }
 

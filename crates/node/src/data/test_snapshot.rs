@@ -152,9 +152,12 @@ impl DataDir {
 pub(super) fn files_below(root: &Path, directory: &Path) -> Vec<PathBuf> {
     let entries = directory_entries(directory).into_iter();
     let entries = entries.filter(|path| !disposable::is_disposable(root, path));
-    let files = entries.flat_map(|path| match path.is_dir() {
-        true => files_below(root, &path),
-        false => vec![path],
+    let files = entries.flat_map(|path| {
+        if path.is_dir() {
+            files_below(root, &path)
+        } else {
+            vec![path]
+        }
     });
     files.collect()
 }

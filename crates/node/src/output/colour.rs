@@ -23,9 +23,10 @@ pub fn is_enabled(stream: &impl IsTerminal) -> bool {
 
 /// Colours the verdicts in a text, if standard output uses colour. The text must already be escaped.
 pub fn highlight(text: &str) -> String {
-    match is_enabled(&io::stdout()) {
-        true => add_colours(text),
-        false => text.to_owned(),
+    if is_enabled(&io::stdout()) {
+        add_colours(text)
+    } else {
+        text.to_owned()
     }
 }
 

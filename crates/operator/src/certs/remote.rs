@@ -45,17 +45,11 @@ impl ClusterCerts {
                 .await;
         }
         let (region, validity) = (&node.region, self.validity(days));
-        Ok(
-            match certs::is_replacing_authority(&self.data_dir.certs()) {
-                true => rotation.renew_with_next_authority(
-                    region,
-                    node.id,
-                    validity,
-                    self.world.clock.now(),
-                )?,
-                false => rotation.renew(region, node.id, validity)?,
-            },
-        )
+        Ok(if certs::is_replacing_authority(&self.data_dir.certs()) {
+            rotation.renew_with_next_authority(region, node.id, validity, self.world.clock.now())?
+        } else {
+            rotation.renew(region, node.id, validity)?
+        })
     }
 
     /// Issues an operator certificate from the new CA for every host, including this one. A host's `keyrum` commands

@@ -104,9 +104,10 @@ pub async fn status(directory: &Path, json: bool) -> Result<String, Failure> {
                 .to_owned(),
         );
     }
-    Ok(match json {
-        true => format!("{}\n", serde_json::to_string_pretty(&report)?),
-        false => table(&report),
+    Ok(if json {
+        format!("{}\n", serde_json::to_string_pretty(&report)?)
+    } else {
+        table(&report)
     })
 }
 

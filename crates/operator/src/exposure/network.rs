@@ -21,9 +21,10 @@ pub fn describe(listeners: &[SocketAddr]) -> Option<String> {
         .iter()
         .filter(|addr| !addr.ip().to_canonical().is_loopback());
     let reachable: Vec<_> = reachable.map(SocketAddr::to_string).collect();
-    let scope = match listeners.iter().any(|addr| addr.ip().is_unspecified()) {
-        true => " (all network interfaces)",
-        false => "",
+    let scope = if listeners.iter().any(|addr| addr.ip().is_unspecified()) {
+        " (all network interfaces)"
+    } else {
+        ""
     };
     (!reachable.is_empty()).then(|| reachable.join(", ") + scope)
 }
@@ -58,9 +59,10 @@ impl Exposure {
             .into_iter()
             .filter_map(|(applies, text)| applies.then_some(text));
         let abilities = abilities.collect::<Vec<_>>().join("; ");
-        let advice = match accepts_any_key {
-            true => "Restrict access to the port, or use --bind 127.0.0.1",
-            false => "API requests need the signature of a declared identity",
+        let advice = if accepts_any_key {
+            "Restrict access to the port, or use --bind 127.0.0.1"
+        } else {
+            "API requests need the signature of a declared identity"
         };
         Some(format!(
             "keyrum: warning: listening on {addresses}. Anyone who reaches it over the network may {abilities}. {advice}"

@@ -215,13 +215,14 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
         .node(node)
         .expect("`has_data` confirmed that the data directory records the node");
     let other_regions: BTreeSet<_> = data_dir.remote_regions(&node.region).into_keys().collect();
-    let reconcile_hint = match other_regions.is_empty() {
-        true => String::new(),
-        false => format!(
+    let reconcile_hint = if other_regions.is_empty() {
+        String::new()
+    } else {
+        format!(
             "Once the node runs, run `keyrum cluster reconcile {}`. Until then, the Region may lack key material and \
              accept revoked credentials.\n",
             node.region
-        ),
+        )
     };
     force_single_member(&store, node.id, &record.peer_address(), other_regions)?;
     drop(store);

@@ -86,18 +86,17 @@ pub async fn reconcile(
     }
     // Merge the identities before messages flow again. Otherwise the home Region's messages would overwrite the
     // revocations that it has lost.
-    let home = match Feature::IdentityMerge.applies_at(lowest_feature_level) {
-        true => merge_identities(&reconciler, &cluster_regions[0])
+    let home = if Feature::IdentityMerge.applies_at(lowest_feature_level) {
+        merge_identities(&reconciler, &cluster_regions[0])
             .await
-            .map_err(|cause| format!("{cause}. {RERUN_HINT}"))?,
-        false => {
-            output::print_stderr(&format!(
-                "keyrum: a Region is below feature level {}, so identities are not merged, and revoked access \
+            .map_err(|cause| format!("{cause}. {RERUN_HINT}"))?
+    } else {
+        output::print_stderr(&format!(
+            "keyrum: a Region is below feature level {}, so identities are not merged, and revoked access \
                  may work again; upgrade or remove its older nodes, run this command again, and review `keyrum identity list`",
-                Feature::IdentityMerge.level()
-            ));
-            None
-        }
+            Feature::IdentityMerge.level()
+        ));
+        None
     };
     let others = reconciler.regions.keys().filter(|other| *other != region);
     let mut pairs: Vec<_> = others
@@ -133,17 +132,16 @@ pub async fn reconcile(
             }
         }
     }
-    match can_reconcile {
-        true => {
-            if let Err(cause) = reconcile(reconciler, &cluster_regions[0], home).await {
-                failures.push(format!("{cause}. {RERUN_HINT}").into());
-            }
+    if can_reconcile {
+        if let Err(cause) = reconcile(reconciler, &cluster_regions[0], home).await {
+            failures.push(format!("{cause}. {RERUN_HINT}").into());
         }
-        false => output::print_stderr(&format!(
+    } else {
+        output::print_stderr(&format!(
             "keyrum: a Region is below feature level {}, so multi-Region keys were resent but not reconciled; \
              upgrade or remove its older nodes, and run this command again",
             Feature::Reconciliation.level()
-        )),
+        ))
     }
     Ok(failures)
 }
@@ -176,12 +174,13 @@ async fn reconcile(
     }
     reconciler.drain(|_| true).await?;
     let outcome = reconciler.reconcile().await?;
-    match outcome.repaired.is_empty() {
-        true => reconciler.report("no multi-Region key was changed")?,
-        false => reconciler.report(format_args!(
+    if outcome.repaired.is_empty() {
+        reconciler.report("no multi-Region key was changed")?
+    } else {
+        reconciler.report(format_args!(
             "reconciled these multi-Region keys: {}",
             list_keys(&outcome.repaired)
-        ))?,
+        ))?
     }
     region_removal::check_finished(&outcome)
 }

@@ -66,9 +66,10 @@ pub(crate) fn parse_pem(text: &str) -> Result<Vec<CertificateDer<'static>>, Stri
     let certificates: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes())
         .collect::<Result<_, _>>()
         .map_err(|error| error.to_string())?;
-    match certificates.is_empty() {
-        true => Err("the file contains no certificate".to_owned()),
-        false => Ok(certificates),
+    if certificates.is_empty() {
+        Err("the file contains no certificate".to_owned())
+    } else {
+        Ok(certificates)
     }
 }
 

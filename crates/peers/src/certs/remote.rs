@@ -95,9 +95,10 @@ impl CertRotation {
         public_key: Vec<u8>,
         validity: Option<Validity>,
     ) -> Result<(Certificate, String), CertsError> {
-        let issuer = match super::is_replacing_authority(&self.dir) {
-            true => self.next_issuer()?,
-            false => signer(&self.dir, &self.cluster_id)?,
+        let issuer = if super::is_replacing_authority(&self.dir) {
+            self.next_issuer()?
+        } else {
+            signer(&self.dir, &self.cluster_id)?
         };
         let params = match whose {
             CertOwner::Node => leaf_params(
@@ -119,9 +120,10 @@ impl CertRotation {
         let path = authority_path(&self.dir);
         Ok(CertRequest::Trust {
             authorities: pem_text(&path).map_err(file_error(&path))?,
-            voucher: match super::is_replacing_authority(&self.dir) {
-                true => Some(self.vouch()?),
-                false => None,
+            voucher: if super::is_replacing_authority(&self.dir) {
+                Some(self.vouch()?)
+            } else {
+                None
             },
         })
     }

@@ -293,10 +293,11 @@ impl Gate {
 
     fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let state = &mut *lock(&self.state);
-        match state.outbound.queue.is_empty() {
-            true => Pin::new(&mut state.stream).poll_flush(cx),
+        if state.outbound.queue.is_empty() {
+            Pin::new(&mut state.stream).poll_flush(cx)
+        } else {
             // Queued bytes are sent only when they are due, so a flush does not wait for them.
-            false => Poll::Ready(Ok(())),
+            Poll::Ready(Ok(()))
         }
     }
 

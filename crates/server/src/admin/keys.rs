@@ -138,9 +138,10 @@ pub(super) fn page(state: &State, query: &KeyListQuery) -> KeyPage {
     });
     let mut candidates: Vec<_> = candidates.collect();
     let compare = |one: &Candidate<'_>, other: &Candidate<'_>| {
-        let by_column = match query.is_descending {
-            true => other.value.cmp(&one.value),
-            false => one.value.cmp(&other.value),
+        let by_column = if query.is_descending {
+            other.value.cmp(&one.value)
+        } else {
+            one.value.cmp(&other.value)
         };
         by_column.then_with(|| one.age.cmp(&other.age))
     };

@@ -32,14 +32,13 @@ pub(super) fn explanation(
     let context = ExplanationContext { state, caller };
     let denied = matches!(&dry_run.outcome, Err(error) if error.code == "AccessDeniedException");
     let reached_authorization = !dry_run.evidence.is_empty() || dry_run.outcome.is_ok();
-    let message = dry_run
-        .outcome
-        .as_ref()
-        .err()
-        .map(|error| match error.message.is_empty() {
-            true => error.code,
-            false => &*error.message,
-        });
+    let message = dry_run.outcome.as_ref().err().map(|error| {
+        if error.message.is_empty() {
+            error.code
+        } else {
+            &*error.message
+        }
+    });
     let decisions: Vec<_> = dry_run
         .evidence
         .iter()
@@ -51,9 +50,10 @@ pub(super) fn explanation(
         operation: operation.name.to_owned(),
         principal: caller.arn.clone(),
         region: state.region().as_str().to_owned(),
-        allowed: match denied {
-            true => Some(false),
-            false => reached_authorization.then_some(true),
+        allowed: if denied {
+            Some(false)
+        } else {
+            reached_authorization.then_some(true)
         },
         message: message.map(str::to_owned),
         decisions,
@@ -256,12 +256,13 @@ impl ExplanationContext<'_> {
                         && !item.is_deny
                         && item.unmet.is_none()
                 };
-                match is_cross_account && !statements.any(is_identity_allow) {
-                    true => format!(
+                if is_cross_account && !statements.any(is_identity_allow) {
+                    format!(
                         "Add {key_policy_or_grant}. Because the key belongs to another account, also add \
                          {identity_policy}."
-                    ),
-                    false => format!("Add {key_policy_or_grant}."),
+                    )
+                } else {
+                    format!("Add {key_policy_or_grant}.")
                 }
             }
             DeniedReason::NoSessionPolicy => {
@@ -362,16 +363,17 @@ impl ExplanationContext<'_> {
                 .unwrap_or_else(|| grant.id.to_string());
             let includes_operation = GrantOperation::from_name(evidence.action)
                 .is_some_and(|operation| grant.terms.operations.contains(&operation));
-            match includes_operation {
-                false => format!(
+            if includes_operation {
+                format!(
+                    "Near match: the grant {name} includes this operation, but the request does \
+                     not meet the grant's constraints."
+                )
+            } else {
+                format!(
                     "Near match: the grant {name} names this principal, but does not include the \
                      operation {}.",
                     evidence.action
-                ),
-                true => format!(
-                    "Near match: the grant {name} includes this operation, but the request does \
-                     not meet the grant's constraints."
-                ),
+                )
             }
         });
         near_matches.collect()

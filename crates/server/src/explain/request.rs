@@ -370,18 +370,15 @@ impl RequestBuilder<'_> {
             return Ok(());
         }
         let name = self.operation.name;
-        Err(
-            match lower.starts_with("aws:") || lower.starts_with("kms:") {
-                true => format!(
-                    "the condition key {key} cannot be set for {name}: either Keyrum derives it \
+        Err(if lower.starts_with("aws:") || lower.starts_with("kms:") {
+            format!(
+                "the condition key {key} cannot be set for {name}: either Keyrum derives it \
                      from the principal, the KMS key and the request, or {name} does not support \
                      it; omit this condition key"
-                ),
-                false => {
-                    format!("{key} is not a condition key; condition keys start with aws: or kms:")
-                }
-            },
-        )
+            )
+        } else {
+            format!("{key} is not a condition key; condition keys start with aws: or kms:")
+        })
     }
 }
 

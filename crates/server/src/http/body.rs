@@ -101,9 +101,10 @@ impl PartialBody {
     }
 
     fn into_bytes(self) -> Bytes {
-        match self.buffer.is_empty() {
-            true => self.first_chunk,
-            false => self.buffer.into(),
+        if self.buffer.is_empty() {
+            self.first_chunk
+        } else {
+            self.buffer.into()
         }
     }
 }

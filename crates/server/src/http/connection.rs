@@ -109,9 +109,10 @@ pub(super) async fn serve(
     });
     // Complete the TLS handshake, if any. Where TLS is optional, a client that has sent nothing yet counts as idle, so
     // it gets the longer timeout.
-    let open_timeout = match shared.tls.as_ref().is_some_and(Tls::is_optional) {
-        true => limits.idle_timeout,
-        false => limits.head_timeout,
+    let open_timeout = if shared.tls.as_ref().is_some_and(Tls::is_optional) {
+        limits.idle_timeout
+    } else {
+        limits.head_timeout
     };
     let mut evicted = std::pin::pin!(shared.admission.evicted(slot));
     let opened = tokio::select! {
@@ -190,16 +191,22 @@ pub(super) async fn serve(
         // Read ahead only while an HTTP/1 request is in progress, because at other times hyper does the reading. The
         // loop below polls this future after each poll of the connection.
         let is_waiting = || activity.running.load(Relaxed) > 0 && !activity.is_http2.load(Relaxed);
-        poll_fn(|cx| match is_waiting() {
-            true => lock(&input).poll_end(cx),
-            false => Poll::Pending,
+        poll_fn(|cx| {
+            if is_waiting() {
+                lock(&input).poll_end(cx)
+            } else {
+                Poll::Pending
+            }
         })
         .await;
         if let Some(_permit) = shared.admission.keep_half_closed() {
             sleep(HALF_CLOSED_WAIT).await;
-            poll_fn(|_| match is_waiting() && !is_working.load(Relaxed) {
-                true => Poll::Ready(()),
-                false => Poll::Pending,
+            poll_fn(|_| {
+                if is_waiting() && !is_working.load(Relaxed) {
+                    Poll::Ready(())
+                } else {
+                    Poll::Pending
+                }
             })
             .await;
         }
@@ -373,11 +380,12 @@ async fn respond(
         && browser::is_preflight(&parts)
         && parts.uri.path() == "/";
     // A trusted proxy has already checked the request's web origin.
-    let web_origin = match proxied_client.is_some() || is_for_upstream && !may_be_own_preflight {
-        true => Ok(None),
-        false => shared
+    let web_origin = if proxied_client.is_some() || is_for_upstream && !may_be_own_preflight {
+        Ok(None)
+    } else {
+        shared
             .browser_policy
-            .admit(&parts, info.client.is_loopback()),
+            .admit(&parts, info.client.is_loopback())
     };
     let lacks_required_tls = info.lacks_required_tls
         && proxied_client.is_none()
@@ -521,9 +529,10 @@ impl ObservedStream {
             && !activity.is_http2.load(Relaxed)
             && activity.running.load(Relaxed) == 0
             && *activity.stages.borrow() == ServerStage::Draining;
-        match is_due {
-            true => self.notice.poll_write(&mut lock(&self.input).stream, cx),
-            false => Poll::Ready(Ok(())),
+        if is_due {
+            self.notice.poll_write(&mut lock(&self.input).stream, cx)
+        } else {
+            Poll::Ready(Ok(()))
         }
     }
 }

@@ -133,9 +133,10 @@ async fn abandoned_work_belongs_to_its_server() {
         let (server, probe) = start(&world).await;
         abandon(Client::http2(&world, ADDR).await, "/work").await;
         sleep(5 * SECOND).await;
-        match is_graceful {
-            true => server.stop().await,
-            false => drop(server),
+        if is_graceful {
+            server.stop().await
+        } else {
+            drop(server)
         }
         sleep(SECOND).await;
         assert_eq!(probe.finished_count(), usize::from(is_graceful));

@@ -352,23 +352,25 @@ impl<'c, 'a> Call<'c, 'a> {
         amount: usize,
         limit: usize,
     ) -> Result<(), ApiError> {
-        match amount <= limit || self.is_upstream() {
-            true => Ok(()),
-            false => Err(conflict(
+        if amount <= limit || self.is_upstream() {
+            Ok(())
+        } else {
+            Err(conflict(
                 "LimitExceeded",
                 format!("Cannot exceed quota for {quota}: {limit}"),
-            )),
+            ))
         }
     }
 
     /// Rejects a deletion if the target still has something that must be removed first.
     pub(super) fn check_deletable(&self, is_blocked: bool, step: &str) -> Result<(), ApiError> {
-        match is_blocked && !self.is_upstream() {
-            true => Err(conflict(
+        if is_blocked && !self.is_upstream() {
+            Err(conflict(
                 "DeleteConflict",
                 format!("Cannot delete entity, must {step} first."),
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -568,9 +570,12 @@ pub(super) fn malformed(error: MalformedPolicy, text: &str) -> ApiError {
 
 /// Returns a policy document as IAM does: percent-encoded according to RFC 3986.
 pub(super) fn encoded_document(text: &str) -> Member<'static> {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
+    let encode = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     };
     Member::text(text.bytes().map(encode).collect::<String>())
 }

@@ -200,8 +200,9 @@ pub(super) fn for_audit(request: &Request) -> Vec<u8> {
     ];
     let lists = lists.into_iter().filter(|(_, items)| !items.is_empty());
     parameters.extend(lists.map(|(name, items)| (name.to_owned(), Value::Array(items))));
-    match parameters.is_empty() {
-        true => Vec::new(),
-        false => Value::Object(parameters).to_string().into_bytes(),
+    if parameters.is_empty() {
+        Vec::new()
+    } else {
+        Value::Object(parameters).to_string().into_bytes()
     }
 }

@@ -137,13 +137,14 @@ pub(super) fn attach(call: &mut Call<'_, '_>) -> Outcome {
 pub(super) fn detach(call: &mut Call<'_, '_>) -> Outcome {
     let (mut target, arn) = (call.target()?, call.text("PolicyArn"));
     parse_policy_arn(arn)?;
-    match Permissions::of(&mut target)
+    if Permissions::of(&mut target)
         .iam
         .attached
         .remove(&call.policy_arn_as_stored(arn))
     {
-        true => call.put(target),
-        false => Err(no_such_entity(format!("Policy {arn} was not found."))),
+        call.put(target)
+    } else {
+        Err(no_such_entity(format!("Policy {arn} was not found.")))
     }
 }
 

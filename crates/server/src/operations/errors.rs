@@ -209,9 +209,10 @@ pub(super) fn api_error(error: ServiceError, context: ErrorContext<'_>) -> ApiEr
             "The key ID in the request does not identify a CMK that can perform this operation.",
         ),
         ServiceError::RecipientIncomplete { document_given } => {
-            let missing = match document_given {
-                true => "keyEncryptionAlgorithm",
-                false => "attestationDocument",
+            let missing = if document_given {
+                "keyEncryptionAlgorithm"
+            } else {
+                "attestationDocument"
             };
             ApiError::validation(format!(
                 "1 validation error detected: Value null at 'recipient.{missing}' failed to \

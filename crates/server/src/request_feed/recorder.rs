@@ -111,9 +111,12 @@ impl FeedRecorder {
             ..
         } = self;
         entry.duration = duration;
-        entry.error = error.map(|error| match is_validated {
-            true => (error.code, error.message.to_string()),
-            false => (error.code, String::new()),
+        entry.error = error.map(|error| {
+            if is_validated {
+                (error.code, error.message.to_string())
+            } else {
+                (error.code, String::new())
+            }
         });
         let number = feed.record(entry);
         if let Some(explanation) = explanation {

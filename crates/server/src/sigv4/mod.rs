@@ -235,9 +235,10 @@ impl Verifier {
         let key = self.keys.get_or_derive(cache_name, claim.scope(), secret);
         let body_hash = sha256(&request.body);
         // The console's page signs as if it called `/`.
-        let path = canonical_path(match is_console_path(&request.parts) {
-            true => "/",
-            false => request.parts.uri.path(),
+        let path = canonical_path(if is_console_path(&request.parts) {
+            "/"
+        } else {
+            request.parts.uri.path()
         });
         let canonical_request =
             claim.canonical_request(request, &path, &checked.signed_headers, body_hash);

@@ -152,9 +152,10 @@ impl RequestContext {
     #[must_use]
     pub fn with_token(&self, has_token: bool) -> Self {
         Self {
-            mode: match has_token {
-                true => ReadMode::Linearizable,
-                false => self.mode,
+            mode: if has_token {
+                ReadMode::Linearizable
+            } else {
+                self.mode
             },
             ..self.clone()
         }

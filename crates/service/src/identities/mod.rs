@@ -152,9 +152,10 @@ impl Service {
 
     fn check_home(&self) -> Result<(), IdentityError> {
         let home = self.identity_home();
-        match home == *self.region() {
-            true => Ok(()),
-            false => Err(IdentityError::NotHomeRegion { home }),
+        if home == *self.region() {
+            Ok(())
+        } else {
+            Err(IdentityError::NotHomeRegion { home })
         }
     }
 
@@ -399,9 +400,10 @@ impl Service {
         for region in other_regions {
             let is_subscribed = subscribers.is_some_and(|regions| regions.contains(&region));
             let is_pending = |name: &IdentityName| state.identity_is_queued_for(&region, name);
-            match is_subscribed && !names.iter().any(is_pending) {
-                true => replication.applied.insert(region),
-                false => replication.pending.insert(region),
+            if is_subscribed && !names.iter().any(is_pending) {
+                replication.applied.insert(region)
+            } else {
+                replication.pending.insert(region)
             };
         }
         replication

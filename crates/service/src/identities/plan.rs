@@ -408,9 +408,10 @@ impl Service {
             }
             if let Some(existing) = existing {
                 let differences = self.differences(planned, existing)?;
-                return Ok(match differences.is_empty() {
-                    true => ApplyOutcome::Unchanged,
-                    false => ApplyOutcome::Differs(differences),
+                return Ok(if differences.is_empty() {
+                    ApplyOutcome::Unchanged
+                } else {
+                    ApplyOutcome::Differs(differences)
                 });
             }
         }

@@ -205,9 +205,10 @@ impl Service {
         let latest = self.inner.group.read(ReadMode::Linearizable).await;
         let latest = latest.map_err(|error| error.to_string())?;
         Ok(
-            match is_peer_ahead(channel_before_loss(&latest, region), &receipt) {
-                true => diverged(own, region),
-                false => Ok(()),
+            if is_peer_ahead(channel_before_loss(&latest, region), &receipt) {
+                diverged(own, region)
+            } else {
+                Ok(())
             },
         )
     }

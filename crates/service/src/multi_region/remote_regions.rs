@@ -125,9 +125,10 @@ impl Service {
                 }
             }
             let retry = async {
-                match sharing_failed {
-                    true => sleep(SHARE_RETRY_INTERVAL).await,
-                    false => std::future::pending().await,
+                if sharing_failed {
+                    sleep(SHARE_RETRY_INTERVAL).await
+                } else {
+                    std::future::pending().await
                 }
             };
             let changed = tokio::select! {

@@ -26,15 +26,15 @@ impl Service {
         ctx: &RequestContext,
     ) -> Result<GetCallerIdentityOutput, ServiceError> {
         let caller = &ctx.caller;
-        let user_id = match caller.is_declared() {
-            true => {
-                self.check_caller_is_visible(ctx)?;
-                self.read(ctx).await?;
-                caller.details.unique_id.clone()
-            }
-            // A session of a role that no operator has created has a unique ID too.
-            false if caller.undeclared_role().is_some() => caller.details.unique_id.clone(),
-            false => caller.account.to_string(),
+        if caller.is_declared() {
+            self.check_caller_is_visible(ctx)?;
+            self.read(ctx).await?;
+        }
+        // A session of a role that no operator has created has a unique ID too.
+        let user_id = if caller.is_declared() || caller.undeclared_role().is_some() {
+            caller.details.unique_id.clone()
+        } else {
+            caller.account.to_string()
         };
         Ok(GetCallerIdentityOutput {
             account: caller.account,

@@ -555,9 +555,10 @@ impl Service {
                 let inner = Box::pin(decrypted).await?;
                 let inner = parse_ciphertext(&inner)?;
                 // Both layers must name the same key and material.
-                match (inner.name(), inner.material()) == (parsed.name(), parsed.material()) {
-                    true => decrypt_symmetric(&inner, secret, source.context),
-                    false => Err(ServiceError::InvalidCiphertext),
+                if (inner.name(), inner.material()) == (parsed.name(), parsed.material()) {
+                    decrypt_symmetric(&inner, secret, source.context)
+                } else {
+                    Err(ServiceError::InvalidCiphertext)
                 }
             }
             (UsableMaterial::Secret(secret), TypedCiphertext::LocalKms(blob)) => {
@@ -650,15 +651,14 @@ impl Service {
         key: &UsableKey,
         work: impl FnOnce(&UsableKey) -> Result<T, KeyOperationError>,
     ) -> Result<T, ServiceError> {
-        let result = match key.is_slow() {
-            true => {
-                self.inner
-                    .world
-                    .blocking
-                    .compute_on_calling_thread(|| work(key))
-                    .await
-            }
-            false => work(key),
+        let result = if key.is_slow() {
+            self.inner
+                .world
+                .blocking
+                .compute_on_calling_thread(|| work(key))
+                .await
+        } else {
+            work(key)
         };
         result.map_err(map_use_error)
     }
@@ -714,9 +714,12 @@ pub(super) fn decrypt_symmetric(
     context: &EncryptionContext,
 ) -> Result<Zeroizing<Vec<u8>>, ServiceError> {
     let decrypted = parsed.decrypt(secret, context);
-    decrypted.map_err(|error| match has_empty_entry(context) {
-        true => ServiceError::InvalidContext,
-        false => error.into(),
+    decrypted.map_err(|error| {
+        if has_empty_entry(context) {
+            ServiceError::InvalidContext
+        } else {
+            error.into()
+        }
     })
 }
 

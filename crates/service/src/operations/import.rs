@@ -98,13 +98,14 @@ impl Service {
         let partition = self.region().partition();
         let check = |key: &Key| {
             check_import_parameters(key)?;
-            match algorithm.can_wrap(spec, key.spec, partition) {
-                true => Ok(()),
-                false => Err(ServiceError::WrappingNotForSpec {
+            if algorithm.can_wrap(spec, key.spec, partition) {
+                Ok(())
+            } else {
+                Err(ServiceError::WrappingNotForSpec {
                     algorithm,
                     wrapping: spec,
                     spec: key.spec,
-                }),
+                })
             }
         };
         let access = KeyAccessRequest {

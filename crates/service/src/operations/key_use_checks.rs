@@ -333,9 +333,10 @@ impl<'a> DecryptionSource<'a> {
 
     /// Returns the ciphertext. A dry run that ignores the ciphertext checks only authorization, so it ends here.
     fn blob(&self) -> Result<RawCiphertext<'a>, ServiceError> {
-        self.blob.ok_or(match has_empty_entry(self.context) {
-            true => ServiceError::InvalidContext,
-            false => ServiceError::DryRun,
+        self.blob.ok_or(if has_empty_entry(self.context) {
+            ServiceError::InvalidContext
+        } else {
+            ServiceError::DryRun
         })
     }
 
@@ -565,9 +566,10 @@ pub(super) fn check_algorithm(
     key: &Key,
 ) -> Result<(), ServiceError> {
     let spec = key.spec;
-    match supported {
-        true => Ok(()),
-        false => Err(ServiceError::AlgorithmNotForSpec { algorithm, spec }),
+    if supported {
+        Ok(())
+    } else {
+        Err(ServiceError::AlgorithmNotForSpec { algorithm, spec })
     }
 }
 

@@ -61,9 +61,10 @@ impl Service {
             .as_deref()
             .is_none_or(|name| name == POLICY_NAME);
         let access = KeyAccessRequest {
-            conditions: match is_default_name {
-                true => [("kms:policyname", POLICY_NAME), NO_CONDITION],
-                false => [NO_CONDITION; 2],
+            conditions: if is_default_name {
+                [("kms:policyname", POLICY_NAME), NO_CONDITION]
+            } else {
+                [NO_CONDITION; 2]
             },
             ..KeyAccessRequest::new("GetKeyPolicy", &input.key_id)
         };

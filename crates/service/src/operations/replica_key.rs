@@ -106,11 +106,12 @@ impl Service {
                 region.is_some_and(|region| region.partition() != own_partition);
             return Err(match preview {
                 Err(ServiceError::Refused(Refusal::ReplicaInPrimaryRegion { .. })) => {
-                    match is_other_partition {
-                        true => ServiceError::OtherPartition,
-                        false => ServiceError::RegionNotInCluster {
+                    if is_other_partition {
+                        ServiceError::OtherPartition
+                    } else {
+                        ServiceError::RegionNotInCluster {
                             region: input.region,
-                        },
+                        }
                     }
                 }
                 Err(error) => error,

@@ -346,9 +346,10 @@ fn list_key_rotations(
     };
     let include = input.include.unwrap_or_default();
     let rotation = state.rotation(key.reference()).map(|row| &**row);
-    let versions = match symmetric {
-        true => versions(key, rotation, state),
-        false => Vec::new(),
+    let versions = if symmetric {
+        versions(key, rotation, state)
+    } else {
+        Vec::new()
     };
     let listed = versions.into_iter().enumerate().skip(from);
     let listed = listed.filter(|(_, version)| match include {
@@ -387,9 +388,10 @@ fn versions(key: &Key, rotation: Option<&Rotation>, state: &State) -> Vec<Rotati
     let entries = key.materials.iter().map(|version| RotationEntry {
         key_arn: arn.clone(),
         material: version.id,
-        state: match Some(version.id) == current {
-            true => KeyMaterialState::Current,
-            false => KeyMaterialState::NonCurrent,
+        state: if Some(version.id) == current {
+            KeyMaterialState::Current
+        } else {
+            KeyMaterialState::NonCurrent
         },
         rotation: completed
             .get(&version.id)
@@ -411,9 +413,10 @@ fn versions(key: &Key, rotation: Option<&Rotation>, state: &State) -> Vec<Rotati
     let pending = imported.or(rotating).map(|version| RotationEntry {
         key_arn: arn.clone(),
         material: version.id,
-        state: match is_missing_in_a_replica {
-            true => KeyMaterialState::PendingImportAndRotation,
-            false => KeyMaterialState::PendingRotation,
+        state: if is_missing_in_a_replica {
+            KeyMaterialState::PendingImportAndRotation
+        } else {
+            KeyMaterialState::PendingRotation
         },
         rotation: None,
         import: import_entry(version),

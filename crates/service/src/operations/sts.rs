@@ -617,24 +617,26 @@ fn is_name_character(byte: u8) -> bool {
 /// Rejects the ARN of a role that cannot exist in IAM. Source: IAM API Reference, CreateRole, `RoleName` and `Path`.
 fn check_role_name(arn: &str, name: &str) -> Result<(), StsError> {
     let has_valid_path = arn.bytes().all(|byte| byte.is_ascii_graphic());
-    match has_valid_path && name.len() <= 64 && name.bytes().all(is_name_character) {
-        true => Ok(()),
-        false => Err(StsError::Validation(format!(
+    if has_valid_path && name.len() <= 64 && name.bytes().all(is_name_character) {
+        Ok(())
+    } else {
+        Err(StsError::Validation(format!(
             "{} is invalid. A role's name has 1 to 64 letters, digits and characters of _+=,.@-, and its path has \
              printable ASCII characters without spaces.",
             arn.escape_debug()
-        ))),
+        )))
     }
 }
 
 fn check_name_characters(member: &str, name: &str) -> Result<(), StsError> {
-    match name.bytes().all(is_name_character) {
-        true => Ok(()),
-        false => Err(constraint_violation(
+    if name.bytes().all(is_name_character) {
+        Ok(())
+    } else {
+        Err(constraint_violation(
             name,
             member,
             "satisfy regular expression pattern: [\\w+=,.@-]*",
-        )),
+        ))
     }
 }
 

@@ -103,9 +103,10 @@ static VALID_TAG_TEXT: LazyLock<Regex> = LazyLock::new(|| {
 /// and so between builds. Existing tags are not affected.
 pub(crate) fn check_tag_characters(tags: &[(String, String)]) -> Result<(), ServiceError> {
     let mut texts = tags.iter().flat_map(|(name, value)| [name, value]);
-    match texts.all(|text| VALID_TAG_TEXT.is_match(text)) {
-        true => Ok(()),
-        false => Err(ServiceError::TagCharacters),
+    if texts.all(|text| VALID_TAG_TEXT.is_match(text)) {
+        Ok(())
+    } else {
+        Err(ServiceError::TagCharacters)
     }
 }
 

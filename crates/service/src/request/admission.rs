@@ -174,9 +174,10 @@ impl Service {
         let group = &self.inner.group;
         let query = |node| Box::pin(group.identity_progress(region, node, QUERY_TIMEOUT));
         let queries: Vec<_> = group.nodes_of(region).into_iter().map(query).collect();
-        match queries.is_empty() {
-            true => None,
-            false => select_ok(queries).await.ok().map(|(progress, _)| progress),
+        if queries.is_empty() {
+            None
+        } else {
+            select_ok(queries).await.ok().map(|(progress, _)| progress)
         }
     }
 

@@ -232,9 +232,10 @@ impl RequestQuotas {
 
 /// Returns the number of requests that a counter holds for the second of `now`.
 fn count_in(counter: u64, now: UnixMillis) -> u64 {
-    match counter >> COUNT_BITS == second(now) {
-        true => counter & ((1 << COUNT_BITS) - 1),
-        false => 0,
+    if counter >> COUNT_BITS == second(now) {
+        counter & ((1 << COUNT_BITS) - 1)
+    } else {
+        0
     }
 }
 
@@ -292,10 +293,10 @@ impl Service {
         to: &Key,
     ) -> Result<(), ServiceError> {
         self.charge_key_use(ctx, from)?;
-        match Bucket::for_key_family(from.spec.family()) == Bucket::for_key_family(to.spec.family())
-        {
-            true => Ok(()),
-            false => self.charge_key_use(ctx, to),
+        if Bucket::for_key_family(from.spec.family()) == Bucket::for_key_family(to.spec.family()) {
+            Ok(())
+        } else {
+            self.charge_key_use(ctx, to)
         }
     }
 

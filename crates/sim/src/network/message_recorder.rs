@@ -99,10 +99,12 @@ impl MessageRecorder {
             let in_flight = traffic.connections.entry(direction).or_default();
             let between_nodes =
                 cluster::region_of(from).is_some() && cluster::region_of(to).is_some();
-            let kind = match between_nodes {
-                true => in_flight.frames.classify(bytes),
-                false if cluster::region_of(to).is_some() => MessageKind::ClientRequest,
-                false => MessageKind::Response,
+            let kind = if between_nodes {
+                in_flight.frames.classify(bytes)
+            } else if cluster::region_of(to).is_some() {
+                MessageKind::ClientRequest
+            } else {
+                MessageKind::Response
             };
             in_flight.sent_bytes += bytes.len() as u64;
             in_flight

@@ -105,9 +105,10 @@ impl Machine {
             region: region.clone(),
             node: self.location.node,
             listen: format!("0.0.0.0:{PEER_PORT}"),
-            peers: match self.is_initial_member {
-                true => initial_peers(self.location.region, self.cluster.initial_nodes),
-                false => current_nodes.peer_addresses(self.location.region),
+            peers: if self.is_initial_member {
+                initial_peers(self.location.region, self.cluster.initial_nodes)
+            } else {
+                current_nodes.peer_addresses(self.location.region)
             },
             remote_regions: remote_regions(),
             bootstrap: self.may_bootstrap.get(),

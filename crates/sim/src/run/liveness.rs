@@ -32,9 +32,10 @@ impl Run {
             let has_drift = self.active_faults().any(|(_, injected)| {
                 injected.fault.kind == FaultKind::ClockRate && injected.node.region == region
             });
-            let progress = match is_stable && !has_drift && !self.is_changing_membership(region) {
-                true => self.node_progress(region, &statuses),
-                false => BTreeMap::new(),
+            let progress = if is_stable && !has_drift && !self.is_changing_membership(region) {
+                self.node_progress(region, &statuses)
+            } else {
+                BTreeMap::new()
             };
             let monitor = &mut self.monitors[region];
             let checked = monitor.served.observe(now_ms, &progress);
@@ -131,9 +132,10 @@ impl Run {
                     .count()
                     > 0;
                 let lags = peer.applied.unwrap_or(0) + retained_entries < applied;
-                match lags || has_link_fault || self.disk_latency_ms(other) > 0 {
-                    true => FollowerState::CatchingUp,
-                    false => FollowerState::CaughtUp,
+                if lags || has_link_fault || self.disk_latency_ms(other) > 0 {
+                    FollowerState::CatchingUp
+                } else {
+                    FollowerState::CaughtUp
                 }
             };
             // Only a leader reports on its followers, with the state of the one that is worst off.

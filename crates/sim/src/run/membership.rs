@@ -81,16 +81,17 @@ impl Run {
 
     /// Checks that no membership change is pending.
     pub(crate) fn check_membership_settled(&self) -> Result<(), Finding> {
-        match self
+        if self
             .membership_changes
             .iter()
             .all(|queue| queue.pending.is_empty())
         {
-            true => Ok(()),
-            false => Err(Finding::new(
+            Ok(())
+        } else {
+            Err(Finding::new(
                 "healed",
                 "a membership change has not finished",
-            )),
+            ))
         }
     }
 

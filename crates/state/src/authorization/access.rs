@@ -16,7 +16,7 @@ use std::sync::Arc;
 use keyrum_authz::{
     AuthorizationRequest, CREATE_SERVICE_LINKED_ROLE, ConditionValues, Denied, DeniedReason,
     DeniedResource, IdentitySide, KeyPolicy, Permit, Policy, PolicyKind, PrincipalKind, Requester,
-    ResourceSide, VIA_SERVICE, locks_out, service_of,
+    ResourceSide, locks_out, service_of,
 };
 use keyrum_types::planted::{self, Bug};
 use keyrum_types::{AccountId, AliasName, Region, UnixMillis};
@@ -68,6 +68,17 @@ pub fn permit_key<'s>(
     permit_key_with(state, caller, key, action, conditions, GrantUse::Consider)
 }
 
+/// Authorizes an action on a key by the rules before [`Feature::Authorization`].
+fn permit_key_by_account<'s>(
+    state: &'s State,
+    caller: &Caller,
+    key: KeyRef,
+    action: &'static str,
+) -> Result<Permitted<'s>, Refusal> {
+    let (key, _permit) = legacy::authorization::permit_key(state, caller, key, action)?;
+    Ok(Permitted { key, _permit })
+}
+
 /// Implements [`permit_key`], with a choice of whether the key's grants can allow the action.
 fn permit_key_with<'s>(
     state: &'s State,
@@ -78,13 +89,13 @@ fn permit_key_with<'s>(
     grants: GrantUse,
 ) -> Result<Permitted<'s>, Refusal> {
     if !state.has(Feature::Authorization) {
-        let (key, _permit) = legacy::authorization::permit_key(state, caller, key, action)?;
-        return Ok(Permitted { key, _permit });
+        return permit_key_by_account(state, caller, key, action);
     }
     let Some(existing) = state.key(key) else {
-        return Err(match key.account == caller.account {
-            true => Refusal::NoSuchKey { key },
-            false => cross_account_denial(state, caller, key.account, action, conditions),
+        return Err(if key.account == caller.account {
+            Refusal::NoSuchKey { key }
+        } else {
+            cross_account_denial(state, caller, key.account, action, conditions)
         });
     };
     let identity = CallerIdentity::resolve(state, caller);

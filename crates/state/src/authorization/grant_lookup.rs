@@ -64,11 +64,10 @@ pub(crate) fn matching_grants<'s>(
     grantees.flatten().flat_map(move |name| {
         let (by_grantee, operation) = index_and_operation
             .expect("there are grantees only if the index and the operation exist");
-        let principal_match = match is_service {
-            true => PrincipalMatch::Direct,
-            false => {
-                match_grant_principal(&name, requester, state.has(Feature::CorrectedEvaluation))
-            }
+        let principal_match = if is_service {
+            PrincipalMatch::Direct
+        } else {
+            match_grant_principal(&name, requester, state.has(Feature::CorrectedEvaluation))
         };
         let grantee_grants = by_grantee
             .get(&*name)

@@ -267,12 +267,15 @@ fn check_can_create(
     name: &IdentityName,
     needs_account: bool,
 ) -> Result<(), Refusal> {
-    let check_limit = |count: usize, limit: usize, what: &str| match count < limit {
-        true => Ok(()),
-        false => Err(Refusal::TooManyIdentities {
-            what: what.to_owned(),
-            limit: u32::try_from(limit).expect("every identity limit fits in a u32"),
-        }),
+    let check_limit = |count: usize, limit: usize, what: &str| {
+        if count < limit {
+            Ok(())
+        } else {
+            Err(Refusal::TooManyIdentities {
+                what: what.to_owned(),
+                limit: u32::try_from(limit).expect("every identity limit fits in a u32"),
+            })
+        }
     };
     if let IdentityName::User(account, _) | IdentityName::Role(account, _) = name
         && needs_account

@@ -157,9 +157,10 @@ fn reapply_edits(
     keys.truncate(ACCESS_KEYS_MAX);
     keys.sort_by_key(|key| key.created);
 
-    let settings = match is_edited(IdentityPart::Settings) {
-        true => own.settings,
-        false => theirs.settings,
+    let settings = if is_edited(IdentityPart::Settings) {
+        own.settings
+    } else {
+        theirs.settings
     };
     SplitIdentity {
         settings,

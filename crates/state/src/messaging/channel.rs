@@ -105,9 +105,10 @@ pub(crate) fn defer(state: &State, to: &Region, numbers: &[u64]) -> Outcome {
         .into_iter()
         .filter_map(|number| Some((to.clone(), state.queued_message(to, number)?.clone())))
         .collect();
-    Ok(match sent.is_empty() {
-        true => vec![],
-        false => vec![Event::MessagesSent { sent }],
+    Ok(if sent.is_empty() {
+        vec![]
+    } else {
+        vec![Event::MessagesSent { sent }]
     })
 }
 

@@ -35,21 +35,23 @@ pub(crate) fn next_imported_material(
     let pending = pending.ok_or(Refusal::NoMaterialToRotateTo { key })?;
     if !has_replicas(state, key) {
         // The bytes are missing only if this key became the primary, and lost all replicas, before they were imported.
-        return match pending.has_bytes() {
-            true => Ok(pending.clone()),
-            false => Err(Refusal::NoMaterialToRotateTo { key }),
+        return if pending.has_bytes() {
+            Ok(pending.clone())
+        } else {
+            Err(Refusal::NoMaterialToRotateTo { key })
         };
     }
     let all_members_have = |awaited: &AwaitedImport| {
         let family = state.family(key);
         family.is_some_and(|family| awaited.is_everywhere(family))
     };
-    match state
+    if state
         .awaited_import(key)
         .is_some_and(|awaited| all_members_have(&awaited))
     {
-        true => Ok(MaterialVersion::without_bytes(pending.id)),
-        false => Err(Refusal::ReplicasLackMaterial { key }),
+        Ok(MaterialVersion::without_bytes(pending.id))
+    } else {
+        Err(Refusal::ReplicasLackMaterial { key })
     }
 }
 
@@ -123,9 +125,10 @@ pub(super) fn record_own_import(
     imports: &Imports,
 ) {
     if let Some(awaited) = awaited {
-        match has_pending_bytes(imports) {
-            true => _ = awaited.held_by.insert(own_region.clone(), incarnation),
-            false => _ = awaited.held_by.remove(own_region),
+        if has_pending_bytes(imports) {
+            _ = awaited.held_by.insert(own_region.clone(), incarnation)
+        } else {
+            _ = awaited.held_by.remove(own_region)
         }
     }
 }
@@ -177,9 +180,10 @@ pub(super) fn receive_report(
         .filter(|awaited| awaited.since == since)?;
     let was_everywhere = awaited.is_everywhere(&family);
     let incarnation = family.roster.get(from)?.incarnation;
-    let is_changed = match has_material {
-        true => awaited.held_by.insert(from.clone(), incarnation) != Some(incarnation),
-        false => awaited.held_by.remove(from).is_some(),
+    let is_changed = if has_material {
+        awaited.held_by.insert(from.clone(), incarnation) != Some(incarnation)
+    } else {
+        awaited.held_by.remove(from).is_some()
     };
     if !is_changed {
         return None;

@@ -40,12 +40,13 @@ impl Stamp {
 impl Family {
     /// Returns the family of a primary that has no replica yet.
     pub(crate) fn without_replicas(state: &State, key: &Key) -> Self {
-        let stamp = match state.has(Feature::FamilyIds) {
-            true => Stamp::initial(state, key),
-            false => Stamp {
+        let stamp = if state.has(Feature::FamilyIds) {
+            Stamp::initial(state, key)
+        } else {
+            Stamp {
                 epoch: 1,
                 version: 1,
-            },
+            }
         };
         let own_entry = RosterEntry {
             incarnation: stamp,
@@ -75,13 +76,14 @@ impl Message {
         incarnation: Stamp,
         at: UnixMillis,
     ) -> Self {
-        match state.has(Feature::DatedTombstones) {
-            true => Self::Ended {
+        if state.has(Feature::DatedTombstones) {
+            Self::Ended {
                 key,
                 incarnation,
                 at,
-            },
-            false => Self::Tombstone { key, incarnation },
+            }
+        } else {
+            Self::Tombstone { key, incarnation }
         }
     }
 }

@@ -300,9 +300,10 @@ fn decide_move_request(
 
 /// Returns the state that a key enters when it leaves Creating or Updating.
 pub(super) fn ready_state(has_all_material: bool) -> KeyState {
-    match has_all_material {
-        true => KeyState::Enabled,
-        false => KeyState::PendingImport,
+    if has_all_material {
+        KeyState::Enabled
+    } else {
+        KeyState::PendingImport
     }
 }
 
@@ -589,9 +590,10 @@ pub(super) fn apply_record(
         family.stamp = family.stamp.next();
         confirm_own_material(&mut family, own_region, &key, &rotation);
         imports::record_own_import(&mut awaited, own_region, family.incarnation, &imports);
-        change = match was_recovering {
-            true => FamilyChange::Recovered,
-            false => FamilyChange::SteppedUp,
+        change = if was_recovering {
+            FamilyChange::Recovered
+        } else {
+            FamilyChange::SteppedUp
         };
     } else {
         if family.transition == Transition::SteppedDown {

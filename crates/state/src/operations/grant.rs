@@ -10,10 +10,7 @@
 
 use std::sync::Arc;
 
-use keyrum_authz::{
-    Denied, DeniedReason, DeniedResource, PrincipalMatch, ResourceSide, allows_child_grant,
-    match_grant_principal,
-};
+use keyrum_authz::{PrincipalMatch, ResourceSide, allows_child_grant, match_grant_principal};
 use keyrum_types::{GrantId, GrantOperation, KeySpec, KeyState, KeyUsage};
 
 use crate::authorization::access::{
@@ -133,10 +130,7 @@ fn permit_create<'s>(
         let parent = &parent.terms;
         allows_child_grant((&parent.operations, &parent.constraints.view()), child)
     });
-    match covers {
-        true => Ok(target),
-        false => Err(refusal),
-    }
+    if covers { Ok(target) } else { Err(refusal) }
 }
 
 /// Decides CreateGrant.
@@ -194,9 +188,10 @@ pub(crate) fn retire(call: &Call<'_>, key: KeyRef, id: GrantId) -> Outcome {
     let is_own_account = key.account == caller.account;
     match state.grant(key, id) {
         Some(grant) => {
-            let allowed = match !state.has(Feature::Authorization) {
-                true => legacy::authorization::permit_retire(state, caller, grant),
-                false => permit_retire(call, grant),
+            let allowed = if state.has(Feature::Authorization) {
+                permit_retire(call, grant)
+            } else {
+                legacy::authorization::permit_retire(state, caller, grant)
             };
             allowed.map(|()| vec![Event::GrantRetired { key, grant: id }])
         }
@@ -227,10 +222,13 @@ fn permit_retire(call: &Call<'_>, grant: &Grant) -> Result<(), Refusal> {
             &requester,
             call.state.has(Feature::CorrectedEvaluation),
         ),
-        GrantPrincipal::Service(name) => match requester.arn == name {
-            true => PrincipalMatch::Direct,
-            false => PrincipalMatch::NoMatch,
-        },
+        GrantPrincipal::Service(name) => {
+            if requester.arn == name {
+                PrincipalMatch::Direct
+            } else {
+                PrincipalMatch::NoMatch
+            }
+        }
     };
     let terms = &grant.terms;
     let grantee_may_retire = terms.operations.contains(&GrantOperation::RetireGrant);

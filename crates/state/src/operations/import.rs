@@ -139,9 +139,10 @@ pub(crate) fn import(
     let is_permanent = key.material(&id).is_some();
     let is_associated = is_permanent || pending_id == Some(id);
     let is_first = key.materials.is_empty() && pending_id.is_none();
-    let default_type = match is_first {
-        true => ImportType::New,
-        false => ImportType::Existing,
+    let default_type = if is_first {
+        ImportType::New
+    } else {
+        ImportType::Existing
     };
     // Check the material against the import type, and determine whether it is the version that is pending rotation.
     let pending = match terms.import_type.unwrap_or(default_type) {
@@ -255,9 +256,10 @@ pub(crate) fn delete(
     let events = vec![Event::KeyMaterialDeleted {
         key: key_ref,
         material: id,
-        state: match is_permanent {
-            true => state_after_material_loss(key.state),
-            false => key.state,
+        state: if is_permanent {
+            state_after_material_loss(key.state)
+        } else {
+            key.state
         },
     }];
     Ok(multi_region::announce_imports(state, key_ref, events))

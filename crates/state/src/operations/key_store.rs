@@ -156,11 +156,12 @@ fn check_unique(state: &State, store: &KeyStore) -> Result<(), Refusal> {
     }
     match &store.backend {
         KeyStoreBackend::Cluster(cluster) => {
-            match others().any(|other| other.cluster_id() == Some(&cluster.id)) {
-                true => Err(Refusal::ClusterInUse {
+            if others().any(|other| other.cluster_id() == Some(&cluster.id)) {
+                Err(Refusal::ClusterInUse {
                     cluster: cluster.id.clone(),
-                }),
-                false => Ok(()),
+                })
+            } else {
+                Ok(())
             }
         }
         KeyStoreBackend::Proxy(proxy) => {
@@ -239,9 +240,10 @@ pub(crate) fn update(call: Call<'_>, id: KeyStoreId, changes: &KeyStoreChanges) 
     let store = with_changes(existing, changes)?;
     check_unique(call.state, &store)?;
     check_connectivity(&store)?;
-    Ok(match store == **existing {
-        true => vec![],
-        false => vec![Event::KeyStoreUpdated { store }],
+    Ok(if store == **existing {
+        vec![]
+    } else {
+        vec![Event::KeyStoreUpdated { store }]
     })
 }
 

@@ -11,9 +11,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use keyrum_types::{
-    AliasName, KeyId, KeySpec, KeyState, KeyUsage, MultiRegionRole, Origin, UnixMillis, WaitingDays,
-};
+use keyrum_types::{AliasName, KeyState, MultiRegionRole, Origin, UnixMillis, WaitingDays};
 
 use crate::authorization::access::{Call, Permitted};
 use crate::command::CreateKey;
@@ -72,9 +70,10 @@ pub(crate) fn create(call: Call<'_>, new: &CreateKey) -> Outcome {
         });
     }
     let is_import = new.origin == Origin::External && call.state.has(Feature::CreateWithImport);
-    let (generated, imported) = match is_import {
-        true => (None, new.material.as_ref()),
-        false => (new.material.as_ref(), None),
+    let (generated, imported) = if is_import {
+        (None, new.material.as_ref())
+    } else {
+        (new.material.as_ref(), None)
     };
     let created = Event::KeyCreated {
         key: Key {
@@ -175,9 +174,10 @@ pub(crate) fn cancel_deletion(state: &State, target: &Permitted<'_>) -> Outcome 
     let key = target.reference();
     match target.key().state {
         KeyState::PendingDeletion | KeyState::PendingReplicaDeletion => {
-            let state = match key_state::has_all_versions(state, target.key()) {
-                true => KeyState::Disabled,
-                false => KeyState::PendingImport,
+            let state = if key_state::has_all_versions(state, target.key()) {
+                KeyState::Disabled
+            } else {
+                KeyState::PendingImport
             };
             Ok(vec![Event::KeyDeletionCanceled { key, state }])
         }

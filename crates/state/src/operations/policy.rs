@@ -42,18 +42,20 @@ pub(crate) fn accept(
 pub(crate) fn accept_seeded(state: &State, key: KeyRef, text: &str) -> Result<String, Refusal> {
     // Only the lockout safety check needs a caller.
     let (no_caller, bypass_lockout_check) = ("", true);
-    match !state.has(Feature::Authorization) {
-        true => check_legacy(state, no_caller, key, text, bypass_lockout_check)?,
-        false => drop(parse(state, text, Enforcement::SeedFile)?),
+    if state.has(Feature::Authorization) {
+        drop(parse(state, text, Enforcement::SeedFile)?)
+    } else {
+        check_legacy(state, no_caller, key, text, bypass_lockout_check)?
     }
     Ok(stored_text(state, text))
 }
 
 /// Returns a valid key policy as the state stores it: from [`Feature::BoundPrincipals`] on, normalized and bound to unique IDs.
 fn stored_text(state: &State, text: &str) -> String {
-    match !state.has(Feature::BoundPrincipals) {
-        true => text.to_owned(),
-        false => normalize_policy(&state.bind_policy(text), state.partition()),
+    if state.has(Feature::BoundPrincipals) {
+        normalize_policy(&state.bind_policy(text), state.partition())
+    } else {
+        text.to_owned()
     }
 }
 
@@ -61,9 +63,10 @@ fn stored_text(state: &State, text: &str) -> String {
 fn parse(state: &State, text: &str, enforcement: Enforcement) -> Result<Policy, Refusal> {
     check_length(text)?;
     let policy = Policy::parse(text, PolicyKind::Key).map_err(|malformed| {
-        Refusal::MalformedPolicy(match state.has(Feature::ParseErrorCauses) {
-            true => malformed,
-            false => malformed.without_cause(),
+        Refusal::MalformedPolicy(if state.has(Feature::ParseErrorCauses) {
+            malformed
+        } else {
+            malformed.without_cause()
         })
     })?;
     if state.has(Feature::KeyPolicyConditionCheck) && policy.has_identity_only_condition() {
@@ -89,18 +92,20 @@ pub(crate) fn check_principals(
         NamedPrincipal::Anyone | NamedPrincipal::Account(_) | NamedPrincipal::Service(_) => true,
     };
     let all_exist = policy.named_principals().all(exists);
-    match all_exist {
-        true => Ok(()),
-        false => Err(MalformedPolicy::InvalidPrincipals),
+    if all_exist {
+        Ok(())
+    } else {
+        Err(MalformedPolicy::InvalidPrincipals)
     }
 }
 
 fn check_length(text: &str) -> Result<(), Refusal> {
-    match text.len() > POLICY_BYTES_MAX as usize {
-        true => Err(Refusal::PolicyTooLong {
+    if text.len() > POLICY_BYTES_MAX as usize {
+        Err(Refusal::PolicyTooLong {
             limit: POLICY_BYTES_MAX,
-        }),
-        false => Ok(()),
+        })
+    } else {
+        Ok(())
     }
 }
 

@@ -87,9 +87,10 @@ pub(crate) fn replicate(call: &Call<'_>, replica: &ReplicateKey) -> Outcome {
     let records = family.record_messages(primary_key, &rotation_of(call.state, key), own_region);
     let messages = records.into_iter().map(|(to, record)| {
         // The new replica's Region gets the record together with the creation date that ReplicateKey returns.
-        let record = match call.state.has(Feature::ReplicaCreationDate) && to == *region {
-            true => record.with_creation_date(call.at),
-            false => record,
+        let record = if call.state.has(Feature::ReplicaCreationDate) && to == *region {
+            record.with_creation_date(call.at)
+        } else {
+            record
         };
         (to, record)
     });

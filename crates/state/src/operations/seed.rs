@@ -5,16 +5,12 @@
 //! same events as the API calls that would create that key: the key is created, its material is imported if necessary,
 //! and further versions are added as if by automatic rotation.
 
-use keyrum_types::{
-    KeySpec, KeyState, KeyUsage, MultiRegionRole, Origin, RotationKind, UnixMillis,
-};
+use keyrum_types::{KeySpec, KeyState, MultiRegionRole, Origin, RotationKind, UnixMillis};
 
 use crate::command::SeedKey;
 use crate::operations::lifecycle::{KEYS_PER_ACCOUNT_MAX, first_import};
 use crate::operations::{policy, tag};
-use crate::{
-    AutomaticRotation, Event, Key, KeyRef, MaterialVersion, Outcome, Refusal, State, StoredPolicy,
-};
+use crate::{AutomaticRotation, Event, Key, Outcome, Refusal, State, StoredPolicy};
 
 /// Decides `SeedKey`.
 pub(crate) fn create(state: &State, seed: &SeedKey, at: UnixMillis) -> Outcome {
@@ -50,9 +46,10 @@ pub(crate) fn create(state: &State, seed: &SeedKey, at: UnixMillis) -> Outcome {
             spec,
             usage: seed.usage,
             origin,
-            state: match external {
-                true => KeyState::PendingImport,
-                false => KeyState::Enabled,
+            state: if external {
+                KeyState::PendingImport
+            } else {
+                KeyState::Enabled
             },
             multi_region: key.id.is_multi_region().then_some(MultiRegionRole::Primary),
             created: at,

@@ -66,8 +66,9 @@ pub(crate) fn edit(state: &mut State, change: impl FnOnce(&mut LogLoss)) {
         return;
     };
     change(&mut loss);
-    match loss.sent.is_empty() {
-        true => state.remove(RowName::LogLoss),
-        false => state.put(Row::LogLoss(Arc::new(loss))),
+    if loss.sent.is_empty() {
+        state.remove(RowName::LogLoss)
+    } else {
+        state.put(Row::LogLoss(Arc::new(loss)))
     }
 }

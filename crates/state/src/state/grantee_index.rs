@@ -97,17 +97,19 @@ impl GranteeIndex {
             return;
         };
         grants_of_grantee.count -= usize::from(bucket.remove_mut(&grant.id));
-        match bucket.is_empty() {
-            true => _ = grants_of_grantee.buckets.remove_mut(&hash),
-            false => grants_of_grantee.buckets.insert_mut(hash, bucket),
+        if bucket.is_empty() {
+            _ = grants_of_grantee.buckets.remove_mut(&hash)
+        } else {
+            grants_of_grantee.buckets.insert_mut(hash, bucket)
         }
         let grantees = match grants_of_grantee.count {
             0 => grantees.remove(name),
             _ => grantees.insert(name.to_owned(), grants_of_grantee),
         };
-        match grantees.is_empty() {
-            true => _ = self.0.remove_mut(&key_and_type),
-            false => self.0.insert_mut(key_and_type, grantees),
+        if grantees.is_empty() {
+            _ = self.0.remove_mut(&key_and_type)
+        } else {
+            self.0.insert_mut(key_and_type, grantees)
         }
     }
 

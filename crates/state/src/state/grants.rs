@@ -80,11 +80,11 @@ impl Grants {
         self.by_grantee.remove(&previous);
         if let Some(retiring) = &previous.terms.retiring {
             let retirable = self.by_retiring_principal.get(retiring)?.remove(&(id, key));
-            match retirable.is_empty() {
-                true => _ = self.by_retiring_principal.remove_mut(retiring),
-                false => self
-                    .by_retiring_principal
-                    .insert_mut(retiring.clone(), retirable),
+            if retirable.is_empty() {
+                _ = self.by_retiring_principal.remove_mut(retiring)
+            } else {
+                self.by_retiring_principal
+                    .insert_mut(retiring.clone(), retirable)
             }
         }
         self.all.remove_mut(&(key, id));

@@ -184,9 +184,10 @@ fn add_owner(index: &mut OwnerIndex, id: &str, name: &IdentityName) {
 fn remove_owner(index: &mut OwnerIndex, id: &str, name: &IdentityName) {
     let Some(owners) = index.get(id) else { return };
     let owners = owners.remove(name);
-    match owners.is_empty() {
-        true => _ = index.remove_mut(id),
-        false => index.insert_mut(id.to_owned(), owners),
+    if owners.is_empty() {
+        _ = index.remove_mut(id)
+    } else {
+        index.insert_mut(id.to_owned(), owners)
     }
 }
 

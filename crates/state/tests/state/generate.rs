@@ -456,12 +456,13 @@ fn single_region_key_id(number: u64) -> KeyId {
 
 /// Returns a command that puts or deletes one of a few identities.
 pub(crate) fn put_or_delete(delete: bool, a: u8, b: u8) -> Command {
-    match delete {
-        true => Command::DeleteIdentity(command::DeleteIdentity {
+    if delete {
+        Command::DeleteIdentity(command::DeleteIdentity {
             name: identity_name(a, b),
             expected: None,
-        }),
-        false => put_identity(a, b),
+        })
+    } else {
+        put_identity(a, b)
     }
 }
 
@@ -578,9 +579,10 @@ fn domain_key_command(kind: u8, key: KeyRef, a: u8, b: u8) -> Command {
             version,
             fingerprint: fingerprint(version),
             node: u64::from(b % 2) + 1,
-            confirmation: match a.is_multiple_of(2) {
-                true => DomainKeyConfirmation::Held,
-                false => DomainKeyConfirmation::Unneeded,
+            confirmation: if a.is_multiple_of(2) {
+                DomainKeyConfirmation::Held
+            } else {
+                DomainKeyConfirmation::Unneeded
             },
         }),
         58 => Command::ActivateDomainKey(command::ActivateDomainKey {

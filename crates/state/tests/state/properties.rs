@@ -364,9 +364,10 @@ fn check_materials(before: &State, after: &State, applied: &Applied) {
             );
             // The first import into a key adds a version, but is not a rotation.
             let is_first_import = key.origin == Origin::External && key.materials.is_empty();
-            let rotated = match is_first_import {
-                true => 0,
-                false => key_after.materials.len() - key.materials.len(),
+            let rotated = if is_first_import {
+                0
+            } else {
+                key_after.materials.len() - key.materials.len()
             };
             let is_rotation_of_key = |event: &&Event| match event {
                 Event::KeyRotated { key: rotated, .. } => *rotated == key.reference(),

@@ -576,9 +576,10 @@ impl Script {
                 let lines: Vec<_> = grants
                     .map(|grant| with_key_names(&grant_text(grant)))
                     .collect();
-                match lines.is_empty() {
-                    true => vec!["none".to_owned()],
-                    false => lines,
+                if lines.is_empty() {
+                    vec!["none".to_owned()]
+                } else {
+                    lines
                 }
             }
             "last-use" => {

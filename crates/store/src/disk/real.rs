@@ -181,9 +181,10 @@ impl StoreDir for RealDir {
 
     fn open_database(&self) -> io::Result<Option<Box<dyn Database>>> {
         let dir = self.path.join(SLED_DIR);
-        match dir.join("db").try_exists()? {
-            true => Ok(Some(Box::new(SledDatabase::open(&dir)?))),
-            false => Ok(None),
+        if dir.join("db").try_exists()? {
+            Ok(Some(Box::new(SledDatabase::open(&dir)?)))
+        } else {
+            Ok(None)
         }
     }
 

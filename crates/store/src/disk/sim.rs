@@ -485,9 +485,10 @@ impl DirHandle {
                 }
                 *remaining -= 1;
             }
-            match state.syncs_lie {
-                true => Ok(()),
-                false => work(state.dir_state(path), true),
+            if state.syncs_lie {
+                Ok(())
+            } else {
+                work(state.dir_state(path), true)
             }
         })
     }
@@ -657,9 +658,10 @@ impl DiskFile for SimFile {
     fn sync(&self) -> io::Result<()> {
         self.handle.try_sync(|dir_state, succeeds| {
             let file = find_inode(dir_state, self.inode)?;
-            match succeeds {
-                true => file.sync(),
-                false => file.fail_sync(),
+            if succeeds {
+                file.sync()
+            } else {
+                file.fail_sync()
             }
             Ok(())
         })

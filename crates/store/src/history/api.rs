@@ -151,9 +151,10 @@ impl Store {
             let after_stored_rows = applied.max(history.last()).map_or(0, |last| last + 1);
             after_stored_rows.max(history.coverage.last_range_start())
         };
-        match from <= through {
-            true => self.inner.call(Request::SkipHistory((from, through))),
-            false => self.inner.shared.check(),
+        if from <= through {
+            self.inner.call(Request::SkipHistory((from, through)))
+        } else {
+            self.inner.shared.check()
         }
     }
 

@@ -161,9 +161,12 @@ pub(super) fn find(
     // complete.
     let mut intersection: Option<Vec<LogIndex>> = None;
     let mut searched = range;
-    let stop_at = |(from, through): IndexRange, last: LogIndex| match search.newest_first {
-        true => (last, through),
-        false => (from, last),
+    let stop_at = |(from, through): IndexRange, last: LogIndex| {
+        if search.newest_first {
+            (last, through)
+        } else {
+            (from, last)
+        }
     };
     for term in &search.terms {
         let mut rows = rows_with_term(

@@ -54,9 +54,10 @@ impl Login {
     /// Records a failed login. An incorrect password is remembered, so that it is not sent again and does not lock the
     /// user out.
     pub(crate) fn failed(&self, password: &str, error: &CallError) {
-        *lock(&self.last) = match error.is(ProxyError::IncorrectPassword) {
-            true => LastAttempt::Rejected(password.to_owned().into()),
-            false => LastAttempt::None,
+        *lock(&self.last) = if error.is(ProxyError::IncorrectPassword) {
+            LastAttempt::Rejected(password.to_owned().into())
+        } else {
+            LastAttempt::None
         };
     }
 

@@ -53,12 +53,11 @@ impl<'a> User<'a> {
 
     /// Parses the file, which is empty for a new user. Returns `None` if it is corrupt.
     fn parse(bytes: &'a [u8]) -> Option<Self> {
-        match bytes.is_empty() {
-            true => {
-                let has_all_password_files = true;
-                Some(Self::new(has_all_password_files))
-            }
-            false => serde_json::from_slice(bytes).ok(),
+        if bytes.is_empty() {
+            let has_all_password_files = true;
+            Some(Self::new(has_all_password_files))
+        } else {
+            serde_json::from_slice(bytes).ok()
         }
     }
 

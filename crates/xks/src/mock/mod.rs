@@ -156,9 +156,10 @@ impl MockKeyStore {
             return None;
         }
         if path != "/health" && faults.managers_down >= session.managers_count() {
-            let error = match session.is_hsm {
-                true => ProxyError::NoHsm,
-                false => ProxyError::DependencyTimeout,
+            let error = if session.is_hsm {
+                ProxyError::NoHsm
+            } else {
+                ProxyError::DependencyTimeout
             };
             return Some(Err(error.into()));
         }
@@ -196,9 +197,10 @@ impl Session {
 
     /// Fails if this is an HSM session that is not logged in.
     fn check_login(&self) -> Result<(), Rejection> {
-        match self.is_hsm && !self.logged_in.load(Ordering::Relaxed) {
-            true => Err(ProxyError::NotLoggedIn.into()),
-            false => Ok(()),
+        if self.is_hsm && !self.logged_in.load(Ordering::Relaxed) {
+            Err(ProxyError::NotLoggedIn.into())
+        } else {
+            Ok(())
         }
     }
 
@@ -220,9 +222,12 @@ impl KeyBackend for Session {
 
     fn managers(&self) -> Vec<ManagerHealth> {
         let down = self.mock.faults().unwrap_or_default().managers_down;
-        let health = |number| match number < down {
-            true => ManagerHealth::Unavailable,
-            false => ManagerHealth::Active,
+        let health = |number| {
+            if number < down {
+                ManagerHealth::Unavailable
+            } else {
+                ManagerHealth::Active
+            }
         };
         (0..self.managers_count()).map(health).collect()
     }
@@ -253,9 +258,10 @@ impl KeyBackend for Session {
     ) -> Result<Zeroizing<Vec<u8>>, Rejection> {
         let storage = self.storage()?;
         let lost = self.mock.is_version_lost(key, keys::version_of(encrypted));
-        match lost.map_err(internal_error)? {
-            true => Err(ProxyError::InvalidCiphertext.into()),
-            false => keys::decrypt(storage, key, encrypted, additional_data),
+        if lost.map_err(internal_error)? {
+            Err(ProxyError::InvalidCiphertext.into())
+        } else {
+            keys::decrypt(storage, key, encrypted, additional_data)
         }
     }
 
@@ -273,19 +279,21 @@ impl KeyBackend for Session {
         self.check_login()?;
         let usage = [KeyUse::Encrypt, KeyUse::Decrypt];
         let created = self.mock.create_key(key, &usage).map_err(internal_error)?;
-        match created {
-            true => Ok(()),
-            false => Err(Rejection::new(
+        if created {
+            Ok(())
+        } else {
+            Err(Rejection::new(
                 ProxyError::InvalidState,
                 "a key with this name already exists",
-            )),
+            ))
         }
     }
 
     fn destroy_key(&self, key: &str) -> Result<(), Rejection> {
-        match keys::destroy(self.storage()?, key).map_err(internal_error)? {
-            true => Ok(()),
-            false => Err(ProxyError::KeyNotFound.into()),
+        if keys::destroy(self.storage()?, key).map_err(internal_error)? {
+            Ok(())
+        } else {
+            Err(ProxyError::KeyNotFound.into())
         }
     }
 

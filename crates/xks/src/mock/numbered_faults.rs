@@ -142,9 +142,10 @@ impl KeyStoreFault {
         match self {
             Self::StoreSlow { by_ms } => faults.delay_ms += by_ms,
             Self::StoreRefuses { error: requested } => {
-                let default_error = match is_hsm {
-                    true => ProxyError::NoHsm,
-                    false => ProxyError::AccessDenied,
+                let default_error = if is_hsm {
+                    ProxyError::NoHsm
+                } else {
+                    ProxyError::AccessDenied
                 };
                 faults.faulty_response =
                     error(requested.map_or(default_error, |InjectedError(error)| error));

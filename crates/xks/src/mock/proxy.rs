@@ -262,11 +262,12 @@ impl ProxyHandler {
             request,
             &signature,
         );
-        match is_valid && expected.access_key_id == id {
-            true => Ok(()),
-            false => Err(auth_error(
+        if is_valid && expected.access_key_id == id {
+            Ok(())
+        } else {
+            Err(auth_error(
                 "the access key is unknown or the signature does not match",
-            )),
+            ))
         }
     }
 }

@@ -248,12 +248,13 @@ fn check_encryption(request: &XksRequest<'_>) -> Result<Zeroizing<Vec<u8>>, Reje
 }
 
 fn check_length(bytes: &[u8], max: usize, name: &str) -> Result<(), Rejection> {
-    match bytes.len() <= max {
-        true => Ok(()),
-        false => Err(Rejection::new(
+    if bytes.len() <= max {
+        Ok(())
+    } else {
+        Err(Rejection::new(
             ProxyError::UnsupportedOperation,
             format!("{name} has more than {max} bytes"),
-        )),
+        ))
     }
 }
 

@@ -140,9 +140,10 @@ fn random_search(rng: &mut fastrand::Rng, last_index: LogIndex) -> HistorySearch
         since_ms: sometimes().then(|| rng.u64(..=last_index / INDEXES_PER_MS)),
         until_ms: sometimes().then(|| rng.u64(..=last_index / INDEXES_PER_MS)),
     };
-    let range = match sometimes() {
-        true => (rng.u64(..=last_index), rng.u64(..=last_index)),
-        false => (0, last_index),
+    let range = if sometimes() {
+        (rng.u64(..=last_index), rng.u64(..=last_index))
+    } else {
+        (0, last_index)
     };
     HistorySearch {
         filter,

@@ -194,10 +194,10 @@ impl Reconciler {
             by_region.entry(region).or_default().push(name);
         }
         let describe = |(region, names): (Region, Vec<String>)| {
-            let hint = match views[&home].sending_to.contains(&region) {
-                true => format!("Changes from {home} are waiting for delivery"),
-                false => "Run `keyrum cluster reconcile REGION` with the Region that lost data"
-                    .to_owned(),
+            let hint = if views[&home].sending_to.contains(&region) {
+                format!("Changes from {home} are waiting for delivery")
+            } else {
+                "Run `keyrum cluster reconcile REGION` with the Region that lost data".to_owned()
             };
             format!(
                 "the identities of {region} differ from those of {home}, so revoked access may still work: {}. {hint}",

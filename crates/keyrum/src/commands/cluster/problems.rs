@@ -61,9 +61,10 @@ fn describe_node_problems(reports: &[NodeReport], now: UnixMillis) -> String {
         if let Some(error) = &status.keys_trouble
             && seen_key_errors.insert((&status.region, &error.reason))
         {
-            text.push_str(&match error.in_memory_only {
-                true => supervisor::keys_in_memory_message(&status.region, &error.reason),
-                false => format!("{}: {}", status.region, error.reason),
+            text.push_str(&if error.in_memory_only {
+                supervisor::keys_in_memory_message(&status.region, &error.reason)
+            } else {
+                format!("{}: {}", status.region, error.reason)
             });
             text.push('\n');
         }

@@ -21,9 +21,10 @@ pub(crate) use sim::run_simulation;
 pub(crate) async fn run_simulations(args: &LabSim) -> Result<ExitCode, Failure> {
     // Validate the arguments here, so that an error is reported once instead of by every child process.
     sim::prepare(args)?;
-    match args.shorten {
-        true => shrink::shrink(args).await,
-        false => series::run(args).await,
+    if args.shorten {
+        shrink::shrink(args).await
+    } else {
+        series::run(args).await
     }
 }
 

@@ -52,16 +52,18 @@ pub(super) async fn run(args: &LabSim) -> Result<ExitCode, Failure> {
     }
     let table = series.fault_table();
     // Beside JSON or Markdown, the summary for people goes to standard error.
-    let result = match args.markdown {
-        true => table.markdown(),
-        false => format!("{text}{table}"),
+    let result = if args.markdown {
+        table.markdown()
+    } else {
+        format!("{text}{table}")
     };
     output::report_line(&result, &series.json().to_string())?;
     if args.markdown || output::is_json() {
         output::print_stderr(text.trim_end());
     }
-    Ok(ExitCode::from(match interrupted {
-        true => INTERRUPTED,
-        false => series.exit_code(),
+    Ok(ExitCode::from(if interrupted {
+        INTERRUPTED
+    } else {
+        series.exit_code()
     }))
 }

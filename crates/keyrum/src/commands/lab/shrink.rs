@@ -53,8 +53,9 @@ pub(super) async fn shrink(args: &LabSim) -> Result<ExitCode, Failure> {
     };
     let smallest = smallest.into_inner();
     output::report_line(&smallest.to_string(), &to_json(&smallest))?;
-    Ok(ExitCode::from(match interrupted {
-        true => INTERRUPTED,
-        false => smallest.exit_code(),
+    Ok(ExitCode::from(if interrupted {
+        INTERRUPTED
+    } else {
+        smallest.exit_code()
     }))
 }

@@ -52,20 +52,22 @@ pub(crate) fn run_simulation(args: &LabSim) -> Result<ExitCode, Failure> {
         None => None,
         Some(file) => Some(open_trace(file)?),
     };
-    let verdict = match args.outputs.writes_files() {
-        false => keyrum_sim::run(options),
-        true => {
-            let (verdict, experiment) = keyrum_sim::record(options);
-            outputs::write_files(&experiment, &Outputs::from(&args.outputs))?;
-            verdict
-        }
+    let verdict = if args.outputs.writes_files() {
+        let (verdict, experiment) = keyrum_sim::record(options);
+        outputs::write_files(&experiment, &Outputs::from(&args.outputs))?;
+        verdict
+    } else {
+        keyrum_sim::run(options)
     };
     match args.trace.as_deref() {
         // Standard output carries the trace, so the verdict goes to standard error.
-        Some(file) if file == Path::new("-") => match output::is_json() {
-            true => output::print_stderr(&to_json(&verdict)),
-            false => output::print_stderr(verdict.to_string().trim_end()),
-        },
+        Some(file) if file == Path::new("-") => {
+            if output::is_json() {
+                output::print_stderr(&to_json(&verdict))
+            } else {
+                output::print_stderr(verdict.to_string().trim_end())
+            }
+        }
         _ => output::report_line(&verdict.to_string(), &to_json(&verdict))?,
     }
     Ok(ExitCode::from(verdict.exit_code()))
@@ -74,14 +76,15 @@ pub(crate) fn run_simulation(args: &LabSim) -> Result<ExitCode, Failure> {
 /// Fails if this build cannot simulate. The simulator needs `--cfg tokio_unstable`, which this workspace sets but
 /// `cargo install` and builds from other workspaces do not.
 fn check_simulator_available() -> Result<(), Failure> {
-    match keyrum_sim::CAN_RUN {
-        true => Ok(()),
-        false => Err(
+    if keyrum_sim::CAN_RUN {
+        Ok(())
+    } else {
+        Err(
             "this build does not support simulation, although all other commands work. Install a \
              prebuilt package, or rerun `cargo install --force` with RUSTFLAGS='--cfg \
              tokio_unstable' set"
                 .into(),
-        ),
+        )
     }
 }
 

@@ -60,9 +60,10 @@ pub(crate) async fn run(args: &LabSweep) -> Result<ExitCode, Failure> {
             write_output(flag, file, format(&sweep).as_bytes())?;
         }
     }
-    Ok(ExitCode::from(match sweep.interrupted {
-        true => INTERRUPTED,
-        false => sweep.status().exit_code(),
+    Ok(ExitCode::from(if sweep.interrupted {
+        INTERRUPTED
+    } else {
+        sweep.status().exit_code()
     }))
 }
 

@@ -50,9 +50,10 @@ impl Layout {
         };
         let settings = flag_settings
             .with_variables(local_kms_port.is_some(), &|name| std::env::var(name).ok());
-        let data_dir = match args.is_ephemeral() {
-            true => None,
-            false => DataDir::read(&args.data()).ok(),
+        let data_dir = if args.is_ephemeral() {
+            None
+        } else {
+            DataDir::read(&args.data()).ok()
         };
         let recorded = data_dir
             .as_ref()

@@ -33,9 +33,10 @@ pub(crate) fn check(experiment: &Experiment) -> CheckResult {
     builder.checked(observations.len());
     for (nth, observation) in observations.iter().enumerate() {
         let regions = primaries.entry(&observation.key).or_default();
-        match observation.primary && observation.state.is_some() {
-            true => regions.insert(&observation.region),
-            false => regions.remove(observation.region.as_str()),
+        if observation.primary && observation.state.is_some() {
+            regions.insert(&observation.region)
+        } else {
+            regions.remove(observation.region.as_str())
         };
         // Observations with the same time form one snapshot, so check only after the last of them.
         let same_time = observations

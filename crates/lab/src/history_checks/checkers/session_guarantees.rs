@@ -207,9 +207,10 @@ pub(crate) fn check_monotonic_writes(experiment: &Experiment) -> CheckResult {
         let ops = history.ops.iter().map(|op| {
             let call = &calls[op.call];
             // All writes of a client form one session. Its reads form separate sessions, by node and restart.
-            let node = match changes_state(op) {
-                true => None,
-                false => Some((call.node, possible_restarts(&experiment.faults, call))),
+            let node = if changes_state(op) {
+                None
+            } else {
+                Some((call.node, possible_restarts(&experiment.faults, call)))
             };
             stale_entry(op, call, Some(sessions.number((call.client, node))))
         });

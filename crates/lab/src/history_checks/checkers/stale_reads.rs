@@ -97,13 +97,12 @@ fn find_stale(
                         _ => "returned a value that never existed".to_owned(),
                     };
                     let number = read.call;
-                    let evidence = match stale_count <= shrunk_max {
-                        true => {
-                            let mut entries = strong.clone();
-                            entries.push(read);
-                            call_numbers(&minimal_counterexample(spec, &entries).entries)
-                        }
-                        false => vec![number],
+                    let evidence = if stale_count <= shrunk_max {
+                        let mut entries = strong.clone();
+                        entries.push(read);
+                        call_numbers(&minimal_counterexample(spec, &entries).entries)
+                    } else {
+                        vec![number]
                     };
                     builder.report_violation(
                         format_args!("{object}: #{number} {operation} {message}"),

@@ -109,13 +109,14 @@ fn write_events<W: Write>(
     events.sort_unstable();
     for (index, (at_us, is_completion, nth)) in events.into_iter().enumerate() {
         let operation = &operations[nth];
-        let kind = match is_completion {
-            false => "invoke",
-            true => match operation.completion {
+        let kind = if is_completion {
+            match operation.completion {
                 Completion::Ok => "ok",
                 Completion::Fail => "fail",
                 Completion::Info => "info",
-            },
+            }
+        } else {
+            "invoke"
         };
         let process = processes[nth];
         write!(

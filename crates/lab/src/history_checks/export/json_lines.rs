@@ -47,9 +47,10 @@ pub fn porcupine(experiment: &Experiment, out: &mut impl Write) -> io::Result<()
         };
         let line = PorcupineOperation {
             object: operation.path,
-            client: match operation.is_spontaneous {
-                true => experiment.clients.len(),
-                false => call.client,
+            client: if operation.is_spontaneous {
+                experiment.clients.len()
+            } else {
+                call.client
             },
             call: call.start_us * 1000,
             returned,

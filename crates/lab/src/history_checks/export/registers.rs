@@ -41,9 +41,10 @@ impl RegisterOperation {
     /// Returns the value to export with the operation's invocation or completion. A read has no value until it
     /// completes.
     pub(super) fn event_value(&self, is_completion: bool) -> Option<&str> {
-        match self.is_write || is_completion {
-            true => self.value.as_deref(),
-            false => None,
+        if self.is_write || is_completion {
+            self.value.as_deref()
+        } else {
+            None
         }
     }
 }
@@ -161,9 +162,10 @@ fn register_value(
         Effect::Access(Precondition::Is(value), None) => Some(value_of(*value)),
         Effect::Access(Precondition::Any | Precondition::Not(_), None) => None,
         Effect::Transition(transitions) => {
-            let states = match op.effect.is_read_only() {
-                true => source_states(transitions),
-                false => target_states(transitions),
+            let states = if op.effect.is_read_only() {
+                source_states(transitions)
+            } else {
+                target_states(transitions)
             };
             let name = match &object.id {
                 ObjectId::Grant(..) => history_index::grant_state_name(states),

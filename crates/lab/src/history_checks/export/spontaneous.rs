@@ -95,9 +95,10 @@ fn search_entries(
                 end: call
                     .end_us
                     .filter(|_| operation.completion == Completion::Ok),
-                effect: match operation.is_write {
-                    true => Effect::Access(Precondition::Any, Some(value)),
-                    false => Effect::Access(Precondition::Is(value), None),
+                effect: if operation.is_write {
+                    Effect::Access(Precondition::Any, Some(value))
+                } else {
+                    Effect::Access(Precondition::Is(value), None)
                 },
                 session: None,
                 after: Vec::new(),

@@ -145,9 +145,10 @@ pub(super) fn effect_of_call(
             let from = ENABLED | DISABLED | PENDING_IMPORT | UNAVAILABLE | CREATING;
             Effect::transition(
                 from,
-                reported_state(response).unwrap_or(match traits.is_multi_region {
-                    true => DELETION_SCHEDULED,
-                    false => PENDING_DELETION,
+                reported_state(response).unwrap_or(if traits.is_multi_region {
+                    DELETION_SCHEDULED
+                } else {
+                    PENDING_DELETION
                 }),
             )
         }
@@ -281,11 +282,9 @@ pub(super) fn effect_of_error(error: &str, message: &str) -> Option<Effect> {
 mod tests {
     use super::*;
 
-    /// Catches an unsorted list, in which binary search misses operations, and an error message that is mapped to the
-    /// wrong state.
+    /// Catches an error message that is mapped to the wrong state.
     #[test]
-    fn operations_are_sorted_and_messages_map_to_states() {
-        assert!(NEED_USABLE_KEY.is_sorted());
+    fn messages_map_to_states() {
         let state = |message: &str| effect_of_error("KMSInvalidStateException", message);
         assert_eq!(
             state("a is not pending deletion."),

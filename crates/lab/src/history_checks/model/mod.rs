@@ -231,17 +231,16 @@ impl CallTranslator<'_> {
         }
         let index = self.index;
         let objects = &mut self.model.objects;
-        let history = match objects.contains_key(&object) {
-            true => objects
+        let history = if objects.contains_key(&object) {
+            objects
                 .get_mut(&object)
-                .expect("`contains_key` has just found the object"),
-            false => {
-                // The first specification is a placeholder, because building the real one interns values in the
-                // history.
-                let mut history = ObjectHistory::new(Spec::register(UNOBSERVED));
-                history.spec = index.spec(&object, |value| history.intern(value));
-                objects.entry(object).or_insert(history)
-            }
+                .expect("`contains_key` has just found the object")
+        } else {
+            // The first specification is a placeholder, because building the real one interns values in the
+            // history.
+            let mut history = ObjectHistory::new(Spec::register(UNOBSERVED));
+            history.spec = index.spec(&object, |value| history.intern(value));
+            objects.entry(object).or_insert(history)
         };
         let effect = effect(history);
         self.has_touched_object = true;

@@ -175,15 +175,16 @@ impl<'s> ScriptClient<'s> {
             Action::Expect(left, comparison, right) => {
                 let (actual, actual_text) = self.evaluate_operand(left).await?;
                 let (expected, expected_text) = self.evaluate_operand(right).await?;
-                return match comparison.holds(&actual, &expected) {
-                    true => Ok((Value::Null, actual_text)),
-                    false => Err(LineError::Mismatch(
+                return if comparison.holds(&actual, &expected) {
+                    Ok((Value::Null, actual_text))
+                } else {
+                    Err(LineError::Mismatch(
                         format!(
                             "{actual_text} {} {expected_text} is false",
                             comparison.sign()
                         ),
                         Vec::new(),
-                    )),
+                    ))
                 };
             }
             // Metrics are compared once the run is over.

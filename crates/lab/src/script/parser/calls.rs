@@ -155,13 +155,14 @@ fn parse_caller(text: &str) -> Result<Caller, String> {
     };
     let role = resource.strip_prefix("role/").filter(is_name);
     let is_valid_account = account.is_none_or(|account| account.parse::<AccountId>().is_ok());
-    match is_valid_account && (role.is_some() || resource == "root") {
-        true => Ok(Caller {
+    if is_valid_account && (role.is_some() || resource == "root") {
+        Ok(Caller {
             account: account.map(str::to_owned),
             role: role.map(str::to_owned),
-        }),
-        false => Err(format!(
+        })
+    } else {
+        Err(format!(
             "`{text}` is not a caller; use a 12-digit account ID, role/NAME or the ARN of a role"
-        )),
+        ))
     }
 }

@@ -132,13 +132,16 @@ impl Parser<'_> {
         let (topology, highest) = (&self.scenario.topology, self.highest_node_ids[region]);
         let faults_add_nodes = highest > topology.nodes();
         match node {
-            NodeChoice::Number(node) if faults_add_nodes && node > 0 => match node <= highest {
-                true => Ok(()),
-                false => Err(format!(
-                    "there is no node {node}; with the nodes that faults add, {} has at most nodes 1 to {highest}",
-                    self.regions[region]
-                )),
-            },
+            NodeChoice::Number(node) if faults_add_nodes && node > 0 => {
+                if node <= highest {
+                    Ok(())
+                } else {
+                    Err(format!(
+                        "there is no node {node}; with the nodes that faults add, {} has at most nodes 1 to {highest}",
+                        self.regions[region]
+                    ))
+                }
+            }
             _ => topology.check_node(node),
         }
     }

@@ -148,9 +148,10 @@ impl Family {
         let regions: Vec<usize> = (0..self.members.len())
             .filter(|region| condition(*region, self.members[*region]))
             .collect();
-        match regions.is_empty() || client.rng.percent(5) {
-            true => client.random_region(),
-            false => client.rng.pick(&regions),
+        if regions.is_empty() || client.rng.percent(5) {
+            client.random_region()
+        } else {
+            client.rng.pick(&regions)
         }
     }
 

@@ -132,9 +132,10 @@ impl StoreClient<'_> {
     /// Performs one random action on a random store or key.
     async fn step(&mut self) {
         let temporary_store = self.stores.len() - 1;
-        let store_index = match self.client.rng.percent(8) {
-            true => temporary_store,
-            false => self.client.rng.index(temporary_store),
+        let store_index = if self.client.rng.percent(8) {
+            temporary_store
+        } else {
+            self.client.rng.index(temporary_store)
         };
         if self.stores[store_index].id.is_none() {
             return self.create_store(store_index).await;
@@ -355,18 +356,17 @@ impl StoreClient<'_> {
 
     async fn encrypt(&mut self, key: usize) {
         let id = self.keys[key].id.clone();
-        let (operation, input) = match self.client.rng.percent(70) {
-            true => {
-                let plaintext = STANDARD.encode(self.client.rng.bytes(PLAINTEXT_BYTES));
-                (
-                    Operation::Encrypt,
-                    json!({ "KeyId": id, "Plaintext": plaintext }),
-                )
-            }
-            false => (
+        let (operation, input) = if self.client.rng.percent(70) {
+            let plaintext = STANDARD.encode(self.client.rng.bytes(PLAINTEXT_BYTES));
+            (
+                Operation::Encrypt,
+                json!({ "KeyId": id, "Plaintext": plaintext }),
+            )
+        } else {
+            (
                 Operation::GenerateDataKey,
                 json!({ "KeyId": id, "NumberOfBytes": PLAINTEXT_BYTES }),
-            ),
+            )
         };
         let outcome = self.call(operation, input.clone()).await;
         let Some(response) = self.check_key_use(key, outcome) else {
@@ -439,9 +439,10 @@ impl StoreClient<'_> {
         let (foreign, own) = pairs[self.client.rng.index(pairs.len())];
         let key = self.keys[own.key].id.clone();
         // Name the wrong key either in the request, or in the ciphertext's header.
-        let input = match self.client.rng.percent(50) {
-            true => json!({ "KeyId": key, "CiphertextBlob": foreign.blob }),
-            false => json!({ "CiphertextBlob": splice_outer_layer(&foreign.blob, &own.blob) }),
+        let input = if self.client.rng.percent(50) {
+            json!({ "KeyId": key, "CiphertextBlob": foreign.blob })
+        } else {
+            json!({ "CiphertextBlob": splice_outer_layer(&foreign.blob, &own.blob) })
         };
         if let Outcome::Done(_) = self.call(Operation::Decrypt, input).await {
             self.report(format_args!(

@@ -90,9 +90,10 @@ impl DataDir {
     /// Returns the absolute path of a copy's destination. Fails if the path exists or is inside this data directory.
     pub fn check_copy_destination(&self, to: &Path) -> Result<PathBuf, DataError> {
         let to = absolute(to)?;
-        match to.starts_with(&self.root) || to.symlink_metadata().is_ok() {
-            true => Err(DataError::InvalidCopyDestination { dir: to }),
-            false => Ok(to),
+        if to.starts_with(&self.root) || to.symlink_metadata().is_ok() {
+            Err(DataError::InvalidCopyDestination { dir: to })
+        } else {
+            Ok(to)
         }
     }
 
@@ -197,9 +198,10 @@ impl PendingCopy {
 
     /// Fails if the copy has been cancelled.
     fn check_not_cancelled(&self) -> Result<(), DataError> {
-        match self.cancel.load(Ordering::Relaxed) {
-            false => Ok(()),
-            true => Err(DataError::CopyCancelled),
+        if self.cancel.load(Ordering::Relaxed) {
+            Err(DataError::CopyCancelled)
+        } else {
+            Ok(())
         }
     }
 
@@ -216,9 +218,10 @@ impl PendingCopy {
                 continue;
             }
             let to = to.join(path.file_name().unwrap_or_default());
-            match path.is_dir() {
-                true => self.copy_directory(&path, &to)?,
-                false => self.copy_file(&path, &to)?,
+            if path.is_dir() {
+                self.copy_directory(&path, &to)?
+            } else {
+                self.copy_file(&path, &to)?
             }
         }
         Ok(())
@@ -354,9 +357,10 @@ fn sync_all(dir: &Path) -> Result<(), DataError> {
     let sync = |path: &Path| -> io::Result<()> { File::open(path)?.sync_all() };
     for entry in fs::read_dir(dir).map_err(not_copied(dir))? {
         let path = entry.map_err(not_copied(dir))?.path();
-        match path.is_dir() {
-            true => sync_all(&path)?,
-            false => sync(&path).map_err(not_copied(&path))?,
+        if path.is_dir() {
+            sync_all(&path)?
+        } else {
+            sync(&path).map_err(not_copied(&path))?
         }
     }
     sync(dir).map_err(not_copied(dir))

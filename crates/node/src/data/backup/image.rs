@@ -256,9 +256,12 @@ pub(crate) fn write_archive(
     let frames = [&manifest[..], &files[..]]
         .into_iter()
         .chain(chunks)
-        .map(|frame| match cancel.load(Ordering::Relaxed) {
-            true => Err(io::Error::other("interrupted")),
-            false => Ok(frame),
+        .map(|frame| {
+            if cancel.load(Ordering::Relaxed) {
+                Err(io::Error::other("interrupted"))
+            } else {
+                Ok(frame)
+            }
         });
     let file = OpenOptions::new()
         .write(true)
@@ -267,9 +270,12 @@ pub(crate) fn write_archive(
         .open(path);
     let written =
         file.and_then(|file| Archive::write(&file, key, frames).and_then(|()| file.sync_all()));
-    written.map_err(|cause| match cancel.load(Ordering::Relaxed) {
-        true => DataError::CopyCancelled,
-        false => not_copied(path)(cause),
+    written.map_err(|cause| {
+        if cancel.load(Ordering::Relaxed) {
+            DataError::CopyCancelled
+        } else {
+            not_copied(path)(cause)
+        }
     })
 }
 
@@ -319,13 +325,12 @@ impl DataDir {
                 continue;
             };
             let state = self.stored_state(&node)?;
-            match has_majority {
-                true => {
-                    image.states.insert(region.clone(), state);
-                }
-                false => image
+            if has_majority {
+                image.states.insert(region.clone(), state);
+            } else {
+                image
                     .add_minority_state(&node, state)
-                    .map_err(|problem| backup_error(&self.root, problem))?,
+                    .map_err(|problem| backup_error(&self.root, problem))?
             }
             image.files.extend(self.key_files(region)?);
         }

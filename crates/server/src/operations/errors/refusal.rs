@@ -174,9 +174,10 @@ pub(super) fn refusal_to_api_error(refusal: Refusal, context: ErrorContext<'_>) 
             usage,
             ..
         } => {
-            let kind = match spec.is_asymmetric() {
-                true => "an asymmetric",
-                false => "a symmetric",
+            let kind = if spec.is_asymmetric() {
+                "an asymmetric"
+            } else {
+                "a symmetric"
             };
             let list = |operations: &[GrantOperation]| {
                 let names: Vec<_> = operations.iter().map(|operation| operation.name()).collect();

@@ -311,9 +311,10 @@ fn violations(shape_name: &str, path: &str) -> Vec<(Json, String)> {
                 {
                     let mut body = samples::valid(shape_name);
                     body[name] = Json::Null;
-                    let shown = match samples::shape(member)["sensitive"] == true {
-                        true => "Value",
-                        false => "Value null",
+                    let shown = if samples::shape(member)["sensitive"] == true {
+                        "Value"
+                    } else {
+                        "Value null"
                     };
                     let expected = format!(
                         "{shown} at '{member_path}' failed to satisfy constraint: Member must not be null"

@@ -76,9 +76,10 @@ impl Service {
             }
         }
         messages.retain(|(number, _)| *number > cursor);
-        let cursor = match self.inner.hold.duration.is_zero() || messages.is_empty() {
-            true => cursor,
-            false => self.hold_back(&from, after, &mut messages).await?,
+        let cursor = if self.inner.hold.duration.is_zero() || messages.is_empty() {
+            cursor
+        } else {
+            self.hold_back(&from, after, &mut messages).await?
         };
         let Some((last_number, _)) = messages.last() else {
             return Ok(Receipt::Committed(cursor));

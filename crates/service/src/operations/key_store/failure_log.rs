@@ -61,9 +61,10 @@ impl FailureLog {
             KeyStoreBackend::Cluster(cluster) => &cluster.id,
         };
         let message = format!("{operation} failed at {backend}: {cause}");
-        match self.is_new(format!("{} {} {operation} {kind}", store.id, store.attempt)) {
-            true => tracing::warn!(store = %store.id, %request, "{message}"),
-            false => tracing::info!(store = %store.id, %request, "{message}"),
+        if self.is_new(format!("{} {} {operation} {kind}", store.id, store.attempt)) {
+            tracing::warn!(store = %store.id, %request, "{message}")
+        } else {
+            tracing::info!(store = %store.id, %request, "{message}")
         }
     }
 

@@ -279,12 +279,13 @@ impl Service {
                     }
                     client.create_key(arn, &call).await.map(|()| true)
                 });
-                match created
+                if created
                     .await
                     .map_err(|failure| store_state_error(failure, store))?
                 {
-                    true => Ok(()),
-                    false => Err(ServiceError::ClusterTooSmall),
+                    Ok(())
+                } else {
+                    Err(ServiceError::ClusterTooSmall)
                 }
             }
             _ => Err(ServiceError::OriginNotForStore),

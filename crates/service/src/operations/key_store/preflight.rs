@@ -55,9 +55,12 @@ impl Service {
         store: &KeyStore,
     ) -> Result<(), ServiceError> {
         let health = self.preflight_health(ctx, operation, store).await;
-        let result = health.and_then(|health| match health.is_available() {
-            true => Ok(()),
-            false => Err(CallError::from(ProxyError::DependencyTimeout).into()),
+        let result = health.and_then(|health| {
+            if health.is_available() {
+                Ok(())
+            } else {
+                Err(CallError::from(ProxyError::DependencyTimeout).into())
+            }
         });
         result.map_err(|error| error.into_service_error(store, proxy_failed))
     }

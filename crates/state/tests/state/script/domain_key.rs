@@ -73,9 +73,10 @@ pub(crate) fn parse_command(
             version: numeric_option("version"),
             fingerprint: fingerprint(),
             node: numeric_option("node").into(),
-            confirmation: match words.contains(&"unneeded") {
-                true => DomainKeyConfirmation::Unneeded,
-                false => DomainKeyConfirmation::Held,
+            confirmation: if words.contains(&"unneeded") {
+                DomainKeyConfirmation::Unneeded
+            } else {
+                DomainKeyConfirmation::Held
             },
         }),
         "ActivateDomainKey" => Command::ActivateDomainKey(command::ActivateDomainKey {
@@ -105,12 +106,15 @@ pub(crate) fn parse_command(
                 // Each replacement is a pair of the old and the new ciphertext. The `stale` option claims a wrong old
                 // ciphertext, as a proposer with an outdated view would.
                 secrets
-                    .map(|(_, sealed)| match options.contains_key("stale") {
-                        true => (
-                            sealed_under(UNUSED_VERSION, &sealed),
-                            sealed_under(version, &sealed),
-                        ),
-                        false => (sealed.clone(), sealed_under(version, &sealed)),
+                    .map(|(_, sealed)| {
+                        if options.contains_key("stale") {
+                            (
+                                sealed_under(UNUSED_VERSION, &sealed),
+                                sealed_under(version, &sealed),
+                            )
+                        } else {
+                            (sealed.clone(), sealed_under(version, &sealed))
+                        }
                     })
                     .collect()
             };

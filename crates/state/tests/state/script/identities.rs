@@ -251,9 +251,10 @@ pub(crate) fn show(state: &State, words: &[&str]) -> Option<Vec<String>> {
                 format!("{status}, of {owner}, change {revision}")
             }
         }],
-        "principal" => vec![match state.principal_exists(words[1], Default::default()) {
-            true => "exists".to_owned(),
-            false => "does not exist".to_owned(),
+        "principal" => vec![if state.principal_exists(words[1], Default::default()) {
+            "exists".to_owned()
+        } else {
+            "does not exist".to_owned()
         }],
         _ => return None,
     })

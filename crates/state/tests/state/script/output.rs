@@ -86,17 +86,20 @@ pub(crate) fn imports_text(key: &Key, imports: Option<&Imports>) -> String {
     let none = Imports::default();
     let imports = imports.unwrap_or(&none);
     let pending_versions = imports.pending.iter();
-    let pending = pending_versions.map(|version| match version.has_bytes() {
-        true => (version, "?"),
-        false => (version, "?-"),
+    let pending = pending_versions.map(|version| {
+        if version.has_bytes() {
+            (version, "?")
+        } else {
+            (version, "?-")
+        }
     });
-    let versions = key
-        .materials
-        .iter()
-        .map(|version| match version.has_bytes() {
-            true => (version, ""),
-            false => (version, "-"),
-        });
+    let versions = key.materials.iter().map(|version| {
+        if version.has_bytes() {
+            (version, "")
+        } else {
+            (version, "-")
+        }
+    });
     for (version, mark) in versions.chain(pending) {
         text += &format!(" {mark}{}", material_name(&version.id));
         let Some(details) = imports.details.get(&version.id) else {
