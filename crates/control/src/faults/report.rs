@@ -271,28 +271,7 @@ pub async fn heal(
                 .push(other.into_message().map_err(ControlError::Conflict)?),
         }
     }
-    // Clear the nodes' parts, and group them by fault number.
-    let mut node_parts: BTreeMap<u64, Vec<(NodeName, ActiveNodeFault)>> = BTreeMap::new();
-    let mut unreachable = Vec::new();
-    let processes = injector.cluster.processes().await?;
-    // A node without a process has lost its faults, so failing to reach it is not an error.
-    let is_down = |node: &NodeName| {
-        processes
-            .get(&node.to_string())
-            .is_some_and(|process| process.pid.is_none())
-    };
-    for (node, cleared) in injector.clear(number).await {
-        match cleared {
-            Ok(faults) => {
-                for fault in faults {
-                    let parts = node_parts.entry(fault.number).or_default();
-                    parts.push((node.clone(), fault));
-                }
-            }
-            Err(_) if number.is_some() && is_down(&node) => {}
-            Err(error) => unreachable.push(format!("{node}: {error}")),
-        }
-    }
+    let (mut node_parts, unreachable) = clear_on_nodes(injector, number).await?;
     let api_faults = injector.api_faults(ApiFaultRequest::Clear(number)).await?;
     rules.retain(|rule| {
         !node_parts.contains_key(&rule.number)
@@ -318,23 +297,59 @@ pub async fn heal(
         && done.is_empty()
     {
         let active = list(injector).await?.faults;
-        let numbers: BTreeSet<_> = active.iter().map(|fault| fault.number).collect();
-        let numbers: Vec<_> = numbers.iter().map(u64::to_string).collect();
-        let active_faults = if numbers.is_empty() {
-            "no fault is active".to_owned()
-        } else {
-            format!("the active faults are {}", numbers.join(", "))
-        };
-        let active_faults = [vec![active_faults], unreachable].concat().join("; ");
-        return Err(FaultError::NoSuchFault {
-            number,
-            active_faults,
-        }
-        .into());
+        return Err(no_such_fault(number, &active, unreachable).into());
     }
     // Report the unreachable nodes, unless the supervisor has already explained which nodes it could not start.
     if report.failed.is_empty() {
         report.failed = unreachable;
     }
     Ok(report)
+}
+
+/// The nodes' parts of faults, grouped by fault number.
+type NodeParts = BTreeMap<u64, Vec<(NodeName, ActiveNodeFault)>>;
+
+/// Clears the nodes' parts of one fault or of all. Returns those parts, and a message for each unreachable node.
+async fn clear_on_nodes(
+    injector: &FaultInjector,
+    number: Option<u64>,
+) -> Result<(NodeParts, Vec<String>), ControlError> {
+    let mut node_parts = NodeParts::new();
+    let mut unreachable = Vec::new();
+    let processes = injector.cluster.processes().await?;
+    // A node without a process has lost its faults, so failing to reach it is not an error.
+    let is_down = |node: &NodeName| {
+        processes
+            .get(&node.to_string())
+            .is_some_and(|process| process.pid.is_none())
+    };
+    for (node, cleared) in injector.clear(number).await {
+        match cleared {
+            Ok(faults) => {
+                for fault in faults {
+                    let parts = node_parts.entry(fault.number).or_default();
+                    parts.push((node.clone(), fault));
+                }
+            }
+            Err(_) if number.is_some() && is_down(&node) => {}
+            Err(error) => unreachable.push(format!("{node}: {error}")),
+        }
+    }
+    Ok((node_parts, unreachable))
+}
+
+/// Returns the error for an unknown fault number, which lists the active faults and the unreachable nodes.
+fn no_such_fault(number: u64, active: &[ActiveFault], unreachable: Vec<String>) -> FaultError {
+    let numbers: BTreeSet<_> = active.iter().map(|fault| fault.number).collect();
+    let numbers: Vec<_> = numbers.iter().map(u64::to_string).collect();
+    let active_faults = if numbers.is_empty() {
+        "no fault is active".to_owned()
+    } else {
+        format!("the active faults are {}", numbers.join(", "))
+    };
+    let active_faults = [vec![active_faults], unreachable].concat().join("; ");
+    FaultError::NoSuchFault {
+        number,
+        active_faults,
+    }
 }

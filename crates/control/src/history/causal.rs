@@ -178,36 +178,14 @@ struct Origin {
 /// Returns each lane's entries with their sent and received messages.
 fn link_entries(lanes: &BTreeMap<Region, Lane>) -> Vec<Vec<LinkedEntry>> {
     let channels = pair_messages(lanes);
-    // First copy every entry, with its received messages but without their senders.
     let mut linked: BTreeMap<(&Region, LogIndex), LinkedEntry> = BTreeMap::new();
     for (region, lane) in lanes {
         for logged in &lane.entries {
-            let received = logged
-                .exchanges
-                .iter()
-                .filter_map(|exchange| exchange.received.as_ref());
-            let received = received.map(|incoming| ReceivedLink {
-                from: incoming.from.clone(),
-                number: incoming.number,
-                sent_at: None,
-            });
-            let links = Some(CausalLinks {
-                received: received.collect(),
-                ..CausalLinks::default()
-            });
-            let logged = LogEntry {
-                exchanges: Vec::new(),
-                ..logged.clone()
-            };
-            let entry = RegionEntry {
-                region: region.clone(),
-                logged,
-                links,
-            };
+            let entry = unlinked_entry(region, logged);
             linked.insert((region, entry.logged.index), (entry, Vec::new()));
         }
     }
-    // Then add each sent message to its sending entry, and record that entry as the sender in the receiving entry.
+    // Add each sent message to its sending entry, and record that entry as the sender in the receiving entry.
     for (&(from, to), messages) in &channels {
         let mut undelivered: Vec<_> = lanes[from]
             .undelivered
@@ -265,6 +243,32 @@ fn link_entries(lanes: &BTreeMap<Region, Lane>) -> Vec<Vec<LinkedEntry>> {
         by_lane.entry(region).or_default().push(entry);
     }
     by_lane.into_values().collect()
+}
+
+/// Copies an entry, with its received messages but without their senders.
+fn unlinked_entry(region: &Region, logged: &LogEntry) -> RegionEntry {
+    let received = logged
+        .exchanges
+        .iter()
+        .filter_map(|exchange| exchange.received.as_ref());
+    let received = received.map(|incoming| ReceivedLink {
+        from: incoming.from.clone(),
+        number: incoming.number,
+        sent_at: None,
+    });
+    let links = Some(CausalLinks {
+        received: received.collect(),
+        ..CausalLinks::default()
+    });
+    let logged = LogEntry {
+        exchanges: Vec::new(),
+        ..logged.clone()
+    };
+    RegionEntry {
+        region: region.clone(),
+        logged,
+        links,
+    }
 }
 
 /// Pairs sent messages with received ones. A channel preserves their order, but may drop a message that a newer one

@@ -38,25 +38,10 @@ pub(super) async fn page(
     query: &HistoryQuery,
     progress: IndexProgress<'_>,
 ) -> Result<HistoryPage, ControlError> {
-    let first_round = join_all(
-        cluster
-            .order
-            .iter()
-            .map(|region| read(cluster, region, query, None, progress)),
-    )
-    .await;
-    // The Regions are not read at the same instant, so the first round may contain an entry but miss its cause in
-    // another Region. A second round finds all such causes.
-    let second_round = cluster
-        .order
-        .iter()
-        .zip(first_round)
-        .map(|(region, earlier)| async move {
-            read(cluster, region, query, Some(earlier?), progress).await
-        });
+    let histories = read_all(cluster, query, progress).await;
     let (mut lanes, mut selected, mut coverages) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     let mut reference_times = query.cursor.clone().unwrap_or_default().clocks;
-    for (region, history) in cluster.order.iter().zip(join_all(second_round).await) {
+    for (region, history) in cluster.order.iter().zip(histories) {
         match history {
             Ok(history) => {
                 // Report which part of the history was searched, if the key may have entries in this Region or the
@@ -114,6 +99,31 @@ pub(super) async fn page(
         end,
         regions: coverages,
     })
+}
+
+/// Reads the key's entries from every Region, and returns the results in the order of the cluster's Regions.
+async fn read_all(
+    cluster: &RunningCluster,
+    query: &HistoryQuery,
+    progress: IndexProgress<'_>,
+) -> Vec<Result<RegionHistory, ControlError>> {
+    let first_round = join_all(
+        cluster
+            .order
+            .iter()
+            .map(|region| read(cluster, region, query, None, progress)),
+    )
+    .await;
+    // The Regions are not read at the same instant, so the first round may contain an entry but miss its cause in
+    // another Region. A second round finds all such causes.
+    let second_round = cluster
+        .order
+        .iter()
+        .zip(first_round)
+        .map(|(region, earlier)| async move {
+            read(cluster, region, query, Some(earlier?), progress).await
+        });
+    join_all(second_round).await
 }
 
 /// Returns the cursor of the page that follows the `returned` entries.

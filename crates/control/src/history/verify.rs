@@ -236,12 +236,20 @@ async fn read_batch(
     batches
         .iter_mut()
         .for_each(|(_, rows)| rows.retain(|row| row.index <= through));
-    // Take the rows that most nodes have as the reference, and report only each node's first difference from it.
+    Some((through, compare_batches(&batches, report)?))
+}
+
+/// Returns the rows that most nodes have, and reports only each node's first difference from them. Returns `None` if
+/// there are no batches.
+fn compare_batches(
+    batches: &[(NodeName, Vec<PartRow>)],
+    report: &mut Verification,
+) -> Option<Vec<PartRow>> {
     let votes = |rows: &Vec<PartRow>| batches.iter().filter(|(_, other)| other == rows).count();
     let (reference_node, reference_rows) = batches
         .iter()
         .min_by_key(|(_, rows)| std::cmp::Reverse(votes(rows)))?;
-    for (name, rows) in &batches {
+    for (name, rows) in batches {
         let prefix = format!("the history of node {name} differs");
         let is_reported = report
             .differences
@@ -258,7 +266,7 @@ async fn read_batch(
             );
         }
     }
-    Some((through, reference_rows.clone()))
+    Some(reference_rows.clone())
 }
 
 /// Returns the first log index at which `rows` differ from `reference`, and a description of the difference.

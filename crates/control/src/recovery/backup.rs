@@ -55,16 +55,6 @@ pub async fn read(
         files: data_dir.shared_files()?,
         states: BTreeMap::new(),
     };
-    let record_gap_or_fail = |image: &mut ClusterImage, problem: String| {
-        if may_be_partial {
-            image.add_gap(&problem);
-            Ok(())
-        } else {
-            Err(format!(
-                "{problem}. To back up what remains, pass --partial"
-            ))
-        }
-    };
     // Find the leaders, and pin their states. For a partial backup, a Region without a leader is read further below.
     let mut leaders_by_region = BTreeMap::new();
     for (region, leader) in leaders(cluster, |_| true).await {
@@ -73,6 +63,7 @@ pub async fn read(
             Err(_) if may_be_partial => {}
             Err(cause) => record_gap_or_fail(
                 &mut image,
+                may_be_partial,
                 format!("{cause}. A complete backup needs a quorum in every Region"),
             )?,
         }
@@ -84,22 +75,9 @@ pub async fn read(
             "{from} and {to} disagree on the messages between them; if `keyrum cluster status` reports that they have \
              diverged, run `keyrum cluster reconcile`"
         );
-        record_gap_or_fail(&mut image, problem)?;
+        record_gap_or_fail(&mut image, may_be_partial, problem)?;
     }
-    // Download the pinned states concurrently.
-    let progress = Progress::new(leaders_by_region.len(), "Regions read".to_owned());
-    let downloads = pinned.iter().map(async |(region, pinned)| {
-        let state = download(&leaders_by_region[region], pinned, region, &progress).await;
-        Ok::<_, Failure>((
-            region.clone(),
-            state.map_err(|error| format!("{region}: {error}"))?,
-        ))
-    });
-    let mut states: BTreeMap<_, _> = progress
-        .report_during(try_join_all(downloads))
-        .await?
-        .into_iter()
-        .collect();
+    let mut states = download_all(&leaders_by_region, &pinned).await?;
     // Add each Region's state and key files to the image.
     for region in data_dir.record().regions.iter().map(|region| &region.name) {
         match states.remove(region) {
@@ -122,30 +100,75 @@ pub async fn read(
                 ),
             },
         }
-        // Find out which keys and other Regions the state depends on, and add the key files. The state is taken out of
-        // the image only while another thread decodes it.
-        let Some(state) = image.states.remove(region) else {
-            continue;
-        };
-        let name = region.clone();
-        let decode =
-            move || Requirements::of(&name, &state).map(|requirements| (requirements, state));
-        let (requirements, state) = World::real().blocking.run(decode).await?;
-        if let Err(problem) = requirements.check_regions(data_dir.record()) {
-            record_gap_or_fail(
-                &mut image,
-                format!("{problem}, and no node that responds knows its addresses"),
-            )?;
-        }
-        let (files, problem) = key_files(data_dir, nodes, region, &requirements).await;
-        if let Some(problem) = problem {
-            record_gap_or_fail(&mut image, problem)?;
-        }
-        image.files.extend(files);
-        image.states.insert(region.clone(), state);
+        add_key_files(&mut image, data_dir, nodes, region, may_be_partial).await?;
     }
     image.files.extend(ca_files(data_dir, nodes).await?);
     Ok(image)
+}
+
+/// Records `problem` as a gap of a partial backup, or fails with it if the backup must be complete.
+fn record_gap_or_fail(
+    image: &mut ClusterImage,
+    may_be_partial: bool,
+    problem: String,
+) -> Result<(), String> {
+    if may_be_partial {
+        image.add_gap(&problem);
+        Ok(())
+    } else {
+        Err(format!(
+            "{problem}. To back up what remains, pass --partial"
+        ))
+    }
+}
+
+/// Downloads the pinned states concurrently.
+async fn download_all(
+    leaders_by_region: &BTreeMap<Region, AdminClient>,
+    pinned: &BTreeMap<Region, PinnedState>,
+) -> Result<BTreeMap<Region, StateImage>, Failure> {
+    let progress = Progress::new(leaders_by_region.len(), "Regions read".to_owned());
+    let downloads = pinned.iter().map(async |(region, pinned)| {
+        let state = download(&leaders_by_region[region], pinned, region, &progress).await;
+        Ok::<_, Failure>((
+            region.clone(),
+            state.map_err(|error| format!("{region}: {error}"))?,
+        ))
+    });
+    let states = progress.report_during(try_join_all(downloads)).await?;
+    Ok(states.into_iter().collect())
+}
+
+/// Finds out which keys and other Regions the state of `region` depends on, and adds the key files to the image. Does
+/// nothing if the image lacks that state.
+async fn add_key_files(
+    image: &mut ClusterImage,
+    data_dir: &DataDir,
+    nodes: &BTreeMap<NodeName, AdminClient>,
+    region: &Region,
+    may_be_partial: bool,
+) -> Result<(), Failure> {
+    // The state is taken out of the image only while another thread decodes it.
+    let Some(state) = image.states.remove(region) else {
+        return Ok(());
+    };
+    let name = region.clone();
+    let decode = move || Requirements::of(&name, &state).map(|requirements| (requirements, state));
+    let (requirements, state) = World::real().blocking.run(decode).await?;
+    if let Err(problem) = requirements.check_regions(data_dir.record()) {
+        record_gap_or_fail(
+            image,
+            may_be_partial,
+            format!("{problem}, and no node that responds knows its addresses"),
+        )?;
+    }
+    let (files, problem) = key_files(data_dir, nodes, region, &requirements).await;
+    if let Some(problem) = problem {
+        record_gap_or_fail(image, may_be_partial, problem)?;
+    }
+    image.files.extend(files);
+    image.states.insert(region.clone(), state);
+    Ok(())
 }
 
 /// Returns the state of the node with the most recent log, for a Region without a quorum. The candidates are the

@@ -61,21 +61,7 @@ pub async fn compare(
     if let Ok(data_dir) = DataDir::read(cluster.directory()) {
         reconciler.removed = data_dir.record().removed_regions.clone();
     }
-    let mut problems = Vec::new();
-    // A Region's nodes stay ready during a short election, so wait for the new leader of such a Region.
-    let is_electing = |region: &Region| {
-        let mut statuses = nodes.iter().filter_map(|node| node.status.as_ref());
-        !reconciler.regions.contains_key(region)
-            && statuses.any(|status| status.region == region.as_str() && status.ready == Some(true))
-    };
-    for (region, leader) in leaders(cluster, is_electing).await {
-        match leader {
-            Ok(leader) => drop(reconciler.regions.insert(region, leader)),
-            Err(cause) => problems.push(format!(
-                "{region} was not compared with the other Regions: {cause}"
-            )),
-        }
-    }
+    let mut problems = add_elected_leaders(&mut reconciler, cluster, nodes).await;
     // Look for Regions that have diverged. The problems so far only name Regions that were skipped.
     let skipped_region_count = problems.len();
     if has_identity_versions {
@@ -95,7 +81,39 @@ pub async fn compare(
     if has_identity_versions {
         problems.extend(reconciler.identity_differences().await?);
     }
+    problems.extend(key_problems(&reconciler, is_diverged).await?);
+    Ok(ConsistencyReport { problems })
+}
+
+/// Waits for the new leader of each Region that is in an election, and adds it to the reconciler. Returns a message for
+/// each such Region that gets no leader.
+async fn add_elected_leaders(
+    reconciler: &mut Reconciler,
+    cluster: &RunningCluster,
+    nodes: &[NodeReport],
+) -> Vec<String> {
+    let mut problems = Vec::new();
+    // A Region's nodes stay ready during a short election.
+    let is_electing = |region: &Region| {
+        let mut statuses = nodes.iter().filter_map(|node| node.status.as_ref());
+        !reconciler.regions.contains_key(region)
+            && statuses.any(|status| status.region == region.as_str() && status.ready == Some(true))
+    };
+    for (region, leader) in leaders(cluster, is_electing).await {
+        match leader {
+            Ok(leader) => drop(reconciler.regions.insert(region, leader)),
+            Err(cause) => problems.push(format!(
+                "{region} was not compared with the other Regions: {cause}"
+            )),
+        }
+    }
+    problems
+}
+
+/// Returns the messages about the multi-Region keys that need repair.
+async fn key_problems(reconciler: &Reconciler, is_diverged: bool) -> Result<Vec<String>, Failure> {
     let keys = reconciler.inspect(is_diverged).await?;
+    let mut problems = Vec::new();
     problems.extend(keys.iter().take(KEYS_SHOWN_MAX).map(|(key, problem)| {
         format!(
             "multi-Region key {} of account {} needs repair: {problem}",
@@ -109,7 +127,7 @@ pub async fn compare(
             keys.len()
         ));
     }
-    Ok(ConsistencyReport { problems })
+    Ok(problems)
 }
 
 /// Returns a message if a Region's removal is unfinished.

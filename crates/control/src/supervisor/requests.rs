@@ -103,29 +103,21 @@ impl Supervisor {
                     .map_err(|_| SupervisorError::Busy)?,
             ),
         };
-        // Arms with a guard reject requests that this cluster does not allow. Most other arms yield a message for the
-        // user.
-        let message = match request {
+        self.check_allowed(&request)?;
+        self.dispatch(request, abandoned).await
+    }
+
+    /// Rejects a request that this cluster does not allow.
+    fn check_allowed(&self, request: &Request) -> Result<(), SupervisorError> {
+        match request {
             Request::Add { .. }
             | Request::Remove { .. }
             | Request::AddRegion { .. }
             | Request::RemoveRegion { .. }
                 if self.host.has_fixed_nodes() =>
             {
-                return Err(SupervisorError::MembershipFixed);
+                Err(SupervisorError::MembershipFixed)
             }
-            Request::Processes => {
-                let mut processes = Vec::new();
-                for slot in self.all_slots() {
-                    processes.push(slot.lock().await.process_info());
-                }
-                return Ok(Reply::Processes(processes));
-            }
-            Request::Heal => return Ok(Reply::Healed(self.heal().await)),
-            Request::ApiFaults {
-                request: fault_request,
-            } => return self.api_faults(fault_request).await,
-            Request::CutPower { nodes, loss } => return self.cut_power(&nodes, loss).await,
             Request::AddRegion { .. }
             | Request::RemoveRegion { .. }
             | Request::Reset
@@ -134,26 +126,39 @@ impl Supervisor {
             | Request::Stop
                 if lock(&self.lab_socket).is_some() =>
             {
-                return Err(SupervisorError::LabAttached);
+                Err(SupervisorError::LabAttached)
             }
+            Request::Stop if self.settings.runs_command => Err(SupervisorError::RunsCommand),
+            // Only a test cluster has API faults.
+            Request::Reset if self.settings.api_faults.is_none() => {
+                Err(SupervisorError::NotATestCluster)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Runs the operation of an allowed request. Most operations yield a message for the user.
+    async fn dispatch(
+        self: &Arc<Self>,
+        request: Request,
+        abandoned: &CancelFlag,
+    ) -> Result<Reply, SupervisorError> {
+        let message = match request {
+            Request::Processes => {
+                let mut processes = Vec::new();
+                for slot in self.all_slots() {
+                    processes.push(slot.lock().await.process_info());
+                }
+                return Ok(Reply::Processes(processes));
+            }
+            Request::Heal => return Ok(Reply::Healed(self.heal().await)),
+            Request::ApiFaults { request } => return self.api_faults(request).await,
+            Request::CutPower { nodes, loss } => return self.cut_power(&nodes, loss).await,
             Request::AttachLab { socket } => {
                 *lock(&self.lab_socket) = Some(socket);
                 "the lab is attached".to_owned()
             }
-            Request::Stop if self.settings.runs_command => {
-                return Err(SupervisorError::RunsCommand);
-            }
-            Request::Stop => {
-                let override_hint = "press Ctrl-C twice in the terminal that runs the cluster";
-                let all_regions = None;
-                self.check_keys_saved(all_regions, override_hint).await?;
-                self.stop_requested.notify_one();
-                "stopping".to_owned()
-            }
-            // Only a test cluster has API faults.
-            Request::Reset if self.settings.api_faults.is_none() => {
-                return Err(SupervisorError::NotATestCluster);
-            }
+            Request::Stop => self.handle_stop().await?,
             Request::Reset => {
                 self.reset().await?;
                 "the cluster is reset".to_owned()
@@ -167,63 +172,21 @@ impl Supervisor {
                 self.discard(&snapshot)?;
                 "the snapshot is discarded".to_owned()
             }
-            Request::Kill { node, for_ms } => {
-                let slot = self.slot(&self.parse_node(&node)?)?;
-                let generation = {
-                    let mut slot = slot.lock().await;
-                    slot.kill().await?;
-                    slot.generation
-                };
-                self.undo_later(slot, generation, for_ms);
-                self.write_run_file()?;
-                format!("{node} is killed")
-            }
-            Request::Restart { node } => {
-                let name = self.parse_node(&node)?;
-                // A node that is down has no keys in memory to lose, so it needs no checks.
-                if self.check_process(&name).await.is_ok() {
-                    let override_hint = "kill the node with `keyrum cluster kill`";
-                    self.check_keys_saved(Some(&name.region), override_hint)
-                        .await?;
-                    self.check_can_restart(&name).await?;
-                }
-                self.slot(&name)?.lock().await.restart().await?;
-                self.write_run_file()?;
-                self.wait_until_up(&name).await?;
-                format!("{name} has restarted")
-            }
-            Request::Pause { node, for_ms } => {
-                let slot = self.slot(&self.parse_node(&node)?)?;
-                let mut locked = slot.lock().await;
-                locked.pause().await?;
-                self.undo_later(slot.clone(), locked.generation, for_ms);
-                format!("{node} is paused")
-            }
-            Request::Resume { node } => {
-                let name = self.parse_node(&node)?;
-                self.slot(&name)?.lock().await.resume()?;
-                self.apply_fault_rules(&name).await;
-                format!("{node} has resumed")
-            }
+            Request::Kill { node, for_ms } => self.handle_kill(&node, for_ms).await?,
+            Request::Restart { node } => self.handle_restart(&node).await?,
+            Request::Pause { node, for_ms } => self.handle_pause(&node, for_ms).await?,
+            Request::Resume { node } => self.handle_resume(&node).await?,
             Request::Add { node } => {
                 self.add_node(&self.parse_node(&node)?).await?;
                 format!("{node} is now a voter in its Region's Raft group")
             }
-            Request::Remove { node } => {
-                let name = self.parse_node(&node)?;
-                if self.data_dir().node(&name).is_none() {
-                    return Err(self.no_such_node(&node));
-                }
-                self.remove_node(&name).await?;
-                let data = self.data_dir().node_dir(&name);
-                format!("{name} is removed; its data remains in {}", data.display())
-            }
+            Request::Remove { node } => self.handle_remove(&node).await?,
             Request::AddRegion { region, nodes } => self.add_region(&region, nodes).await?,
             Request::UseRegions { regions } => match self.use_regions(&regions).await {
                 Ok(()) => "no Region is starting".to_owned(),
                 Err(cause) => return Ok(Reply::Failed(cause)),
             },
-            // A dry run succeeds if none of the guards above rejected it.
+            // A dry run succeeds if `check_allowed` did not reject it.
             Request::RemoveRegion { check: true, .. } => "the Region can be removed".to_owned(),
             Request::RemoveRegion { region, .. } => {
                 self.remove_region(&region).await?;
@@ -240,6 +203,77 @@ impl Supervisor {
             }
         };
         Ok(Reply::Done(message))
+    }
+
+    async fn handle_stop(&self) -> Result<String, SupervisorError> {
+        let override_hint = "press Ctrl-C twice in the terminal that runs the cluster";
+        let all_regions = None;
+        self.check_keys_saved(all_regions, override_hint).await?;
+        self.stop_requested.notify_one();
+        Ok("stopping".to_owned())
+    }
+
+    async fn handle_kill(
+        self: &Arc<Self>,
+        node: &str,
+        for_ms: Option<u64>,
+    ) -> Result<String, SupervisorError> {
+        let slot = self.slot(&self.parse_node(node)?)?;
+        let generation = {
+            let mut slot = slot.lock().await;
+            slot.kill().await?;
+            slot.generation
+        };
+        self.undo_later(slot, generation, for_ms);
+        self.write_run_file()?;
+        Ok(format!("{node} is killed"))
+    }
+
+    async fn handle_restart(&self, node: &str) -> Result<String, SupervisorError> {
+        let name = self.parse_node(node)?;
+        // A node that is down has no keys in memory to lose, so it needs no checks.
+        if self.check_process(&name).await.is_ok() {
+            let override_hint = "kill the node with `keyrum cluster kill`";
+            self.check_keys_saved(Some(&name.region), override_hint)
+                .await?;
+            self.check_can_restart(&name).await?;
+        }
+        self.slot(&name)?.lock().await.restart().await?;
+        self.write_run_file()?;
+        self.wait_until_up(&name).await?;
+        Ok(format!("{name} has restarted"))
+    }
+
+    async fn handle_pause(
+        self: &Arc<Self>,
+        node: &str,
+        for_ms: Option<u64>,
+    ) -> Result<String, SupervisorError> {
+        let slot = self.slot(&self.parse_node(node)?)?;
+        let mut locked = slot.lock().await;
+        locked.pause().await?;
+        self.undo_later(slot.clone(), locked.generation, for_ms);
+        Ok(format!("{node} is paused"))
+    }
+
+    async fn handle_resume(&self, node: &str) -> Result<String, SupervisorError> {
+        let name = self.parse_node(node)?;
+        self.slot(&name)?.lock().await.resume()?;
+        self.apply_fault_rules(&name).await;
+        Ok(format!("{node} has resumed"))
+    }
+
+    async fn handle_remove(&self, node: &str) -> Result<String, SupervisorError> {
+        let name = self.parse_node(node)?;
+        if self.data_dir().node(&name).is_none() {
+            return Err(self.no_such_node(node));
+        }
+        self.remove_node(&name).await?;
+        let data = self.data_dir().node_dir(&name);
+        Ok(format!(
+            "{name} is removed; its data remains in {}",
+            data.display()
+        ))
     }
 
     /// Executes a request on the API faults of the endpoint that clients use. While `keyrum lab run` is attached, that
