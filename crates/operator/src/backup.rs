@@ -133,6 +133,29 @@ pub async fn copy(
         );
     }
     // Prepare the final message now, because writing the backup consumes the image.
+    let gaps = image.gaps();
+    let text = describe_backup(&image, &to, is_directory, key.is_some());
+    // A backup to a directory is written by restoring the image there.
+    let write = move |stop: &CancelFlag| {
+        if is_directory {
+            image
+                .restore(&to, &to, RestoreLayout::Copy, &*world.entropy, stop)
+                .map(drop)
+        } else {
+            image.write_file(&to, key, stop)
+        }
+    };
+    run_interruptibly(&mut signals, "writing the copy", write).await?;
+    print_line(&(text + &list_gaps(&gaps)))
+}
+
+/// Returns the message that describes the backup of `image` at `to`, and how to use it.
+fn describe_backup(
+    image: &ClusterImage,
+    to: &Path,
+    is_directory: bool,
+    is_encrypted: bool,
+) -> String {
     let (path, contents, gaps) = (to.display(), image.describe(), image.gaps());
     let mut text = if gaps.is_empty() {
         format!(
@@ -144,11 +167,10 @@ pub async fn copy(
     };
     let partial_flag = if gaps.is_empty() { "" } else { " --partial" };
     let can_start_directly = is_directory && !image.record.is_multi_host();
-    let is_encrypted = key.is_some();
     text += &match (can_start_directly, is_encrypted) {
         (true, _) => format!(
             " To start the copy as an independent cluster, run {}",
-            supervisor::start_command(&to, image.has_topology())
+            supervisor::start_command(to, image.has_topology())
         ),
         (false, true) => format!(
             " It is encrypted. To restore it, run `keyrum cluster restore {}{partial_flag}`",
@@ -163,18 +185,7 @@ pub async fn copy(
         text += "\nThe copy lacks the certificate authority (CA), because no node that responds is on the host where the cluster \
                  was created. It can be restored as a new cluster, but not with --authority-only";
     }
-    // A backup to a directory is written by restoring the image there.
-    let write = move |stop: &CancelFlag| {
-        if is_directory {
-            image
-                .restore(&to, &to, RestoreLayout::Copy, &*world.entropy, stop)
-                .map(drop)
-        } else {
-            image.write_file(&to, key, stop)
-        }
-    };
-    run_interruptibly(&mut signals, "writing the copy", write).await?;
-    print_line(&(text + &list_gaps(&gaps)))
+    text
 }
 
 /// Returns the lines that follow the description of a partial backup.
@@ -304,49 +315,26 @@ pub async fn restore(
         let to = to.display();
         return Err(format!("nothing was changed: {to} exists and is not empty; move it away, or pass a new directory with --data").into());
     }
-    // Read the backup, which is either a data directory or a file that may be encrypted.
-    let path = backup.to_owned();
-    let image = if backup.is_dir() {
-        read_directory(backup, may_be_partial, &mut signals).await?
-    } else {
-        let file = run_read_only(&mut signals, "reading the backup", move || {
-            BackupFile::read(&path)
-        })
-        .await?;
-        let passphrase = if file.is_encrypted() {
-            unlock::read_passphrase(&world, passphrase_file, "the backup", &mut signals).await?
-        } else {
-            String::new().into()
-        };
-        run_read_only(&mut signals, "decrypting the backup", move || {
-            file.open(&passphrase)
-        })
-        .await?
-    };
-    // Verify it. Each problem that verification finds counts as a gap.
+    let image = read_backup(
+        &world,
+        backup,
+        passphrase_file,
+        may_be_partial,
+        &mut signals,
+    )
+    .await?;
     let (image, path) = (Arc::new(image), backup.to_owned());
-    let verify = {
-        let (image, path) = (image.clone(), path.clone());
-        move || image.verify(&path)
-    };
+    let (shared_image, shared_path) = (image.clone(), path.clone());
+    let verify = move || shared_image.verify(&shared_path);
     let verified = run_read_only(&mut signals, "verifying the backup", verify).await?;
-    let (contents, mut gaps) = (image.describe(), image.gaps());
+    let (name, contents) = (backup.display(), image.describe());
     if image.states.is_empty() {
-        return Err(format!(
-            "nothing was changed: {} has no usable data",
-            backup.display()
-        )
-        .into());
+        return Err(format!("nothing was changed: {name} has no usable data").into());
     }
-    for problem in verified.problems {
-        if !gaps.contains(&problem) {
-            gaps.push(problem);
-        }
-    }
+    let gaps = all_gaps(&image, verified.problems);
     if !gaps.is_empty() && !may_be_partial && !matches!(action, RestoreAction::Authority(_)) {
         return Err(format!(
-            "nothing was changed: {} is not a complete backup. Use another one, or pass --partial to accept it.{}",
-            backup.display(),
+            "nothing was changed: {name} is not a complete backup. Use another one, or pass --partial to accept it.{}",
             list_gaps(&gaps)
         )
         .into());
@@ -359,19 +347,10 @@ pub async fn restore(
             });
             let locked: String = locked.collect();
             print_line(&format!(
-                "{} is intact, and contains {contents}{locked}{gaps}",
-                backup.display()
+                "{name} is intact, and contains {contents}{locked}{gaps}"
             ))
         }
-        RestoreAction::Authority(directory) => {
-            let nodes = image.restore_authority(backup, &DataDir::read(&directory)?)?;
-            nodes
-                .iter()
-                .try_for_each(|node| print_line(&format!("{node}: issued a new certificate")))?;
-            print_line(
-                "this host now has the cluster's certificate authority (CA), and can create bundles and rotate certificates",
-            )
-        }
+        RestoreAction::Authority(directory) => restore_authority(&image, backup, &directory),
         RestoreAction::Cluster(to, topology) => {
             let write = move |stop: &CancelFlag| {
                 let layout = topology
@@ -383,19 +362,70 @@ pub async fn restore(
             };
             let data_dir =
                 run_interruptibly(&mut signals, "writing the data directory", write).await?;
-            let root = data_dir.root();
-            let next_step = if data_dir.record().is_multi_host() {
-                next_steps::multi_host_instructions(&data_dir)
-            } else {
-                format!(
-                    "To start it, run {}",
-                    supervisor::start_command(root, root.join(TOPOLOGY).exists())
-                )
-            };
             print_line(&format!(
-                "restored {contents} as a new cluster in {}. {next_step}{gaps}",
-                root.display()
+                "restored {contents} as a new cluster in {}. {}{gaps}",
+                data_dir.root().display(),
+                start_instructions(&data_dir)
             ))
         }
     }
+}
+
+/// Reads a backup, which is either a data directory or a file that may be encrypted.
+async fn read_backup(
+    world: &World,
+    backup: &Path,
+    passphrase_file: Option<&Path>,
+    may_be_partial: bool,
+    signals: &mut Signals,
+) -> Result<ClusterImage, Failure> {
+    if backup.is_dir() {
+        return read_directory(backup, may_be_partial, signals).await;
+    }
+    let path = backup.to_owned();
+    let file = run_read_only(signals, "reading the backup", move || {
+        BackupFile::read(&path)
+    })
+    .await?;
+    let passphrase = if file.is_encrypted() {
+        unlock::read_passphrase(world, passphrase_file, "the backup", signals).await?
+    } else {
+        String::new().into()
+    };
+    run_read_only(signals, "decrypting the backup", move || {
+        file.open(&passphrase)
+    })
+    .await
+}
+
+/// Returns the gaps that an image records, followed by the other `problems` that its verification found.
+fn all_gaps(image: &ClusterImage, problems: Vec<String>) -> Vec<String> {
+    let mut gaps = image.gaps();
+    for problem in problems {
+        if !gaps.contains(&problem) {
+            gaps.push(problem);
+        }
+    }
+    gaps
+}
+
+/// Restores only the CA, into the data directory of the original cluster.
+fn restore_authority(image: &ClusterImage, backup: &Path, directory: &Path) -> Result<(), Failure> {
+    let nodes = image.restore_authority(backup, &DataDir::read(directory)?)?;
+    nodes
+        .iter()
+        .try_for_each(|node| print_line(&format!("{node}: issued a new certificate")))?;
+    print_line(
+        "this host now has the cluster's certificate authority (CA), and can create bundles and rotate certificates",
+    )
+}
+
+/// Returns the instructions for starting a restored cluster.
+fn start_instructions(data_dir: &DataDir) -> String {
+    if data_dir.record().is_multi_host() {
+        return next_steps::multi_host_instructions(data_dir);
+    }
+    let root = data_dir.root();
+    let command = supervisor::start_command(root, root.join(TOPOLOGY).exists());
+    format!("To start it, run {command}")
 }

@@ -361,57 +361,15 @@ pub async fn back_up(
         BackupSource::RunningNode => fetch_from_running_nodes(&world, &data_dir, region).await?,
         BackupSource::Files => {
             let mut source = UnlockSource::new(&world, target.unlock.as_deref(), &mut signals);
-            let opened = open_domain_key(&world, &data_dir, region, &mut source).await;
-            let (file, _) = opened.map_err(|error| match RunFile::find(data_dir.root()) {
-                Ok(_) => format!(
-                    "{error}. Use --running to back up the keys from the memory of the running nodes"
-                )
-                .into(),
-                Err(_) => error,
-            })?;
-            // This host's files do not show a rotation that happened while its nodes were down.
-            let active = crate::domain_key::active_version(data_dir.root(), region).await;
-            let versions = file.versions()?;
-            let missing_version = active.filter(|active| !versions.contains_key(active));
-            if let Some(version) =
-                missing_version.or(keyrum_crypto::missing_active_version(file.path())?)
-            {
-                let (region, file) = (region.clone(), file.path().to_owned());
-                return Err(KeyFilesError::VersionMissingFromFile {
-                    region,
-                    file,
-                    version,
-                }
-                .into());
-            }
-            file.backup(region, &data_dir.region_key_file(region))?
+            read_from_files(&world, &data_dir, region, &mut source).await?
         }
     };
     // Generate the backup's lock, and store its shares before the backup is written.
     let fingerprint = backup.fingerprint();
-    let pending_lock = match (plain, options.shares) {
-        (true, _) => None,
-        (false, shares) => {
-            let passphrase = match shares {
-                Some(_) => None,
-                None => {
-                    let passphrase_file = options.passphrase_file.as_deref();
-                    let subject = ("the backup", SHARES_HINT);
-                    Some(
-                        unlock::new_passphrase(&world, passphrase_file, subject, &mut signals)
-                            .await?,
-                    )
-                }
-            };
-            let passphrase = passphrase.as_ref().map(|text| text.as_str());
-            Some(generate_lock(
-                &world,
-                &options,
-                passphrase,
-                region,
-                fingerprint,
-            )?)
-        }
+    let pending_lock = if plain {
+        None
+    } else {
+        Some(generate_backup_lock(&world, &options, region, fingerprint, &mut signals).await?)
     };
     let share_files = pending_lock
         .as_ref()
@@ -441,6 +399,57 @@ pub async fn back_up(
         describe_versions(&versions.into_keys().collect()),
     ))?;
     Ok(())
+}
+
+/// Generates a backup's lock from new secret shares, or else from a new passphrase.
+async fn generate_backup_lock(
+    world: &World,
+    options: &LockOptions,
+    region: &Region,
+    fingerprint: Fingerprint,
+    signals: &mut Signals,
+) -> Result<PendingLock, Failure> {
+    let passphrase = match options.shares {
+        Some(_) => None,
+        None => {
+            let passphrase_file = options.passphrase_file.as_deref();
+            let subject = ("the backup", SHARES_HINT);
+            Some(unlock::new_passphrase(world, passphrase_file, subject, signals).await?)
+        }
+    };
+    let passphrase = passphrase.as_ref().map(|text| text.as_str());
+    generate_lock(world, options, passphrase, region, fingerprint)
+}
+
+/// Reads the keys from this host's key files, which must contain the active domain key version.
+async fn read_from_files(
+    world: &World,
+    data_dir: &DataDir,
+    region: &Region,
+    source: &mut UnlockSource<'_>,
+) -> Result<Backup, Failure> {
+    let opened = open_domain_key(world, data_dir, region, source).await;
+    let (file, _) = opened.map_err(|error| match RunFile::find(data_dir.root()) {
+        Ok(_) => format!(
+            "{error}. Use --running to back up the keys from the memory of the running nodes"
+        )
+        .into(),
+        Err(_) => error,
+    })?;
+    // This host's files do not show a rotation that happened while its nodes were down.
+    let active = crate::domain_key::active_version(data_dir.root(), region).await;
+    let versions = file.versions()?;
+    let missing_version = active.filter(|active| !versions.contains_key(active));
+    if let Some(version) = missing_version.or(keyrum_crypto::missing_active_version(file.path())?) {
+        let (region, file) = (region.clone(), file.path().to_owned());
+        return Err(KeyFilesError::VersionMissingFromFile {
+            region,
+            file,
+            version,
+        }
+        .into());
+    }
+    Ok(file.backup(region, &data_dir.region_key_file(region))?)
 }
 
 /// Fetches the in-memory keys from a running node that has the active domain key version.

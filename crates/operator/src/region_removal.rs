@@ -15,11 +15,12 @@
 
 mod preview;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
 use keyrum_control::ControlError;
+use keyrum_control::admin_client::AdminClient;
 use keyrum_control::discovery::RunningCluster;
 use keyrum_control::membership::{leaders, multi_host};
 use keyrum_control::recovery::backup::responding_nodes;
@@ -29,7 +30,7 @@ use keyrum_node::data::{DataDir, is_locked};
 use keyrum_node::output;
 use keyrum_runtime::World;
 use keyrum_state::Feature;
-use keyrum_state::recovery::RecoveryStep;
+use keyrum_state::recovery::{RecoveryStep, RegionView};
 use keyrum_types::Region;
 
 use crate::Failure;
@@ -136,10 +137,7 @@ async fn drain(
         ))?;
         // After an interruption, another Region may already have fenced this one. In that case it has been drained
         // before.
-        let is_fenced = views
-            .iter()
-            .any(|(other, view)| other != region && view.removed.contains(region));
-        if !is_fenced {
+        if !is_fenced(&views, region) {
             reconciler.drain(|sender| sender == region).await?;
         }
         reconciler.report(format_args!("{region}: has delivered its messages"))?;
@@ -147,6 +145,37 @@ async fn drain(
     reconciler
         .regions
         .retain(|region, _| !regions.contains(region));
+    Ok(())
+}
+
+/// Returns whether another Region has fenced `region`.
+fn is_fenced(views: &BTreeMap<Region, RegionView>, region: &Region) -> bool {
+    views
+        .iter()
+        .any(|(other, view)| other != region && view.removed.contains(region))
+}
+
+/// Checks that every Region that the participants exchange messages with either participates or is removed already.
+fn check_peers_known(
+    cluster: &RunningCluster,
+    views: &BTreeMap<Region, RegionView>,
+) -> Result<(), Failure> {
+    let recorded_as_removed = DataDir::read(cluster.directory())?
+        .record()
+        .removed_regions
+        .clone();
+    for view in views.values() {
+        let is_known = |peer: &&Region| {
+            cluster.regions.contains_key(peer)
+                || recorded_as_removed.contains(peer)
+                || view.removed.contains(peer)
+        };
+        if let Some(peer) = view.channels.keys().find(|peer| !is_known(peer)) {
+            return Err(nothing_changed_error(format_args!(
+                "the cluster also has the Region {peer}, but no node that responds knows its addresses; start its nodes"
+            )));
+        }
+    }
     Ok(())
 }
 
@@ -240,7 +269,44 @@ impl Removal {
                 "{node} responds, so its Region is not lost. Omit --lost to drain the Region, or stop all of its nodes first"
             )));
         }
-        // All Regions except the lost ones participate, and each needs a leader.
+        reconciler.regions = self.find_participants(cluster).await?;
+        let (views, mut drains_to_cancel) = (reconciler.views().await?, Vec::new());
+        // A Region that has lost writes must be reconciled first, because a Region to be removed may hold the only copy
+        // of the lost key material and revocations.
+        if let Some(region) = reconciler
+            .regions_awaiting_reconciliation()
+            .await?
+            .iter()
+            .find(|region| !is_fenced(&views, region))
+        {
+            return Err(nothing_changed_error(format_args!(
+                "{region} has lost writes that another Region has seen; run `keyrum cluster reconcile {region}` first"
+            )));
+        }
+        check_peers_known(cluster, &views)?;
+        // Account for earlier removals, which may be finished or interrupted.
+        for removed in views.values().flat_map(|view| &view.removed) {
+            if !cluster.regions.contains_key(removed) || self.regions.contains(removed) {
+                reconciler.removed.insert(removed.clone());
+            } else if self.is_lost && !is_fenced(&views, removed) {
+                // Cancel the unfinished removal of this Region, because it may be the only Region that is left.
+                drains_to_cancel.push(removed.clone());
+            } else {
+                return Err(nothing_changed_error(format_args!(
+                    "the removal of {removed} is unfinished; name that Region too"
+                )));
+            }
+        }
+        Ok((reconciler, drains_to_cancel))
+    }
+
+    /// Returns the leader of each participating Region. All Regions except the lost ones participate, and each needs a
+    /// leader.
+    async fn find_participants(
+        &self,
+        cluster: &RunningCluster,
+    ) -> Result<BTreeMap<Region, AdminClient>, Failure> {
+        let mut participants = BTreeMap::new();
         let participates = |region: &Region| !self.is_lost || !self.regions.contains(region);
         for (region, leader) in leaders(cluster, participates).await {
             let advice =
@@ -255,57 +321,9 @@ impl Removal {
                     Feature::IdentityMerge.level()
                 )));
             }
-            reconciler.regions.insert(region, leader);
+            participants.insert(region, leader);
         }
-        let (views, mut drains_to_cancel) = (reconciler.views().await?, Vec::new());
-        let is_fenced = |region: &Region| {
-            views
-                .iter()
-                .any(|(other, view)| other != region && view.removed.contains(region))
-        };
-        // A Region that has lost writes must be reconciled first, because a Region to be removed may hold the only copy
-        // of the lost key material and revocations.
-        if let Some(region) = reconciler
-            .regions_awaiting_reconciliation()
-            .await?
-            .iter()
-            .find(|region| !is_fenced(region))
-        {
-            return Err(nothing_changed_error(format_args!(
-                "{region} has lost writes that another Region has seen; run `keyrum cluster reconcile {region}` first"
-            )));
-        }
-        // Every Region that the participants exchange messages with must either take part or be removed already.
-        let recorded_as_removed = DataDir::read(cluster.directory())?
-            .record()
-            .removed_regions
-            .clone();
-        for view in views.values() {
-            let is_known = |peer: &&Region| {
-                cluster.regions.contains_key(peer)
-                    || recorded_as_removed.contains(peer)
-                    || view.removed.contains(peer)
-            };
-            if let Some(peer) = view.channels.keys().find(|peer| !is_known(peer)) {
-                return Err(nothing_changed_error(format_args!(
-                    "the cluster also has the Region {peer}, but no node that responds knows its addresses; start its nodes"
-                )));
-            }
-        }
-        // Account for earlier removals, which may be finished or interrupted.
-        for removed in views.values().flat_map(|view| &view.removed) {
-            if !cluster.regions.contains_key(removed) || self.regions.contains(removed) {
-                reconciler.removed.insert(removed.clone());
-            } else if self.is_lost && !is_fenced(removed) {
-                // Cancel the unfinished removal of this Region, because it may be the only Region that is left.
-                drains_to_cancel.push(removed.clone());
-            } else {
-                return Err(nothing_changed_error(format_args!(
-                    "the removal of {removed} is unfinished; name that Region too"
-                )));
-            }
-        }
-        Ok((reconciler, drains_to_cancel))
+        Ok(participants)
     }
 
     /// Prompts the operator for confirmation, unless `--yes` was passed. Fails if the removal is not confirmed.

@@ -82,134 +82,22 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
         return Err(ForceQuorumError::NoData { node: node.clone() }.into());
     }
     let store = open_store(&data_dir, node)?;
-    let survivor_group = read_group_info(&store)?;
-    let node_name = |id: NodeId| NodeName {
-        region: node.region.clone(),
-        id,
+    let loss = QuorumLoss {
+        data_dir: &data_dir,
+        survivor: node,
+        survivor_group: read_group_info(&store)?,
+        lost: lost.iter().cloned().collect(),
     };
-    let lost: BTreeSet<_> = lost.iter().cloned().collect();
-    // Detect a rerun: the survivor is already the only voter, and each lost node is or was in the same Region.
-    let was_member = |other: &NodeName| {
-        let region = data_dir
-            .region(&node.region)
-            .filter(|_| other.region == node.region && other != node);
-        region.is_some_and(|region| {
-            data_dir.node(other).is_some() || region.removed.contains(&other.id)
-        })
-    };
-    if survivor_group.voters == BTreeSet::from([node.id]) && lost.iter().all(was_member) {
+    if loss.is_already_forced() {
         // An earlier run may have been interrupted before it recorded the removals.
-        for other in &lost {
+        for other in &loss.lost {
             DataDir::record_node_removed(&root, other)?;
         }
         return Ok(output::print(&format!(
             "{node} is already the only voter of its Region. Start it, then add nodes with `keyrum cluster add`\n"
         ))?);
     }
-    let is_voter = |other: &NodeName| {
-        node_name(other.id) == *other && survivor_group.voters.contains(&other.id)
-    };
-    // The survivor may not know of voters that were added while it was down. Any recorded node of the Region that it
-    // does not list as a voter could be one.
-    let mut possible_new_voters = data_dir.nodes();
-    possible_new_voters.retain(|other| other.region == node.region && !is_voter(other));
-    let lost_voters: Vec<_> = lost
-        .iter()
-        .filter(|other| !possible_new_voters.contains(other))
-        .collect();
-    // The survivor and all other nodes in --lost must be voters.
-    let mut expected_voters = lost_voters.iter().copied().chain([node]);
-    if let Some(other) = expected_voters.find(|other| !is_voter(other)) {
-        let names: Vec<_> = survivor_group
-            .voters
-            .iter()
-            .map(|id| node_name(*id).to_string())
-            .collect();
-        return Err(ForceQuorumError::NotVoter {
-            node: other.clone(),
-            voters: names.join(", "),
-        }
-        .into());
-    }
-    let other_voters = survivor_group.voters.iter().map(|id| node_name(*id));
-    let other_voters: Vec<_> = other_voters.filter(|other| other != node).collect();
-    // A node that an earlier version wrongly marked as diverged cannot be read, so it would count as lost although it
-    // may have the newest log.
-    for other in other_voters
-        .iter()
-        .filter(|other| has_data(&data_dir, other))
-    {
-        if matches!(open_store(&data_dir, other), Ok(store) if has_unreliable_marker(&store)?) {
-            let node = other.clone();
-            return Err(ForceQuorumError::Recoverable { node }.into());
-        }
-    }
-    // Forcing a quorum removes every other node of the Region. A node that responds or has data on this host must not be
-    // listed as lost.
-    let discarded = [&other_voters[..], &possible_new_voters].concat();
-    let log_ends = fetch_log_ends(&world, &data_dir, &discarded).await?;
-    if lost.contains(node) {
-        let (node, reason) = (node.clone(), "its data is in this data directory");
-        return Err(ForceQuorumError::NotLost { node, reason }.into());
-    }
-    if let Some(node) = lost.iter().find(|node| log_ends.contains_key(node)) {
-        let reason = "it responds or its data is in this data directory";
-        return Err(ForceQuorumError::NotLost {
-            node: node.clone(),
-            reason,
-        }
-        .into());
-    }
-    // A Region that still has a quorum must keep it.
-    let voters = survivor_group.voters.len();
-    let remaining = voters - lost_voters.len();
-    if remaining * 2 > voters {
-        return Err(ForceQuorumError::QuorumRemains { remaining, voters }.into());
-    }
-    // Each remaining voter must be available, and must not have a more recent log than the survivor.
-    for other in other_voters.iter().filter(|other| !lost.contains(other)) {
-        match log_ends.get(other) {
-            None => {
-                return Err(ForceQuorumError::Unresponsive {
-                    node: other.clone(),
-                }
-                .into());
-            }
-            Some(end) if end.is_newer_than(&LogEnd::from(&survivor_group)) => {
-                let (node, last_index) = (other.clone(), end.index.unwrap_or(0));
-                return Err(ForceQuorumError::NewerLogExists {
-                    node,
-                    last: last_index,
-                }
-                .into());
-            }
-            Some(_) => {}
-        }
-    }
-    // A node that became a voter without the survivor's knowledge must not have a more recent log either.
-    let cluster = RunningCluster::standalone(&data_dir)?;
-    for (other, end) in log_ends
-        .into_iter()
-        .filter(|(other, _)| possible_new_voters.contains(other))
-    {
-        let voters = match cluster
-            .admin(&world, &other)
-            .expect("the node comes from the data directory's list of nodes")
-            .status()
-            .await
-        {
-            Ok(status) => status.voters.into_iter().collect(),
-            Err(_) => read_group_info(&open_store(&data_dir, &other)?)?.voters,
-        };
-        if voters.contains(&other.id) && end.is_newer_than(&LogEnd::from(&survivor_group)) {
-            let last_index = end.index.unwrap_or(0);
-            return Err(ForceQuorumError::NewerLogExists {
-                node: other,
-                last: last_index,
-            }
-            .into());
-        }
-    }
+    let discarded = loss.check(&world).await?;
     // All checks have passed. Rewrite the survivor's membership, and record the removal of the other nodes.
     let record = data_dir
         .node(node)
@@ -229,7 +117,7 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
     for other in &discarded {
         DataDir::record_node_removed(&root, other)?;
     }
-    let last_index = survivor_group.last_log.unwrap_or(0);
+    let last_index = loss.survivor_group.last_log.unwrap_or(0);
     output::print(&format!(
         "{node} is now the only node of its Region, with its log through entry {last_index}. Acknowledged writes that \
          were not replicated to it are lost.\n\
@@ -237,6 +125,153 @@ pub async fn run(root: PathBuf, node: &NodeName, lost: &[NodeName]) -> Result<()
          other nodes, which must never start again.\n{reconcile_hint}"
     ))?;
     Ok(())
+}
+
+/// A quorum loss as the operator describes it, with the Raft group as the survivor last knew it.
+struct QuorumLoss<'a> {
+    data_dir: &'a DataDir,
+    survivor: &'a NodeName,
+    survivor_group: StoredGroupInfo,
+    /// The nodes in `--lost`.
+    lost: BTreeSet<NodeName>,
+}
+
+impl QuorumLoss<'_> {
+    /// Returns the voters that the survivor knows of.
+    fn voters(&self) -> Vec<NodeName> {
+        let node_name = |id: &NodeId| NodeName {
+            region: self.survivor.region.clone(),
+            id: *id,
+        };
+        self.survivor_group.voters.iter().map(node_name).collect()
+    }
+
+    /// Detects a rerun: the survivor is already the only voter, and each lost node is or was in the same Region.
+    fn is_already_forced(&self) -> bool {
+        let (data_dir, node) = (self.data_dir, self.survivor);
+        let was_member = |other: &NodeName| {
+            let region = data_dir
+                .region(&node.region)
+                .filter(|_| other.region == node.region && other != node);
+            region.is_some_and(|region| {
+                data_dir.node(other).is_some() || region.removed.contains(&other.id)
+            })
+        };
+        self.survivor_group.voters == BTreeSet::from([node.id]) && self.lost.iter().all(was_member)
+    }
+
+    /// Fails if any evidence speaks against forcing a quorum. Returns the nodes that forcing it removes.
+    async fn check(&self, world: &World) -> Result<Vec<NodeName>, Failure> {
+        let (data_dir, node, lost) = (self.data_dir, self.survivor, &self.lost);
+        let voters = self.voters();
+        // The survivor may not know of voters that were added while it was down. Any recorded node of the Region that
+        // it does not list as a voter could be one.
+        let mut possible_new_voters = data_dir.nodes();
+        possible_new_voters.retain(|other| other.region == node.region && !voters.contains(other));
+        let lost_voters: Vec<_> = lost
+            .iter()
+            .filter(|other| !possible_new_voters.contains(other))
+            .collect();
+        // The survivor and all other nodes in --lost must be voters.
+        let mut expected_voters = lost_voters.iter().copied().chain([node]);
+        if let Some(other) = expected_voters.find(|other| !voters.contains(other)) {
+            let names: Vec<_> = voters.iter().map(ToString::to_string).collect();
+            let (node, voters) = (other.clone(), names.join(", "));
+            return Err(ForceQuorumError::NotVoter { node, voters }.into());
+        }
+        let mut other_voters = voters.clone();
+        other_voters.retain(|other| other != node);
+        self.check_none_recoverable(&other_voters)?;
+        // Forcing a quorum removes every other node of the Region.
+        let discarded = [&other_voters[..], &possible_new_voters].concat();
+        let log_ends = fetch_log_ends(world, data_dir, &discarded).await?;
+        self.check_really_lost(&log_ends)?;
+        // A Region that still has a quorum must keep it.
+        let voters = voters.len();
+        let remaining = voters - lost_voters.len();
+        if remaining * 2 > voters {
+            return Err(ForceQuorumError::QuorumRemains { remaining, voters }.into());
+        }
+        // Each remaining voter must be available, and must not have a more recent log than the survivor.
+        for other in other_voters.iter().filter(|other| !lost.contains(other)) {
+            let Some(end) = log_ends.get(other) else {
+                let node = other.clone();
+                return Err(ForceQuorumError::Unresponsive { node }.into());
+            };
+            self.check_not_newer(other, end)?;
+        }
+        self.check_new_voters(world, &possible_new_voters, &log_ends)
+            .await?;
+        Ok(discarded)
+    }
+
+    /// Fails if an earlier version wrongly marked one of the nodes as diverged. Such a node cannot be read, so it would
+    /// count as lost although it may have the newest log.
+    fn check_none_recoverable(&self, nodes: &[NodeName]) -> Result<(), Failure> {
+        for other in nodes.iter().filter(|other| has_data(self.data_dir, other)) {
+            if matches!(open_store(self.data_dir, other), Ok(store) if has_unreliable_marker(&store)?)
+            {
+                let node = other.clone();
+                return Err(ForceQuorumError::Recoverable { node }.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a node that responds or has data on this host is listed as lost.
+    fn check_really_lost(&self, log_ends: &BTreeMap<NodeName, LogEnd>) -> Result<(), Failure> {
+        let (node, lost) = (self.survivor, &self.lost);
+        if lost.contains(node) {
+            let (node, reason) = (node.clone(), "its data is in this data directory");
+            return Err(ForceQuorumError::NotLost { node, reason }.into());
+        }
+        if let Some(node) = lost.iter().find(|node| log_ends.contains_key(node)) {
+            let reason = "it responds or its data is in this data directory";
+            return Err(ForceQuorumError::NotLost {
+                node: node.clone(),
+                reason,
+            }
+            .into());
+        }
+        Ok(())
+    }
+
+    /// Fails if a node that became a voter without the survivor's knowledge has a more recent log.
+    async fn check_new_voters(
+        &self,
+        world: &World,
+        possible_new_voters: &[NodeName],
+        log_ends: &BTreeMap<NodeName, LogEnd>,
+    ) -> Result<(), Failure> {
+        let cluster = RunningCluster::standalone(self.data_dir)?;
+        for (other, end) in log_ends
+            .iter()
+            .filter(|(other, _)| possible_new_voters.contains(other))
+        {
+            let voters = match cluster
+                .admin(world, other)
+                .expect("the node comes from the data directory's list of nodes")
+                .status()
+                .await
+            {
+                Ok(status) => status.voters.into_iter().collect(),
+                Err(_) => read_group_info(&open_store(self.data_dir, other)?)?.voters,
+            };
+            if voters.contains(&other.id) {
+                self.check_not_newer(other, end)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if the log of `other`, which ends at `end`, is more recent than the survivor's.
+    fn check_not_newer(&self, other: &NodeName, end: &LogEnd) -> Result<(), Failure> {
+        if end.is_newer_than(&LogEnd::from(&self.survivor_group)) {
+            let (node, last) = (other.clone(), end.index.unwrap_or(0));
+            return Err(ForceQuorumError::NewerLogExists { node, last }.into());
+        }
+        Ok(())
+    }
 }
 
 /// Returns whether this data directory contains the node's store, which always has a `mark` file.

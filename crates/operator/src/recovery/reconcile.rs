@@ -62,7 +62,6 @@ pub async fn reconcile(
     region: &Region,
     cluster_regions: &[Region],
 ) -> Result<Vec<Failure>, Failure> {
-    let mut failures = Vec::new();
     // A Region's feature level selects the state machine rules that it supports. The lowest level decides which steps
     // can run.
     let mut lowest_feature_level = u32::MAX;
@@ -98,42 +97,12 @@ pub async fn reconcile(
         ));
         None
     };
-    let others = reconciler.regions.keys().filter(|other| *other != region);
-    let mut pairs: Vec<_> = others
-        .map(|other| (region.clone(), other.clone()))
-        .collect();
-    // Keys can be reconciled only once all messages flow, so also reconnect every other Region that has lost writes.
-    if Feature::IdentityMerge.applies_at(lowest_feature_level) {
-        for (lost, other) in reconciler.unreconciled_pairs().await? {
-            if lost != *region
-                && other != *region
-                && !pairs.contains(&(other.clone(), lost.clone()))
-            {
-                pairs.push((lost, other));
-            }
-        }
-    }
-    for (region, other) in &pairs {
-        if ![region, other]
-            .iter()
-            .all(|end| reconciler.regions.contains_key(end))
-        {
-            continue;
-        }
-        // If the keys cannot be reconciled, have the other Region resend its multi-Region keys instead.
-        let resend_keys = !can_reconcile;
-        match reconciler.reconnect(region, other, resend_keys).await {
-            Ok(()) => reconciler.report(format_args!(
-                "replication between {region} and {other} has resumed"
-            ))?,
-            Err(cause) => {
-                failures.push(not_resumed_error(region, other, &cause));
-                reconciler.regions.remove(other);
-            }
-        }
-    }
+    let pairs = pairs_to_reconnect(&reconciler, region, lowest_feature_level).await?;
+    // If the keys cannot be reconciled, have the other Region resend its multi-Region keys instead.
+    let resend_keys = !can_reconcile;
+    let mut failures = reconnect(&mut reconciler, &pairs, resend_keys).await?;
     if can_reconcile {
-        if let Err(cause) = reconcile(reconciler, &cluster_regions[0], home).await {
+        if let Err(cause) = reconcile_keys(reconciler, &cluster_regions[0], home).await {
             failures.push(format!("{cause}. {RERUN_HINT}").into());
         }
     } else {
@@ -161,9 +130,61 @@ async fn merge_identities(
     Ok(home)
 }
 
+/// Returns the pairs of Regions whose replication must resume, starting with those of `region`.
+async fn pairs_to_reconnect(
+    reconciler: &Reconciler,
+    region: &Region,
+    lowest_feature_level: u32,
+) -> Result<Vec<(Region, Region)>, Failure> {
+    let others = reconciler.regions.keys().filter(|other| *other != region);
+    let mut pairs: Vec<_> = others
+        .map(|other| (region.clone(), other.clone()))
+        .collect();
+    // Keys can be reconciled only once all messages flow, so also reconnect every other Region that has lost writes.
+    if Feature::IdentityMerge.applies_at(lowest_feature_level) {
+        for (lost, other) in reconciler.unreconciled_pairs().await? {
+            if lost != *region
+                && other != *region
+                && !pairs.contains(&(other.clone(), lost.clone()))
+            {
+                pairs.push((lost, other));
+            }
+        }
+    }
+    Ok(pairs)
+}
+
+/// Resumes the replication between each pair of Regions, and returns the failures. If a pair fails, its second Region
+/// is removed from the reconciler.
+async fn reconnect(
+    reconciler: &mut Reconciler,
+    pairs: &[(Region, Region)],
+    resend_keys: bool,
+) -> Result<Vec<Failure>, Failure> {
+    let mut failures = Vec::new();
+    for (region, other) in pairs {
+        if ![region, other]
+            .iter()
+            .all(|end| reconciler.regions.contains_key(end))
+        {
+            continue;
+        }
+        match reconciler.reconnect(region, other, resend_keys).await {
+            Ok(()) => reconciler.report(format_args!(
+                "replication between {region} and {other} has resumed"
+            ))?,
+            Err(cause) => {
+                failures.push(not_resumed_error(region, other, &cause));
+                reconciler.regions.remove(other);
+            }
+        }
+    }
+    Ok(failures)
+}
+
 /// Restores the fences against removed Regions, resends the identities, waits for all messages, and reconciles the
 /// multi-Region keys.
-async fn reconcile(
+async fn reconcile_keys(
     reconciler: Reconciler,
     first_region: &Region,
     home: Option<Region>,

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use keyrum_control::recovery::reconcile::{Reconciler, list_keys};
+use keyrum_state::KeyRef;
 use keyrum_types::{KeyState, Region};
 
 use super::Removal;
@@ -21,9 +22,76 @@ pub(super) async fn describe(
     first: &Region,
 ) -> Result<String, Failure> {
     let views = reconciler.views().await?;
-    let (mut losing_primary, mut losing_replica, mut lost) =
-        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    let mut unusable = BTreeSet::new();
+    let affected = affected_keys(reconciler, removal).await?;
+    let mut text = format!(
+        "Removing {} cannot be undone:\n",
+        super::join_names(&removal.regions)
+    );
+    for region in &removal.regions {
+        let count = views.get(region).map_or_else(
+            || "an unknown number".to_owned(),
+            |view| view.own_keys.to_string(),
+        );
+        writeln!(
+            text,
+            "- The keys that exist only in {region} ({count}) are lost, with everything that they encrypted."
+        )?;
+    }
+    let promoted = removal.promote.as_ref().map_or_else(
+        || "a replica".to_owned(),
+        |region| format!("their replica in {region}, or else another"),
+    );
+    for (keys, effect) in [
+        (affected.lost, "exist only in these Regions, and are lost".to_owned()),
+        (
+            affected.losing_primary,
+            format!("lose their primary, and promote {promoted}"),
+        ),
+        (affected.losing_replica, "lose a replica".to_owned()),
+        (affected.unusable, "cannot decrypt until you import their material or cancel their deletion in a remaining Region".to_owned()),
+    ] {
+        if !keys.is_empty() {
+            writeln!(
+                text,
+                "- Multi-Region keys that {effect} ({}): {}",
+                keys.len(),
+                list_keys(&keys)
+            )?;
+        }
+    }
+    writeln!(
+        text,
+        "- Aliases, grants, tags and key policies belong to one Region, and are not moved."
+    )?;
+    if removal.is_lost {
+        writeln!(
+            text,
+            "- Changes that had not reached another Region are lost. With --lost, you attest that no node of {} runs.",
+            super::join_names(&removal.regions)
+        )?;
+    }
+    writeln!(
+        text,
+        "- {first} will be the first Region, which manages the identities and receives unsigned requests."
+    )?;
+    Ok(text)
+}
+
+/// The multi-Region keys that a removal affects, by its effect on them.
+#[derive(Default)]
+struct AffectedKeys {
+    lost: BTreeSet<KeyRef>,
+    losing_primary: BTreeSet<KeyRef>,
+    losing_replica: BTreeSet<KeyRef>,
+    unusable: BTreeSet<KeyRef>,
+}
+
+/// Finds the multi-Region keys that have a member in a Region to be removed.
+async fn affected_keys(
+    reconciler: &Reconciler,
+    removal: &Removal,
+) -> Result<AffectedKeys, Failure> {
+    let mut affected = AffectedKeys::default();
     // The suspects are the keys that appear inconsistent, which includes every key with a member in a Region to be
     // removed.
     for (key, key_views) in reconciler.suspects().await? {
@@ -53,69 +121,18 @@ pub(super) async fn describe(
                 )
             })
         {
-            unusable.insert(key);
+            affected.unusable.insert(key);
         }
         if loses_all_members {
-            // A key with a single member is already counted below, among the keys that exist only in its Region.
+            // A key with a single member is already counted among the keys that exist only in its Region.
             if family.roster.len() > 1 {
-                lost.insert(key);
+                affected.lost.insert(key);
             }
         } else if loses_any_member && is_removed(&family.primary) {
-            losing_primary.insert(key);
+            affected.losing_primary.insert(key);
         } else if loses_any_member {
-            losing_replica.insert(key);
+            affected.losing_replica.insert(key);
         }
     }
-    let mut text = format!(
-        "Removing {} cannot be undone:\n",
-        super::join_names(&removal.regions)
-    );
-    for region in &removal.regions {
-        let count = views.get(region).map_or_else(
-            || "an unknown number".to_owned(),
-            |view| view.own_keys.to_string(),
-        );
-        writeln!(
-            text,
-            "- The keys that exist only in {region} ({count}) are lost, with everything that they encrypted."
-        )?;
-    }
-    let promoted = removal.promote.as_ref().map_or_else(
-        || "a replica".to_owned(),
-        |region| format!("their replica in {region}, or else another"),
-    );
-    for (keys, effect) in [
-        (lost, "exist only in these Regions, and are lost".to_owned()),
-        (
-            losing_primary,
-            format!("lose their primary, and promote {promoted}"),
-        ),
-        (losing_replica, "lose a replica".to_owned()),
-        (unusable, "cannot decrypt until you import their material or cancel their deletion in a remaining Region".to_owned()),
-    ] {
-        if !keys.is_empty() {
-            writeln!(
-                text,
-                "- Multi-Region keys that {effect} ({}): {}",
-                keys.len(),
-                list_keys(&keys)
-            )?;
-        }
-    }
-    writeln!(
-        text,
-        "- Aliases, grants, tags and key policies belong to one Region, and are not moved."
-    )?;
-    if removal.is_lost {
-        writeln!(
-            text,
-            "- Changes that had not reached another Region are lost. With --lost, you attest that no node of {} runs.",
-            super::join_names(&removal.regions)
-        )?;
-    }
-    writeln!(
-        text,
-        "- {first} will be the first Region, which manages the identities and receives unsigned requests."
-    )?;
-    Ok(text)
+    Ok(affected)
 }
