@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use keyrum_service::{CUSTOM_MATERIAL_TAG, KeySeed, RegionalSettings, RotationSeed, check_seeds};
+use keyrum_state::KeyRef;
 use keyrum_types::{
     AccountId, AliasName, KeyId, KeySpec, KeyUsage, Origin, Region, RotationDays, UnixMillis, text,
 };
@@ -318,14 +319,90 @@ fn parse(
 
 /// Validates one entry, and fills in its defaults.
 fn validate_key(entry: RawKey, defaults: &SeedDefaults<'_>) -> Result<SeedFileKey, LineError> {
-    let line = entry.line;
-    let id = &entry.id;
-    let field_error = |field: &'static str, problem: &str| {
-        let field = (entry.field_name)(field);
-        LineError(line, format!("key {id}: the field `{field}` {problem}"))
+    let validator = KeyValidator {
+        line: entry.line,
+        id: &entry.id,
+        field_name: entry.field_name,
+        defaults,
     };
-    // Resolve the key's Region, account and ID. A Region must be in the cluster, or be allowed to start on first use.
-    let resolve_region = |field: &'static str, text: &str| {
+    let region = match &entry.region {
+        None => defaults.region.clone(),
+        Some(text) => validator.region("region", text)?,
+    };
+    let key = validator.key_ref(entry.account.as_deref())?;
+    // Determine the origin, spec, material and usage. Without a `spec` field, the material selects the spec.
+    let origin = validator.origin(entry.origin.as_deref())?;
+    let candidate_specs = match entry.spec.as_deref() {
+        None => entry.candidate_specs.to_vec(),
+        Some(text) => vec![validator.spec(text)?],
+    };
+    let partition = region.partition();
+    let (spec, materials) = material::decode_versions(&candidate_specs, partition, entry.material)
+        .map_err(|problem| validator.field_error("material", &problem))?;
+    let usage = validator.usage(spec, entry.usage.as_deref())?;
+    // Only a key that can rotate may have several versions of material, or a rotation schedule.
+    let can_rotate = spec == KeySpec::SymmetricDefault && origin != Origin::External;
+    if materials.len() > 1 && !can_rotate {
+        let problem = "has several versions, but only keys with spec SYMMETRIC_DEFAULT and origin AWS_KMS \
+                       can have more than one";
+        return Err(validator.field_error("material", problem));
+    }
+    if entry.rotation.is_some() && !can_rotate {
+        let problem = "applies only to keys with spec SYMMETRIC_DEFAULT and origin AWS_KMS";
+        return Err(validator.field_error("rotation", problem));
+    }
+    // Validate the settings in the key's own Region, and those of its replicas.
+    if !entry.replicas.is_empty() && !key.id.is_multi_region() {
+        let problem = "applies only to multi-Region keys, whose ID begins with mrk-";
+        return Err(validator.field_error("replicas", problem));
+    }
+    let settings = RegionalSettings {
+        description: entry.description,
+        policy: entry.policy,
+        tags: entry.tags,
+        aliases: validator.aliases(&entry.aliases)?,
+    };
+    let replicas = validator.replicas(entry.replicas, &region, &settings)?;
+    let rotation = entry
+        .rotation
+        .map(|(days, next)| validator.rotation(days, next))
+        .transpose()?;
+    Ok(SeedFileKey {
+        line: entry.line,
+        seed: KeySeed {
+            key,
+            spec,
+            usage,
+            origin,
+            materials,
+            rotation,
+            settings,
+            replicas,
+            region,
+        },
+    })
+}
+
+/// Parses and validates the fields of one key. Each error names the key, its line and the field.
+struct KeyValidator<'a> {
+    line: u64,
+    id: &'a str,
+    field_name: fn(&'static str) -> &'static str,
+    defaults: &'a SeedDefaults<'a>,
+}
+
+impl KeyValidator<'_> {
+    fn field_error(&self, field: &'static str, problem: &str) -> LineError {
+        let (id, field) = (self.id, (self.field_name)(field));
+        LineError(
+            self.line,
+            format!("key {id}: the field `{field}` {problem}"),
+        )
+    }
+
+    /// Resolves a Region, which must be in the cluster, or be allowed to start on first use.
+    fn region(&self, field: &'static str, text: &str) -> Result<Region, LineError> {
+        let defaults = self.defaults;
         let found = defaults
             .regions
             .iter()
@@ -333,167 +410,126 @@ fn validate_key(entry: RawKey, defaults: &SeedDefaults<'_>) -> Result<SeedFileKe
         let region = found
             .cloned()
             .map_or_else(|| defaults.policy.admit(text), Ok);
-        region.map_err(|reason| field_error(field, &format!("names {text}, which {reason}")))
-    };
-    let region = match &entry.region {
-        None => defaults.region.clone(),
-        Some(text) => resolve_region("region", text)?,
-    };
-    let account = match &entry.account {
-        None => defaults.account,
-        Some(text) => {
-            let account = text.parse();
-            account.map_err(|_| field_error("account", "must have 12 digits, in quotes"))?
-        }
-    };
-    let key_id: KeyId = id.parse().map_err(|_| {
-        field_error(
-            "id",
-            "must be a lowercase UUID, or mrk- followed by 32 hexadecimal digits",
-        )
-    })?;
-    // Determine the origin, spec, material and usage. Without a `spec` field, the material selects the spec.
-    let origin = match entry.origin.as_deref() {
-        None => Origin::AwsKms,
-        Some(text) => Origin::from_name(text)
+        region.map_err(|reason| self.field_error(field, &format!("names {text}, which {reason}")))
+    }
+
+    /// Parses the key's account and ID.
+    fn key_ref(&self, account: Option<&str>) -> Result<KeyRef, LineError> {
+        let account = match account {
+            None => self.defaults.account,
+            Some(text) => {
+                let account = text.parse();
+                account
+                    .map_err(|_| self.field_error("account", "must have 12 digits, in quotes"))?
+            }
+        };
+        let id: KeyId = self.id.parse().map_err(|_| {
+            self.field_error(
+                "id",
+                "must be a lowercase UUID, or mrk- followed by 32 hexadecimal digits",
+            )
+        })?;
+        Ok(KeyRef { account, id })
+    }
+
+    fn origin(&self, text: Option<&str>) -> Result<Origin, LineError> {
+        let Some(text) = text else {
+            return Ok(Origin::AwsKms);
+        };
+        Origin::from_name(text)
             .filter(|origin| matches!(origin, Origin::AwsKms | Origin::External))
-            .ok_or_else(|| field_error("origin", "must be AWS_KMS or EXTERNAL"))?,
-    };
-    let candidate_specs = match entry.spec.as_deref() {
-        None => entry.candidate_specs.to_vec(),
-        Some(text) => {
-            let spec = KeySpec::from_name(text);
-            vec![spec.ok_or_else(|| {
-                field_error(
-                    "spec",
-                    &format!("cannot be {text}, which is not a key spec"),
-                )
-            })?]
+            .ok_or_else(|| self.field_error("origin", "must be AWS_KMS or EXTERNAL"))
+    }
+
+    fn spec(&self, text: &str) -> Result<KeySpec, LineError> {
+        KeySpec::from_name(text).ok_or_else(|| {
+            let problem = format!("cannot be {text}, which is not a key spec");
+            self.field_error("spec", &problem)
+        })
+    }
+
+    /// Parses the usage, which may be omitted only if `spec` supports no other.
+    fn usage(&self, spec: KeySpec, text: Option<&str>) -> Result<KeyUsage, LineError> {
+        match text {
+            None if spec.usages().len() > 1 => {
+                let problem = format!("is required, because a {spec} key supports several usages");
+                Err(self.field_error("usage", &problem))
+            }
+            None => Ok(*spec.usages().first().expect("every spec has a usage")),
+            Some(text) => KeyUsage::from_name(text)
+                .filter(|usage| spec.usages().contains(usage))
+                .ok_or_else(|| {
+                    self.field_error("usage", &format!("cannot be {text} for a {spec} key"))
+                }),
         }
-    };
-    let partition = region.partition();
-    let (spec, materials) = material::decode_versions(&candidate_specs, partition, entry.material)
-        .map_err(|problem| field_error("material", &problem))?;
-    let usage = match entry.usage.as_deref() {
-        None => *spec.usages().first().expect("every spec has a usage"),
-        Some(text) => KeyUsage::from_name(text)
-            .filter(|usage| spec.usages().contains(usage))
-            .ok_or_else(|| field_error("usage", &format!("cannot be {text} for a {spec} key")))?,
-    };
-    if entry.usage.is_none() && spec.usages().len() > 1 {
-        return Err(field_error(
-            "usage",
-            &format!("is required, because a {spec} key supports several usages"),
-        ));
     }
-    // Only a key that can rotate may have several versions of material, or a rotation schedule.
-    let can_rotate = spec == KeySpec::SymmetricDefault && origin != Origin::External;
-    if materials.len() > 1 && !can_rotate {
-        let problem = "has several versions, but only keys with spec SYMMETRIC_DEFAULT and origin AWS_KMS \
-                       can have more than one";
-        return Err(field_error("material", problem));
-    }
-    if entry.rotation.is_some() && !can_rotate {
-        let problem = "applies only to keys with spec SYMMETRIC_DEFAULT and origin AWS_KMS";
-        return Err(field_error("rotation", problem));
-    }
-    let rotation = entry.rotation.map(|(days, next)| {
+
+    fn rotation(&self, days: Option<i64>, next: Option<String>) -> Result<RotationSeed, LineError> {
         let period = days.map_or(Ok(RotationDays::DEFAULT), RotationDays::new);
-        let period =
-            period.map_err(|error| field_error("rotation", &format!("is invalid: {error}")))?;
+        let period = period
+            .map_err(|error| self.field_error("rotation", &format!("is invalid: {error}")))?;
         let date = |text: String| {
             let problem = format!(
                 "contains the invalid date {text} (expected a date such as 2027-01-31T12:00:00Z)"
             );
-            parse_date(&text).ok_or_else(|| field_error("rotation", &problem))
+            parse_date(&text).ok_or_else(|| self.field_error("rotation", &problem))
         };
         let next = next.map(date).transpose()?;
         Ok(RotationSeed { period, next })
-    });
-    // Validate the settings in the key's own Region, and those of its replicas.
-    let parse_alias = |text: &String| {
-        let name = AliasName::new(text).map_err(|error| {
-            field_error(
-                "aliases",
-                &format!("contains the invalid alias {text}: {error}"),
-            )
-        });
-        name.and_then(|name| {
-            if name.is_aws_reserved() {
-                Err(field_error(
-                    "aliases",
-                    &format!("contains {text}, which is reserved for AWS managed keys"),
-                ))
-            } else {
-                Ok(name)
-            }
-        })
-    };
-    if !entry.replicas.is_empty() && !key_id.is_multi_region() {
-        return Err(field_error(
-            "replicas",
-            "applies only to multi-Region keys, whose ID begins with mrk-",
-        ));
     }
-    let parse_aliases =
-        |texts: &[String]| texts.iter().map(parse_alias).collect::<Result<Vec<_>, _>>();
-    let settings = RegionalSettings {
-        description: entry.description,
-        policy: entry.policy,
-        tags: entry.tags,
-        aliases: parse_aliases(&entry.aliases)?,
-    };
-    let mut replicas = BTreeMap::new();
-    for replica in entry.replicas {
-        let name = replica.region;
-        if name == region.as_str() {
-            return Err(field_error(
-                "replicas",
-                "must not include the key's own Region",
-            ));
-        }
-        let replica = RegionalSettings {
-            description: replica
-                .description
-                .unwrap_or_else(|| settings.description.clone()),
-            policy: replica.policy.or_else(|| settings.policy.clone()),
-            tags: replica.tags.unwrap_or_else(|| settings.tags.clone()),
-            aliases: parse_aliases(&replica.aliases)?,
+
+    fn aliases(&self, texts: &[String]) -> Result<Vec<AliasName>, LineError> {
+        let parse_alias = |text: &String| {
+            let problem = match AliasName::new(text) {
+                Ok(name) if !name.is_aws_reserved() => return Ok(name),
+                Ok(_) => format!("contains {text}, which is reserved for AWS managed keys"),
+                Err(error) => format!("contains the invalid alias {text}: {error}"),
+            };
+            Err(self.field_error("aliases", &problem))
         };
-        if replica
-            .tags
-            .iter()
-            .any(|(tag, _)| tag == CUSTOM_MATERIAL_TAG)
-        {
-            let problem = format!(
-                "cannot have the tag {CUSTOM_MATERIAL_TAG}, because a replica has its primary key's material"
-            );
-            return Err(field_error("replicas", &problem));
-        }
-        if replicas
-            .insert(resolve_region("replicas", &name)?, replica)
-            .is_some()
-        {
-            return Err(field_error("replicas", &format!("names {name} twice")));
-        }
+        texts.iter().map(parse_alias).collect()
     }
-    Ok(SeedFileKey {
-        line,
-        seed: KeySeed {
-            key: keyrum_state::KeyRef {
-                account,
-                id: key_id,
-            },
-            spec,
-            usage,
-            origin,
-            materials,
-            rotation: rotation.transpose()?,
-            settings,
-            replicas,
-            region,
-        },
-    })
+
+    /// Validates the replicas of a key in `region`, and fills in their omitted fields from the key's `settings`.
+    fn replicas(
+        &self,
+        entries: Vec<RawReplica>,
+        region: &Region,
+        settings: &RegionalSettings,
+    ) -> Result<BTreeMap<Region, RegionalSettings>, LineError> {
+        let mut replicas = BTreeMap::new();
+        for replica in entries {
+            let name = replica.region;
+            if name == region.as_str() {
+                return Err(self.field_error("replicas", "must not include the key's own Region"));
+            }
+            let replica = RegionalSettings {
+                description: replica
+                    .description
+                    .unwrap_or_else(|| settings.description.clone()),
+                policy: replica.policy.or_else(|| settings.policy.clone()),
+                tags: replica.tags.unwrap_or_else(|| settings.tags.clone()),
+                aliases: self.aliases(&replica.aliases)?,
+            };
+            if replica
+                .tags
+                .iter()
+                .any(|(tag, _)| tag == CUSTOM_MATERIAL_TAG)
+            {
+                let problem = format!(
+                    "cannot have the tag {CUSTOM_MATERIAL_TAG}, because a replica has its primary key's material"
+                );
+                return Err(self.field_error("replicas", &problem));
+            }
+            if replicas
+                .insert(self.region("replicas", &name)?, replica)
+                .is_some()
+            {
+                return Err(self.field_error("replicas", &format!("names {name} twice")));
+            }
+        }
+        Ok(replicas)
+    }
 }
 
 /// Parses an RFC 3339 time with any offset. A date without a time means midnight UTC.

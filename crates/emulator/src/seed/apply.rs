@@ -27,7 +27,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{LineError, LineNumber, SeedFile, SeedFileError, SeedFileKey};
 
-/// How long to wait without progress for replica keys that are being created. Any that take longer appear after startup.
+/// How long to wait without progress for replica keys that are being created. Any that take longer appear after
+/// startup.
 const REPLICAS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often the replica keys are checked during that wait.
@@ -113,51 +114,15 @@ impl SeedFile {
                 .zip(&moved_to)
                 .filter_map(|(key, moved_to)| Some((moved_to.as_ref()?, key))),
         );
-        let all_groups = || in_own_region.iter().chain(&in_new_primary);
+        let groups: Vec<_> = in_own_region.iter().chain(&in_new_primary).collect();
 
         // Step 2: check for conflicts, and report the one with the lowest line number.
-        let mut rejected = Vec::new();
         let aliased = group_by_region(self.replicas_with_aliases());
-        for group in all_groups().chain(&aliased) {
-            let checked = nodes[group.region].check_seeds(&group.seeds).await;
-            rejected.extend(checked.err().map(|error| group.line_error(error)));
-        }
-        if let Some(LineError(line, problem)) =
-            rejected.into_iter().min_by_key(|LineError(line, _)| *line)
-        {
-            return Err(SeedFileError::Conflict {
-                file: self.file.clone(),
-                line: LineNumber(line),
-                problem,
-            });
-        }
+        let checked: Vec<_> = groups.iter().copied().chain(&aliased).collect();
+        self.check_conflicts(nodes, &checked).await?;
         // Step 3: create the missing keys and aliases, and then the replicas.
-        let creation_failed = |LineError(line, cause)| SeedFileError::CreationFailed {
-            file: self.file.clone(),
-            line: LineNumber(line),
-            cause,
-        };
-        let file = self.file.display();
-        let count_keys = |groups: &mut dyn Iterator<Item = &RegionSeeds<'_>>| {
-            groups.map(|group| group.seeds.len()).sum::<usize>()
-        };
-        let progress = Progress::new(
-            count_keys(&mut in_own_region.iter()),
-            format!("keys in {file} created or found"),
-        );
-        let mut created = 0;
-        for group in &in_own_region {
-            let seeding = nodes[group.region].seed(&group.seeds, || progress.step());
-            let seeded = progress.report_during(seeding).await;
-            created += seeded.map_err(|error| creation_failed(group.line_error(error)))?;
-        }
-        let label = format!("keys in {file} replicated");
-        let progress = Progress::new(count_keys(&mut all_groups()), label);
-        for group in all_groups() {
-            let replicating = nodes[group.region].seed_replicas(&group.seeds, || progress.step());
-            let replicated = progress.report_during(replicating).await;
-            replicated.map_err(|error| creation_failed(group.line_error(error)))?;
-        }
+        let mut created = self.create_keys(nodes, &in_own_region).await?;
+        self.create_replicas(nodes, &groups).await?;
         if wait || !aliased.is_empty() {
             self.wait_for_replicas(nodes).await.map_err(read_failed)?;
         }
@@ -174,10 +139,77 @@ impl SeedFile {
         let without_aliases = group_by_region(recreated.into_iter().chain(arrived));
         for group in without_aliases {
             let seeded = nodes[group.region].seed(&group.seeds, || ()).await;
-            seeded.map_err(|error| creation_failed(group.line_error(error)))?;
+            seeded.map_err(|error| self.creation_failed(&group, error))?;
         }
         let after = latest_states(nodes).await.map_err(read_failed)?;
         Ok(self.summary(&after, created))
+    }
+
+    /// Fails with the conflict that has the lowest line number, if a Region reports any.
+    async fn check_conflicts(
+        &self,
+        nodes: &RegionServices<'_>,
+        groups: &[&RegionSeeds<'_>],
+    ) -> Result<(), SeedFileError> {
+        let mut rejected = Vec::new();
+        for group in groups {
+            let checked = nodes[group.region].check_seeds(&group.seeds).await;
+            rejected.extend(checked.err().map(|error| group.line_error(error)));
+        }
+        if let Some(LineError(line, problem)) =
+            rejected.into_iter().min_by_key(|LineError(line, _)| *line)
+        {
+            return Err(SeedFileError::Conflict {
+                file: self.file.clone(),
+                line: LineNumber(line),
+                problem,
+            });
+        }
+        Ok(())
+    }
+
+    /// Creates the missing keys and their aliases, and returns the number of keys created.
+    async fn create_keys(
+        &self,
+        nodes: &RegionServices<'_>,
+        groups: &[RegionSeeds<'_>],
+    ) -> Result<usize, SeedFileError> {
+        let count: usize = groups.iter().map(|group| group.seeds.len()).sum();
+        let label = format!("keys in {} created or found", self.file.display());
+        let progress = Progress::new(count, label);
+        let mut created = 0;
+        for group in groups {
+            let seeding = nodes[group.region].seed(&group.seeds, || progress.step());
+            let seeded = progress.report_during(seeding).await;
+            created += seeded.map_err(|error| self.creation_failed(group, error))?;
+        }
+        Ok(created)
+    }
+
+    /// Replicates each key to the Regions that lack its replica.
+    async fn create_replicas(
+        &self,
+        nodes: &RegionServices<'_>,
+        groups: &[&RegionSeeds<'_>],
+    ) -> Result<(), SeedFileError> {
+        let count: usize = groups.iter().map(|group| group.seeds.len()).sum();
+        let label = format!("keys in {} replicated", self.file.display());
+        let progress = Progress::new(count, label);
+        for group in groups {
+            let replicating = nodes[group.region].seed_replicas(&group.seeds, || progress.step());
+            let replicated = progress.report_during(replicating).await;
+            replicated.map_err(|error| self.creation_failed(group, error))?;
+        }
+        Ok(())
+    }
+
+    fn creation_failed(&self, group: &RegionSeeds<'_>, error: SeedError) -> SeedFileError {
+        let LineError(line, cause) = group.line_error(error);
+        SeedFileError::CreationFailed {
+            file: self.file.clone(),
+            line: LineNumber(line),
+            cause,
+        }
     }
 
     /// Returns the Region and the key of each replica that the file gives an alias.
