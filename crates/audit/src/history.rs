@@ -22,8 +22,8 @@ use keyrum_state::{
     Rotation, State,
 };
 use keyrum_types::{
-    AccountId, AliasName, KeyState, MaterialId, MultiRegionRole, Operation, Origin, Region,
-    RotationKind, alias_arn, key_arn,
+    AccountId, AliasName, KeyState, KeyStoreId, MaterialId, MultiRegionRole, Operation, Origin,
+    Region, RotationKind, alias_arn, key_arn,
 };
 use ring::digest::{Context, SHA256};
 
@@ -468,8 +468,8 @@ fn service_events(
     event: &Event,
 ) -> Vec<ServiceEvent> {
     let service_event = match event {
-        // `BackingKeyCleanupQueued` means that the HSM still holds the key, and `BackingKeyCleanupFinished` follows with the outcome.
-        // The deletion is recorded then, once it is known whether the backing key was destroyed.
+        // `BackingKeyCleanupQueued` means that the HSM still holds the key, and `BackingKeyCleanupFinished` follows
+        // with the outcome. The deletion is recorded then, once it is known whether the backing key was destroyed.
         Event::KeyDeleted { key, .. }
             if entry
                 .events
@@ -482,42 +482,10 @@ fn service_events(
             store,
             cluster,
             destroyed,
-        } => {
-            let service_event = ServiceEvent::new(region, "DeleteKey", *key);
-            let mut additional = ObjectWriter::new();
-            additional
-                .text("customKeyStoreId", &store.to_string())
-                .text("clusterId", cluster)
-                .text("backingKeys", &key.id.to_string())
-                .text(
-                    "backingKeysDeletionStatus",
-                    if *destroyed { "SUCCESS" } else { "FAILURE" },
-                );
-            ServiceEvent {
-                response: key_id_response(&key_arn(region, key.account, key.id)),
-                additional: additional.finish(),
-                ..service_event
-            }
-        }
-        Event::KeyDeleted { key, .. } => {
-            let service_event = ServiceEvent::new(region, "DeleteKey", *key);
-            let response = key_id_response(&key_arn(region, key.account, key.id));
-            ServiceEvent {
-                response,
-                ..service_event
-            }
-        }
+        } => delete_hsm_key_event(region, *key, store, cluster, *destroyed),
+        Event::KeyDeleted { key, .. } => delete_key_event(region, *key),
         Event::KeyMaterialExpired { key, material, .. } => {
-            let mut details = ObjectWriter::new();
-            details
-                .text("keyId", &key.id.to_string())
-                .text("keyMaterialId", &material.to_string());
-            let service_event = ServiceEvent::new(region, "DeleteExpiredKeyMaterial", *key);
-            let details = details.finish();
-            ServiceEvent {
-                details,
-                ..service_event
-            }
+            expired_material_event(region, *key, *material)
         }
         // A seeded key is created together with its earlier versions. They were never current, so no rotation took
         // place.
@@ -530,17 +498,7 @@ fn service_events(
             kind,
             ..
         } => rotate_key_event(region, *key, *origin, Some(*previous), material.id, *kind),
-        // Deviation: the replica's Region does not learn who called ReplicateKey, so this record is attributed to the
-        // service.
-        Event::KeyReplicated { key, family, .. } => {
-            let key_metadata =
-                KeyMetadata::of(key, region).with_family(MultiRegionRole::Replica, family);
-            let mut actions = vec![create_key_event(region, key, &key_metadata)];
-            if !key.materials.is_empty() {
-                actions.push(synchronize_key_event(&family.primary, key.reference()));
-            }
-            return actions;
-        }
+        Event::KeyReplicated { key, family, .. } => return replica_events(region, key, family),
         // AWS managed keys and seeded keys are created without a CreateKey request.
         Event::KeyCreated { key } if entry.command != "CreateKey" => {
             create_key_event(region, key, &KeyMetadata::of(key, region))
@@ -567,6 +525,59 @@ fn service_events(
         _ => return Vec::new(),
     };
     vec![service_event]
+}
+
+fn delete_key_event(region: &Region, key: KeyRef) -> ServiceEvent {
+    ServiceEvent {
+        response: key_id_response(&key_arn(region, key.account, key.id)),
+        ..ServiceEvent::new(region, "DeleteKey", key)
+    }
+}
+
+/// Returns the DeleteKey action for a key in a CloudHSM key store, which reports whether its backing key was destroyed.
+fn delete_hsm_key_event(
+    region: &Region,
+    key: KeyRef,
+    store: &KeyStoreId,
+    cluster: &str,
+    destroyed: bool,
+) -> ServiceEvent {
+    let mut additional = ObjectWriter::new();
+    additional
+        .text("customKeyStoreId", &store.to_string())
+        .text("clusterId", cluster)
+        .text("backingKeys", &key.id.to_string())
+        .text(
+            "backingKeysDeletionStatus",
+            if destroyed { "SUCCESS" } else { "FAILURE" },
+        );
+    ServiceEvent {
+        additional: additional.finish(),
+        ..delete_key_event(region, key)
+    }
+}
+
+fn expired_material_event(region: &Region, key: KeyRef, material: MaterialId) -> ServiceEvent {
+    let mut details = ObjectWriter::new();
+    details
+        .text("keyId", &key.id.to_string())
+        .text("keyMaterialId", &material.to_string());
+    ServiceEvent {
+        details: details.finish(),
+        ..ServiceEvent::new(region, "DeleteExpiredKeyMaterial", key)
+    }
+}
+
+/// Returns the actions that create a replica key in its own Region.
+///
+/// Deviation: the replica's Region does not learn who called ReplicateKey, so the record is attributed to the service.
+fn replica_events(region: &Region, key: &Key, family: &Family) -> Vec<ServiceEvent> {
+    let key_metadata = KeyMetadata::of(key, region).with_family(MultiRegionRole::Replica, family);
+    let mut actions = vec![create_key_event(region, key, &key_metadata)];
+    if !key.materials.is_empty() {
+        actions.push(synchronize_key_event(&family.primary, key.reference()));
+    }
+    actions
 }
 
 /// Returns the SynchronizeMultiRegionKey action, which records that shared properties arrived from the primary key.

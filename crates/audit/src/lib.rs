@@ -21,12 +21,14 @@ mod request;
 mod storage;
 mod writer;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use keyrum_consensus::HistoryEntry;
 use keyrum_runtime::{BoxFuture, World};
 use keyrum_service::Service;
 use keyrum_types::{LogIndex, Region};
@@ -315,7 +317,7 @@ fn request_details(region: &Region) -> Vec<u8> {
 /// Follows the event history until the node stops, and writes the records of the log entries that this node proposed.
 ///
 /// `written_ids` holds the IDs of the records written since the last checkpoint. Those records are skipped.
-async fn record_history(audit: Audit, mut written_ids: std::collections::BTreeSet<[u8; 16]>) {
+async fn record_history(audit: Audit, mut written_ids: BTreeSet<[u8; 16]>) {
     let inner = &audit.0;
     let group = inner.service.group().clone();
     let mut applied = group.applied();
@@ -358,25 +360,8 @@ async fn record_history(audit: Audit, mut written_ids: std::collections::BTreeSe
         }
         // Write the batch's records, and look for more entries immediately.
         if batch.through > last_recorded_index {
-            let state = group.state();
-            let scope = HistoryScope {
-                cluster: &inner.cluster,
-                region: group.region(),
-            };
             lines.clear();
-            for entry in &batch.entries {
-                history::build_records(
-                    scope,
-                    &state,
-                    entry,
-                    |record, recipient, shared_event_id| {
-                        if !written_ids.remove(&record.event_id) {
-                            record.write(&mut lines, recipient, shared_event_id);
-                        }
-                    },
-                );
-            }
-            drop(state);
+            append_records(inner, &batch.entries, &mut written_ids, &mut lines);
             if !lines.is_empty() && !inner.trail.write_and_wait(&lines).await {
                 return;
             }
@@ -395,5 +380,32 @@ async fn record_history(audit: Audit, mut written_ids: std::collections::BTreeSe
             changed = applied.changed() => if changed.is_err() { return },
             _ = closing.wait_for(|closing| *closing) => return,
         }
+    }
+}
+
+/// Appends the records of `entries` to `lines`. Skips each record in `written_ids`, and removes its ID from that set.
+fn append_records(
+    inner: &Inner,
+    entries: &[HistoryEntry],
+    written_ids: &mut BTreeSet<[u8; 16]>,
+    lines: &mut Vec<u8>,
+) {
+    let group = inner.service.group();
+    let state = group.state();
+    let scope = HistoryScope {
+        cluster: &inner.cluster,
+        region: group.region(),
+    };
+    for entry in entries {
+        history::build_records(
+            scope,
+            &state,
+            entry,
+            |record, recipient, shared_event_id| {
+                if !written_ids.remove(&record.event_id) {
+                    record.write(lines, recipient, shared_event_id);
+                }
+            },
+        );
     }
 }

@@ -141,13 +141,20 @@ impl Record<'_> {
         shared_event_id: Option<[u8; 16]>,
     ) {
         let mut line = LineWriter(out);
-        // Who acted, when, and from where.
+        self.write_origin(&mut line, recipient);
+        self.write_request(&mut line);
+        self.write_classification(&mut line, recipient, shared_event_id);
+        line.literal(b"}\n");
+    }
+
+    /// Opens the record, and writes who acted, when, and from where.
+    fn write_origin(&self, line: &mut LineWriter<'_>, recipient: AccountId) {
         line.literal(br#"{"eventVersion":"1.11","userIdentity":{"#);
         match &self.actor {
             Actor::Caller(caller) if caller.account != recipient => {
-                write_cross_account_identity(&mut line, caller)
+                write_cross_account_identity(line, caller)
             }
-            Actor::Caller(caller) => write_own_account_identity(&mut line, caller),
+            Actor::Caller(caller) => write_own_account_identity(line, caller),
             Actor::Region(account) => {
                 line.literal(br#""accountId":""#).account(*account);
                 line.literal(br#"","invokedBy":"#).text(INTERNAL);
@@ -173,7 +180,10 @@ impl Record<'_> {
         line.text(or_placeholder(self.source.ip_address))
             .literal(br#","userAgent":"#);
         line.text(or_placeholder(self.source.user_agent));
-        // The request and its result.
+    }
+
+    /// Writes the request and its result. Leaves the `resources` array open.
+    fn write_request(&self, line: &mut LineWriter<'_>) {
         if let Some((code, message)) = self.error {
             line.literal(br#","errorCode":"#).text(code);
             if !message.is_empty() {
@@ -208,7 +218,15 @@ impl Record<'_> {
             line.literal(br#"","ARN":"#);
             line.text(&resource.arn).literal(b"}");
         }
-        // The record's classification, its recipient and the TLS details.
+    }
+
+    /// Closes the `resources` array, and writes the record's classification, its recipient and the TLS details.
+    fn write_classification(
+        &self,
+        line: &mut LineWriter<'_>,
+        recipient: AccountId,
+        shared_event_id: Option<[u8; 16]>,
+    ) {
         if self.is_service_event {
             line.literal(br#"],"eventType":"AwsServiceEvent""#)
         } else {
@@ -237,7 +255,6 @@ impl Record<'_> {
                 .text(exchange)
                 .literal(b"}");
         }
-        line.literal(b"}\n");
     }
 }
 
