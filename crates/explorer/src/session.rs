@@ -259,32 +259,10 @@ impl ExploreSession {
         if self.initial_state.snapshot.is_some() {
             self.restore().await?;
         }
-        // Install this run's handler behind the endpoint.
         let now_us = move || u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
         let recorder = Recorder::new(now_us, &*self.world.entropy);
         let (resets, mut reset_requests) = mpsc::unbounded_channel();
-        let first_region = self.environment.regions[0].to_string();
-        let interceptor = Arc::new(Interceptor {
-            world: self.world.clone(),
-            cluster: self.cluster.clone(),
-            first_region: first_region.clone(),
-            recorder: recorder.clone(),
-            accounts: self.accounts.clone(),
-            started_at: Instant::now(),
-            resets,
-            observations: Mutex::new(RunObservations::new(
-                self.initial_state.tracker.clone(),
-                settings.case,
-            )),
-            effects: Effects::default(),
-        });
-        let endpoint = RecordingEndpoint::new(
-            interceptor.clone(),
-            recorder.clone(),
-            first_region,
-            self.accounts.clone(),
-        );
-        *lock(&self.current.handler) = Some(Arc::new(endpoint));
+        let interceptor = self.install_interceptor(&recorder, resets, settings.case);
 
         let mut running = self.start(command, &recorder, settings.echo_output)?;
         let status = self
@@ -331,6 +309,38 @@ impl ExploreSession {
             orphans,
             history,
         })
+    }
+
+    /// Installs a new run's handler behind the endpoint, and returns its interceptor.
+    fn install_interceptor(
+        &self,
+        recorder: &Recorder,
+        resets: mpsc::UnboundedSender<oneshot::Sender<()>>,
+        case: Option<&PlannedCase>,
+    ) -> Arc<Interceptor> {
+        let first_region = self.environment.regions[0].to_string();
+        let interceptor = Arc::new(Interceptor {
+            world: self.world.clone(),
+            cluster: self.cluster.clone(),
+            first_region: first_region.clone(),
+            recorder: recorder.clone(),
+            accounts: self.accounts.clone(),
+            started_at: Instant::now(),
+            resets,
+            observations: Mutex::new(RunObservations::new(
+                self.initial_state.tracker.clone(),
+                case,
+            )),
+            effects: Effects::default(),
+        });
+        let endpoint = RecordingEndpoint::new(
+            interceptor.clone(),
+            recorder.clone(),
+            first_region,
+            self.accounts.clone(),
+        );
+        *lock(&self.current.handler) = Some(Arc::new(endpoint));
+        interceptor
     }
 
     fn start(
