@@ -203,96 +203,35 @@ impl Admin {
     /// Executes an authenticated request, and returns the response's JSON.
     async fn dispatch(&self, request: &IncomingRequest) -> Result<Value, AdminError> {
         let group = self.service.group();
-        let body = &request.body;
+        let (body, query) = (&request.body, request.parts.uri.query());
         match (&request.parts.method, request.parts.uri.path()) {
-            (&Method::GET, "/status") => Ok(json!(NodeStatus {
-                process: self.process_id,
-                machine_clock: Some(request.received_at),
-                ..self
-                    .service
-                    .status()
-                    .with_audit_error(self.audit.as_deref().and_then(Auditor::error))
-            })),
-            (&Method::GET, "/log") => {
-                history::page(group, request.parts.uri.query().unwrap_or_default()).await
-            }
+            (&Method::GET, "/status") => Ok(self.status(request)),
+            (&Method::GET, "/log") => history::page(group, query.unwrap_or_default()).await,
             (&Method::POST, "/log") => history::search(&self.service, parse_body(body)?).await,
             (&Method::POST, "/log/rows") => history::rows(group, parse_body(body)?).await,
             (&Method::GET, "/log/checkpoint") => Ok(recovery_body(&group.checkpoint().await)),
             (&Method::GET, "/past") => {
-                key_at_index::key_at_index(group, request.parts.uri.query().unwrap_or_default())
-                    .await
+                key_at_index::key_at_index(group, query.unwrap_or_default()).await
             }
-            (&Method::POST, "/calls") => match &self.feed {
-                Some(feed) => {
-                    let query: BTreeMap<String, String> = parse_body(body)?;
-                    let page = feed.page(query, request.received_at);
-                    Ok(json!(page.map_err(|error| AdminError(400, error))?))
-                }
-                None => Err(AdminError(
-                    404,
-                    "this node does not record recent requests".to_owned(),
-                )),
-            },
-            (&Method::POST, "/keys") => {
-                let query = KeyListQuery::parse(&parse_body(body)?)
-                    .map_err(|message| AdminError(400, message))?;
-                Ok(self
-                    .service
-                    .inspect_state(move |state| json!(keys::page(state, &query)))
-                    .await)
-            }
+            (&Method::POST, "/calls") => self.recent_requests(request),
+            (&Method::POST, "/keys") => self.list_keys(body).await,
             (&Method::POST, "/clock/outlook") => {
                 Ok(json!(self.service.clock_outlook(&parse_body(body)?).await?))
             }
-            (&Method::POST, "/clock/advance") => {
-                let advance: AdvanceClockRequest = parse_body(body)?;
-                let advanced = if advance.is_step {
-                    self.service.advance_clock(advance.by_ms).await?
-                } else {
-                    self.service.advance_clock_and_settle(advance.by_ms).await?
-                };
-                Ok(json!(ClockAdvanceResult {
-                    region_clock_ms: advanced.now.0,
-                    keys_deleted: advanced.keys_deleted,
-                    keys_rotated: advanced.keys_rotated,
-                    rotations_waiting: advanced.rotations_waiting,
-                }))
-            }
-            (&Method::POST, "/regions") => {
-                let known = self.service.look_up_remote_regions().await;
-                let regions = known.iter().map(ToString::to_string).collect();
-                Ok(json!(RegionsResponse { regions }))
-            }
-            (&Method::POST, "/regions/reunite") => {
-                let ResumeChannelRequest {
-                    with: other_region,
-                    resend,
-                } = parse_body(body)?;
-                let resent_keys = if resend {
-                    self.service.resend_shared_keys(&other_region).await?
-                } else {
-                    self.service
-                        .resume_channel(&other_region)
-                        .await
-                        .map(|()| 0)?
-                };
-                Ok(json!(ResumeChannelResponse { keys: resent_keys }))
-            }
+            (&Method::POST, "/clock/advance") => self.advance_clock(body).await,
+            (&Method::POST, "/regions") => self.remote_regions().await,
+            (&Method::POST, "/regions/reunite") => self.resume_channel(body).await,
             (&Method::POST, "/recovery") => {
                 recovery::respond(&self.service, &parse_body(body)?).await
             }
             (&Method::POST, "/secret-files") => {
-                let files = (self.host_routes()?.secret_files)(parse_body(body)?).await;
-                files.map_err(|error| AdminError(503, error))
+                call_host_route(&self.host_routes()?.secret_files, body).await
             }
             (&Method::POST, "/nodes") => {
-                let compared = (self.host_routes()?.compare_nodes)(parse_body(body)?).await;
-                compared.map_err(|error| AdminError(503, error))
+                call_host_route(&self.host_routes()?.compare_nodes, body).await
             }
             (&Method::POST, "/certificates") if !body.is_empty() => {
-                let outcome = (self.host_routes()?.certificates)(parse_body(body)?).await;
-                outcome.map_err(|error| AdminError(503, error))
+                call_host_route(&self.host_routes()?.certificates, body).await
             }
             (&Method::POST, "/certificates") => Ok(json!(group.reload_certificates().await)),
             (&Method::GET, "/identities") => identities::list(&self.service).await,
@@ -303,12 +242,7 @@ impl Admin {
             (&Method::POST, "/identities") => {
                 identities::change(&self.service, parse_body(body)?).await
             }
-            (&Method::POST, "/explain") => {
-                let explanation = explain::explain_question(&self.service, parse_body(body)?).await;
-                let explanation =
-                    explanation.map_err(|(status, message)| AdminError(status, message))?;
-                Ok(json!(explanation))
-            }
+            (&Method::POST, "/explain") => self.explain(body).await,
             (&Method::GET, "/domain-key") => domain_key::status(&self.service).await,
             (&Method::POST, "/domain-key") => {
                 domain_key::change(&self.service, parse_body(body)?).await
@@ -334,25 +268,102 @@ impl Admin {
                 Ok(json!(self.service.propagation(&parse_body(body)?).await?))
             }
             (&Method::DELETE, "/faults") => {
-                faults::clear(
-                    &self.service,
-                    self.faults.as_ref(),
-                    request.parts.uri.query(),
-                )
-                .await
+                faults::clear(&self.service, self.faults.as_ref(), query).await
             }
             (&Method::POST, "/uses") => empty_response(self.service.commit_uses().await),
-            (&Method::POST, "/snapshot") => match timeout(SNAPSHOT_TIMEOUT, group.snapshot()).await
-            {
-                Ok(result) => empty_response(result),
-                Err(_) => Err(AdminError(
-                    503,
-                    "the snapshot is still being taken".to_owned(),
-                )),
-            },
+            (&Method::POST, "/snapshot") => self.take_snapshot().await,
             (method, path) => Err(AdminError(
                 404,
                 format!("the node's admin API has no route {method} {path}"),
+            )),
+        }
+    }
+
+    /// Returns the node's status, completed with the fields that only this layer knows.
+    fn status(&self, request: &IncomingRequest) -> Value {
+        json!(NodeStatus {
+            process: self.process_id,
+            machine_clock: Some(request.received_at),
+            ..self
+                .service
+                .status()
+                .with_audit_error(self.audit.as_deref().and_then(Auditor::error))
+        })
+    }
+
+    fn recent_requests(&self, request: &IncomingRequest) -> Result<Value, AdminError> {
+        match &self.feed {
+            Some(feed) => {
+                let query: BTreeMap<String, String> = parse_body(&request.body)?;
+                let page = feed.page(query, request.received_at);
+                Ok(json!(page.map_err(|error| AdminError(400, error))?))
+            }
+            None => Err(AdminError(
+                404,
+                "this node does not record recent requests".to_owned(),
+            )),
+        }
+    }
+
+    async fn list_keys(&self, body: &[u8]) -> Result<Value, AdminError> {
+        let query =
+            KeyListQuery::parse(&parse_body(body)?).map_err(|message| AdminError(400, message))?;
+        Ok(self
+            .service
+            .inspect_state(move |state| json!(keys::page(state, &query)))
+            .await)
+    }
+
+    async fn advance_clock(&self, body: &[u8]) -> Result<Value, AdminError> {
+        let advance: AdvanceClockRequest = parse_body(body)?;
+        let advanced = if advance.is_step {
+            self.service.advance_clock(advance.by_ms).await?
+        } else {
+            self.service.advance_clock_and_settle(advance.by_ms).await?
+        };
+        Ok(json!(ClockAdvanceResult {
+            region_clock_ms: advanced.now.0,
+            keys_deleted: advanced.keys_deleted,
+            keys_rotated: advanced.keys_rotated,
+            rotations_waiting: advanced.rotations_waiting,
+        }))
+    }
+
+    async fn remote_regions(&self) -> Result<Value, AdminError> {
+        let known = self.service.look_up_remote_regions().await;
+        let regions = known.iter().map(ToString::to_string).collect();
+        Ok(json!(RegionsResponse { regions }))
+    }
+
+    /// Runs one of the two phases that resume messaging with another Region.
+    async fn resume_channel(&self, body: &[u8]) -> Result<Value, AdminError> {
+        let ResumeChannelRequest {
+            with: other_region,
+            resend,
+        } = parse_body(body)?;
+        let resent_keys = if resend {
+            self.service.resend_shared_keys(&other_region).await?
+        } else {
+            self.service
+                .resume_channel(&other_region)
+                .await
+                .map(|()| 0)?
+        };
+        Ok(json!(ResumeChannelResponse { keys: resent_keys }))
+    }
+
+    async fn explain(&self, body: &[u8]) -> Result<Value, AdminError> {
+        let explanation = explain::explain_question(&self.service, parse_body(body)?).await;
+        let explanation = explanation.map_err(|(status, message)| AdminError(status, message))?;
+        Ok(json!(explanation))
+    }
+
+    async fn take_snapshot(&self) -> Result<Value, AdminError> {
+        match timeout(SNAPSHOT_TIMEOUT, self.service.group().snapshot()).await {
+            Ok(result) => empty_response(result),
+            Err(_) => Err(AdminError(
+                503,
+                "the snapshot is still being taken".to_owned(),
             )),
         }
     }
@@ -390,6 +401,12 @@ impl From<ServiceError> for AdminError {
         };
         Self(status, error.to_string())
     }
+}
+
+/// Passes the request's JSON to a handler of the node's host, and converts its error to status 503.
+async fn call_host_route(handler: &HostRouteHandler, body: &[u8]) -> Result<Value, AdminError> {
+    let outcome = handler(parse_body(body)?).await;
+    outcome.map_err(|error| AdminError(503, error))
 }
 
 /// Converts a success to an empty JSON object, and an error to status 503.

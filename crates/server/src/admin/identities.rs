@@ -413,16 +413,24 @@ pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<
             vec![name]
         }
     };
+    response.replication = wait_for_replication(service, &changed_identities).await;
+    Ok(json!(response))
+}
+
+/// Waits for a change to reach the other Regions, and returns which have it. The change is committed, so a failure to
+/// query them is not an error.
+async fn wait_for_replication(
+    service: &Service,
+    changed: &[IdentityName],
+) -> Option<ReplicationStatus> {
     let deadline = Instant::now() + PROPAGATION_TIMEOUT;
-    // The change is committed, so a failure to query the other Regions is not an error.
     let replication = service
-        .wait_for_identity_replication(&changed_identities, deadline)
+        .wait_for_identity_replication(changed, deadline)
         .await;
-    response.replication = replication.ok().map(|replication| ReplicationStatus {
+    replication.ok().map(|replication| ReplicationStatus {
         applied_in: to_strings(&replication.applied),
         pending_in: to_strings(&replication.pending),
-    });
-    Ok(json!(response))
+    })
 }
 
 fn to_strings(items: impl IntoIterator<Item: ToString>) -> Vec<String> {

@@ -19,28 +19,42 @@ use crate::protocol::json::ObjectWriter;
 /// The number of history entries to read from the store at a time.
 const BATCH_SIZE: usize = 1000;
 
+/// The query parameters of `GET /past`.
+struct PastQuery {
+    key: KeyId,
+    at: LogIndex,
+    from: LogIndex,
+}
+
+impl PastQuery {
+    fn parse(query: &str) -> Result<Self, AdminError> {
+        let (mut key, mut at, mut from) = (None, LogIndex::MAX, 0);
+        for (name, value) in form_pairs(query) {
+            let invalid = || {
+                AdminError(
+                    400,
+                    format!("the query parameter {name}={value} is not valid"),
+                )
+            };
+            match name.as_str() {
+                "key_id" => key = Some(value.parse::<KeyId>().map_err(|_| invalid())?),
+                "at" => at = value.parse().map_err(|_| invalid())?,
+                "from" => from = value.parse().map_err(|_| invalid())?,
+                _ => {
+                    return Err(AdminError(400, format!("unknown query parameter {name}")));
+                }
+            }
+        }
+        let key =
+            key.ok_or_else(|| AdminError(400, "the query parameter key_id is missing".to_owned()))?;
+        Ok(Self { key, at, from })
+    }
+}
+
 /// Returns the key `key_id` as it was after the log entry `at`. If the client knows an index before the key's creation,
 /// it can pass that as `from` to shorten the replay.
 pub(super) async fn key_at_index(group: &Group, query: &str) -> Result<Value, AdminError> {
-    let (mut key, mut at, mut from) = (None, LogIndex::MAX, 0);
-    for (name, value) in form_pairs(query) {
-        let invalid = || {
-            AdminError(
-                400,
-                format!("the query parameter {name}={value} is not valid"),
-            )
-        };
-        match name.as_str() {
-            "key_id" => key = Some(value.parse::<KeyId>().map_err(|_| invalid())?),
-            "at" => at = value.parse().map_err(|_| invalid())?,
-            "from" => from = value.parse().map_err(|_| invalid())?,
-            _ => {
-                return Err(AdminError(400, format!("unknown query parameter {name}")));
-            }
-        }
-    }
-    let key =
-        key.ok_or_else(|| AdminError(400, "the query parameter key_id is missing".to_owned()))?;
+    let PastQuery { key, at, from } = PastQuery::parse(query)?;
     // After a linearizable read, this node has every entry that the client may have seen on another node.
     let current_state = group.read(ReadMode::Linearizable).await;
     let current_state = current_state.map_err(|error| AdminError(503, error.to_string()))?;

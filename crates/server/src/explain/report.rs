@@ -221,30 +221,12 @@ impl ExplanationContext<'_> {
             format!("a key policy statement or a grant that allows this action for {principal}");
         let is_cross_account = key.is_some_and(|key| key.account != self.caller.account);
         // Choose the main suggestion. For an explicit Deny it is the only one, because no Allow could help.
-        let mut statements = evidence.statements.iter();
         let main_advice = match reason {
             DeniedReason::DeniedByIdentityPolicy
             | DeniedReason::DeniedByResourcePolicy
             | DeniedReason::DeniedBySessionPolicy
             | DeniedReason::DeniedByPermissionsBoundary => {
-                let deny = statements.find(|item| item.is_deny && item.unmet.is_none());
-                let label = deny.map(|item| self.statement_label(evidence, item));
-                let label = label.as_deref().unwrap_or("a policy");
-                let conditions = deny.map(|item| {
-                    let (_, text) = self.policy(evidence, item.policy);
-                    describe_conditions(&statement_at(&text, item.index))
-                });
-                return vec![match conditions.as_deref() {
-                    None | Some("") => format!(
-                        "Remove or narrow the explicit Deny in {label}. No Allow statement or \
-                         grant overrides a Deny."
-                    ),
-                    Some(condition) => format!(
-                        "Send a request for which the condition {condition} is false. All other \
-                         requests are denied by {label}, and no Allow statement or grant \
-                         overrides a Deny."
-                    ),
-                }];
+                return vec![self.explicit_deny_advice(evidence)];
             }
             DeniedReason::NoIdentityBasedPolicy if key.is_some() && !is_cross_account => {
                 format!("Add {identity_policy}. Alternatively, add {key_policy_or_grant}.")
@@ -256,7 +238,7 @@ impl ExplanationContext<'_> {
                         && !item.is_deny
                         && item.unmet.is_none()
                 };
-                if is_cross_account && !statements.any(is_identity_allow) {
+                if is_cross_account && !evidence.statements.iter().any(is_identity_allow) {
                     format!(
                         "Add {key_policy_or_grant}. Because the key belongs to another account, also add \
                          {identity_policy}."
@@ -278,6 +260,29 @@ impl ExplanationContext<'_> {
         advice.extend(self.near_match_statements(evidence, reason));
         advice.extend(self.near_match_grants(evidence));
         advice
+    }
+
+    /// Returns a suggestion for avoiding the explicit Deny that matched the request.
+    fn explicit_deny_advice(&self, evidence: &Evidence) -> String {
+        let mut statements = evidence.statements.iter();
+        let deny = statements.find(|item| item.is_deny && item.unmet.is_none());
+        let label = deny.map(|item| self.statement_label(evidence, item));
+        let label = label.as_deref().unwrap_or("a policy");
+        let conditions = deny.map(|item| {
+            let (_, text) = self.policy(evidence, item.policy);
+            describe_conditions(&statement_at(&text, item.index))
+        });
+        match conditions.as_deref() {
+            None | Some("") => format!(
+                "Remove or narrow the explicit Deny in {label}. No Allow statement or \
+                 grant overrides a Deny."
+            ),
+            Some(condition) => format!(
+                "Send a request for which the condition {condition} is false. All other \
+                 requests are denied by {label}, and no Allow statement or grant \
+                 overrides a Deny."
+            ),
+        }
     }
 
     /// Names the caller's AWS managed policies that allow nothing here, but that might allow the request in AWS.

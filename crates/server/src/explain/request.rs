@@ -143,7 +143,13 @@ impl RequestBuilder<'_> {
                 json!(["IGNORE_CIPHERTEXT"])
             });
         }
-        // Fill the remaining required members with placeholders. A key or an alias cannot be made up.
+        self.fill_required_members(&mut request)?;
+        Ok(request)
+    }
+
+    /// Fills the absent required members with placeholders. Fails for a key or an alias, which cannot be made up.
+    fn fill_required_members(&self, request: &mut Map<String, Value>) -> Result<(), String> {
+        let name = self.operation.name;
         let model = Model::get();
         for member in model.members(self.operation.input) {
             if !member.required || request.contains_key(member.name) {
@@ -161,7 +167,7 @@ impl RequestBuilder<'_> {
             }
             request.insert(member.name.to_owned(), placeholder_value(member.shape));
         }
-        Ok(request)
+        Ok(())
     }
 
     fn has_member(&self, name: &str) -> bool {
@@ -236,9 +242,16 @@ impl RequestBuilder<'_> {
             }
             _ => Vec::new(),
         };
-        // The remaining defaults depend on the key: the first algorithm of each kind that it supports, an alias and a
-        // grant.
-        let Some(key) = key else { return defaults };
+        if let Some(key) = key {
+            defaults.extend(self.default_members_for_key(key));
+        }
+        defaults
+    }
+
+    /// Returns the defaults that depend on the key: the first algorithm of each kind that it supports, an alias and a
+    /// grant.
+    fn default_members_for_key(&self, key: &Key) -> Vec<(&'static str, Value)> {
+        let mut defaults = Vec::new();
         let (spec, reference) = (key.spec, key.reference());
         let member_entry =
             |algorithm: Option<&'static str>, member| algorithm.map(|name| (member, json!(name)));
@@ -262,7 +275,7 @@ impl RequestBuilder<'_> {
         }
         let alias = self.state.aliases_of(reference, None).next();
         defaults.extend(alias.map(|(name, _)| ("AliasName", json!(AliasName::as_str(name)))));
-        if name == "RetireGrant" || name == "RevokeGrant" {
+        if matches!(self.operation.name, "RetireGrant" | "RevokeGrant") {
             let grant = self.state.grants_on(reference, None).next();
             defaults.extend(grant.map(|grant| ("GrantId", json!(grant.id.to_string()))));
         }
@@ -360,7 +373,18 @@ impl RequestBuilder<'_> {
             request.insert((*member).to_owned(), value);
             return Ok(());
         }
-        // The other global condition keys, and `kms:ViaService`, describe the caller.
+        self.set_caller_condition_key(key, values, caller)
+    }
+
+    /// Sets a condition key that describes the caller: `kms:ViaService`, or a global key that Keyrum does not derive.
+    /// Fails for any other key.
+    fn set_caller_condition_key(
+        &self,
+        key: &str,
+        values: &[String],
+        caller: &mut Caller,
+    ) -> Result<(), String> {
+        let lower = key.to_ascii_lowercase();
         let is_settable_global = lower.starts_with("aws:")
             && !DERIVED_CONDITION_KEYS
                 .iter()

@@ -11,7 +11,7 @@
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
@@ -19,6 +19,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use http_body_util::{Either, Full};
+use hyper::body::Bytes;
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::service::service_fn;
@@ -40,10 +41,10 @@ use super::closing_notice::{CLOSING_HEADER, Notice};
 use super::connection_faults::Breaker;
 use super::forwarder::Destination;
 use super::hangup::ReadAhead;
-use super::request_uid::UidSource;
+use super::request_uid::{RequestUid, UidSource};
 use super::{
-    HEADERS_MAX, IncomingRequest, ServerStage, Shared, Tls, browser, client_info, error_response,
-    event_stream, forwarder, header_case,
+    HEADERS_MAX, IncomingRequest, Limits, ServerStage, Shared, Tls, browser, client_info,
+    error_response, event_stream, forwarder, header_case,
 };
 use crate::paths::{LIVENESS_PATH, READINESS_PATH, RESOLVE_NAMES_HEADER};
 use crate::protocol::error::ApiError;
@@ -89,6 +90,21 @@ struct Activity {
     stages: watch::Receiver<ServerStage>,
 }
 
+impl Activity {
+    fn new(shared: &Shared, breaker: Arc<Breaker>, stages: watch::Receiver<ServerStage>) -> Self {
+        Self {
+            running: AtomicUsize::new(0),
+            started: AtomicU64::new(0),
+            has_partial_head: AtomicBool::new(false),
+            is_http2: AtomicBool::new(false),
+            is_from_proxy: AtomicBool::new(false),
+            request_ids: UidSource::new(&*shared.entropy),
+            breaker,
+            stages,
+        }
+    }
+}
+
 /// Serves one connection until it closes.
 ///
 /// `stages` reports the server's shutdown. `slot` is the connection's place within the connection limit. A connection
@@ -101,71 +117,16 @@ pub(super) async fn serve(
     mut stages: watch::Receiver<ServerStage>,
     slot: &Slot,
 ) {
-    let limits = &shared.limits;
     let breaker = Arc::<Breaker>::default();
-    let stream = Box::new(BreakableStream {
-        stream,
-        breaker: breaker.clone(),
-    });
-    // Complete the TLS handshake, if any. Where TLS is optional, a client that has sent nothing yet counts as idle, so
-    // it gets the longer timeout.
-    let open_timeout = if shared.tls.as_ref().is_some_and(Tls::is_optional) {
-        limits.idle_timeout
-    } else {
-        limits.head_timeout
-    };
-    let mut evicted = std::pin::pin!(shared.admission.evicted(slot));
-    let opened = tokio::select! {
-        biased;
-        opened = timeout(open_timeout, open(shared, stream, peer_addr)) => opened,
-        _ = stages.changed() => return,
-        () = evicted.as_mut() => return,
-    };
-    let (stream, info) = match opened {
-        Ok(Ok(opened)) => opened,
-        Ok(Err(error)) => {
-            tracing::debug!(from = %peer_addr, %error, "the TLS handshake failed");
-            return;
-        }
-        Err(_) => {
-            tracing::debug!(from = %peer_addr, "the TLS handshake timed out");
-            return;
-        }
-    };
+    let stream = BreakableStream::boxed(stream, breaker.clone());
+    let mut evicted = pin!(shared.admission.evicted(slot));
+    let opened = open_in_time(shared, stream, peer_addr, &mut stages, evicted.as_mut()).await;
+    let Some((stream, info)) = opened else { return };
     // Hand the stream to hyper, which calls `respond` for each request.
-    let activity = Arc::new(Activity {
-        running: AtomicUsize::new(0),
-        started: AtomicU64::new(0),
-        has_partial_head: AtomicBool::new(false),
-        is_http2: AtomicBool::new(false),
-        is_from_proxy: AtomicBool::new(false),
-        request_ids: UidSource::new(&*shared.entropy),
-        breaker: breaker.clone(),
-        stages: stages.clone(),
-    });
+    let activity = Arc::new(Activity::new(shared, breaker.clone(), stages.clone()));
     let input = Arc::new(Mutex::new(ReadAhead::new(stream)));
-    let io = TokioIo::new(ObservedStream {
-        input: input.clone(),
-        activity: activity.clone(),
-        notice: Notice::default(),
-    });
-    let mut builder = auto::Builder::new(Spawner);
-    builder
-        .http1()
-        .auto_date_header(false)
-        .header_read_timeout(None)
-        .preserve_header_case(shared.forwarder.is_some())
-        .max_buf_size(limits.head_bytes_max)
-        .max_headers(HEADERS_MAX)
-        // `hung_up` below handles the end of the input.
-        .half_close(!shared.drops_abandoned);
-    builder
-        .http2()
-        .auto_date_header(false)
-        .max_concurrent_streams(limits.streams_max)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_header_list_size(u32::try_from(limits.head_bytes_max).unwrap_or(u32::MAX));
+    let io = TokioIo::new(ObservedStream::new(input.clone(), activity.clone()));
+    let builder = connection_builder(shared);
     // True while a request is in progress and not at a wait that is safe to cancel.
     let is_working = Arc::<AtomicBool>::default();
     let service = service_fn(|request| {
@@ -177,43 +138,13 @@ pub(super) async fn serve(
         };
         Detachable::new(Box::pin(work), is_working.clone(), server)
     });
-    let mut connection = std::pin::pin!(builder.serve_connection(io, service));
+    let mut connection = pin!(builder.serve_connection(io, service));
 
-    // Prepare the other events that can end the connection: a timeout, an injected fault, and a client that hangs up.
-    let check_interval = (limits.head_timeout.min(limits.idle_timeout) / CHECKS_PER_TIMEOUT)
-        .max(Duration::from_millis(1));
-    let mut timer = std::pin::pin!(tokio::time::sleep(check_interval));
-    let mut broken = std::pin::pin!(breaker.broken());
-    // Completes when an HTTP/1 client has closed its sending direction during a request, and the connection should be
-    // dropped. Unless too many connections are half-closed, the request first gets `HALF_CLOSED_WAIT`, and then runs
-    // until it reaches a wait that is safe to cancel.
-    let mut hung_up = std::pin::pin!(async {
-        // Read ahead only while an HTTP/1 request is in progress, because at other times hyper does the reading. The
-        // loop below polls this future after each poll of the connection.
-        let is_waiting = || activity.running.load(Relaxed) > 0 && !activity.is_http2.load(Relaxed);
-        poll_fn(|cx| {
-            if is_waiting() {
-                lock(&input).poll_end(cx)
-            } else {
-                Poll::Pending
-            }
-        })
-        .await;
-        if let Some(_permit) = shared.admission.keep_half_closed() {
-            sleep(HALF_CLOSED_WAIT).await;
-            poll_fn(|_| {
-                if is_waiting() && !is_working.load(Relaxed) {
-                    Poll::Ready(())
-                } else {
-                    Poll::Pending
-                }
-            })
-            .await;
-        }
-    });
-    // Drive the connection until one of these events ends it.
-    let mut started_at_last_check = 0;
-    let mut idle_time = Duration::ZERO;
+    // Drive the connection until it ends by itself, or through a fault, a hangup, an eviction, a shutdown or a timeout.
+    let mut idle = IdleTracker::new(&shared.limits);
+    let mut timer = pin!(sleep(idle.check_interval));
+    let mut broken = pin!(breaker.broken());
+    let mut hung_up = pin!(wait_for_hangup(shared, &activity, &input, &is_working));
     let mut is_closing = false;
     loop {
         tokio::select! {
@@ -230,35 +161,131 @@ pub(super) async fn serve(
                 if activity.started.load(Relaxed) == 0 {
                     return;
                 }
-                is_closing = true;
-                connection.as_mut().graceful_shutdown();
             }
             changed = stages.changed() => {
                 if changed.is_err() {
                     return; // The server was dropped.
                 }
-                is_closing = true;
-                connection.as_mut().graceful_shutdown();
             }
             () = timer.as_mut() => {
-                timer.as_mut().reset(tokio::time::Instant::now() + check_interval);
-                let started_now = activity.started.load(Relaxed);
-                let busy = activity.running.load(Relaxed) > 0 || started_now != started_at_last_check;
-                started_at_last_check = started_now;
-                idle_time = if busy { Duration::ZERO } else { idle_time + check_interval };
-                let has_partial_head = activity.has_partial_head.load(Relaxed) && !activity.is_http2.load(Relaxed);
-                if has_partial_head && idle_time > limits.head_timeout {
-                    tracing::debug!(from = %peer_addr, "timed out reading the request headers");
-                    return;
-                }
-                if idle_time > limits.idle_timeout && !is_closing {
-                    is_closing = true;
-                    idle_time = Duration::ZERO;
-                    connection.as_mut().graceful_shutdown();
-                } else if is_closing && idle_time > limits.head_timeout {
-                    return; // The client is not reading its response.
+                timer.as_mut().reset(tokio::time::Instant::now() + idle.check_interval);
+                match idle.check(&activity, is_closing, peer_addr) {
+                    IdleAction::KeepOpen => continue,
+                    IdleAction::CloseGracefully => {}
+                    IdleAction::CloseNow => return,
                 }
             }
+        }
+        is_closing = true;
+        connection.as_mut().graceful_shutdown();
+    }
+}
+
+/// Returns hyper's settings for a connection, for both HTTP/1 and HTTP/2.
+fn connection_builder(shared: &Shared) -> auto::Builder<Spawner> {
+    let limits = &shared.limits;
+    let mut builder = auto::Builder::new(Spawner);
+    builder
+        .http1()
+        .auto_date_header(false)
+        .header_read_timeout(None)
+        .preserve_header_case(shared.forwarder.is_some())
+        .max_buf_size(limits.head_bytes_max)
+        .max_headers(HEADERS_MAX)
+        // `wait_for_hangup` handles the end of the input.
+        .half_close(!shared.drops_abandoned);
+    builder
+        .http2()
+        .auto_date_header(false)
+        .max_concurrent_streams(limits.streams_max)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_header_list_size(u32::try_from(limits.head_bytes_max).unwrap_or(u32::MAX));
+    builder
+}
+
+/// Waits until an HTTP/1 client has closed its sending direction during a request, and the connection should be
+/// dropped. Unless too many connections are half-closed, the request first gets [`HALF_CLOSED_WAIT`], and then runs
+/// until it reaches a wait that is safe to cancel.
+async fn wait_for_hangup(
+    shared: &Shared,
+    activity: &Activity,
+    input: &Mutex<ReadAhead>,
+    is_working: &AtomicBool,
+) {
+    // Read ahead only while an HTTP/1 request is in progress, because at other times hyper does the reading. The
+    // loop in `serve` polls this future after each poll of the connection.
+    let is_waiting = || activity.running.load(Relaxed) > 0 && !activity.is_http2.load(Relaxed);
+    poll_fn(|cx| {
+        if is_waiting() {
+            lock(input).poll_end(cx)
+        } else {
+            Poll::Pending
+        }
+    })
+    .await;
+    if let Some(_permit) = shared.admission.keep_half_closed() {
+        sleep(HALF_CLOSED_WAIT).await;
+        poll_fn(|_| {
+            if is_waiting() && !is_working.load(Relaxed) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
+            }
+        })
+        .await;
+    }
+}
+
+/// Measures how long a connection has been idle, in steps of `check_interval`.
+struct IdleTracker<'a> {
+    limits: &'a Limits,
+    check_interval: Duration,
+    started_at_last_check: u64,
+    idle_time: Duration,
+}
+
+/// What a check of the timeouts requires of a connection.
+enum IdleAction {
+    KeepOpen,
+    CloseGracefully,
+    CloseNow,
+}
+
+impl<'a> IdleTracker<'a> {
+    fn new(limits: &'a Limits) -> Self {
+        let shortest_timeout = limits.head_timeout.min(limits.idle_timeout);
+        Self {
+            limits,
+            check_interval: (shortest_timeout / CHECKS_PER_TIMEOUT).max(Duration::from_millis(1)),
+            started_at_last_check: 0,
+            idle_time: Duration::ZERO,
+        }
+    }
+
+    /// Accounts for one more `check_interval`, and compares the idle time with the timeouts.
+    fn check(&mut self, activity: &Activity, is_closing: bool, peer_addr: &str) -> IdleAction {
+        let started_now = activity.started.load(Relaxed);
+        let busy = activity.running.load(Relaxed) > 0 || started_now != self.started_at_last_check;
+        self.started_at_last_check = started_now;
+        self.idle_time = if busy {
+            Duration::ZERO
+        } else {
+            self.idle_time + self.check_interval
+        };
+        let has_partial_head =
+            activity.has_partial_head.load(Relaxed) && !activity.is_http2.load(Relaxed);
+        if has_partial_head && self.idle_time > self.limits.head_timeout {
+            tracing::debug!(from = %peer_addr, "timed out reading the request headers");
+            IdleAction::CloseNow
+        } else if self.idle_time > self.limits.idle_timeout && !is_closing {
+            self.idle_time = Duration::ZERO;
+            IdleAction::CloseGracefully
+        } else if is_closing && self.idle_time > self.limits.head_timeout {
+            // The client is not reading its response.
+            IdleAction::CloseNow
+        } else {
+            IdleAction::KeepOpen
         }
     }
 }
@@ -272,6 +299,34 @@ struct ConnectionInfo {
     lacks_required_tls: bool,
     /// Whether the client is one of the cluster's proxies, authenticated by its certificate.
     is_remote_proxy: bool,
+}
+
+/// Runs [`open`] with a time limit. Returns `None` if it fails, or if a shutdown or an eviction comes first.
+async fn open_in_time(
+    shared: &Shared,
+    stream: BoxStream,
+    peer_addr: &str,
+    stages: &mut watch::Receiver<ServerStage>,
+    evicted: Pin<&mut impl Future<Output = ()>>,
+) -> Option<(BoxStream, ConnectionInfo)> {
+    // Where TLS is optional, a client that has sent nothing yet counts as idle, so it gets the longer timeout.
+    let open_timeout = if shared.tls.as_ref().is_some_and(Tls::is_optional) {
+        shared.limits.idle_timeout
+    } else {
+        shared.limits.head_timeout
+    };
+    let opened = tokio::select! {
+        biased;
+        opened = timeout(open_timeout, open(shared, stream, peer_addr)) => opened,
+        _ = stages.changed() => return None,
+        () = evicted => return None,
+    };
+    match opened {
+        Ok(Ok(opened)) => return Some(opened),
+        Ok(Err(error)) => tracing::debug!(from = %peer_addr, %error, "the TLS handshake failed"),
+        Err(_) => tracing::debug!(from = %peer_addr, "the TLS handshake timed out"),
+    }
+    None
 }
 
 /// Performs the TLS handshake, if the listener has TLS and the client starts one. A plain HTTP connection is usually
@@ -337,11 +392,118 @@ fn is_local_health_check(client: &ClientInfo, parts: &Parts) -> bool {
         && matches!(parts.uri.path(), READINESS_PATH | LIVENESS_PATH)
 }
 
-fn https_only() -> ApiError {
-    ApiError::client(
-        "HttpsRequired",
-        "This port requires HTTPS: use an endpoint URL that starts with https://.",
-    )
+/// The facts that decide how a request is served. They are known before its body is read.
+struct Triage {
+    /// The original client, if a trusted proxy has forwarded the request.
+    proxied_client: Option<ClientInfo>,
+    destination: Destination,
+    /// The origin of the web page that sent the request, if any, or the error if that page is not allowed.
+    web_origin: Result<Option<HeaderValue>, ApiError>,
+    lacks_required_tls: bool,
+    is_over_limit: bool,
+    is_allowed_preflight: bool,
+    /// Whether the request goes to the upstream server, whatever its body contains.
+    must_forward: bool,
+    is_http1: bool,
+}
+
+impl Triage {
+    /// Examines a request's line and headers, and removes the headers that only a trusted proxy may send.
+    fn new(
+        shared: &Shared,
+        activity: &Activity,
+        info: &ConnectionInfo,
+        has_regular_slot: bool,
+        parts: &mut Parts,
+    ) -> Self {
+        let proxied_client = client_info::take_forwarded_client(
+            &mut parts.headers,
+            shared.proxy.as_ref(),
+            info.is_remote_proxy,
+        );
+        // This header makes the node return the names of a request's keys instead of executing the request. Only a
+        // trusted proxy may send it.
+        if proxied_client.is_none() {
+            parts.headers.remove(RESOLVE_NAMES_HEADER);
+        } else {
+            activity.is_from_proxy.store(true, Relaxed);
+        }
+        let forwarder = shared.forwarder.as_deref();
+        let destination = forwarder.map_or(Destination::Own, |to| to.destination(parts));
+        // The upstream server applies its own rules for web pages. A preflight for `/` does not name its service, so
+        // this server responds to it if it allows the page.
+        let is_for_upstream = matches!(
+            destination,
+            Destination::Upstream | Destination::Application
+        );
+        let may_be_own_preflight = destination == Destination::Upstream
+            && browser::is_preflight(parts)
+            && parts.uri.path() == "/";
+        // A trusted proxy has already checked the request's web origin.
+        let web_origin = if proxied_client.is_some() || is_for_upstream && !may_be_own_preflight {
+            Ok(None)
+        } else {
+            shared
+                .browser_policy
+                .admit(parts, info.client.is_loopback())
+        };
+        let lacks_required_tls = info.lacks_required_tls
+            && proxied_client.is_none()
+            && !is_local_health_check(&info.client, parts);
+        let is_over_limit =
+            !(has_regular_slot || shared.for_operators || admission::is_for_operators(parts));
+        let is_allowed_preflight =
+            matches!(web_origin, Ok(Some(_))) && browser::is_preflight(parts);
+        let must_respond_here = lacks_required_tls || is_over_limit || is_allowed_preflight;
+        Self {
+            proxied_client,
+            destination,
+            web_origin,
+            lacks_required_tls,
+            is_over_limit,
+            is_allowed_preflight,
+            must_forward: is_for_upstream && !must_respond_here,
+            is_http1: parts.version < Version::HTTP_2,
+        }
+    }
+
+    fn https_required_response(&self) -> Response<Full<Bytes>> {
+        let mut response = error_response(&ApiError::client(
+            "HttpsRequired",
+            "This port requires HTTPS: use an endpoint URL that starts with https://.",
+        ));
+        if self.is_http1 {
+            let headers = response.headers_mut();
+            headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        response
+    }
+
+    fn over_limit_response(&self, shared: &Shared) -> Response<Full<Bytes>> {
+        let mut response = error_response(&shared.admission.reject());
+        if self.proxied_client.is_some() {
+            // The proxy then tries another node, even for a write.
+            let headers = response.headers_mut();
+            headers.insert(CLOSING_HEADER, HeaderValue::from_static("true"));
+        }
+        response
+    }
+
+    /// Adds the headers that all of this server's own responses have.
+    fn add_common_headers<B>(self, shared: &Shared, id: RequestUid, response: &mut Response<B>) {
+        let headers = response.headers_mut();
+        if let Ok(Some(origin)) = self.web_origin {
+            browser::add_cors_headers(origin, headers);
+        }
+        if !headers.contains_key(REQUEST_ID) {
+            headers.insert(REQUEST_ID, id.header());
+        }
+        headers.insert(header::DATE, shared.dates.header());
+        // The proxy sets the header case for its own client.
+        if self.is_http1 && self.proxied_client.is_none() {
+            header_case::apply(response);
+        }
+    }
 }
 
 /// Responds to one request. Depending on the connection, the origin and the destination, this rejects the request,
@@ -356,81 +518,27 @@ async fn respond(
     let id = activity.request_ids.next();
     let guard = RequestGuard::begin(activity, request.version());
     let (mut parts, mut body) = request.into_parts();
-    let proxied_client = client_info::take_forwarded_client(
-        &mut parts.headers,
-        shared.proxy.as_ref(),
-        info.is_remote_proxy,
-    );
-    // This header makes the node return the names of a request's keys instead of executing the request. Only a trusted
-    // proxy may send it.
-    if proxied_client.is_none() {
-        parts.headers.remove(RESOLVE_NAMES_HEADER);
-    } else {
-        guard.0.is_from_proxy.store(true, Relaxed);
-    }
+    let triage = Triage::new(shared, &guard.0, &info, has_regular_slot, &mut parts);
     let forwarder = shared.forwarder.as_deref();
-    let destination = forwarder.map_or(Destination::Own, |to| to.destination(&parts));
-    // The upstream server applies its own rules for web pages. A preflight for `/` does not name its service, so this
-    // server responds to it if it allows the page.
-    let is_for_upstream = matches!(
-        destination,
-        Destination::Upstream | Destination::Application
-    );
-    let may_be_own_preflight = destination == Destination::Upstream
-        && browser::is_preflight(&parts)
-        && parts.uri.path() == "/";
-    // A trusted proxy has already checked the request's web origin.
-    let web_origin = if proxied_client.is_some() || is_for_upstream && !may_be_own_preflight {
-        Ok(None)
-    } else {
-        shared
-            .browser_policy
-            .admit(&parts, info.client.is_loopback())
-    };
-    let lacks_required_tls = info.lacks_required_tls
-        && proxied_client.is_none()
-        && !is_local_health_check(&info.client, &parts);
-    let is_over_limit =
-        !(has_regular_slot || shared.for_operators || admission::is_for_operators(&parts));
-    let is_allowed_preflight = matches!(web_origin, Ok(Some(_))) && browser::is_preflight(&parts);
-    let is_http1 = parts.version < Version::HTTP_2;
     // Forward the request if it is for another service.
-    let must_respond_here = lacks_required_tls || is_over_limit || is_allowed_preflight;
-    if let Some(forwarder) = forwarder.filter(|_| is_for_upstream && !must_respond_here) {
-        return cancellable(forwarder::relay(
-            forwarder,
-            parts,
-            Either::Left(body),
-            id,
-            guard,
-        ))
-        .await;
+    if let Some(forwarder) = forwarder.filter(|_| triage.must_forward) {
+        let body = Either::Left(body);
+        return cancellable(forwarder::relay(forwarder, parts, body, id, guard)).await;
     }
     // Otherwise reject the request, or read its body and handle it.
-    let mut response = match &web_origin {
-        _ if lacks_required_tls => {
-            let mut response = error_response(&https_only());
-            if is_http1 {
-                let headers = response.headers_mut();
-                headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
-            }
-            response.map(Either::Left)
-        }
-        _ if is_over_limit => {
+    let mut response = match &triage.web_origin {
+        _ if triage.lacks_required_tls => triage.https_required_response().map(Either::Left),
+        _ if triage.is_over_limit => {
             body::discard(body, &parts.headers, &shared.limits, ());
-            let mut response = error_response(&shared.admission.reject());
-            if proxied_client.is_some() {
-                // The proxy then tries another node, even for a write.
-                response
-                    .headers_mut()
-                    .insert(CLOSING_HEADER, HeaderValue::from_static("true"));
-            }
-            response.map(Either::Left)
+            triage.over_limit_response(shared).map(Either::Left)
         }
-        Ok(_) if is_allowed_preflight => browser::preflight_response(&parts).map(Either::Left),
+        Ok(_) if triage.is_allowed_preflight => {
+            browser::preflight_response(&parts).map(Either::Left)
+        }
         Ok(_) => match body::read(&shared.body_budget, &shared.limits, &mut body).await {
             Ok((body, _reservation)) => {
-                if let (Some(forwarder), Destination::DependsOnBody) = (forwarder, destination)
+                if let (Some(forwarder), Destination::DependsOnBody) =
+                    (forwarder, triage.destination)
                     && !forwarder.is_own(&parts, &body)
                 {
                     let body = Either::Right(Full::new(body));
@@ -441,7 +549,7 @@ async fn respond(
                     body,
                     id,
                     received_at: shared.clock.now(),
-                    client: proxied_client.unwrap_or(info.client),
+                    client: triage.proxied_client.unwrap_or(info.client),
                 };
                 handle(shared, incoming, guard).await
             }
@@ -456,19 +564,7 @@ async fn respond(
             error_response(error).map(Either::Left)
         }
     };
-    // Add the headers that all of this server's own responses have.
-    let headers = response.headers_mut();
-    if let Ok(Some(origin)) = web_origin {
-        browser::add_cors_headers(origin, headers);
-    }
-    if !headers.contains_key(REQUEST_ID) {
-        headers.insert(REQUEST_ID, id.header());
-    }
-    headers.insert(header::DATE, shared.dates.header());
-    // The proxy sets the header case for its own client.
-    if is_http1 && proxied_client.is_none() {
-        header_case::apply(&mut response);
-    }
+    triage.add_common_headers(shared, id, &mut response);
     response
 }
 
@@ -522,6 +618,14 @@ struct ObservedStream {
 }
 
 impl ObservedStream {
+    fn new(input: Arc<Mutex<ReadAhead>>, activity: Arc<Activity>) -> Self {
+        Self {
+            input,
+            activity,
+            notice: Notice::default(),
+        }
+    }
+
     /// Sends the closing notice, if a stopping server is ending a proxy's connection between two requests.
     fn poll_notice(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let activity = &self.activity;
@@ -600,6 +704,12 @@ delegate_async_write!(ObservedStream, this => lock(&this.input).stream, poll_not
 struct BreakableStream {
     stream: BoxStream,
     breaker: Arc<Breaker>,
+}
+
+impl BreakableStream {
+    fn boxed(stream: BoxStream, breaker: Arc<Breaker>) -> BoxStream {
+        Box::new(Self { stream, breaker })
+    }
 }
 
 impl AsyncRead for BreakableStream {

@@ -144,135 +144,139 @@ fn add_readiness(families: &mut Families, node: &NodeMetrics, node_labels: [(&st
     }
 }
 
-/// Adds all metrics of one node.
-pub(super) fn add_node(families: &mut Families, node: &NodeMetrics) {
-    let NodeMetrics {
-        status,
-        faults,
-        api_certificate_expiry,
-        disk,
-    } = node;
-    let id = status.node.to_string();
-    let node_labels = [("node", &*id), ("region", &*status.region)];
-    add_readiness(families, node, node_labels);
-    let mut gauge = |name, help, value: f64| families.gauge((name, help), &node_labels, value);
-    let number = |value: u64| value as f64;
-    let flag = |value: bool| f64::from(u8::from(value));
-    let index = |value: Option<u64>| number(value.unwrap_or(0));
-
+/// Adds a node's role in its Raft group and its positions in the log.
+fn add_raft_status(families: &mut Families, status: &NodeStatus, node_labels: [(&str, &str); 2]) {
+    let mut gauge = |name, help, value: u64| families.gauge((name, help), &node_labels, value);
     gauge(
         "keyrum_node_up",
         "Whether the node is running as an active member of its Region: 1 if it is, or 0 if it has stopped itself, \
          for example after a disk error.",
-        flag(status.stopped.is_none()),
+        u64::from(status.stopped.is_none()),
     );
     gauge(
         "keyrum_leader",
         "Whether the node is its Region's Raft leader: 1 if it is the leader and has a quorum, otherwise 0.",
-        flag(status.leads_quorum()),
+        u64::from(status.leads_quorum()),
     );
-    gauge(
-        "keyrum_term",
-        "The node's current Raft term.",
-        number(status.term),
-    );
+    gauge("keyrum_term", "The node's current Raft term.", status.term);
     gauge(
         "keyrum_voters",
         "Number of voters in the node's current Raft configuration.",
-        number(status.voters.len() as u64),
+        status.voters.len() as u64,
     );
     gauge(
         "keyrum_log_last_index",
         "Index of the last entry in the node's Raft log.",
-        index(status.last_log),
+        status.last_log.unwrap_or(0),
     );
     gauge(
         "keyrum_log_committed_index",
         "Index of the last log entry that the node knows to be committed.",
-        index(status.committed),
+        status.committed.unwrap_or(0),
     );
     gauge(
         "keyrum_log_applied_index",
         "Index of the last log entry that the node has applied.",
-        index(status.applied),
+        status.applied.unwrap_or(0),
     );
     gauge(
         "keyrum_snapshot_index",
         "Index of the last log entry in the node's newest snapshot.",
-        index(status.snapshot),
+        status.snapshot.unwrap_or(0),
     );
     gauge(
         "keyrum_proposals_pending",
         "Number of writes that the node has proposed and whose outcome is still pending.",
-        number(status.proposing),
+        status.proposing,
     );
+}
+
+/// Adds the sizes of a node's files and the extent of its event history.
+fn add_storage(families: &mut Families, node: &NodeMetrics, node_labels: [(&str, &str); 2]) {
+    let NodeMetrics { status, disk, .. } = node;
+    let mut gauge = |name, help, value: u64| families.gauge((name, help), &node_labels, value);
     gauge(
         "keyrum_log_size_bytes",
         "Size of the node's Raft log files.",
-        number(disk.log_bytes),
+        disk.log_bytes,
     );
     gauge(
         "keyrum_history_size_bytes",
         "Size of the node's event history files, which record the results of applied log entries.",
-        number(disk.history_bytes),
+        disk.history_bytes,
     );
     let history = status.history.as_ref();
     gauge(
         "keyrum_history_index_size_bytes",
         "Size of the node's index of the event history, which the first filtered query creates.",
-        number(history.map_or(0, |history| history.index_bytes)),
+        history.map_or(0, |history| history.index_bytes),
     );
     gauge(
         "keyrum_history_first_index",
         "Index of the first log entry in the node's event history. It rises when the history is trimmed.",
-        index(history.and_then(|history| Some(history.ranges.first()?.0))),
+        history
+            .and_then(|history| Some(history.ranges.first()?.0))
+            .unwrap_or(0),
     );
     gauge(
         "keyrum_history_gap_entries",
         "Number of log entries in the gaps of the node's event history. It falls to 0 as the node fetches them from its peers, unless no peer has them.",
-        number(history.map_or(0, |history| history.covered_ranges().gaps().count())),
+        history.map_or(0, |history| history.covered_ranges().gaps().count()),
     );
     gauge(
         "keyrum_snapshots_size_bytes",
         "Size of the node's snapshot files.",
-        number(disk.snapshots_bytes),
+        disk.snapshots_bytes,
     );
+}
+
+/// Adds a node's injected faults and the problems that need an operator.
+fn add_problems(families: &mut Families, node: &NodeMetrics, node_labels: [(&str, &str); 2]) {
+    let status = &node.status;
+    let mut gauge = |name, help, value: u64| families.gauge((name, help), &node_labels, value);
     gauge(
         "keyrum_faults_active",
         "Number of active faults that `keyrum fault` or an experiment has injected into the node.",
-        number(*faults as u64),
+        node.faults as u64,
     );
     gauge(
         "keyrum_mutations_stopped",
         "Whether the node has suspended writes: 1 if it rejects writes because the states of the Region's nodes \
          differ and no majority has the same state, otherwise 0. `keyrum cluster status` shows the details.",
-        flag(status.mutations_stopped.is_some()),
+        u64::from(status.mutations_stopped.is_some()),
     );
     gauge(
         "keyrum_audit_failing",
         "Whether the node's audit trail is failing: 1 if the node cannot write audit records, otherwise 0. `keyrum \
          cluster status` shows the cause.",
-        flag(status.audit_trouble.is_some()),
+        u64::from(status.audit_trouble.is_some()),
     );
     gauge(
         "keyrum_domain_key_trouble",
         "1 if the node has a problem with its domain key files, otherwise 0. The domain key encrypts the Region's key \
          material. `keyrum cluster status` shows the cause.",
-        flag(status.keys_trouble.is_some()),
+        u64::from(status.keys_trouble.is_some()),
     );
+}
+
+/// Adds all metrics of one node.
+pub(super) fn add_node(families: &mut Families, node: &NodeMetrics) {
+    let NodeMetrics { status, disk, .. } = node;
+    let id = status.node.to_string();
+    let node_labels = [("node", &*id), ("region", &*status.region)];
+    add_readiness(families, node, node_labels);
+    add_raft_status(families, status, node_labels);
+    add_storage(families, node, node_labels);
+    add_problems(families, node, node_labels);
     if let Some(tls) = &status.tls {
-        gauge(
-            CERTIFICATE_EXPIRY.0,
-            CERTIFICATE_EXPIRY.1,
-            number(tls.presented.not_after),
-        );
+        families.gauge(CERTIFICATE_EXPIRY, &node_labels, tls.presented.not_after);
     }
-    if let Some(expiry) = api_certificate_expiry {
+    if let Some(expiry) = node.api_certificate_expiry {
         let labels = [node_labels[0], node_labels[1], API_CERTIFICATE_LABEL];
-        families.gauge(CERTIFICATE_EXPIRY, &labels, *expiry);
+        families.gauge(CERTIFICATE_EXPIRY, &labels, expiry);
     }
     let mut changes = Counter::default();
-    changes.set_value(number(status.leader_changes));
+    changes.set_value(status.leader_changes as f64);
     let mut metric = Metric::default();
     metric.set_counter(changes);
     let name_and_help = (
@@ -294,10 +298,14 @@ pub(super) fn add_node(families: &mut Families, node: &NodeMetrics) {
         families.gauge(name_and_help, &labels, *count);
     }
     // Only the leader delivers messages, and knows how long they have waited.
+    if status.role == Role::Leader {
+        add_channels(families, status, node_labels);
+    }
+}
+
+/// Adds the backlog of messages to each remote Region.
+fn add_channels(families: &mut Families, status: &NodeStatus, node_labels: [(&str, &str); 2]) {
     for channel in &status.channels {
-        if status.role != Role::Leader {
-            break;
-        }
         let labels = [node_labels[0], node_labels[1], ("to", channel.to.as_str())];
         let name_and_help = (
             "keyrum_messages_waiting",

@@ -185,37 +185,7 @@ impl Validator {
                 });
             }
             (Kind::List(entry), Value::List(values)) => {
-                let count = values.len();
-                self.check_length(shape, count, path, |out| show_list(values, out));
-                let before = self.violations.len();
-                for (index, value) in values.iter_mut().enumerate() {
-                    self.check_entry(
-                        *entry,
-                        value,
-                        &Path {
-                            parent: Some(path),
-                            step: Step::Entry(index),
-                        },
-                    )?;
-                }
-                let entry = self.model.shape(*entry);
-                if self.violations.len() > before && !matches!(entry.kind, Kind::Structure(_)) {
-                    // For a list of scalars, AWS KMS reports one violation that shows the whole list and all
-                    // constraints on its entries.
-                    self.violations.truncate(before);
-                    self.report(
-                        path,
-                        |out| show_list(values, out),
-                        |out| {
-                            let mut rules = entry_constraints(entry);
-                            if values.iter().any(|value| matches!(value, Value::Null)) {
-                                rules.push("Member must not be null".to_owned());
-                            }
-                            let rules = rules.join(", ");
-                            let _ = write!(out, "Member must satisfy constraint: [{rules}]");
-                        },
-                    );
-                }
+                self.check_list(shape, *entry, values, path)?;
             }
             (Kind::Map(entry), Value::Object(members)) => {
                 for (key, value) in members {
@@ -233,6 +203,48 @@ impl Validator {
                 self.check_structure(id, members, Some(path))?;
             }
             (kind, actual) => return Err(wrong_type(kind, actual)),
+        }
+        Ok(())
+    }
+
+    /// Validates a list's length against `shape`, and each of its values against the shape `entry`.
+    fn check_list(
+        &mut self,
+        shape: &Shape,
+        entry: ShapeId,
+        values: &mut [Value<'_>],
+        path: &Path<'_>,
+    ) -> Result<(), WrongType> {
+        let count = values.len();
+        self.check_length(shape, count, path, |out| show_list(values, out));
+        let before = self.violations.len();
+        for (index, value) in values.iter_mut().enumerate() {
+            self.check_entry(
+                entry,
+                value,
+                &Path {
+                    parent: Some(path),
+                    step: Step::Entry(index),
+                },
+            )?;
+        }
+        let entry = self.model.shape(entry);
+        if self.violations.len() > before && !matches!(entry.kind, Kind::Structure(_)) {
+            // For a list of scalars, AWS KMS reports one violation that shows the whole list and all
+            // constraints on its entries.
+            self.violations.truncate(before);
+            self.report(
+                path,
+                |out| show_list(values, out),
+                |out| {
+                    let mut rules = entry_constraints(entry);
+                    if values.iter().any(|value| matches!(value, Value::Null)) {
+                        rules.push("Member must not be null".to_owned());
+                    }
+                    let rules = rules.join(", ");
+                    let _ = write!(out, "Member must satisfy constraint: [{rules}]");
+                },
+            );
         }
         Ok(())
     }
