@@ -548,6 +548,52 @@ impl Endpoint {
             dry_run: false,
         })
     }
+
+    /// Responds to a KMS request, subject to the API faults that match it.
+    async fn respond_with_faults(
+        &self,
+        faults: &ApiFaults,
+        operation: &'static OperationModel,
+        request: &IncomingRequest,
+    ) -> Response<Full<Bytes>> {
+        let claim = SignatureClaim::parse(&request.parts).ok().flatten();
+        let region = requested_region(request, claim.as_ref());
+        // If the Region fails to start, executing the request reports the error.
+        let _ = self.wait_for_region(region).await;
+        let region = self.regions.find_region(region);
+        let names = async {
+            self.resolve_names(operation, request)
+                .await
+                .unwrap_or_default()
+        };
+        let execute = self.respond_to_kms(operation, request);
+        api_faults::intercept(
+            faults,
+            (operation, region),
+            (request, claim.as_ref()),
+            (&self.request_metrics, self.feed.as_ref()),
+            names,
+            execute,
+        )
+        .await
+    }
+
+    async fn respond_with_metrics(&self, request: &IncomingRequest) -> Response<Full<Bytes>> {
+        let mut nodes = match &self.node_metrics {
+            Some(source) => source.nodes().await,
+            None => Vec::new(),
+        };
+        for node in &mut nodes {
+            node.status.machine_clock = Some(request.received_at);
+        }
+        let certificate_expiry = None;
+        metrics::response(metrics::render(
+            &self.request_metrics,
+            &self.regions.names(),
+            &nodes,
+            certificate_expiry,
+        ))
+    }
 }
 
 impl Handler for Endpoint {
@@ -573,29 +619,10 @@ impl Handler for Endpoint {
                 }
                 (Ok(Route::Kms(operation)), _) => {
                     let meets_faults = !is_from_console || console::meets_api_faults(operation);
-                    let Some(api_faults) = self.api_faults.as_ref().filter(|_| meets_faults) else {
-                        return self.respond_to_kms(operation, &request).await;
-                    };
-                    let claim = SignatureClaim::parse(&request.parts).ok().flatten();
-                    let region = requested_region(&request, claim.as_ref());
-                    // If the Region fails to start, executing the request reports the error.
-                    let _ = self.wait_for_region(region).await;
-                    let region = self.regions.find_region(region);
-                    let names = async {
-                        self.resolve_names(operation, &request)
-                            .await
-                            .unwrap_or_default()
-                    };
-                    let execute = self.respond_to_kms(operation, &request);
-                    api_faults::intercept(
-                        api_faults,
-                        (operation, region),
-                        (&request, claim.as_ref()),
-                        (&self.request_metrics, self.feed.as_ref()),
-                        names,
-                        execute,
-                    )
-                    .await
+                    match self.api_faults.as_ref().filter(|_| meets_faults) {
+                        Some(faults) => self.respond_with_faults(faults, operation, &request).await,
+                        None => self.respond_to_kms(operation, &request).await,
+                    }
                 }
                 (Ok(Route::Sts), _)
                     if keyrum_server::iam::is_iam_request(&request.parts, &request.body) =>
@@ -603,22 +630,7 @@ impl Handler for Endpoint {
                     self.respond_to_iam(&request).await
                 }
                 (Ok(Route::Sts), _) => self.respond_to_sts(&request).await,
-                (Ok(Route::Metrics), _) => {
-                    let mut nodes = match &self.node_metrics {
-                        Some(source) => source.nodes().await,
-                        None => Vec::new(),
-                    };
-                    for node in &mut nodes {
-                        node.status.machine_clock = Some(request.received_at);
-                    }
-                    let certificate_expiry = None;
-                    metrics::response(metrics::render(
-                        &self.request_metrics,
-                        &self.regions.names(),
-                        &nodes,
-                        certificate_expiry,
-                    ))
-                }
+                (Ok(Route::Metrics), _) => self.respond_with_metrics(&request).await,
                 (Ok(Route::Liveness), _) => hook_response(health::liveness()),
                 (Ok(Route::Health), Some(hooks)) => hook_response(hooks.health().await),
                 (Ok(Route::Control(path)), _) => {

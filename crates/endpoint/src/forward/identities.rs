@@ -122,19 +122,21 @@ impl Upstream {
                 if error.code == "NoSuchEntity" && starts_with(&["Delete", "Detach", "Untag"]) => {}
             Err(error) => {
                 tracing::warn!(?action, code = error.code, cause = ?error.message, "cannot apply a change to the upstream's IAM to Keyrum");
-                let message = format!(
-                    "{} has executed {action}, but Keyrum could not apply it (--enforce-iam), so KMS may not know \
-                     the change. Undo it, correct the cause, and repeat it. Cause: {}: {}",
-                    self.url, error.code, error.message
-                );
-                // A client error, because an SDK's retry would only conflict with the upstream's change.
-                return iam::error_response(
-                    &ApiError::client("KeyrumNotApplied", message),
-                    request.id,
-                );
+                return iam::error_response(&self.not_applied_error(&action, &error), request.id);
             }
         }
         response.map(Full::new)
+    }
+
+    /// Returns the error for a write that the upstream has executed and Keyrum could not apply.
+    fn not_applied_error(&self, action: &str, cause: &ApiError) -> ApiError {
+        let message = format!(
+            "{} has executed {action}, but Keyrum could not apply it (--enforce-iam), so KMS may not know \
+             the change. Undo it, correct the cause, and repeat it. Cause: {}: {}",
+            self.url, cause.code, cause.message
+        );
+        // A client error, because an SDK's retry would only conflict with the upstream's change.
+        ApiError::client("KeyrumNotApplied", message)
     }
 
     /// Returns the account in which the upstream executes a caller's IAM requests. It may differ from the caller's
