@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use keyrum_types::{AccountId, KeyId, KeyStoreId, MaterialId, SealedMaterial};
+use keyrum_types::{AccountId, KeyId, KeyStoreId, SealedMaterial};
 
 use crate::command::{self, WithSecrets};
 use crate::records::domain_key::{SecretBinding, SecretLocation};
@@ -483,35 +483,7 @@ impl State {
             }
         };
         match location {
-            SecretLocation::Key(owner) => {
-                // A key has secrets in its versions, in a pending rotation and in a pending import.
-                let owner = *owner;
-                self.edit_key(owner, |key| {
-                    key.materials
-                        .iter_mut()
-                        .for_each(|m| replace(&mut m.sealed));
-                });
-                if let Some(rotation) = self.rotation(owner)
-                    && rotation.pending.is_some()
-                {
-                    let mut rotation = Arc::clone(rotation);
-                    let pending = &mut Arc::make_mut(&mut rotation).pending;
-                    pending
-                        .iter_mut()
-                        .for_each(|p| replace(&mut p.material.sealed));
-                    let key = owner;
-                    self.put(Row::Rotation { key, rotation });
-                }
-                if let Some(imports) = self.imports(owner)
-                    && imports.pending.is_some()
-                {
-                    let mut imports = Arc::clone(imports);
-                    let pending = &mut Arc::make_mut(&mut imports).pending;
-                    pending.iter_mut().for_each(|m| replace(&mut m.sealed));
-                    let key = owner;
-                    self.put(Row::Imports { key, imports });
-                }
-            }
+            SecretLocation::Key(owner) => self.replace_key_secrets(*owner, replace),
             SecretLocation::Outbox(to, number) => {
                 if let Some(message) = self.queued_message(to, *number) {
                     let mut message = message.clone();
@@ -541,6 +513,35 @@ impl State {
                     self.put(Row::KeyStore(store));
                 }
             }
+        }
+    }
+
+    /// Calls `replace` on a key's secrets, which are in its versions, in a pending rotation and in a pending import.
+    fn replace_key_secrets(&mut self, owner: KeyRef, replace: impl Fn(&mut SealedMaterial)) {
+        self.edit_key(owner, |key| {
+            key.materials
+                .iter_mut()
+                .for_each(|m| replace(&mut m.sealed));
+        });
+        if let Some(rotation) = self.rotation(owner)
+            && rotation.pending.is_some()
+        {
+            let mut rotation = Arc::clone(rotation);
+            let pending = &mut Arc::make_mut(&mut rotation).pending;
+            pending
+                .iter_mut()
+                .for_each(|p| replace(&mut p.material.sealed));
+            let key = owner;
+            self.put(Row::Rotation { key, rotation });
+        }
+        if let Some(imports) = self.imports(owner)
+            && imports.pending.is_some()
+        {
+            let mut imports = Arc::clone(imports);
+            let pending = &mut Arc::make_mut(&mut imports).pending;
+            pending.iter_mut().for_each(|m| replace(&mut m.sealed));
+            let key = owner;
+            self.put(Row::Imports { key, imports });
         }
     }
 }

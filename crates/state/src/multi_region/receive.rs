@@ -77,17 +77,11 @@ fn direct_effects(state: &State, from: &Region, message: &Message, at: UnixMilli
             imports,
             request,
         } => {
-            let mut events = receive_record(state, record, &[], imports, at, at);
-            if let Some(caller) = request {
-                let requester = caller.to_local_form(state, at);
-                events.push(decide_move_request(
-                    &state_after(state, &events),
-                    from,
-                    record,
-                    &requester,
-                ));
+            let events = receive_record(state, record, &[], imports, at, at);
+            match request {
+                Some(caller) => with_move_decision(state, events, from, record, caller, at),
+                None => events,
             }
-            events
         }
         // A replica reports whether it has imported the material for the next rotation.
         Message::ImportReport {
@@ -128,15 +122,8 @@ fn direct_effects(state: &State, from: &Region, message: &Message, at: UnixMilli
             caller,
         } => {
             let no_imports = SharedImports::default();
-            let mut events = receive_record(state, record, materials, &no_imports, at, at);
-            let requester = caller.to_local_form(state, at);
-            events.push(decide_move_request(
-                &state_after(state, &events),
-                from,
-                record,
-                &requester,
-            ));
-            events
+            let events = receive_record(state, record, materials, &no_imports, at, at);
+            with_move_decision(state, events, from, record, caller, at)
         }
         // In this message and in the transition, `at` is not a time but the stamp that identifies the move. A response
         // to any other move than the one in progress is ignored.
@@ -159,6 +146,21 @@ fn direct_effects(state: &State, from: &Region, message: &Message, at: UnixMilli
             reconcile::receive_contribution(state, record, materials, at)
         }
     }
+}
+
+/// Appends the decision on a move request to `events`, which are the effects of the request's record.
+fn with_move_decision(
+    state: &State,
+    mut events: Vec<Event>,
+    from: &Region,
+    record: &FamilyRecord,
+    caller: &Caller,
+    at: UnixMillis,
+) -> Vec<Event> {
+    let requester = caller.to_local_form(state, at);
+    let next_state = state_after(state, &events);
+    events.push(decide_move_request(&next_state, from, record, &requester));
+    events
 }
 
 /// Returns whether the roster lists this incarnation as the member in `region`. Other incarnations are stale.
@@ -544,8 +546,7 @@ pub(super) fn apply_record(
     let own_region = state.region();
     let mut key = key.clone();
     let current_rotation = rotation_of(state, record.key);
-    // From `Feature::MaterialMerge` on, a member repairs the effects of a log loss instead of just following the record.
-    let can_recover = state.has(Feature::MaterialMerge) && !planted::is(Bug::ReconcileOnlyResends);
+    let can_recover = repairs_log_loss(state);
     // A record can lack a version that this member has only if the primary lost part of its log.
     let merged = can_recover
         .then(|| record.merged_with(&family.record(&key, &current_rotation)))
@@ -553,81 +554,30 @@ pub(super) fn apply_record(
     let record = merged.as_ref().unwrap_or(record);
     let known_ids: Vec<_> = key.materials.iter().map(|material| material.id).collect();
     let was_recovering = family.is_recovering();
-    // A record with version 0 starts or continues a recovery. Any other record ends it, and a later epoch also ends a
-    // move that this member took part in.
-    let transition = match record.stamp.version {
-        0 => Transition::Recovering {
-            since: family.last_written(),
-        },
-        _ if was_recovering || can_recover && record.stamp.epoch > family.stamp.epoch => {
-            Transition::Settled
-        }
-        _ => family.transition.clone(),
-    };
-    // Rebuild the key's material in the record's order, from the versions that it has and those in the message.
-    let imported = state
-        .imports(record.key)
-        .and_then(|row| row.pending.as_ref());
-    let held = held_materials(&key, &current_rotation)
-        .chain(new_materials)
-        .chain(imported);
-    let available: Vec<MaterialVersion> = held.cloned().collect();
-    key.materials = materials_in_record_order(record, available.iter());
-    let rotation = rotation_from_record(record, &available);
+    let rotation = rebuild_materials(state, &mut key, &current_rotation, record, new_materials);
     let (imports, mut awaited) = imports::imports_after_record(state, record, shared_imports);
-    let mut family = Family {
-        stamp: record.stamp,
-        primary: record.primary.clone(),
-        roster: record.roster.clone(),
-        transition,
-        ..family.clone()
-    };
+    let mut family = family_after_record(family, record, can_recover);
     // Step up if the record names this Region as the primary Region, and otherwise stay a replica.
-    let change;
-    if family.is_primary_in(own_region) {
+    let change = if family.is_primary_in(own_region) {
         // The old primary has stepped down in favor of this Region, which steps up in the same log entry.
         family.transition = Transition::Settled;
         family.stamp = family.stamp.next();
         confirm_own_material(&mut family, own_region, &key, &rotation);
         imports::record_own_import(&mut awaited, own_region, family.incarnation, &imports);
-        change = if was_recovering {
+        if was_recovering {
             FamilyChange::Recovered
         } else {
             FamilyChange::SteppedUp
-        };
+        }
     } else {
         if family.transition == Transition::SteppedDown {
             family.transition = Transition::Settled;
         }
-        change = FamilyChange::RecordApplied;
-    }
-    // Choose the new key state. After a log loss, the member can lack versions that the record lists, because the
-    // primary does not resend versions that this Region once confirmed.
-    let has_listed_versions = !can_recover || key.materials.len() == record.materials.len();
-    let creation_is_confirmed =
-        key.state == KeyState::Creating && !entry.confirmed.is_empty() && has_listed_versions;
-    let regained_lost_material = can_recover
-        && has_listed_versions
-        && key.state == KeyState::PendingImport
-        && key.origin != Origin::External;
-    let move_is_finished =
-        key.state == KeyState::Updating && family.transition == Transition::Settled;
+        FamilyChange::RecordApplied
+    };
     let rotating_to = rotation.pending.as_ref().map(|pending| pending.material.id);
     let has_all_bytes = key_state::has_all_versions_with(&key, rotating_to, Some(&imports));
-    let is_replica = can_recover && family.primary != *own_region && !family.is_recovering();
-    if is_replica && family.wait_days.take().is_some() {
-        // Only a primary waits for its replicas, so the deletion is canceled.
-        key.state = if has_all_bytes {
-            KeyState::Disabled
-        } else {
-            KeyState::PendingImport
-        };
-    } else if creation_is_confirmed || move_is_finished || regained_lost_material {
-        key.state = ready_state(has_all_bytes);
-    } else if !has_all_bytes && key.origin == Origin::External {
-        // The member lacks the bytes of a version, such as one that this record's rotation has made permanent.
-        key.state = key_state::state_after_material_loss(key.state);
-    }
+    update_key_state(state, &mut key, &mut family, record, entry, has_all_bytes);
     // A new primary sends its first record. A replica sends whatever the primary does not know about its material.
     let sent = if family.is_primary_in(own_region) {
         family.record_messages(&key, &rotation, own_region)
@@ -637,23 +587,7 @@ pub(super) fn apply_record(
             imports::correcting_report(record.key, own_region, &family, &imports, awaited.as_ref());
         confirmation_message.into_iter().chain(report).collect()
     };
-    // `FamilyChanged` can only append versions. If a merge has reordered them, `MaterialsMerged` replaces the whole
-    // list instead.
-    let added = key.materials.iter().filter(|m| !known_ids.contains(&m.id));
-    let mut added: Vec<_> = added.cloned().collect();
-    let is_appended = key
-        .materials
-        .iter()
-        .map(|material| &material.id)
-        .take(known_ids.len())
-        .eq(&known_ids);
-    let reordered = (can_recover && !is_appended).then(|| {
-        added.clear();
-        Event::MaterialsMerged {
-            key: key.reference(),
-            materials: key.materials.clone(),
-        }
-    });
+    let (added, reordered) = material_changes(&key, &known_ids, can_recover);
     let changed = Event::FamilyChanged {
         key: key.reference(),
         change,
@@ -670,4 +604,113 @@ pub(super) fn apply_record(
         .chain(reordered)
         .chain([changed])
         .collect()
+}
+
+/// Returns whether a member repairs the effects of a log loss instead of just following the record.
+fn repairs_log_loss(state: &State) -> bool {
+    state.has(Feature::MaterialMerge) && !planted::is(Bug::ReconcileOnlyResends)
+}
+
+/// Returns a member's family with the stamp, primary and roster of a newer record.
+fn family_after_record(family: &Family, record: &FamilyRecord, can_recover: bool) -> Family {
+    // A record with version 0 starts or continues a recovery. Any other record ends it, and a later epoch also ends a
+    // move that this member took part in.
+    let transition = match record.stamp.version {
+        0 => Transition::Recovering {
+            since: family.last_written(),
+        },
+        _ if family.is_recovering() || can_recover && record.stamp.epoch > family.stamp.epoch => {
+            Transition::Settled
+        }
+        _ => family.transition.clone(),
+    };
+    Family {
+        stamp: record.stamp,
+        primary: record.primary.clone(),
+        roster: record.roster.clone(),
+        transition,
+        ..family.clone()
+    }
+}
+
+/// Rebuilds the key's material in the record's order, from the versions that it has and those in the message. Returns
+/// the rotation that the record describes.
+fn rebuild_materials(
+    state: &State,
+    key: &mut Key,
+    current_rotation: &Rotation,
+    record: &FamilyRecord,
+    new_materials: &[MaterialVersion],
+) -> Rotation {
+    let imported = state
+        .imports(record.key)
+        .and_then(|row| row.pending.as_ref());
+    let held = held_materials(key, current_rotation)
+        .chain(new_materials)
+        .chain(imported);
+    let available: Vec<MaterialVersion> = held.cloned().collect();
+    key.materials = materials_in_record_order(record, available.iter());
+    rotation_from_record(record, &available)
+}
+
+/// Sets the key state of a member whose material and family already follow `record`.
+fn update_key_state(
+    state: &State,
+    key: &mut Key,
+    family: &mut Family,
+    record: &FamilyRecord,
+    entry: &RosterEntry,
+    has_all_bytes: bool,
+) {
+    let can_recover = repairs_log_loss(state);
+    // After a log loss, the member can lack versions that the record lists, because the primary does not resend
+    // versions that this Region once confirmed.
+    let has_listed_versions = !can_recover || key.materials.len() == record.materials.len();
+    let creation_is_confirmed =
+        key.state == KeyState::Creating && !entry.confirmed.is_empty() && has_listed_versions;
+    let regained_lost_material = can_recover
+        && has_listed_versions
+        && key.state == KeyState::PendingImport
+        && key.origin != Origin::External;
+    let move_is_finished =
+        key.state == KeyState::Updating && family.transition == Transition::Settled;
+    let is_replica = can_recover && family.primary != *state.region() && !family.is_recovering();
+    if is_replica && family.wait_days.take().is_some() {
+        // Only a primary waits for its replicas, so the deletion is canceled.
+        key.state = if has_all_bytes {
+            KeyState::Disabled
+        } else {
+            KeyState::PendingImport
+        };
+    } else if creation_is_confirmed || move_is_finished || regained_lost_material {
+        key.state = ready_state(has_all_bytes);
+    } else if !has_all_bytes && key.origin == Origin::External {
+        // The member lacks the bytes of a version, such as one that this record's rotation has made permanent.
+        key.state = key_state::state_after_material_loss(key.state);
+    }
+}
+
+/// Returns the versions that the key has gained since it had `known_ids`. `FamilyChanged` can only append versions, so
+/// if a merge has reordered them, this instead returns a `MaterialsMerged` that replaces the whole list.
+fn material_changes(
+    key: &Key,
+    known_ids: &[MaterialId],
+    can_recover: bool,
+) -> (Vec<MaterialVersion>, Option<Event>) {
+    let added = key.materials.iter().filter(|m| !known_ids.contains(&m.id));
+    let mut added: Vec<_> = added.cloned().collect();
+    let is_appended = key
+        .materials
+        .iter()
+        .map(|material| &material.id)
+        .take(known_ids.len())
+        .eq(known_ids);
+    let reordered = (can_recover && !is_appended).then(|| {
+        added.clear();
+        Event::MaterialsMerged {
+            key: key.reference(),
+            materials: key.materials.clone(),
+        }
+    });
+    (added, reordered)
 }

@@ -136,6 +136,49 @@ pub(crate) fn import(
     let imports = state.imports(key_ref).map_or(&no_imports, Arc::as_ref);
     let rotating = state.rotating_to(key_ref);
     let pending_id = imports.pending.as_ref().map(|pending| pending.id);
+    let pending = check_import_type(key, id, pending_id, terms)?;
+    let is_new_pending = pending && pending_id.is_none();
+    if terms.description.is_some() || is_new_pending {
+        // Only the primary may add or describe material, so this must wait until a change of primary Region has
+        // finished.
+        multi_region::require_not_moving(state, key)?;
+    }
+    let previous_details = imports.details.get(&id);
+    let description = terms.description.clone();
+    let has_bytes_after_import =
+        |material: &MaterialVersion| material.id == id || material.has_bytes();
+    let rotation_target = imports.pending.as_ref().filter(|_| rotating.is_some());
+    // The key becomes Enabled once it has the bytes of all versions, including that of a rotation in progress.
+    let has_all_bytes = key
+        .materials
+        .iter()
+        .chain(rotation_target)
+        .all(has_bytes_after_import);
+    let events = vec![Event::KeyMaterialImported {
+        key: key_ref,
+        material: material.clone(),
+        pending,
+        expires: terms.expires,
+        description: description.or_else(|| previous_details?.description.clone()),
+        state: match key.state {
+            KeyState::Enabled | KeyState::Disabled | KeyState::PendingImport if has_all_bytes => {
+                KeyState::Enabled
+            }
+            state => state,
+        },
+    }];
+    Ok(multi_region::announce_imports(state, key_ref, events))
+}
+
+/// Checks the material `id` against the import type, and returns whether it will be pending rotation after the import.
+/// `pending_id` is the version that is pending now.
+fn check_import_type(
+    key: &Key,
+    id: MaterialId,
+    pending_id: Option<MaterialId>,
+    terms: &ImportTerms,
+) -> Result<bool, Refusal> {
+    let key_ref = key.reference();
     let is_permanent = key.material(&id).is_some();
     let is_associated = is_permanent || pending_id == Some(id);
     let is_first = key.materials.is_empty() && pending_id.is_none();
@@ -144,7 +187,6 @@ pub(crate) fn import(
     } else {
         ImportType::Existing
     };
-    // Check the material against the import type, and determine whether it is the version that is pending rotation.
     let pending = match terms.import_type.unwrap_or(default_type) {
         ImportType::New if is_first && terms.material_id.is_none() => false,
         ImportType::New if is_associated => {
@@ -181,36 +223,7 @@ pub(crate) fn import(
             });
         }
     };
-    if terms.description.is_some() || pending && !is_associated {
-        // Only the primary may add or describe material, so this must wait until a change of primary Region has
-        // finished.
-        multi_region::require_not_moving(state, key)?;
-    }
-    let previous_details = imports.details.get(&id);
-    let description = terms.description.clone();
-    let has_bytes_after_import =
-        |material: &MaterialVersion| material.id == id || material.has_bytes();
-    let rotation_target = imports.pending.as_ref().filter(|_| rotating.is_some());
-    // The key becomes Enabled once it has the bytes of all versions, including that of a rotation in progress.
-    let has_all_bytes = key
-        .materials
-        .iter()
-        .chain(rotation_target)
-        .all(has_bytes_after_import);
-    let events = vec![Event::KeyMaterialImported {
-        key: key_ref,
-        material: material.clone(),
-        pending,
-        expires: terms.expires,
-        description: description.or_else(|| previous_details?.description.clone()),
-        state: match key.state {
-            KeyState::Enabled | KeyState::Disabled | KeyState::PendingImport if has_all_bytes => {
-                KeyState::Enabled
-            }
-            state => state,
-        },
-    }];
-    Ok(multi_region::announce_imports(state, key_ref, events))
+    Ok(pending)
 }
 
 /// Decides DeleteImportedKeyMaterial.

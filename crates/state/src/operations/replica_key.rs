@@ -11,7 +11,7 @@ use crate::event::FamilyChange;
 use crate::multi_region::{family_changed, family_of, require_not_creating, require_not_moving};
 use crate::operations::policy;
 use crate::operations::rotation_steps::rotation_of;
-use crate::records::family::{Message, ReplicaSettings, RosterEntry, Transition};
+use crate::records::family::{Family, Message, ReplicaSettings, RosterEntry, Transition};
 use crate::{Feature, Key, KeyRef, Outcome, Refusal};
 
 pub(crate) fn require_enabled(key: &Key) -> Result<(), Refusal> {
@@ -35,35 +35,8 @@ pub(crate) fn replicate(call: &Call<'_>, replica: &ReplicateKey) -> Outcome {
         let _permit = call.permit_in_region(region, "TagResource", &arn)?;
     }
     let primary_key = target.key();
-    require_not_moving(call.state, primary_key)?;
-    require_not_creating(primary_key)?;
-    match primary_key.multi_region {
-        None => return Err(Refusal::NotMultiRegion { key }),
-        Some(MultiRegionRole::Replica) => return Err(Refusal::NotPrimary { key }),
-        Some(MultiRegionRole::Primary) => {}
-    }
+    let mut family = check_can_replicate(call, primary_key, region)?;
     let own_region = call.state.region();
-    // A replica cannot be created in the primary's own Region.
-    if region == own_region {
-        return Err(Refusal::ReplicaInPrimaryRegion { key });
-    }
-    if call.state.is_removed(region) {
-        let region = region.clone();
-        return Err(Refusal::RegionRemoved { region });
-    }
-    if call.state.has(Feature::KeyStateErrorFirst) {
-        // As in AWS KMS, a wrong key state takes precedence over the errors below.
-        require_enabled(primary_key)?;
-    }
-    let mut family = family_of(call.state, primary_key);
-    if family.roster.contains_key(region) {
-        return Err(Refusal::ReplicaExists {
-            key,
-            region: region.clone(),
-        });
-    }
-    // The original rules check the key state only at this point.
-    require_enabled(primary_key)?;
     let accept = |text| policy::accept(call, key, text, replica.bypass_lockout_check);
     let policy = replica.policy.as_deref().map(accept).transpose()?;
     let tags = crate::operations::tag::validate(&replica.tags)?;
@@ -102,6 +75,44 @@ pub(crate) fn replicate(call: &Call<'_>, replica: &ReplicateKey) -> Outcome {
         primary_key.state,
         sent,
     )])
+}
+
+/// Checks that a key can get a replica in `region`, and returns the key's family.
+fn check_can_replicate(
+    call: &Call<'_>,
+    primary_key: &Key,
+    region: &Region,
+) -> Result<Family, Refusal> {
+    let key = primary_key.reference();
+    require_not_moving(call.state, primary_key)?;
+    require_not_creating(primary_key)?;
+    match primary_key.multi_region {
+        None => return Err(Refusal::NotMultiRegion { key }),
+        Some(MultiRegionRole::Replica) => return Err(Refusal::NotPrimary { key }),
+        Some(MultiRegionRole::Primary) => {}
+    }
+    // A replica cannot be created in the primary's own Region.
+    if region == call.state.region() {
+        return Err(Refusal::ReplicaInPrimaryRegion { key });
+    }
+    if call.state.is_removed(region) {
+        let region = region.clone();
+        return Err(Refusal::RegionRemoved { region });
+    }
+    if call.state.has(Feature::KeyStateErrorFirst) {
+        // As in AWS KMS, a wrong key state takes precedence over the errors below.
+        require_enabled(primary_key)?;
+    }
+    let family = family_of(call.state, primary_key);
+    if family.roster.contains_key(region) {
+        return Err(Refusal::ReplicaExists {
+            key,
+            region: region.clone(),
+        });
+    }
+    // The original rules check the key state only at this point.
+    require_enabled(primary_key)?;
+    Ok(family)
 }
 
 /// Decides UpdatePrimaryRegion: the primary enters the Updating state, and sends a `MoveRequest` to the Region `to`.
