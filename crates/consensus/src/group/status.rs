@@ -223,14 +223,7 @@ impl Group {
         let metrics = inner.raft.metrics().borrow_watched().clone();
         let view = inner.shared.view();
         let stopped = inner.shutdown.stop_reason();
-        let role = match metrics.state {
-            _ if stopped.is_some() => Role::Stopped,
-            ServerState::Leader => Role::Leader,
-            ServerState::Follower => Role::Follower,
-            ServerState::Candidate => Role::Candidate,
-            ServerState::Learner => Role::Learner,
-            ServerState::Shutdown => Role::Stopped,
-        };
+        let role = role_of(metrics.state, stopped.is_some());
         let membership = metrics.membership_config.membership();
         let not_ready = self.not_ready();
         NodeStatus {
@@ -293,6 +286,17 @@ impl Group {
             stopped,
             mutations_stopped: inner.proposer.suspension(),
         }
+    }
+}
+
+fn role_of(state: ServerState, is_stopped: bool) -> Role {
+    match state {
+        _ if is_stopped => Role::Stopped,
+        ServerState::Leader => Role::Leader,
+        ServerState::Follower => Role::Follower,
+        ServerState::Candidate => Role::Candidate,
+        ServerState::Learner => Role::Learner,
+        ServerState::Shutdown => Role::Stopped,
     }
 }
 

@@ -46,6 +46,19 @@ impl RejectionLog {
     }
 }
 
+/// Returns a future that completes at the first change of the node's certificates after this call.
+fn watch_credentials(links: &Links) -> impl Future<Output = ()> + use<> {
+    let changes = links.credentials().map(|credentials| credentials.changes());
+    async move {
+        if let Some(mut changes) = changes
+            && changes.changed().await.is_ok()
+        {
+            return;
+        }
+        std::future::pending().await
+    }
+}
+
 /// Accepts and serves peer connections until the node closes.
 pub(crate) async fn accept_peers(
     listener: &mut dyn Listener,
@@ -72,15 +85,7 @@ pub(crate) async fn accept_peers(
         let (links, handler, mut closing) = (links.clone(), handler.clone(), closing.clone());
         let (tasks, rejections) = (tasks.clone(), rejections.clone());
         // A certificate change ends the connection. Subscribe before the handshake, so that no change is missed.
-        let changes = links.credentials().map(|credentials| credentials.changes());
-        let credentials_changed = async move {
-            if let Some(mut changes) = changes
-                && changes.changed().await.is_ok()
-            {
-                return;
-            }
-            std::future::pending().await
-        };
+        let credentials_changed = watch_credentials(&links);
         spawn(async move {
             let serve = async {
                 match links.accept(stream).await {

@@ -1,6 +1,7 @@
 //! Dispatches the RPCs that this node receives from its peers.
 //!
-//! Raft RPCs pass the checks for lost data and read leases before openraft sees them. A stopped node fails every RPC.
+//! Raft RPCs pass the checks for lost data and read leases before openraft sees them: `check_admitted` rejects them
+//! while this node has no data and may be a voter that lost it. A stopped node fails every RPC.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -103,86 +104,22 @@ async fn handle_rpc(
     kind: RpcKind,
     body: &[u8],
 ) -> Result<Vec<u8>, String> {
-    // `check_admitted` rejects Raft RPCs while this node has no data and may be a voter that lost it.
-    let raft = &inner.raft;
     match kind {
-        RpcKind::Append => {
-            inner.readiness.record_leader_message();
-            inner.check_admitted()?;
-            let request: AppendEntriesRequest<TypeConfig> = decode_raft_request(body)?;
-            let entries = request.entries.iter().map(RaftEntry::log_id);
-            let ids = request.prev_log_id.into_iter().chain(entries);
-            inner.check_log_not_diverged(&request.vote, ids).await?;
-            // Withhold this node's vote for a while, to protect the leader's read lease.
-            inner.hold_vote_for(request.vote.leader_id);
-            let (leader, arrived) = (request.vote.leader_id.node_id, Instant::now());
-            let response = raft.append_entries(request).await;
-            if !matches!(response, Ok(AppendEntriesResponse::HigherVote(_))) {
-                inner.leadership.contact().record_accepted(leader, arrived);
-            }
-            encode_raft_response(response)
+        RpcKind::Append => handle_append(&inner, body).await,
+        RpcKind::Vote => handle_vote(&inner, body).await,
+        RpcKind::PreVote => handle_pre_vote(&inner, body).await,
+        RpcKind::TransferLeader => {
+            let request = decode_raft_request(body)?;
+            encode_raft_response(inner.raft.handle_transfer_leader(request).await)
         }
-        RpcKind::Vote => {
-            inner.check_admitted()?;
-            let request: VoteRequest<TypeConfig> = decode_raft_request(body)?;
-            // The leader itself requested this election and has given up its lease, so the vote need not be withheld.
-            if request.leadership_transfer {
-                return encode_raft_response(raft.vote(request).await);
-            }
-            inner.check_may_vote()?;
-            let response = raft.vote(request).await;
-            // An append may have overtaken this request and renewed the lease.
-            inner.check_may_vote()?;
-            encode_raft_response(response)
-        }
-        RpcKind::PreVote => {
-            inner.check_admitted()?;
-            inner.check_may_vote()?;
-            inner.leadership.votes().check_no_election()?;
-            let response = raft.pre_vote(decode_raft_request(body)?).await;
-            // Check again, because this request may have been queued behind a vote that started an election.
-            inner.leadership.votes().check_no_election()?;
-            encode_raft_response(response)
-        }
-        RpcKind::TransferLeader => encode_raft_response(
-            raft.handle_transfer_leader(decode_raft_request(body)?)
-                .await,
-        ),
-        RpcKind::SnapshotBegin => {
-            inner.check_admitted()?;
-            let incoming = IncomingSnapshot::begin(&inner, body).await;
-            session.lock().await.incoming_snapshot =
-                Some(incoming.map_err(|error| error.to_string())?);
-            Ok(codec::encode(&()))
-        }
-        RpcKind::SnapshotChunk => {
-            inner.readiness.record_leader_message();
-            let mut session = session.lock().await;
-            let incoming = session
-                .incoming_snapshot
-                .as_mut()
-                .ok_or("received a snapshot chunk before the start of the snapshot")?;
-            incoming
-                .push(body, &*inner.world.entropy)
-                .map_err(|error| error.to_string())?;
-            Ok(codec::encode(&()))
-        }
+        RpcKind::SnapshotBegin => begin_snapshot(&inner, &session, body).await,
+        RpcKind::SnapshotChunk => receive_chunk(&inner, &session, body).await,
         RpcKind::SnapshotEnd => {
             let incoming = session.lock().await.incoming_snapshot.take();
             let incoming = incoming.ok_or("received the end of a snapshot before its start")?;
             encode_raft_response(incoming.install(&inner).await)
         }
-        RpcKind::Propose => {
-            // The body also carries a `traceparent` if the forwarding node records spans.
-            let untraced =
-                decode_request(body).map(|proposal: EncodedProposal| (proposal, Span::default()));
-            let (proposal, span) = untraced.or_else(|_| {
-                let (proposal, traceparent): (EncodedProposal, String) = decode_request(body)?;
-                Ok::<_, String>((proposal, Span::from_peer(&traceparent)))
-            })?;
-            let result: ProposeResponse = inner.propose_as_leader(proposal, &span).await;
-            Ok(codec::encode(&result))
-        }
+        RpcKind::Propose => handle_propose(&inner, body).await,
         RpcKind::ReadIndex => {
             let result: ReadResponse = inner.handle_read_request(decode_request(body)?).await;
             Ok(codec::encode(&result))
@@ -229,6 +166,88 @@ async fn handle_rpc(
             Err("only a node of another Region may deliver replication messages".to_owned())
         }
     }
+}
+
+async fn handle_append(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, String> {
+    inner.readiness.record_leader_message();
+    inner.check_admitted()?;
+    let request: AppendEntriesRequest<TypeConfig> = decode_raft_request(body)?;
+    let entries = request.entries.iter().map(RaftEntry::log_id);
+    let ids = request.prev_log_id.into_iter().chain(entries);
+    inner.check_log_not_diverged(&request.vote, ids).await?;
+    // Withhold this node's vote for a while, to protect the leader's read lease.
+    inner.hold_vote_for(request.vote.leader_id);
+    let (leader, arrived) = (request.vote.leader_id.node_id, Instant::now());
+    let response = inner.raft.append_entries(request).await;
+    if !matches!(response, Ok(AppendEntriesResponse::HigherVote(_))) {
+        inner.leadership.contact().record_accepted(leader, arrived);
+    }
+    encode_raft_response(response)
+}
+
+async fn handle_vote(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, String> {
+    inner.check_admitted()?;
+    let request: VoteRequest<TypeConfig> = decode_raft_request(body)?;
+    // The leader itself requested this election and has given up its lease, so the vote need not be withheld.
+    if request.leadership_transfer {
+        return encode_raft_response(inner.raft.vote(request).await);
+    }
+    inner.check_may_vote()?;
+    let response = inner.raft.vote(request).await;
+    // An append may have overtaken this request and renewed the lease.
+    inner.check_may_vote()?;
+    encode_raft_response(response)
+}
+
+async fn handle_pre_vote(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, String> {
+    inner.check_admitted()?;
+    inner.check_may_vote()?;
+    inner.leadership.votes().check_no_election()?;
+    let response = inner.raft.pre_vote(decode_raft_request(body)?).await;
+    // Check again, because this request may have been queued behind a vote that started an election.
+    inner.leadership.votes().check_no_election()?;
+    encode_raft_response(response)
+}
+
+async fn begin_snapshot(
+    inner: &Arc<Inner>,
+    session: &Mutex<ConnectionState>,
+    body: &[u8],
+) -> Result<Vec<u8>, String> {
+    inner.check_admitted()?;
+    let incoming = IncomingSnapshot::begin(inner, body).await;
+    session.lock().await.incoming_snapshot = Some(incoming.map_err(|error| error.to_string())?);
+    Ok(codec::encode(&()))
+}
+
+async fn receive_chunk(
+    inner: &Arc<Inner>,
+    session: &Mutex<ConnectionState>,
+    body: &[u8],
+) -> Result<Vec<u8>, String> {
+    inner.readiness.record_leader_message();
+    let mut session = session.lock().await;
+    let incoming = session
+        .incoming_snapshot
+        .as_mut()
+        .ok_or("received a snapshot chunk before the start of the snapshot")?;
+    incoming
+        .push(body, &*inner.world.entropy)
+        .map_err(|error| error.to_string())?;
+    Ok(codec::encode(&()))
+}
+
+/// Proposes a command that another node has forwarded to this leader.
+async fn handle_propose(inner: &Arc<Inner>, body: &[u8]) -> Result<Vec<u8>, String> {
+    // The body also carries a `traceparent` if the forwarding node records spans.
+    let untraced =
+        decode_request(body).map(|proposal: EncodedProposal| (proposal, Span::default()));
+    let (proposal, span) = untraced.or_else(|_| {
+        let (proposal, traceparent): (EncodedProposal, String) = decode_request(body)?;
+        Ok::<_, String>((proposal, Span::from_peer(&traceparent)))
+    })?;
+    let result: ProposeResponse = inner.propose_as_leader(proposal, &span).await;
+    Ok(codec::encode(&result))
 }
 
 /// Returns this node's state digest right after the entry at `index`, and waits briefly if it has not applied that
