@@ -70,17 +70,8 @@ pub(crate) fn recover(dir: &dyn StoreDir, file_bytes_max: u64) -> Result<Recover
     let mut coverage = Coverage::load(&log.metadata, Patch::list(dir)?);
     // A marker exists if history files were deleted while the store could not write its metadata.
     let trim_marker = TrimMarker::read(dir)?;
-    if let Some(TrimMarker {
-        floor,
-        first_segment: first_file,
-    }) = trim_marker
-    {
-        let metadata = &mut log.metadata;
-        metadata.history_first_record = first_file
-            .min(metadata.history_next_record)
-            .max(metadata.history_first_record);
-        coverage.trim_before(floor);
-        coverage.save(metadata);
+    if let Some(marker) = trim_marker {
+        apply_trim_marker(marker, &mut log.metadata, &mut coverage);
     }
     let (history_journal, history_last) = read_history(dir, &log.metadata)?;
     check_snapshots(dir, &log.metadata)?;
@@ -118,6 +109,16 @@ pub(crate) fn recover(dir: &dyn StoreDir, file_bytes_max: u64) -> Result<Recover
             .unwrap_or(0),
         committed,
     })
+}
+
+/// Copies a marker's values to the metadata and the coverage, in memory only.
+fn apply_trim_marker(marker: TrimMarker, metadata: &mut Metadata, coverage: &mut Coverage) {
+    metadata.history_first_record = marker
+        .first_segment
+        .min(metadata.history_next_record)
+        .max(metadata.history_first_record);
+    coverage.trim_before(marker.floor);
+    coverage.save(metadata);
 }
 
 /// Creates an empty log.

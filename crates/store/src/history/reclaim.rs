@@ -65,17 +65,7 @@ pub(crate) fn reclaim(dir: &dyn StoreDir, budget: &Budget) -> Result<(), StoreEr
     if !is_needed {
         return Ok(());
     }
-    // List the files. Skip a segment that has no readable first row because it was never synced.
-    let numbers = journal::list_segments(dir, HISTORY)?.into_iter();
-    let segments = numbers.filter_map(|number| {
-        let (first_index, bytes) = journal::first_row_and_length(dir, HISTORY, number).ok()?;
-        Some(Segment {
-            number,
-            first_index,
-            bytes,
-        })
-    });
-    let segments: Vec<Segment> = segments.collect();
+    let segments = readable_segments(dir)?;
     let patches = Patch::list(dir)?;
     let Some(newest_segment_start) = segments.last().map(|segment| segment.first_index) else {
         return Ok(());
@@ -84,20 +74,7 @@ pub(crate) fn reclaim(dir: &dyn StoreDir, budget: &Budget) -> Result<(), StoreEr
     // Choose the floor, which is `None` if everything fits.
     let floor = match budget.retention {
         Retention::Entries(count) => Some(newest_segment_start.saturating_sub(count)),
-        Retention::All | Retention::Bytes(_) => {
-            let parts = segments
-                .iter()
-                .map(|segment| (segment.first_index, segment.bytes));
-            let parts: Vec<_> = parts
-                .chain(patches.iter().map(|patch| (patch.from, patch.bytes)))
-                .collect();
-            let used = parts.iter().map(|(_, bytes)| bytes).sum();
-            let latest_snapshot = snapshot::list(dir).ok().and_then(|mut all| all.pop());
-            budget.refresh(latest_snapshot.and_then(|index| snapshot::bytes(dir, index)));
-            budget
-                .history_bytes_max(Some(used))
-                .and_then(|limit| first_index_to_keep(parts, limit))
-        }
+        Retention::All | Retention::Bytes(_) => floor_for_size(dir, budget, &segments, &patches),
     };
     // Always keep the newest segment, and the segment that contains the floor.
     let Some(floor) = floor.map(|floor| floor.min(newest_segment_start)) else {
@@ -127,4 +104,39 @@ pub(crate) fn reclaim(dir: &dyn StoreDir, budget: &Budget) -> Result<(), StoreEr
         obsolete.iter().try_for_each(|path| dir.remove(path))
     };
     delete().io_context(format_args!("{}/{HISTORY}", dir.display_path()), "trimming")
+}
+
+/// Lists the history's segments. Skips a segment that has no readable first row because it was never synced.
+fn readable_segments(dir: &dyn StoreDir) -> Result<Vec<Segment>, StoreError> {
+    let numbers = journal::list_segments(dir, HISTORY)?.into_iter();
+    let segments = numbers.filter_map(|number| {
+        let (first_index, bytes) = journal::first_row_and_length(dir, HISTORY, number).ok()?;
+        Some(Segment {
+            number,
+            first_index,
+            bytes,
+        })
+    });
+    Ok(segments.collect())
+}
+
+/// Returns the floor at which the history fits its size limit, or `None` if all of it fits.
+fn floor_for_size(
+    dir: &dyn StoreDir,
+    budget: &Budget,
+    segments: &[Segment],
+    patches: &[Patch],
+) -> Option<LogIndex> {
+    let parts = segments
+        .iter()
+        .map(|segment| (segment.first_index, segment.bytes));
+    let parts: Vec<_> = parts
+        .chain(patches.iter().map(|patch| (patch.from, patch.bytes)))
+        .collect();
+    let used = parts.iter().map(|(_, bytes)| bytes).sum();
+    let latest_snapshot = snapshot::list(dir).ok().and_then(|mut all| all.pop());
+    budget.refresh(latest_snapshot.and_then(|index| snapshot::bytes(dir, index)));
+    budget
+        .history_bytes_max(Some(used))
+        .and_then(|limit| first_index_to_keep(parts, limit))
 }
