@@ -19,6 +19,7 @@ const LOG_BYTES_MAX: u64 = 64 << 20;
 const LOG_BYTES_MIN: u64 = 4 << 20;
 /// A snapshot can be postponed until the log has grown by this much since the last one.
 const POSTPONED_LOG_BYTES_MAX: u64 = 1 << 30;
+const _: () = assert!(LOG_BYTES_MIN <= LOG_BYTES_MAX && LOG_BYTES_MAX <= POSTPONED_LOG_BYTES_MAX);
 /// Lack of space never trims the history below this size or 1/32 of the file system, whichever is smaller.
 const HISTORY_BYTES_MIN: u64 = 64 << 20;
 

@@ -15,6 +15,14 @@ const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// after a restart.
 pub(crate) const VOTE_HOLD_MAX: Duration = Duration::from_millis(700);
 
+// `Timing::default` skips the validation, so the defaults must satisfy it.
+const _: () = assert!(
+    ELECTION_TIMEOUT_MIN.as_millis() <= VOTE_HOLD_MAX.as_millis()
+        && VOTE_HOLD_MAX.as_millis() <= ELECTION_TIMEOUT_MAX.as_millis()
+        && HEARTBEAT_MIN.as_millis() <= HEARTBEAT_DEFAULT.as_millis()
+        && HEARTBEAT_DEFAULT.as_millis() <= VOTE_HOLD_MAX.as_millis() / 3
+);
+
 /// A node's validated heartbeat interval and election timeout. The nodes of a Region may disagree about them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
@@ -97,7 +105,13 @@ impl Timing {
     /// Returns how long a quorum's response lets a leader serve lease reads: the vote hold, less a margin for clock
     /// drift.
     pub(crate) fn lease(self) -> Duration {
-        self.vote_hold() * 6 / 7
+        let vote_hold = self.vote_hold();
+        let lease = vote_hold * 6 / 7;
+        assert!(
+            lease < vote_hold,
+            "a lease must expire before followers may vote"
+        );
+        lease
     }
 }
 

@@ -27,10 +27,12 @@ use crate::raft::format::Format;
 use crate::raft::types::{EncodedProposal, TypeConfig};
 use crate::reads::ReadResponse;
 use crate::snapshot::transfer::IncomingSnapshot;
-use crate::state_machine::digest_check::DigestResponse;
+use crate::state_machine::digest_check::{self, DigestResponse};
 
 /// How long a node waits for an entry that a peer has applied already, to compare digests.
 const DIGEST_WAIT: Duration = Duration::from_secs(2);
+// The peer must still be waiting when this node responds that it is behind.
+const _: () = assert!(DIGEST_WAIT.as_millis() < digest_check::RESPONSE_TIMEOUT.as_millis());
 
 /// Handles the RPCs on a node's incoming connections.
 pub(crate) struct NodeHandler {

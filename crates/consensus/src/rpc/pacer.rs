@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 const BATCH_BYTES_MIN: usize = 8 << 10;
 pub(crate) const BATCH_BYTES_MAX: usize = 512 << 10;
+const _: () = assert!(BATCH_BYTES_MIN <= BATCH_BYTES_MAX);
 
 /// How long one batch should occupy the link.
 const TRANSMIT_TARGET: Duration = Duration::from_millis(100);

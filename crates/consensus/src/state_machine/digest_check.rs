@@ -19,7 +19,7 @@ use crate::group::Inner;
 const COMPARE_DELAY: Duration = Duration::from_millis(500);
 
 /// How long a peer may take to respond. It may have to catch up first.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A peer's response to a request for its digest right after a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

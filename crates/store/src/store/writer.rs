@@ -213,6 +213,10 @@ impl Writer {
         }
         match self.shared.check().and_then(|()| self.commit()) {
             Ok(()) => {
+                assert!(
+                    self.pending_rows.is_empty() && !self.is_metadata_dirty,
+                    "a request must be written before it is acknowledged"
+                );
                 let done = self.waiting.drain(..).map(|done| (done, Ok(())));
                 self.completions.extend(done);
             }
@@ -392,6 +396,10 @@ impl Writer {
     /// Queues for deletion the files in `subdir` that the durable metadata has made obsolete: the segment files whose
     /// first record is before `from`, and the history's patch files (which fill gaps) that have only trimmed rows.
     fn queue_obsolete_files(&mut self, subdir: &str, from: u64) -> Result<(), StoreError> {
+        assert!(
+            !self.is_metadata_dirty,
+            "only durable metadata makes a file obsolete"
+        );
         let name = format_args!("{}/{subdir}", self.dir.display_path());
         let is_obsolete = |name: &String| match patch::parse_range(name) {
             Some((_, through)) => through < self.history_floor,
