@@ -599,11 +599,8 @@ pub(super) fn apply_record(
     };
     // The import details come first, because the messages of `FamilyChanged` include them when they are queued.
     let imports_event = imports::event_if_changed(state, record.key, imports, awaited);
-    imports_event
-        .into_iter()
-        .chain(reordered)
-        .chain([changed])
-        .collect()
+    let earlier_events = imports_event.into_iter().chain(reordered);
+    earlier_events.chain([changed]).collect()
 }
 
 /// Returns whether a member repairs the effects of a log loss instead of just following the record.
