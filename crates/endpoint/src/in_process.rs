@@ -113,7 +113,7 @@ impl Endpoint {
         self
     }
 
-    /// Shares identities, role sessions and LocalStack's reset with the emulator of the other services, if there is one.
+    /// Shares identities, role sessions and LocalStack's reset with the emulator of the other services, if any.
     pub fn with_upstream(mut self, upstream: Option<Arc<Upstream>>) -> Self {
         self.upstream = upstream;
         self
