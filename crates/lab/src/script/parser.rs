@@ -157,6 +157,11 @@ fn parse_script_duration(word: &str) -> Result<Duration, String> {
     }
 }
 
+/// Returns the error for a line that does not have the expected `form`.
+fn usage<T>(form: &str) -> Result<T, String> {
+    Err(format!("expected {form}"))
+}
+
 /// Parses a number from 1 to `max`.
 fn parse_count(word: &str, max: u64) -> Result<u64, String> {
     word.parse()
@@ -357,67 +362,21 @@ impl Parser<'_> {
         {
             *last = last.trim_end_matches(':');
         }
-        let is_in_clients = self.is_in_clients();
-        let usage = |form: &str| Err(format!("expected {form}"));
         Ok(match tokens[..] {
             [] => return usage("a statement after this"),
             ["settle"] => Action::Settle,
             ["repeat" | "clients", ..] if self.blocks.len() == NESTING_MAX => {
                 return Err(format!("blocks can be nested at most {NESTING_MAX} deep"));
             }
-            ["join" | "clients", ..] if is_in_clients => {
+            ["join" | "clients", ..] if self.is_in_clients() => {
                 return Err(format!("`{}` cannot be used inside `clients`", tokens[0]));
             }
             ["join"] => Action::Join,
             ["clients", count] => Action::Clients(parse_count(count, CLIENTS_MAX)?, Vec::new()),
             ["clients", ..] => return usage("`clients COUNT`"),
-            ["repeat"] if is_in_clients => Action::Repeat(RepeatLimit::UntilJoin, Vec::new()),
-            ["repeat", "for", limit] => {
-                Action::Repeat(RepeatLimit::For(parse_script_duration(limit)?), Vec::new())
-            }
-            ["repeat", count] => Action::Repeat(
-                RepeatLimit::Times(parse_count(count, REPEAT_MAX)?),
-                Vec::new(),
-            ),
-            ["repeat", ..] => {
-                return usage(
-                    "`repeat COUNT` or `repeat for DURATION`; a plain `repeat` belongs inside `clients`",
-                );
-            }
-            ["wait", "for", "leader"] => return usage("`wait for leader REGION`"),
-            ["wait", "for", "leader", region] => Action::AwaitLeader(self.region_index(region)?),
-            ["wait", "for", event, ref region @ ..] if region.len() < 2 => {
-                let known = || Event::all().map(Event::name).chain(["leader"]);
-                let event = Event::all()
-                    .find(|known| known.name() == event)
-                    .ok_or_else(|| unknown_name_error("event", event, known()))?;
-                event.check(self.execution_mode, &self.scenario.topology)?;
-                Action::AwaitEvent(
-                    event,
-                    region
-                        .first()
-                        .map(|region| self.region_index(region))
-                        .transpose()?,
-                )
-            }
-            ["wait", limit] => Action::Sleep(parse_script_duration(limit)?),
-            ["wait", ..] => return usage("`wait DURATION` or `wait for EVENT`"),
-            ["clock", "advance", by, ref regions @ ..] => {
-                // Without a list of Regions, the clocks of all Regions advance.
-                let all_regions: Vec<&str> = self.regions.iter().map(String::as_str).collect();
-                let advance = |region: &&str| {
-                    self.scenario.script_fault(
-                        json!({ "kind": "time-passes", "at": "0s", "by": by, "region": region }),
-                        self.execution_mode,
-                    )
-                };
-                let regions = if regions.is_empty() {
-                    &all_regions[..]
-                } else {
-                    regions
-                };
-                Action::AdvanceClock(regions.iter().map(advance).collect::<Result<_, _>>()?)
-            }
+            ["repeat", ref rest @ ..] => Action::Repeat(self.parse_repeat_limit(rest)?, Vec::new()),
+            ["wait", ref rest @ ..] => self.parse_wait(rest)?,
+            ["clock", "advance", by, ref regions @ ..] => self.parse_clock_advance(by, regions)?,
             ["clock", ..] => {
                 return usage("`clock advance DURATION`, optionally followed by Regions");
             }
@@ -438,34 +397,9 @@ impl Parser<'_> {
             }
             ["wrap", parameters, material] => self.parse_wrap(parameters, material)?,
             ["wrap", ..] => return usage("`name = wrap $parameters MATERIAL`"),
-            ["expect", "metric", ..] if !self.blocks.is_empty() => {
-                return Err(
-                    "a metric covers the whole run; move this line out of its block".to_owned(),
-                );
-            }
-            ["expect", "metric", ..] => {
-                let text = tokens[2..].join(" ");
-                let parts = Comparison::split(&text)
-                    .and_then(|(name, sign, limit)| Some((name, sign, limit.parse().ok()?)));
-                let (name, comparison, limit) = parts.ok_or("expected a metric, a sign and a number without a unit, such as `expect metric failover_ms < 2000`")?;
-                let names = METRICS.map(|metric| metric.name);
-                let known = names.into_iter().find(|known| *known == name);
-                Action::ExpectMetric(
-                    known.ok_or_else(|| unknown_name_error("metric", name, names))?,
-                    comparison,
-                    limit,
-                )
-            }
+            ["expect", "metric", ref rest @ ..] => self.parse_expect_metric(rest)?,
             ["expect", ..] => self.parse_expect(&tokens[1..])?,
-            ["print", "count", ..] => {
-                Action::Print(vec![self.parse_operand(&tokens[1..].join(" "))?])
-            }
-            ["print", _, ..] => Action::Print(
-                tokens[1..]
-                    .iter()
-                    .map(|word| self.parse_operand(word))
-                    .collect::<Result<_, _>>()?,
-            ),
+            ["print", _, ..] => Action::Print(self.parse_printed(&tokens[1..])?),
             ["inspect", name] if self.execution_mode == ExecutionMode::Simulation => {
                 self.inspections.insert(name.to_owned());
                 Action::Inspect(name.to_owned())
@@ -473,27 +407,115 @@ impl Parser<'_> {
             ["inspect", ..] => {
                 return usage("`inspect NAME`, in a simulation that a Rust test runs");
             }
-            [first, ..] if KEYWORDS.contains(&first) => {
-                return Err(format!(
-                    "`{first}` cannot be used like this; see docs/reference/script.md"
-                ));
+            [first, ..] => {
+                self.check_call_start(first)?;
+                Action::Call(Box::new(self.parse_call(words)?))
             }
-            [first, ..] if Model::get().operation(first).is_some() => {
-                return Err(format!(
-                    "a call begins with its Region, as in `{} {first}`",
-                    self.regions[0]
-                ));
-            }
-            [first, ..] if first.contains('=') => {
-                return usage(
-                    "spaces around the = that saves a result, as in `key = us-east-1 CreateKey`",
-                );
-            }
-            // A call begins with a Region, which contains a `-`, or with a `$variable` that holds a node.
-            [first, ..] if !first.contains(['-', '$']) => {
-                return Err(unknown_name_error("statement", first, KEYWORDS));
-            }
-            _ => Action::Call(Box::new(self.parse_call(words)?)),
         })
+    }
+
+    /// Parses the words after `repeat`.
+    fn parse_repeat_limit(&self, words: &[&str]) -> Result<RepeatLimit, String> {
+        match *words {
+            [] if self.is_in_clients() => Ok(RepeatLimit::UntilJoin),
+            ["for", limit] => Ok(RepeatLimit::For(parse_script_duration(limit)?)),
+            [count] => Ok(RepeatLimit::Times(parse_count(count, REPEAT_MAX)?)),
+            _ => usage(
+                "`repeat COUNT` or `repeat for DURATION`; a plain `repeat` belongs inside `clients`",
+            ),
+        }
+    }
+
+    /// Parses the words after `wait`.
+    fn parse_wait(&self, words: &[&str]) -> Result<Action, String> {
+        Ok(match *words {
+            ["for", "leader"] => return usage("`wait for leader REGION`"),
+            ["for", "leader", region] => Action::AwaitLeader(self.region_index(region)?),
+            ["for", event, ref region @ ..] if region.len() < 2 => {
+                let known = || Event::all().map(Event::name).chain(["leader"]);
+                let event = Event::all()
+                    .find(|known| known.name() == event)
+                    .ok_or_else(|| unknown_name_error("event", event, known()))?;
+                event.check(self.execution_mode, &self.scenario.topology)?;
+                Action::AwaitEvent(
+                    event,
+                    region
+                        .first()
+                        .map(|region| self.region_index(region))
+                        .transpose()?,
+                )
+            }
+            [limit] => Action::Sleep(parse_script_duration(limit)?),
+            _ => return usage("`wait DURATION` or `wait for EVENT`"),
+        })
+    }
+
+    /// Parses the duration and the Regions of a `clock advance` line.
+    fn parse_clock_advance(&self, by: &str, regions: &[&str]) -> Result<Action, String> {
+        // Without a list of Regions, the clocks of all Regions advance.
+        let all_regions: Vec<&str> = self.regions.iter().map(String::as_str).collect();
+        let advance = |region: &&str| {
+            self.scenario.script_fault(
+                json!({ "kind": "time-passes", "at": "0s", "by": by, "region": region }),
+                self.execution_mode,
+            )
+        };
+        let regions = if regions.is_empty() {
+            &all_regions[..]
+        } else {
+            regions
+        };
+        let faults = regions.iter().map(advance).collect::<Result<_, _>>()?;
+        Ok(Action::AdvanceClock(faults))
+    }
+
+    /// Parses the words after `expect metric`.
+    fn parse_expect_metric(&self, words: &[&str]) -> Result<Action, String> {
+        if !self.blocks.is_empty() {
+            return Err(
+                "a metric covers the whole run; move this line out of its block".to_owned(),
+            );
+        }
+        let text = words.join(" ");
+        let parts = Comparison::split(&text)
+            .and_then(|(name, sign, limit)| Some((name, sign, limit.parse().ok()?)));
+        let (name, comparison, limit) = parts.ok_or("expected a metric, a sign and a number without a unit, such as `expect metric failover_ms < 2000`")?;
+        let names = METRICS.map(|metric| metric.name);
+        let known = names.into_iter().find(|known| *known == name);
+        let metric = known.ok_or_else(|| unknown_name_error("metric", name, names))?;
+        Ok(Action::ExpectMetric(metric, comparison, limit))
+    }
+
+    /// Parses the words after `print`: either one count, or one operand per word.
+    fn parse_printed(&self, words: &[&str]) -> Result<Vec<Operand>, String> {
+        if let ["count", ..] = words {
+            return Ok(vec![self.parse_operand(&words.join(" "))?]);
+        }
+        words.iter().map(|word| self.parse_operand(word)).collect()
+    }
+
+    /// Checks that a line's first word can begin a call. The errors explain the correct form after common mistakes.
+    fn check_call_start(&self, first: &str) -> Result<(), String> {
+        if KEYWORDS.contains(&first) {
+            return Err(format!(
+                "`{first}` cannot be used like this; see docs/reference/script.md"
+            ));
+        }
+        if Model::get().operation(first).is_some() {
+            return Err(format!(
+                "a call begins with its Region, as in `{} {first}`",
+                self.regions[0]
+            ));
+        }
+        if first.contains('=') {
+            return usage(
+                "spaces around the = that saves a result, as in `key = us-east-1 CreateKey`",
+            );
+        }
+        // A call begins with a Region, which contains a `-`, or with a `$variable` that holds a node.
+        if !first.contains(['-', '$']) {
+            return Err(unknown_name_error("statement", first, KEYWORDS));
+        }
+        Ok(())
     }
 }

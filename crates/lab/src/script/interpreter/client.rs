@@ -7,13 +7,14 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_consensus::ReadMode;
-use keyrum_types::NodeId;
+use keyrum_types::{NodeId, WrappingAlgorithm};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{ClientFuture, LineError, POLL_INTERVAL, ScriptRun};
 use crate::formatting::compact_duration;
 use crate::scenario::{FaultKind, FaultPlan, NodeChoice};
+use crate::script::expectation::Comparison;
 use crate::script::values::{Template, Variables};
 use crate::script::{Action, ControlRequest, NodeRef, Operand, RepeatLimit, Statement, Target};
 use crate::seeded_rng::SeededRng;
@@ -173,30 +174,11 @@ impl<'s> ScriptClient<'s> {
         let value = match &statement.action {
             Action::Call(call) => return self.execute_call(statement, call).await,
             Action::Expect(left, comparison, right) => {
-                let (actual, actual_text) = self.evaluate_operand(left).await?;
-                let (expected, expected_text) = self.evaluate_operand(right).await?;
-                return if comparison.holds(&actual, &expected) {
-                    Ok((Value::Null, actual_text))
-                } else {
-                    Err(LineError::Mismatch(
-                        format!(
-                            "{actual_text} {} {expected_text} is false",
-                            comparison.sign()
-                        ),
-                        Vec::new(),
-                    ))
-                };
+                return Ok((Value::Null, self.expect(left, comparison, right).await?));
             }
             // Metrics are compared once the run is over.
             Action::ExpectMetric(..) => Value::Null,
-            Action::Print(operands) => {
-                let mut words = Vec::new();
-                for operand in operands {
-                    let (_, text) = self.evaluate_operand(operand).await?;
-                    words.push(text);
-                }
-                return Ok((Value::Null, words.join(" ")));
-            }
+            Action::Print(operands) => return Ok((Value::Null, self.print(operands).await?)),
             Action::AwaitLeader(region) => {
                 return Ok((Value::Null, self.await_leader(*region).await?));
             }
@@ -207,43 +189,8 @@ impl<'s> ScriptClient<'s> {
                 public_key,
                 material,
                 algorithm,
-            } => {
-                // Encrypt key material for ImportKeyMaterial, as a KMS client would.
-                let decode_blob = |template| {
-                    let value = self.evaluate(template, FIRST_REGION)?;
-                    Ok(STANDARD
-                        .decode(value.as_str().unwrap_or_default())
-                        .unwrap_or_default())
-                };
-                let entropy = &*run.context.hosts[0].world.entropy;
-                let wrapped = keyrum_crypto::wrap_for_import(
-                    &decode_blob(public_key)?,
-                    *algorithm,
-                    &decode_blob(material)?,
-                    entropy,
-                );
-                let wrap_error = |_| {
-                    LineError::Mismatch(
-                        format!(
-                            "{algorithm} cannot wrap this material; RSA_AES_KEY_WRAP_SHA_256 accepts any length"
-                        ),
-                        Vec::new(),
-                    )
-                };
-                json!(STANDARD.encode(wrapped.map_err(wrap_error)?))
-            }
-            Action::Fault(fault, targets) => {
-                // The line's first target is the fault's node, and its second target is that node's peer.
-                let mut fault = FaultPlan::clone(fault);
-                for (target, node) in targets.iter().zip([&mut fault.node, &mut fault.peer]) {
-                    *node = match &target.node {
-                        // If a fault waits for an event, its role is resolved to a node when that event occurs.
-                        Some(NodeRef::Choice(role)) if fault.when.is_some() => Some(*role),
-                        _ => self.resolve_node(target).await?.map(NodeChoice::Number),
-                    };
-                }
-                json!(self.inject(fault).await?)
-            }
+            } => json!(self.wrap(public_key, material, *algorithm)?),
+            Action::Fault(fault, targets) => json!(self.inject_at(fault, targets).await?),
             Action::AdvanceClock(faults) => {
                 self.advance_clocks(faults).await?;
                 Value::Null
@@ -285,6 +232,76 @@ impl<'s> ScriptClient<'s> {
             }
         };
         Ok((value, String::new()))
+    }
+
+    /// Checks the comparison of an `expect` line, and returns the text of its left side.
+    async fn expect(
+        &self,
+        left: &Operand,
+        comparison: &Comparison,
+        right: &Operand,
+    ) -> Result<String, LineError> {
+        let (actual, actual_text) = self.evaluate_operand(left).await?;
+        let (expected, expected_text) = self.evaluate_operand(right).await?;
+        if comparison.holds(&actual, &expected) {
+            return Ok(actual_text);
+        }
+        let sign = comparison.sign();
+        let message = format!("{actual_text} {sign} {expected_text} is false");
+        Err(LineError::Mismatch(message, Vec::new()))
+    }
+
+    /// Returns the text that a `print` line shows.
+    async fn print(&self, operands: &[Operand]) -> Result<String, LineError> {
+        let mut words = Vec::new();
+        for operand in operands {
+            let (_, text) = self.evaluate_operand(operand).await?;
+            words.push(text);
+        }
+        Ok(words.join(" "))
+    }
+
+    /// Encrypts key material for ImportKeyMaterial, as a KMS client would, and returns it in Base64.
+    fn wrap(
+        &self,
+        public_key: &Template,
+        material: &Template,
+        algorithm: WrappingAlgorithm,
+    ) -> Result<String, LineError> {
+        let decode_blob = |template: &Template| -> Result<Vec<u8>, LineError> {
+            let value = self.evaluate(template, FIRST_REGION)?;
+            Ok(STANDARD
+                .decode(value.as_str().unwrap_or_default())
+                .unwrap_or_default())
+        };
+        let entropy = &*self.run.context.hosts[0].world.entropy;
+        let wrapped = keyrum_crypto::wrap_for_import(
+            &decode_blob(public_key)?,
+            algorithm,
+            &decode_blob(material)?,
+            entropy,
+        );
+        let wrap_error = |_| {
+            let message = format!(
+                "{algorithm} cannot wrap this material; RSA_AES_KEY_WRAP_SHA_256 accepts any length"
+            );
+            LineError::Mismatch(message, Vec::new())
+        };
+        Ok(STANDARD.encode(wrapped.map_err(wrap_error)?))
+    }
+
+    /// Injects the fault of a `fault` line at the line's targets, and returns its index in the run's plan.
+    async fn inject_at(&self, fault: &FaultPlan, targets: &[Target]) -> Result<usize, LineError> {
+        // The line's first target is the fault's node, and its second target is that node's peer.
+        let mut fault = fault.clone();
+        for (target, node) in targets.iter().zip([&mut fault.node, &mut fault.peer]) {
+            *node = match &target.node {
+                // If a fault waits for an event, its role is resolved to a node when that event occurs.
+                Some(NodeRef::Choice(role)) if fault.when.is_some() => Some(*role),
+                _ => self.resolve_node(target).await?.map(NodeChoice::Number),
+            };
+        }
+        self.inject(fault).await
     }
 
     /// Records a `time-passes` fault for each Region of a `clock advance` line, and advances the clocks together.

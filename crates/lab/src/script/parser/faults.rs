@@ -23,64 +23,7 @@ impl Parser<'_> {
             .iter()
             .map(|word| self.parse_target(word))
             .collect::<Result<_, _>>()?;
-        // A table requires a start time. Its value is unused, because a script's fault starts when its line is
-        // executed.
-        let mut settings = json!({ "kind": kind, "at": "0s" });
-        // A target such as `$old` has no node ID until the line is executed. For validation, `leader` stands in for the
-        // first node and `follower` for the second, because they are two different nodes. The interpreter replaces both
-        // placeholders with the real targets.
-        let target_setting = |target: &Target, placeholder: &str| {
-            let region = &self.regions[target.region];
-            match &target.node {
-                Some(_) => json!(format!("{region}/{placeholder}")),
-                None => json!(region),
-            }
-        };
-        match &targets[..] {
-            [first, ..] if first.node.is_none() => {
-                settings["region"] = json!(self.regions[first.region])
-            }
-            [first, ..] => settings["node"] = target_setting(first, "leader"),
-            [] => {}
-        }
-        match &targets[..] {
-            [one, other] if one == other => return Err("its two targets are the same".to_owned()),
-            [_, other] => settings["to"] = target_setting(other, "follower"),
-            [_, _, _, ..] => return Err("a fault has at most two targets".to_owned()),
-            _ => {}
-        }
-        // Copy the line's settings. A value is parsed as JSON if possible, so that numbers and booleans get their
-        // types.
-        for word in &words[target_count..] {
-            let (name, value) = parse_setting(word)?;
-            let text = unquote(value)?;
-            settings[name.replace('-', "_")] = match name {
-                "node" | "region" | "to" => {
-                    return Err(format!(
-                        "name the targets before the settings, as in `fault {kind} {}/leader`",
-                        self.regions[0]
-                    ));
-                }
-                "kind" | "at" => {
-                    return Err(format!(
-                        "a script's fault begins at its line, and has no `{name}` setting"
-                    ));
-                }
-                "operations" => text.split(',').collect(),
-                "for" => {
-                    parse_script_duration(&text)?;
-                    json!(text)
-                }
-                _ => serde_json::from_str::<Value>(value).unwrap_or(json!(text)),
-            };
-        }
-        // As on the command line, killing a Region means killing all of its nodes, which is the kind `blackout`.
-        if matches!(kind, "kill" | "crash")
-            && matches!(&targets[..], [Target { node: None, .. }])
-            && settings["when"].is_null()
-        {
-            settings["kind"] = json!(FaultKind::Blackout.name());
-        }
+        let settings = self.fault_settings(kind, &targets, &words[target_count..])?;
         let fault = self.scenario.script_fault(settings, self.execution_mode)?;
         let names_node = targets.first().is_some_and(|target| target.node.is_some());
         // A fault that starts immediately, instead of `when` an event occurs, must name its node. These two partitions
@@ -107,5 +50,73 @@ impl Parser<'_> {
             *highest_node_id = highest_node_id.saturating_add(executions);
         }
         Ok(Action::Fault(Box::new(fault), targets))
+    }
+
+    /// Converts a line's kind, targets and `name=value` words to the settings of a `[[fault]]` table.
+    fn fault_settings(
+        &self,
+        kind: &str,
+        targets: &[Target],
+        words: &[&str],
+    ) -> Result<Value, String> {
+        // A table requires a start time. Its value is unused, because a script's fault starts when its line is
+        // executed.
+        let mut settings = json!({ "kind": kind, "at": "0s" });
+        // A target such as `$old` has no node ID until the line is executed. For validation, `leader` stands in for the
+        // first node and `follower` for the second, because they are two different nodes. The interpreter replaces both
+        // placeholders with the real targets.
+        let target_setting = |target: &Target, placeholder: &str| {
+            let region = &self.regions[target.region];
+            match &target.node {
+                Some(_) => json!(format!("{region}/{placeholder}")),
+                None => json!(region),
+            }
+        };
+        match targets {
+            [first, ..] if first.node.is_none() => {
+                settings["region"] = json!(self.regions[first.region])
+            }
+            [first, ..] => settings["node"] = target_setting(first, "leader"),
+            [] => {}
+        }
+        match targets {
+            [one, other] if one == other => return Err("its two targets are the same".to_owned()),
+            [_, other] => settings["to"] = target_setting(other, "follower"),
+            [_, _, _, ..] => return Err("a fault has at most two targets".to_owned()),
+            _ => {}
+        }
+        // Copy the line's settings. A value is parsed as JSON if possible, so that numbers and booleans get their
+        // types.
+        for word in words {
+            let (name, value) = parse_setting(word)?;
+            let text = unquote(value)?;
+            settings[name.replace('-', "_")] = match name {
+                "node" | "region" | "to" => {
+                    return Err(format!(
+                        "name the targets before the settings, as in `fault {kind} {}/leader`",
+                        self.regions[0]
+                    ));
+                }
+                "kind" | "at" => {
+                    return Err(format!(
+                        "a script's fault begins at its line, and has no `{name}` setting"
+                    ));
+                }
+                "operations" => text.split(',').collect(),
+                "for" => {
+                    parse_script_duration(&text)?;
+                    json!(text)
+                }
+                _ => serde_json::from_str::<Value>(value).unwrap_or(json!(text)),
+            };
+        }
+        // As on the command line, killing a Region means killing all of its nodes, which is the kind `blackout`.
+        if matches!(kind, "kill" | "crash")
+            && matches!(targets, [Target { node: None, .. }])
+            && settings["when"].is_null()
+        {
+            settings["kind"] = json!(FaultKind::Blackout.name());
+        }
+        Ok(settings)
     }
 }
