@@ -255,10 +255,14 @@ impl FaultPlan {
         {
             return Err(format!("this fault requires `{missing}`"));
         }
-        // Finally, check the ranges and the combinations of the values.
+        self.check_values()
+    }
+
+    /// Checks the ranges and the combinations of the settings' values.
+    fn check_values(&self) -> Result<(), String> {
         let is_out_of_range =
             |value: Option<u64>, max| value.is_some_and(|value| !(1..=max).contains(&value));
-        let problem = match kind {
+        let problem = match self.kind {
             _ if is_out_of_range(self.percent, 100) => "`percent` must be from 1 to 100",
             _ if is_out_of_range(self.times, u64::MAX) => "`times` must be at least 1",
             _ if is_out_of_range(self.client.map(|client| client as u64), 3) => {

@@ -78,34 +78,6 @@ impl FaultPlan {
     /// specifies the affected links and the share.
     pub fn node_faults(&self, nodes: &[NodeName]) -> Result<Vec<(NodeName, Fault)>, String> {
         let region = self.region();
-        // Names one node of the fault's Region, or the whole Region for `None`.
-        let target_in_region = |node| {
-            OrLeader::Named(NodeOrRegion {
-                region: region.clone(),
-                node,
-            })
-        };
-        let other_end = match (self.peer, &self.to) {
-            (Some(NodeChoice::Number(peer)), _) => Some(target_in_region(Some(peer))),
-            (_, Some(to)) => to.parse().ok().map(OrLeader::Named),
-            _ => None,
-        };
-        let targets: Vec<_> = [target_in_region(self.node_id())]
-            .into_iter()
-            .chain(other_end)
-            .collect();
-        let direction = self.direction.unwrap_or_default();
-        let partition = |targets, shape| FaultSpec::Cut {
-            targets,
-            direction,
-            clients: false,
-            shape,
-        };
-        let node = OrLeader::Named(NodeName {
-            region: region.clone(),
-            id: self.node_id().unwrap_or_default(),
-        });
-
         // A partition shape puts the first nodes into its minority, and makes the middle node its bridge. Rotate the
         // nodes so that the target node has that position.
         let mut ordered_nodes: Vec<NodeName> = nodes
@@ -118,24 +90,69 @@ impl FaultPlan {
             .position(|node| Some(node.id) == self.node_id())
             .unwrap_or(0);
         ordered_nodes.rotate_left(target_index);
-        let (region_size, middle) = (ordered_nodes.len(), ordered_nodes.len() / 2);
+        let region_size = ordered_nodes.len();
         if self.kind == FaultKind::Bridge {
-            ordered_nodes.rotate_right(middle);
+            ordered_nodes.rotate_right(region_size / 2);
         }
-        // Express the fault as the equivalent `keyrum fault` commands.
-        let shaped = |shape| vec![partition(vec![target_in_region(None)], Some(shape))];
         let mut specs = match self.kind {
             // A single node has no other nodes to be cut off from, and a single Region has no other Regions.
             FaultKind::Stall if nodes.len() == 1 => Vec::new(),
             FaultKind::Outage if nodes.len() == region_size => Vec::new(),
+            _ => self.fault_specs()?,
+        };
+        // Also cut the clients off from the target node, or from the whole minority.
+        if self.clients == Some(true)
+            || matches!(self.kind, FaultKind::Stall | FaultKind::CutClient)
+        {
+            let count = if self.kind == FaultKind::Minority {
+                (region_size - 1) / 2
+            } else {
+                1
+            };
+            let cut_from_clients = ordered_nodes.iter().take(count);
+            specs.extend(cut_from_clients.map(|node| FaultSpec::Cut {
+                targets: vec![self.target_in_region(Some(node.id))],
+                direction: self.direction.unwrap_or_default(),
+                clients: true,
+                shape: None,
+            }));
+        }
+        // Split each command into the parts of the individual nodes.
+        ordered_nodes.extend(nodes.iter().filter(|node| node.region != region).cloned());
+        let parts = specs
+            .into_iter()
+            .map(|spec| faults::node_faults(spec, &ordered_nodes));
+        Ok(parts
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|error| error.to_string())?
+            .concat())
+    }
+
+    /// Expresses the fault as the equivalent `keyrum fault` commands, apart from those that cut off clients.
+    fn fault_specs(&self) -> Result<Vec<FaultSpec>, String> {
+        let targets = self.targets();
+        let direction = self.direction.unwrap_or_default();
+        let partition = |targets, shape| FaultSpec::Cut {
+            targets,
+            direction,
+            clients: false,
+            shape,
+        };
+        let node = OrLeader::Named(NodeName {
+            region: self.region(),
+            id: self.node_id().unwrap_or_default(),
+        });
+        let shaped = |shape| vec![partition(vec![self.target_in_region(None)], Some(shape))];
+        Ok(match self.kind {
             FaultKind::Isolate
             | FaultKind::OneWay
             | FaultKind::Stall
             | FaultKind::CutPair
-            | FaultKind::CutCourier => {
-                vec![partition(targets, None)]
-            }
-            FaultKind::Sever | FaultKind::Delay | FaultKind::Away | FaultKind::Outage => {
+            | FaultKind::CutCourier
+            | FaultKind::Sever
+            | FaultKind::Delay
+            | FaultKind::Away
+            | FaultKind::Outage => {
                 vec![partition(targets, None)]
             }
             FaultKind::Halves => shaped(PartitionShape::Halves),
@@ -174,33 +191,26 @@ impl FaultPlan {
                 by_ms: self.latency_ms(),
             }],
             _ => Vec::new(),
+        })
+    }
+
+    /// Returns the fault's node or Region, followed by the other end of the affected links if the fault names one.
+    fn targets(&self) -> Vec<OrLeader<NodeOrRegion>> {
+        let other_end = match (self.peer, &self.to) {
+            (Some(NodeChoice::Number(peer)), _) => Some(self.target_in_region(Some(peer))),
+            (_, Some(to)) => to.parse().ok().map(OrLeader::Named),
+            _ => None,
         };
-        // Also cut the clients off from the target node, or from the whole minority.
-        if self.clients == Some(true)
-            || matches!(self.kind, FaultKind::Stall | FaultKind::CutClient)
-        {
-            let count = if self.kind == FaultKind::Minority {
-                (region_size - 1) / 2
-            } else {
-                1
-            };
-            let cut_from_clients = ordered_nodes.iter().take(count);
-            specs.extend(cut_from_clients.map(|node| FaultSpec::Cut {
-                targets: vec![target_in_region(Some(node.id))],
-                direction,
-                clients: true,
-                shape: None,
-            }));
-        }
-        // Split each command into the parts of the individual nodes.
-        ordered_nodes.extend(nodes.iter().filter(|node| node.region != region).cloned());
-        let parts = specs
-            .into_iter()
-            .map(|spec| faults::node_faults(spec, &ordered_nodes));
-        Ok(parts
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(|error| error.to_string())?
-            .concat())
+        let target = self.target_in_region(self.node_id());
+        [target].into_iter().chain(other_end).collect()
+    }
+
+    /// Names one node of the fault's Region, or the whole Region for `None`.
+    fn target_in_region(&self, node: Option<NodeId>) -> OrLeader<NodeOrRegion> {
+        OrLeader::Named(NodeOrRegion {
+            region: self.region(),
+            node,
+        })
     }
 
     /// Returns `percent` as a fraction, which is 1 by default.

@@ -387,22 +387,7 @@ impl Planner {
 
     /// Returns a fault of this kind with random settings. A value that is listed twice is twice as likely.
     fn random_fault(&self, rng: &mut SeededRng, kind: FaultKind, region: usize) -> FaultPlan {
-        let duration_ms = match kind {
-            FaultKind::Crash => rng.pick(&[10, 10, 50, 300, 1_000, 3_000, 6_000]),
-            FaultKind::Blackout | FaultKind::BitFlip | FaultKind::LostDisk | FaultKind::Tear => {
-                rng.between(50, 2_000)
-            }
-            FaultKind::LostWrites
-            | FaultKind::TornWrites
-            | FaultKind::SyncFails
-            | FaultKind::DiskFull => rng.between(500, 4_000),
-            FaultKind::Pause
-            | FaultKind::Stall
-            | FaultKind::Delay
-            | FaultKind::OldDisk
-            | FaultKind::Store(_) => rng.between(200, 5_000),
-            _ => rng.between(500, 7_000),
-        };
+        let duration_ms = random_duration_ms(rng, kind);
         let mut fault = self.default_fault(kind, region, duration_ms);
         let region_count = self.regions.len();
         let has_setting = |setting| kind.settings().contains(&setting);
@@ -443,6 +428,14 @@ impl Planner {
                 Unsynced::Torn,
             ]));
         }
+        self.choose_parameters(rng, &mut fault);
+        fault
+    }
+
+    /// Chooses the affected clients and the strength of a random fault, such as its latency or its rate.
+    fn choose_parameters(&self, rng: &mut SeededRng, fault: &mut FaultPlan) {
+        let kind = fault.kind;
+        let has_setting = |setting| kind.settings().contains(&setting);
         let latencies_ms: &[u64] = match kind {
             FaultKind::SlowDisk => &[5, 20, 100, 400],
             FaultKind::Distant => &[50, 150, 300],
@@ -473,7 +466,26 @@ impl Planner {
             _ => None,
         }
         .map(Offset);
-        fault
+    }
+}
+
+/// Returns a random duration that suits a fault of this kind.
+fn random_duration_ms(rng: &mut SeededRng, kind: FaultKind) -> u64 {
+    match kind {
+        FaultKind::Crash => rng.pick(&[10, 10, 50, 300, 1_000, 3_000, 6_000]),
+        FaultKind::Blackout | FaultKind::BitFlip | FaultKind::LostDisk | FaultKind::Tear => {
+            rng.between(50, 2_000)
+        }
+        FaultKind::LostWrites
+        | FaultKind::TornWrites
+        | FaultKind::SyncFails
+        | FaultKind::DiskFull => rng.between(500, 4_000),
+        FaultKind::Pause
+        | FaultKind::Stall
+        | FaultKind::Delay
+        | FaultKind::OldDisk
+        | FaultKind::Store(_) => rng.between(200, 5_000),
+        _ => rng.between(500, 7_000),
     }
 }
 
