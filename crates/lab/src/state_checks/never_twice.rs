@@ -74,31 +74,33 @@ pub fn check<'a>(
                 .and_modify(|counts| counts.applied += 1);
         }
     }
-    let finding = |(change, counts): (String, Counts)| {
-        let Counts {
-            certain,
-            possible,
-            applied,
-        } = counts;
-        if applied > possible {
-            Some(Finding::new(
-                "never-twice",
-                format_args!(
-                    "{change} was applied {applied} times, but requested only {possible} times"
-                ),
-            ))
-        } else if applied < certain {
-            Some(Finding::new(
-                "acknowledged",
-                format_args!(
-                    "{change} was acknowledged {certain} times, but applied only {applied} times"
-                ),
-            ))
-        } else {
-            None
-        }
-    };
     counts.into_iter().filter_map(finding).collect()
+}
+
+/// Returns a finding if a change was applied more often than requested, or less often than acknowledged.
+fn finding((change, counts): (String, Counts)) -> Option<Finding> {
+    let Counts {
+        certain,
+        possible,
+        applied,
+    } = counts;
+    if applied > possible {
+        Some(Finding::new(
+            "never-twice",
+            format_args!(
+                "{change} was applied {applied} times, but requested only {possible} times"
+            ),
+        ))
+    } else if applied < certain {
+        Some(Finding::new(
+            "acknowledged",
+            format_args!(
+                "{change} was acknowledged {certain} times, but applied only {applied} times"
+            ),
+        ))
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]

@@ -35,6 +35,10 @@ struct PolicyWrite<'e> {
     policy: &'e str,
 }
 
+/// A policy that may have been active during a call, with the number of the call that set it. The policy is `None` if
+/// it is unknown, and the key's initial policy has no call number.
+type ActivePolicy<'e> = (Option<&'e str>, Option<usize>);
+
 /// The calls on one grant: the start time and input of each CreateGrant, and the number and end time of each
 /// acknowledged revocation or retirement.
 #[derive(Default)]
@@ -122,33 +126,10 @@ pub(crate) fn find_stale_authorizations(
             None => denies(policy),
         };
         let policies = possibly_active_policies(key, call);
-        let lacks_deny =
-            |(policy, _): &(Option<&str>, _)| policy.is_some_and(|policy| !policy.contains("Deny"));
-        // First check for an outdated denial: the call was explicitly denied, although no possibly active policy has a
-        // Deny statement. The two excluded operations also depend on the policy of a second key.
-        if matches!(&call.outcome, Outcome::Refused { message, .. } if message.contains("explicit deny in a resource-based policy"))
-            && !call.is(Operation::UpdatePrimaryRegion)
-            && !call.is(Operation::ReEncrypt)
-            && policies.iter().all(lacks_deny)
-        {
-            violations.push(StaleAuthorization {
-                call: number,
-                message: format!(
-                    "call #{number} {} was denied by a key policy that had already been replaced",
-                    call.operation
-                ),
-                changes: policies
-                    .iter()
-                    .filter_map(|(_, policy_write)| *policy_write)
-                    .collect(),
-            });
-        }
-        // Then check for an outdated permission. A call from the key's own account matters only if a policy denies it.
-        if foreign_account.is_none()
-            && !policies
-                .iter()
-                .any(|(policy, _)| policy.is_some_and(denies))
-        {
+        violations.extend(stale_denial(number, call, &policies));
+        // Check for an outdated permission. A call from the key's own account matters only if a policy denies it.
+        let may_deny = |(policy, _): &ActivePolicy<'_>| policy.is_some_and(denies);
+        if foreign_account.is_none() && !policies.iter().any(may_deny) {
             continue;
         }
         if !matches!(call.outcome, Outcome::Done(_) | Outcome::Refused { .. }) {
@@ -168,22 +149,13 @@ pub(crate) fn find_stale_authorizations(
             all_policies(&denies) || all_policies(&forbids) && !key.may_be_granted(call);
         if is_violation {
             // The evidence consists of the policy writes and the last revocation that ended before the call.
-            let policy_writes = policies
-                .iter()
-                .filter_map(|(_, policy_write)| *policy_write);
-            let revocations = key.grants.values().flat_map(|grant| &grant.revocations);
-            let revocations = revocations.filter(|(revocation, _)| {
-                experiment.calls[*revocation]
-                    .end_us
-                    .is_some_and(|end_us| end_us < call.start_us)
-            });
-            let last_revocation = revocations
-                .max_by_key(|(revocation, _)| experiment.calls[*revocation].end_us)
-                .map(|(revocation, _)| *revocation);
+            let mut changes = policy_writes(&policies);
+            changes.extend(key.last_revocation_before(experiment, call));
+            let account = foreign_account.map(|account| format!("account {account}"));
             let principal = role
-                .clone()
-                .or(foreign_account.map(|account| format!("account {account}")));
-            let principal = principal.as_deref().unwrap_or("any caller");
+                .as_deref()
+                .or(account.as_deref())
+                .unwrap_or("any caller");
             let message = format!(
                 "call #{number} {} succeeded after its permission was revoked: no policy or grant \
                  still allowed it for {principal}",
@@ -192,14 +164,112 @@ pub(crate) fn find_stale_authorizations(
             violations.push(StaleAuthorization {
                 call: number,
                 message,
-                changes: policy_writes.chain(last_revocation).collect(),
+                changes,
             });
         }
     }
     (violations, succeeded)
 }
 
-impl KeyPermissions<'_> {
+/// Returns a violation if a call was explicitly denied, although no possibly active policy has a Deny statement.
+fn stale_denial(
+    number: usize,
+    call: &Call,
+    policies: &[ActivePolicy<'_>],
+) -> Option<StaleAuthorization> {
+    let lacks_deny =
+        |(policy, _): &ActivePolicy<'_>| policy.is_some_and(|policy| !policy.contains("Deny"));
+    let Outcome::Refused { message, .. } = &call.outcome else {
+        return None;
+    };
+    // The two excluded operations also depend on the policy of a second key.
+    let is_stale = message.contains("explicit deny in a resource-based policy")
+        && !call.is(Operation::UpdatePrimaryRegion)
+        && !call.is(Operation::ReEncrypt)
+        && policies.iter().all(lacks_deny);
+    is_stale.then(|| StaleAuthorization {
+        call: number,
+        message: format!(
+            "call #{number} {} was denied by a key policy that had already been replaced",
+            call.operation
+        ),
+        changes: policy_writes(policies),
+    })
+}
+
+/// Returns the numbers of the calls that set these policies.
+fn policy_writes(policies: &[ActivePolicy<'_>]) -> Vec<usize> {
+    policies.iter().filter_map(|(_, write)| *write).collect()
+}
+
+impl<'e> KeyPermissions<'e> {
+    /// Records what a call that may have been applied reveals about the key. `end_us` is when it was acknowledged.
+    fn record(&mut self, number: usize, call: &'e Call, response: &Value, end_us: Option<u64>) {
+        match call.kms_operation() {
+            Some(Operation::CreateKey) => {
+                let arn =
+                    metadata(response).and_then(|key_metadata| string_field(key_metadata, "Arn"));
+                self.owner = arn.and_then(account_of_arn).map(str::to_owned);
+                self.is_created_in_history = true;
+                self.initial_policy =
+                    Some(string_field(&call.input, "Policy").unwrap_or(DEFAULT_POLICY));
+            }
+            Some(Operation::DescribeKey) => {
+                let arn =
+                    metadata(response).and_then(|key_metadata| string_field(key_metadata, "Arn"));
+                self.owner = arn
+                    .and_then(account_of_arn)
+                    .map(str::to_owned)
+                    .or(self.owner.take());
+            }
+            Some(Operation::ScheduleKeyDeletion) => self.may_be_deleted = true,
+            Some(Operation::PutKeyPolicy) => {
+                let policy = string_field(&call.input, "Policy");
+                self.policies.extend(policy.map(|policy| PolicyWrite {
+                    call: number,
+                    start_us: call.start_us,
+                    end_us,
+                    policy,
+                }));
+            }
+            Some(Operation::CreateGrant) => {
+                let creation = (call.start_us, &call.input);
+                match string_field(response, "GrantId") {
+                    Some(grant) => self
+                        .grants
+                        .entry(grant.to_owned())
+                        .or_default()
+                        .creations
+                        .push(creation),
+                    None => self.unidentified_grants.push(creation),
+                }
+            }
+            Some(Operation::ListGrants) => {
+                let listed = array_field(response, "Grants").iter();
+                for grant in listed.filter_map(|grant| string_field(grant, "GrantId")) {
+                    self.grants.entry(grant.to_owned()).or_default();
+                }
+            }
+            Some(Operation::RevokeGrant | Operation::RetireGrant) => {
+                if let (Some(grant), Some(end)) = (string_field(&call.input, "GrantId"), end_us) {
+                    let grant = self.grants.entry(grant.to_owned()).or_default();
+                    grant.revocations.push((number, end));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the number of the last revocation or retirement of a grant that ended before `call` started.
+    fn last_revocation_before(&self, experiment: &Experiment, call: &Call) -> Option<usize> {
+        let end_us = |revocation: &usize| experiment.calls[*revocation].end_us;
+        let revocations = self.grants.values().flat_map(|grant| &grant.revocations);
+        revocations
+            .map(|(revocation, _)| *revocation)
+            .filter(|revocation| end_us(revocation).is_some_and(|end_us| end_us < call.start_us))
+            .max_by_key(end_us)
+    }
+
     /// Returns whether a grant that allows a call may have existed during that call.
     fn may_be_granted(&self, call: &Call) -> bool {
         let end = call.end_us.unwrap_or(u64::MAX);
@@ -223,12 +293,8 @@ impl KeyPermissions<'_> {
     }
 }
 
-/// Returns the policies that may have been active during a call, each with the number of the call that set it. A policy
-/// is `None` if it is unknown, and the key's initial policy has no call number.
-fn possibly_active_policies<'e>(
-    key: &KeyPermissions<'e>,
-    call: &Call,
-) -> Vec<(Option<&'e str>, Option<usize>)> {
+/// Returns the policies that may have been active during a call.
+fn possibly_active_policies<'e>(key: &KeyPermissions<'e>, call: &Call) -> Vec<ActivePolicy<'e>> {
     let end = call.end_us.unwrap_or(u64::MAX);
     // Whether another policy was certainly set after `end_us` and before the call.
     let replaced = |end_us: Option<u64>| {
@@ -272,58 +338,7 @@ fn collect_permissions(experiment: &Experiment) -> BTreeMap<(&str, String), KeyP
         }
         let key = keys.entry((&call.region, id)).or_default();
         let end_us = call.end_us.filter(|_| is_acknowledged);
-        match call.kms_operation() {
-            Some(Operation::CreateKey) => {
-                let arn =
-                    metadata(response).and_then(|key_metadata| string_field(key_metadata, "Arn"));
-                key.owner = arn.and_then(account_of_arn).map(str::to_owned);
-                key.is_created_in_history = true;
-                key.initial_policy =
-                    Some(string_field(&call.input, "Policy").unwrap_or(DEFAULT_POLICY));
-            }
-            Some(Operation::DescribeKey) => {
-                let arn =
-                    metadata(response).and_then(|key_metadata| string_field(key_metadata, "Arn"));
-                key.owner = arn
-                    .and_then(account_of_arn)
-                    .map(str::to_owned)
-                    .or(key.owner.take());
-            }
-            Some(Operation::ScheduleKeyDeletion) => key.may_be_deleted = true,
-            Some(Operation::PutKeyPolicy) => key.policies.extend(
-                string_field(&call.input, "Policy").map(|policy| PolicyWrite {
-                    call: number,
-                    start_us: call.start_us,
-                    end_us,
-                    policy,
-                }),
-            ),
-            Some(Operation::CreateGrant) => {
-                let creation = (call.start_us, &call.input);
-                match string_field(response, "GrantId") {
-                    Some(grant) => key
-                        .grants
-                        .entry(grant.to_owned())
-                        .or_default()
-                        .creations
-                        .push(creation),
-                    None => key.unidentified_grants.push(creation),
-                }
-            }
-            Some(Operation::ListGrants) => {
-                let listed = array_field(response, "Grants").iter();
-                for grant in listed.filter_map(|grant| string_field(grant, "GrantId")) {
-                    key.grants.entry(grant.to_owned()).or_default();
-                }
-            }
-            Some(Operation::RevokeGrant | Operation::RetireGrant) => {
-                if let (Some(grant), Some(end)) = (string_field(&call.input, "GrantId"), end_us) {
-                    let grant = key.grants.entry(grant.to_owned()).or_default();
-                    grant.revocations.push((number, end));
-                }
-            }
-            _ => {}
-        }
+        key.record(number, call, response, end_us);
     }
     // A replica may have been created again, with an unknown policy.
     for replica in replicas {

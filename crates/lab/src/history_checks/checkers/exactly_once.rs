@@ -26,24 +26,38 @@ enum CreationLabel {
     GrantName(String, String, String),
 }
 
+/// The numbers of the create calls with each label.
+type Requests = BTreeMap<CreationLabel, Vec<usize>>;
+
 /// Checks `exactly-once`.
 pub(crate) fn check(experiment: &Experiment) -> CheckResult {
     let mut builder = ResultBuilder::new("exactly-once");
-    // Group the create requests by label.
-    let mut requests: BTreeMap<CreationLabel, Vec<usize>> = BTreeMap::new();
+    let requests = group_requests(experiment, &mut builder);
+    check_creations(experiment, &requests, &mut builder);
+    check_rotations(experiment, &mut builder);
+    check_listings(experiment, &mut builder);
+    builder.add_remark(match requests.len() {
+        0 => "checked only listings and rotations, because no creation had a description or name"
+            .to_owned(),
+        creations => format!(
+            "checked {} description or name",
+            count(
+                creations,
+                "creation identified by its",
+                "creations identified by their"
+            )
+        ),
+    });
+    builder.finish()
+}
+
+/// Groups the create requests by label, and reports any two CreateKey calls that returned the same key.
+fn group_requests(experiment: &Experiment, builder: &mut ResultBuilder) -> Requests {
+    let mut requests = Requests::new();
     let mut creating_call_by_key: BTreeMap<String, usize> = BTreeMap::new();
-    let mut ambiguous_descriptions = BTreeSet::new();
     for (number, call) in experiment.calls.iter().enumerate() {
         if let Some(label) = requested_label(call) {
             requests.entry(label).or_default().push(number);
-        }
-        if matches!(
-            call.kms_operation(),
-            Some(Operation::UpdateKeyDescription | Operation::ReplicateKey)
-        ) {
-            // A key with this description need not come from a CreateKey call with the same description.
-            ambiguous_descriptions
-                .extend(string_field(&call.input, "Description").map(str::to_owned));
         }
         if call.is(Operation::CreateKey)
             && matches!(call.outcome, Outcome::Done(_))
@@ -55,12 +69,31 @@ pub(crate) fn check(experiment: &Experiment) -> CheckResult {
             builder.report_violation(message, vec![first, number]);
         }
     }
-    // Collect the IDs that any response shows for each label, each with the first call that returned it. Seeded keys,
-    // which existed before the run, are skipped.
+    requests
+}
+
+/// Returns the IDs that any response shows for each requested label, each with the first call that returned it. Seeded
+/// keys, which existed before the run, are skipped.
+fn collect_ids(
+    experiment: &Experiment,
+    requests: &Requests,
+) -> BTreeMap<CreationLabel, BTreeMap<String, usize>> {
+    // A key with one of these descriptions need not come from a CreateKey call with the same description.
+    let ambiguous_descriptions: BTreeSet<&str> = experiment
+        .calls
+        .iter()
+        .filter(|call| {
+            matches!(
+                call.kms_operation(),
+                Some(Operation::UpdateKeyDescription | Operation::ReplicateKey)
+            )
+        })
+        .filter_map(|call| string_field(&call.input, "Description"))
+        .collect();
     let mut ids_by_label: BTreeMap<CreationLabel, BTreeMap<String, usize>> = BTreeMap::new();
     for (number, call) in experiment.calls.iter().enumerate() {
         for (label, id) in returned_ids(call) {
-            let is_ambiguous = matches!(&label, CreationLabel::Description(_, text) if ambiguous_descriptions.contains(text));
+            let is_ambiguous = matches!(&label, CreationLabel::Description(_, text) if ambiguous_descriptions.contains(text.as_str()));
             if requests.contains_key(&label) && !is_ambiguous && !is_seeded(experiment, &id) {
                 ids_by_label
                     .entry(label)
@@ -70,8 +103,13 @@ pub(crate) fn check(experiment: &Experiment) -> CheckResult {
             }
         }
     }
-    // Compare the number of IDs with the number of requests.
-    for (label, calls) in &requests {
+    ids_by_label
+}
+
+/// Checks that no label has more keys or grants than requests that may have been applied.
+fn check_creations(experiment: &Experiment, requests: &Requests, builder: &mut ResultBuilder) {
+    let ids_by_label = collect_ids(experiment, requests);
+    for (label, calls) in requests {
         builder.checked(1);
         let ids: Vec<_> = ids_by_label.get(label).into_iter().flatten().collect();
         // Each request that may have been applied can account for at most one ID. Repeating a request for a named grant
@@ -104,8 +142,10 @@ pub(crate) fn check(experiment: &Experiment) -> CheckResult {
             builder.report_violation(message, evidence.collect());
         }
     }
-    check_rotations(experiment, &mut builder);
-    // No listing may return an item twice.
+}
+
+/// Checks that no listing returns an item twice.
+fn check_listings(experiment: &Experiment, builder: &mut ResultBuilder) {
     for listing in completed_listings(experiment) {
         builder.checked(1);
         let mut returned = BTreeSet::new();
@@ -119,19 +159,6 @@ pub(crate) fn check(experiment: &Experiment) -> CheckResult {
             }
         }
     }
-    builder.add_remark(match requests.len() {
-        0 => "checked only listings and rotations, because no creation had a description or name"
-            .to_owned(),
-        creations => format!(
-            "checked {} description or name",
-            count(
-                creations,
-                "creation identified by its",
-                "creations identified by their"
-            )
-        ),
-    });
-    builder.finish()
 }
 
 /// Checks that a single-Region key lists each acknowledged on-demand rotation, and no rotation that was not requested.

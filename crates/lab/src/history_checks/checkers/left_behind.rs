@@ -36,39 +36,12 @@ pub fn check(experiment: &Experiment) -> CheckResult {
         .clients
         .iter()
         .position(|name| name == INSPECTOR_CLIENT);
-    let calls = || experiment.calls.iter().enumerate();
-    let application_calls = || calls().filter(|(_, call)| Some(call.client) != inspector);
-    let keys_of = |matches: fn(&Call) -> bool| -> BTreeSet<String> {
-        let calls = application_calls().filter(|(_, call)| matches(call));
-        calls.filter_map(|(_, call)| key_of(call)).collect()
-    };
-    // Classify the keys by what the application did with them: created or used them, only read them, or scheduled their
-    // deletion.
-    let known_keys = keys_of(|call| !is_read_or_rejected(call));
-    let read_keys = keys_of(is_read_or_rejected);
-    let discarded = keys_of(|call| {
-        call.is(Operation::ScheduleKeyDeletion)
-            && matches!(call.outcome, Outcome::Done(_) | Outcome::Unknown(_))
-    });
-    // The create requests for which the application has adopted a key.
-    let mut adopted_requests: Vec<&Call> = Vec::new();
-    let known_grants: BTreeSet<&str> = application_calls()
-        .filter_map(|(_, call)| grant_of(call))
-        .collect();
-    let mut unknown_creations: Vec<usize> = application_calls()
-        .filter(|(_, call)| {
-            matches!(call.outcome, Outcome::Unknown(_))
-                && matches!(
-                    call.kms_operation(),
-                    Some(Operation::CreateKey | Operation::CreateGrant)
-                )
-        })
-        .map(|(number, _)| number)
-        .collect();
-    builder.checked(unknown_creations.len());
+    let mut application = Application::of(experiment, inspector);
+    builder.checked(application.unknown_creations.len());
     // Look for keys and grants that the inspector found, but that the application does not know.
     let mut checked_labels = BTreeSet::new();
-    for (number, call) in calls().filter(|(_, call)| Some(call.client) == inspector) {
+    let calls = experiment.calls.iter().enumerate();
+    for (number, call) in calls.filter(|(_, call)| Some(call.client) == inspector) {
         let Outcome::Done(response) = &call.outcome else {
             // A failed inspection matters only if the inspector did not repeat it.
             let is_same = |other: &Call| {
@@ -85,52 +58,24 @@ pub fn check(experiment: &Experiment) -> CheckResult {
             }
             continue;
         };
-        for (label, resource) in candidates(experiment, call, response, &known_keys, &known_grants)
-        {
+        for (label, resource) in candidates(
+            experiment,
+            call,
+            response,
+            &application.known_keys,
+            &application.known_grants,
+        ) {
             if !checked_labels.insert(label.clone()) {
                 continue;
             }
-            // Match the orphan to a call with an unknown outcome. Each such call explains at most one orphan.
-            let is_creator = |candidate: &usize| {
-                may_have_created(&experiment.calls[*candidate], call, &resource)
-            };
-            let creator = unknown_creations
-                .iter()
-                .position(is_creator)
-                .map(|position| unknown_creations.remove(position));
-            let retry =
-                creator.and_then(|creator| find_successful_retry(experiment, creator, &discarded));
-            // Apply the adoption rule of the module comment.
-            if call.is(Operation::DescribeKey)
-                && retry.is_none()
-                && key_of(call).is_some_and(|key| read_keys.contains(&key))
-            {
-                let request = creator.map(|creator| &experiment.calls[creator]);
-                let has_adopted_another_key = request.is_some_and(|request| {
-                    adopted_requests
-                        .iter()
-                        .any(|other| is_same_request(request, other))
-                });
-                if !has_adopted_another_key {
-                    adopted_requests.extend(request);
-                    continue;
-                }
+            let creator = application.take_creator(call, &resource);
+            let retry = creator.and_then(|creator| {
+                find_successful_retry(experiment, creator, &application.discarded_keys)
+            });
+            if retry.is_none() && application.try_adopt(call, creator) {
+                continue;
             }
-            let region = &call.region;
-            let message = match (creator, &retry) {
-                (Some(creator), Some((retry, other))) => format!(
-                    "{label} in {region} was created by call #{creator}, whose client never learned \
-                     the outcome; the retry #{retry} created {other}, so two exist and the \
-                     client knows of only one"
-                ),
-                (Some(creator), None) => format!(
-                    "{label} in {region} was created by call #{creator}, whose client never learned \
-                     the outcome, and no client has used or deleted it"
-                ),
-                (None, _) => {
-                    format!("{label} exists in {region}, but was never returned to a client")
-                }
-            };
+            let message = orphan_message(&label, &call.region, creator, retry.as_ref());
             let evidence = creator.into_iter().chain(retry.map(|(retry, _)| retry));
             builder.report_violation(message, evidence.chain([number]).collect());
             builder.set_offender(creator.or(Some(number)));
@@ -141,6 +86,108 @@ pub fn check(experiment: &Experiment) -> CheckResult {
         count(builder.checked, "create call", "create calls")
     ));
     builder.finish()
+}
+
+/// The keys and grants that the application under test knows, and those that it may have created without knowing.
+struct Application<'e> {
+    calls: &'e [Call],
+    /// The keys that it created or used.
+    known_keys: BTreeSet<String>,
+    /// The keys that it read, or named in a rejected call.
+    read_keys: BTreeSet<String>,
+    /// The keys whose deletion it may have scheduled.
+    discarded_keys: BTreeSet<String>,
+    known_grants: BTreeSet<&'e str>,
+    /// The numbers of the create calls with an unknown outcome that no candidate has been matched to yet.
+    unknown_creations: Vec<usize>,
+    /// The create requests for which it has adopted a key.
+    adopted_requests: Vec<&'e Call>,
+}
+
+impl<'e> Application<'e> {
+    /// Classifies the calls of all clients except the inspector.
+    fn of(experiment: &'e Experiment, inspector: Option<usize>) -> Self {
+        let calls = || {
+            let all = experiment.calls.iter().enumerate();
+            all.filter(move |(_, call)| Some(call.client) != inspector)
+        };
+        let keys_of = |matches: fn(&Call) -> bool| -> BTreeSet<String> {
+            let matching = calls().filter(|(_, call)| matches(call));
+            matching.filter_map(|(_, call)| key_of(call)).collect()
+        };
+        let unknown_creations = calls().filter(|(_, call)| {
+            matches!(call.outcome, Outcome::Unknown(_))
+                && matches!(
+                    call.kms_operation(),
+                    Some(Operation::CreateKey | Operation::CreateGrant)
+                )
+        });
+        Self {
+            calls: &experiment.calls,
+            known_keys: keys_of(|call| !is_read_or_rejected(call)),
+            read_keys: keys_of(is_read_or_rejected),
+            discarded_keys: keys_of(|call| {
+                call.is(Operation::ScheduleKeyDeletion)
+                    && matches!(call.outcome, Outcome::Done(_) | Outcome::Unknown(_))
+            }),
+            known_grants: calls().filter_map(|(_, call)| grant_of(call)).collect(),
+            unknown_creations: unknown_creations.map(|(number, _)| number).collect(),
+            adopted_requests: Vec::new(),
+        }
+    }
+
+    /// Matches the `resource` that `inspection` returned to a call with an unknown outcome, and returns the call's
+    /// number. Each such call explains at most one orphan.
+    fn take_creator(&mut self, inspection: &Call, resource: &Value) -> Option<usize> {
+        let is_creator =
+            |number: &usize| may_have_created(&self.calls[*number], inspection, resource);
+        let position = self.unknown_creations.iter().position(is_creator)?;
+        Some(self.unknown_creations.remove(position))
+    }
+
+    /// Applies the adoption rule of the module comment to the candidate that `inspection` returned, and returns whether
+    /// the application has adopted it.
+    fn try_adopt(&mut self, inspection: &Call, creator: Option<usize>) -> bool {
+        let was_read = inspection.is(Operation::DescribeKey)
+            && key_of(inspection).is_some_and(|key| self.read_keys.contains(&key));
+        if !was_read {
+            return false;
+        }
+        let calls = self.calls;
+        let request = creator.map(|creator| &calls[creator]);
+        let has_adopted_another_key = request.is_some_and(|request| {
+            let mut adopted = self.adopted_requests.iter();
+            adopted.any(|other| is_same_request(request, other))
+        });
+        if has_adopted_another_key {
+            return false;
+        }
+        self.adopted_requests.extend(request);
+        true
+    }
+}
+
+/// Describes an orphan, with the call that created it and that call's successful retry, if they are known.
+fn orphan_message(
+    label: &str,
+    region: &str,
+    creator: Option<usize>,
+    retry: Option<&(usize, String)>,
+) -> String {
+    match (creator, retry) {
+        (Some(creator), Some((retry, other))) => format!(
+            "{label} in {region} was created by call #{creator}, whose client never learned \
+             the outcome; the retry #{retry} created {other}, so two exist and the \
+             client knows of only one"
+        ),
+        (Some(creator), None) => format!(
+            "{label} in {region} was created by call #{creator}, whose client never learned \
+             the outcome, and no client has used or deleted it"
+        ),
+        (None, _) => {
+            format!("{label} exists in {region}, but was never returned to a client")
+        }
+    }
 }
 
 /// Returns the keys or grants in the response to the inspector's `call` that the application does not know. Each comes

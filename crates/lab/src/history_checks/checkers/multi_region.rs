@@ -120,6 +120,9 @@ pub(crate) fn check_moves_complete(experiment: &Experiment) -> CheckResult {
     builder.finish()
 }
 
+/// The call number and the shared properties of the first final read of one key, for each operation.
+type FirstReads = BTreeMap<Option<Operation>, (usize, Value)>;
+
 /// Checks `families-agree`: in the final reads, a key's primary and replicas report the same shared properties, and
 /// these reflect the acknowledged writes.
 pub(crate) fn check_families_agree(experiment: &Experiment) -> CheckResult {
@@ -151,7 +154,7 @@ pub(crate) fn check_families_agree(experiment: &Experiment) -> CheckResult {
             })
         };
         // Compare each read with the first read of the same operation, in any Region.
-        let mut first_reads = BTreeMap::new();
+        let mut first_reads = FirstReads::new();
         for (number, call, response) in reads()
             .filter(|(_, call, _)| !call.is(Operation::GetKeyRotationStatus) || is_enabled(call))
         {
@@ -167,45 +170,11 @@ pub(crate) fn check_families_agree(experiment: &Experiment) -> CheckResult {
                 builder.report_violation(message, vec![*other, number]);
             }
         }
-        // If one acknowledged change of the rotation settings certainly came last, the rotation status must reflect it.
-        let last_change = setting_changes.get(&key).and_then(|calls| {
-            let (last, earlier) = calls.split_last()?;
-            let (_, last_call) = last;
-            let is_last = earlier
-                .iter()
-                .all(|(_, other)| end_us(other) < last_call.start_us)
-                && last_call.outcome.is_definite();
-            is_last.then_some(last)
-        });
-        if let (Some((write, call)), Some((read, status))) = (
-            last_change,
-            first_reads.get(&Some(Operation::GetKeyRotationStatus)),
-        ) {
-            let days = call.input["RotationPeriodInDays"].as_u64();
-            let is_on = call.is(Operation::EnableKeyRotation);
-            if status["enabled"] != is_on || days.is_some_and(|days| status["days"] != days) {
-                builder.report_violation(format_args!("key {key} has the rotation status {status}, which is not that of call #{write}"), vec![*write, *read]);
-            }
+        if let Some(changes) = setting_changes.get(&key) {
+            check_rotation_status(&mut builder, &key, changes, &first_reads);
         }
-        // If an on-demand rotation was acknowledged and some member is enabled, the list must contain such a rotation.
-        // `first_reads` has a rotation status only if a member is enabled. Index 1 of a rotation is its type (see
-        // `shared_properties`).
-        let rotated = rotations
-            .get(&key)
-            .and_then(|calls| calls.iter().find(|(_, call)| call.outcome.is_definite()));
-        if let (Some((write, _)), Some((read, list))) =
-            (rotated, first_reads.get(&Some(Operation::ListKeyRotations)))
-            && first_reads.contains_key(&Some(Operation::GetKeyRotationStatus))
-            && !array_field(list, "rotations")
-                .iter()
-                .any(|rotation| rotation[1] == "ON_DEMAND")
-        {
-            builder.report_violation(
-                format_args!(
-                    "key {key} does not list the rotation that call #{write} acknowledged"
-                ),
-                vec![*write, *read],
-            );
+        if let Some(rotations) = rotations.get(&key) {
+            check_rotation_listed(&mut builder, &key, rotations, &first_reads);
         }
     }
     builder.add_remark(count(
@@ -214,6 +183,60 @@ pub(crate) fn check_families_agree(experiment: &Experiment) -> CheckResult {
         "final reads of multi-Region keys",
     ));
     builder.finish()
+}
+
+/// Checks that a key's rotation status reflects the last of the `changes` to its rotation settings, if that change was
+/// acknowledged and certainly came last.
+fn check_rotation_status(
+    builder: &mut ResultBuilder,
+    key: &str,
+    changes: &[(usize, &Call)],
+    first_reads: &FirstReads,
+) {
+    let Some(((write, call), earlier)) = changes.split_last() else {
+        return;
+    };
+    let is_last = earlier
+        .iter()
+        .all(|(_, other)| end_us(other) < call.start_us)
+        && call.outcome.is_definite();
+    if is_last && let Some((read, status)) = first_reads.get(&Some(Operation::GetKeyRotationStatus))
+    {
+        let days = call.input["RotationPeriodInDays"].as_u64();
+        let is_on = call.is(Operation::EnableKeyRotation);
+        if status["enabled"] != is_on || days.is_some_and(|days| status["days"] != days) {
+            let message = format_args!(
+                "key {key} has the rotation status {status}, which is not that of call #{write}"
+            );
+            builder.report_violation(message, vec![*write, *read]);
+        }
+    }
+}
+
+/// Checks that a key lists an on-demand rotation, if one of `rotations` was acknowledged and some member is enabled.
+fn check_rotation_listed(
+    builder: &mut ResultBuilder,
+    key: &str,
+    rotations: &[(usize, &Call)],
+    first_reads: &FirstReads,
+) {
+    let rotated = rotations
+        .iter()
+        .find(|(_, call)| call.outcome.is_definite());
+    // `first_reads` has a rotation status only if a member is enabled. Index 1 of a rotation is its type (see
+    // `shared_properties`).
+    if let (Some((write, _)), Some((read, list))) =
+        (rotated, first_reads.get(&Some(Operation::ListKeyRotations)))
+        && first_reads.contains_key(&Some(Operation::GetKeyRotationStatus))
+        && !array_field(list, "rotations")
+            .iter()
+            .any(|rotation| rotation[1] == "ON_DEMAND")
+    {
+        builder.report_violation(
+            format_args!("key {key} does not list the rotation that call #{write} acknowledged"),
+            vec![*write, *read],
+        );
+    }
 }
 
 /// Returns the part of a response that must be the same in every Region.

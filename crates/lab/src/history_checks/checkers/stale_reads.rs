@@ -47,72 +47,7 @@ fn find_stale(
 ) -> BTreeMap<usize, u64> {
     let calls = &experiment.calls;
     let (mut reads, mut stale_ages) = (BTreeSet::new(), BTreeMap::new());
-    for (object, history) in &ObjectModel::of(experiment).objects {
-        let spec = &history.spec;
-        let entry = |op: &ObjectOp| real_time_entry(op, &calls[op.call]);
-        let is_weak_read = |op: &ObjectOp| op.is_weak && op.effect.is_read_only();
-        let weak_reads: Vec<SearchEntry> = history
-            .ops
-            .iter()
-            .filter(|op| is_weak_read(op))
-            .map(entry)
-            .collect();
-        if weak_reads.is_empty() {
-            continue;
-        }
-        builder.checked(weak_reads.len());
-        reads.extend(weak_reads.iter().map(|read| read.call));
-        // If the whole history is linearizable, no read is stale, and the search per read is unnecessary.
-        let all: Vec<SearchEntry> = history.ops.iter().map(entry).collect();
-        if builder.search(spec, &all, object) == SearchResult::OrderFound {
-            continue;
-        }
-        let strong = history.ops.iter().filter(|op| !op.is_weak);
-        let strong: Vec<SearchEntry> = strong.map(entry).collect();
-        if builder.search(spec, &strong, object) != SearchResult::OrderFound {
-            builder.unknown(format!(
-                "{object}: the writes and linearizable reads have no valid order, so staleness \
-                 cannot be measured"
-            ));
-            continue;
-        }
-        // Check each weak read on its own against the writes and linearizable reads.
-        let mut stale_count = 0;
-        for read in weak_reads {
-            let search = |entries: &[SearchEntry]| builder.search(spec, entries, object);
-            match measure_staleness(search, &strong, &read) {
-                Staleness::Fresh | Staleness::Unknown => {}
-                staleness => {
-                    let age_us: &mut u64 = stale_ages.entry(read.call).or_default();
-                    stale_count += 1;
-                    let operation = &calls[read.call].operation;
-                    let message = match staleness {
-                        Staleness::Stale(us) => {
-                            *age_us = us.max(*age_us);
-                            format!(
-                                "returned a value that was overwritten {us} \u{b5}s before the \
-                                 read started"
-                            )
-                        }
-                        _ => "returned a value that never existed".to_owned(),
-                    };
-                    let number = read.call;
-                    let evidence = if stale_count <= shrunk_max {
-                        let mut entries = strong.clone();
-                        entries.push(read);
-                        call_numbers(&minimal_counterexample(spec, &entries).entries)
-                    } else {
-                        vec![number]
-                    };
-                    builder.report_violation(
-                        format_args!("{object}: #{number} {operation} {message}"),
-                        evidence,
-                    );
-                    builder.set_offender(Some(number));
-                }
-            }
-        }
-    }
+    find_stale_values(builder, experiment, shrunk_max, &mut reads, &mut stale_ages);
     // A weak read is also stale if it was authorized by an outdated policy or grant.
     let only_weak_reads = true;
     let (stale_authorizations, _) = find_stale_authorizations(builder, experiment, only_weak_reads);
@@ -144,6 +79,75 @@ fn find_stale(
         ));
     }
     stale_ages
+}
+
+/// Reports the weak reads that returned an outdated value. Adds the call numbers of all weak reads to `reads`, and the
+/// ages of the stale ones to `stale_ages`.
+fn find_stale_values(
+    builder: &mut ResultBuilder,
+    experiment: &Experiment,
+    shrunk_max: usize,
+    reads: &mut BTreeSet<usize>,
+    stale_ages: &mut BTreeMap<usize, u64>,
+) {
+    let calls = &experiment.calls;
+    for (object, history) in &ObjectModel::of(experiment).objects {
+        let spec = &history.spec;
+        let entry = |op: &ObjectOp| real_time_entry(op, &calls[op.call]);
+        let is_weak_read = |op: &ObjectOp| op.is_weak && op.effect.is_read_only();
+        let weak_reads = history.ops.iter().filter(|op| is_weak_read(op));
+        let weak_reads: Vec<SearchEntry> = weak_reads.map(entry).collect();
+        if weak_reads.is_empty() {
+            continue;
+        }
+        builder.checked(weak_reads.len());
+        reads.extend(weak_reads.iter().map(|read| read.call));
+        // If the whole history is linearizable, no read is stale, and the search per read is unnecessary.
+        let all: Vec<SearchEntry> = history.ops.iter().map(entry).collect();
+        if builder.search(spec, &all, object) == SearchResult::OrderFound {
+            continue;
+        }
+        let strong = history.ops.iter().filter(|op| !op.is_weak);
+        let strong: Vec<SearchEntry> = strong.map(entry).collect();
+        if builder.search(spec, &strong, object) != SearchResult::OrderFound {
+            builder.unknown(format!(
+                "{object}: the writes and linearizable reads have no valid order, so staleness \
+                 cannot be measured"
+            ));
+            continue;
+        }
+        // Check each weak read on its own against the writes and linearizable reads.
+        let mut stale_count = 0;
+        for read in weak_reads {
+            let search = |entries: &[SearchEntry]| builder.search(spec, entries, object);
+            let (age_us, message) = match measure_staleness(search, &strong, &read) {
+                Staleness::Fresh | Staleness::Unknown => continue,
+                Staleness::Stale(us) => (
+                    us,
+                    format!(
+                        "returned a value that was overwritten {us} \u{b5}s before the read started"
+                    ),
+                ),
+                Staleness::NeverExisted => (0, "returned a value that never existed".to_owned()),
+            };
+            let (number, operation) = (read.call, &calls[read.call].operation);
+            let max_age_us: &mut u64 = stale_ages.entry(number).or_default();
+            *max_age_us = age_us.max(*max_age_us);
+            stale_count += 1;
+            let evidence = if stale_count <= shrunk_max {
+                let mut entries = strong.clone();
+                entries.push(read);
+                call_numbers(&minimal_counterexample(spec, &entries).entries)
+            } else {
+                vec![number]
+            };
+            builder.report_violation(
+                format_args!("{object}: #{number} {operation} {message}"),
+                evidence,
+            );
+            builder.set_offender(Some(number));
+        }
+    }
 }
 
 /// The staleness of one read.

@@ -103,7 +103,34 @@ impl HistoryIndex {
             Outcome::Done(response) => response,
             _ => &no_response,
         };
-        // Index the alias that the request names, and the aliases and keys that a listing returned.
+        self.record_names(call, response);
+        // Index the key that the call is about, with its origin and its tags.
+        let Some(key) = key_of(call) else { return };
+        let regional_key = (region.clone(), key.clone());
+        self.keys
+            .entry(region.clone())
+            .or_default()
+            .insert(key.clone());
+        if let Some(key_metadata) = metadata(response) {
+            if string_field(key_metadata, "Origin") == Some("EXTERNAL")
+                || string_field(key_metadata, "KeyState") == Some("PendingImport")
+            {
+                self.imported_keys.insert(key.clone());
+            }
+            if string_field(key_metadata, "CustomKeyStoreId").is_some() {
+                self.in_custom_key_store.insert(key.clone());
+            }
+        }
+        self.tags
+            .entry(regional_key)
+            .or_default()
+            .extend(tag_keys(input, response));
+        self.record_operation(call, response, key);
+    }
+
+    /// Indexes the alias that a request names, and the aliases and keys that a listing returned.
+    fn record_names(&mut self, call: &Call, response: &Value) {
+        let (region, input) = (&call.region, &call.input);
         if let Some(alias) =
             name_in(input, "AliasName", call).or_else(|| call_fields::alias_used(call))
         {
@@ -122,42 +149,11 @@ impl HistoryIndex {
                 self.keys.entry(region.clone()).or_default().insert(id);
             }
         }
-        // Index the key that the call is about, with its origin and its tags.
-        let Some(key) = key_of(call) else { return };
-        let regional_key = (region.clone(), key.clone());
-        self.keys
-            .entry(region.clone())
-            .or_default()
-            .insert(key.clone());
-        if let Some(key_metadata) = metadata(response) {
-            if string_field(key_metadata, "Origin") == Some("EXTERNAL")
-                || string_field(key_metadata, "KeyState") == Some("PendingImport")
-            {
-                self.imported_keys.insert(key.clone());
-            }
-            if string_field(key_metadata, "CustomKeyStoreId").is_some() {
-                self.in_custom_key_store.insert(key.clone());
-            }
-        }
-        let tags = array_field(input, "Tags")
-            .iter()
-            .chain(array_field(response, "Tags"));
-        let tags = tags.filter_map(|tag| string_field(tag, "TagKey"));
-        let tags = tags.chain(
-            array_field(input, "TagKeys")
-                .iter()
-                .filter_map(Value::as_str),
-        );
-        // This tag only selects the ID of a new key, and is not stored.
-        let tags: Vec<String> = tags
-            .filter(|tag| *tag != "_custom_id_")
-            .map(str::to_owned)
-            .collect();
-        self.tags
-            .entry(regional_key.clone())
-            .or_default()
-            .extend(tags);
-        // Index the facts that only a particular operation reveals.
+    }
+
+    /// Indexes the facts about `key` that only a particular operation reveals.
+    fn record_operation(&mut self, call: &Call, response: &Value, key: String) {
+        let (regional_key, input) = ((call.region.clone(), key.clone()), &call.input);
         match call.kms_operation() {
             Some(Operation::CreateKey) => {
                 self.creation_inputs.insert(regional_key, input.clone());
@@ -323,6 +319,23 @@ impl HistoryIndex {
     pub(super) fn keys(&self, scope: Scope<'_>) -> impl Iterator<Item = &String> {
         owned_by(self.keys.get(scope.region), scope)
     }
+}
+
+/// Returns the tag keys that a request or its response mentions.
+fn tag_keys(input: &Value, response: &Value) -> Vec<String> {
+    let tags = array_field(input, "Tags")
+        .iter()
+        .chain(array_field(response, "Tags"));
+    let tags = tags.filter_map(|tag| string_field(tag, "TagKey"));
+    let tags = tags.chain(
+        array_field(input, "TagKeys")
+            .iter()
+            .filter_map(Value::as_str),
+    );
+    // This tag only selects the ID of a new key, and is not stored.
+    tags.filter(|tag| *tag != "_custom_id_")
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Returns the names that belong to the scope's account.
