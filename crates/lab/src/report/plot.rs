@@ -208,51 +208,58 @@ fn plot_shapes(sweep: &Sweep, metric: &Metric) -> String {
         caption(x(nth), BOTTOM + 17.0, &truncate(value, 14));
     }
     caption(f64::midpoint(LEFT, RIGHT), BOTTOM + 36.0, &axis.name);
-    // Draw each line through the medians of its cells.
     for line in 0..lines {
         // Lines are shifted a little, so that equal values do not hide each other.
         let shift =
             (line as f64 - (lines - 1) as f64 / 2.0) * (column_width / 2.0 / lines as f64).min(6.0);
-        // The first axis changes slowest, so every `lines`-th cell belongs to the same line.
-        let cells: Vec<&Cell> = sweep.cells.iter().skip(line).step_by(lines).collect();
-        let (mut points, mut marks, mut is_joined) = (String::new(), String::new(), false);
-        for (nth, cell) in cells.into_iter().enumerate() {
-            if cell.tally.runs() > 0 && cell.tally.status() != Status::Passed {
-                // Draw a cross above the plot.
-                let _ = write!(
-                    marks,
-                    "<path d=\"M{:.1} {}l7 7m0 -7l-7 7\" stroke-width=\"1.8\"/>",
-                    x(nth) + shift - 3.5,
-                    TOP - 11.0
-                );
-            }
-            let Some(spread) = cell.spread(metric) else {
-                // A cell without a value leaves a gap in the line.
-                is_joined = false;
-                continue;
-            };
-            let (x, median) = (x(nth) + shift, y(spread.median));
-            let _ = write!(
-                points,
-                "{}{x:.1} {median:.1}",
-                if is_joined { 'L' } else { 'M' }
-            );
-            is_joined = true;
-            // Draw a bar from the lowest to the highest value, and a dot at the median.
-            let _ = write!(
-                marks,
-                "<path d=\"M{x:.1} {:.1}V{:.1}\" stroke-opacity=\".5\" stroke-width=\"2\"/><circle cx=\"{x:.1}\" cy=\"{median:.1}\" r=\"2.8\"><title>{}</title></circle>",
-                y(spread.min),
-                y(spread.max),
-                format_rounded(spread.median)
-            );
-        }
-        let _ = write!(
-            svg,
-            "<g {}>{}{marks}</g>",
-            stroke(line),
-            path(line, &points)
-        );
+        svg += &line_shapes(sweep, metric, line, |nth| x(nth) + shift, y);
     }
     svg
+}
+
+/// Returns the SVG elements of one line, which passes through the medians of its cells. `x` maps the index of an axis
+/// value to a coordinate, and `y` maps a metric's value.
+fn line_shapes(
+    sweep: &Sweep,
+    metric: &Metric,
+    line: usize,
+    x: impl Fn(usize) -> f64,
+    y: impl Fn(f64) -> f64,
+) -> String {
+    let lines = line_count(sweep);
+    // The first axis changes slowest, so every `lines`-th cell belongs to the same line.
+    let cells: Vec<&Cell> = sweep.cells.iter().skip(line).step_by(lines).collect();
+    let (mut points, mut marks, mut is_joined) = (String::new(), String::new(), false);
+    for (nth, cell) in cells.into_iter().enumerate() {
+        if cell.tally.runs() > 0 && cell.tally.status() != Status::Passed {
+            // Draw a cross above the plot.
+            let _ = write!(
+                marks,
+                "<path d=\"M{:.1} {}l7 7m0 -7l-7 7\" stroke-width=\"1.8\"/>",
+                x(nth) - 3.5,
+                TOP - 11.0
+            );
+        }
+        let Some(spread) = cell.spread(metric) else {
+            // A cell without a value leaves a gap in the line.
+            is_joined = false;
+            continue;
+        };
+        let (x, median) = (x(nth), y(spread.median));
+        let _ = write!(
+            points,
+            "{}{x:.1} {median:.1}",
+            if is_joined { 'L' } else { 'M' }
+        );
+        is_joined = true;
+        // Draw a bar from the lowest to the highest value, and a dot at the median.
+        let _ = write!(
+            marks,
+            "<path d=\"M{x:.1} {:.1}V{:.1}\" stroke-opacity=\".5\" stroke-width=\"2\"/><circle cx=\"{x:.1}\" cy=\"{median:.1}\" r=\"2.8\"><title>{}</title></circle>",
+            y(spread.min),
+            y(spread.max),
+            format_rounded(spread.median)
+        );
+    }
+    format!("<g {}>{}{marks}</g>", stroke(line), path(line, &points))
 }

@@ -316,45 +316,47 @@ pub(super) fn operations(experiment: &Experiment) -> String {
         );
     }
     html += "<th scope=\"col\">p50</th><th scope=\"col\">p99</th><th scope=\"col\">max</th></tr></thead>\n<tbody>\n";
-    let write_row = |html: &mut String, name: &str, mut stats: OperationStats| {
-        stats.latencies_us.sort_unstable();
-        let latencies_us = &stats.latencies_us;
-        let _ = write!(
-            html,
-            "<tr><th scope=\"row\">{}</th><td>{}</td>",
-            Html(name),
-            format_number(stats.outcome_counts.iter().sum())
-        );
-        for count in stats.outcome_counts {
-            let _ = match count {
-                0 => write!(html, "<td class=\"zero\">0</td>"),
-                count => write!(html, "<td>{}</td>", format_number(count)),
-            };
-        }
-        for value in [
-            percentile(latencies_us, 50),
-            percentile(latencies_us, 99),
-            percentile(latencies_us, 100),
-        ] {
-            let _ = write!(
-                html,
-                "<td>{}</td>",
-                value.map_or("–".to_owned(), format_duration)
-            );
-        }
-        html.push_str("</tr>\n");
-    };
     let has_several_rows = rows.len() > 1;
     for (name, stats) in rows {
-        write_row(&mut html, name, stats);
+        operation_row(&mut html, name, stats);
     }
     html += "</tbody>";
     if has_several_rows {
         html += "<tfoot>";
-        write_row(&mut html, "All", total);
+        operation_row(&mut html, "All", total);
         html += "</tfoot>";
     }
     html + "</table></div>\n<p class=\"note\">Latencies cover successful calls only.</p>"
+}
+
+/// Appends a row of the table of operations.
+fn operation_row(html: &mut String, name: &str, mut stats: OperationStats) {
+    stats.latencies_us.sort_unstable();
+    let latencies_us = &stats.latencies_us;
+    let _ = write!(
+        html,
+        "<tr><th scope=\"row\">{}</th><td>{}</td>",
+        Html(name),
+        format_number(stats.outcome_counts.iter().sum())
+    );
+    for count in stats.outcome_counts {
+        let _ = match count {
+            0 => write!(html, "<td class=\"zero\">0</td>"),
+            count => write!(html, "<td>{}</td>", format_number(count)),
+        };
+    }
+    for value in [
+        percentile(latencies_us, 50),
+        percentile(latencies_us, 99),
+        percentile(latencies_us, 100),
+    ] {
+        let _ = write!(
+            html,
+            "<td>{}</td>",
+            value.map_or("–".to_owned(), format_duration)
+        );
+    }
+    html.push_str("</tr>\n");
 }
 
 /// Returns the run's measurements, and a table of each fault's impact on each Region.

@@ -10,7 +10,9 @@ use serde::Serialize;
 
 use super::text::{format_outcome, format_value, truncate_at_line};
 use crate::animation::Animation;
-use crate::experiment::{Call, Experiment, Outcome};
+use crate::experiment::{
+    Call, Experiment, FaultWindow, LeaderObservation, MemberObservation, Outcome,
+};
 
 /// The maximum total size of all request and response texts. It keeps a report of 10,000 calls under 3 MB. The texts of
 /// calls that belong to a violation may exceed this budget.
@@ -78,6 +80,37 @@ struct CallColumns {
     response: Vec<usize>,
 }
 
+impl CallColumns {
+    /// Appends a call with the texts of its request and response.
+    fn push(
+        &mut self,
+        call: &Call,
+        previous_start_us: u64,
+        [request, response]: [String; 2],
+        strings: &mut StringTable,
+    ) {
+        self.start
+            .push(call.start_us.wrapping_sub(previous_start_us) as i64);
+        self.duration_us.push(duration_us(call));
+        self.client.push(call.client);
+        self.region.push(strings.intern(call.region.clone()));
+        self.node.push(call.node.unwrap_or(0));
+        self.operation.push(strings.intern(call.operation.clone()));
+        let mut intern_optional =
+            |text: Option<&str>| text.map_or(NONE, |text| strings.intern(text.to_owned()) as i64);
+        self.caller.push(intern_optional(call.caller.as_deref()));
+        self.reads.push(intern_optional(call.reads.as_deref()));
+        self.outcome.push(match call.outcome {
+            Outcome::Done(_) => 0,
+            Outcome::Refused { .. } => 1,
+            Outcome::NotDone(_) => 2,
+            Outcome::Unknown(_) => 3,
+        });
+        self.request.push(strings.intern(request));
+        self.response.push(strings.intern(response));
+    }
+}
+
 #[derive(Serialize)]
 struct Fault<'a> {
     kind: &'a str,
@@ -89,13 +122,40 @@ struct Fault<'a> {
     effects: Option<u64>,
 }
 
+impl<'a> Fault<'a> {
+    fn of(fault: &'a FaultWindow) -> Self {
+        Self {
+            kind: &fault.kind,
+            what: &fault.description,
+            region: fault.region.as_deref(),
+            nodes: &fault.nodes,
+            from: fault.from_us,
+            until: fault.until_us,
+            effects: fault.effects,
+        }
+    }
+}
+
 /// A node's view of its leader: the time, Region, node, term and leader.
 #[derive(Serialize)]
 struct Leader<'a>(u64, &'a str, NodeId, u64, Option<NodeId>);
 
+impl<'a> Leader<'a> {
+    fn of(view: &'a LeaderObservation) -> Self {
+        Self(view.at_us, &view.region, view.node, view.term, view.leader)
+    }
+}
+
 /// The state of a multi-Region key in one Region: the time, key ID, Region, key state, and whether it is the primary.
 #[derive(Serialize)]
 struct Member<'a>(u64, &'a str, &'a str, Option<&'a str>, bool);
+
+impl<'a> Member<'a> {
+    fn of(view: &'a MemberObservation) -> Self {
+        let state = view.state.as_deref();
+        Self(view.at_us, &view.key, &view.region, state, view.primary)
+    }
+}
 
 /// Stores each distinct string once.
 #[derive(Default)]
@@ -161,32 +221,13 @@ pub(super) fn timeline_data(experiment: &Experiment) -> TimelineData<'_> {
         } else {
             chars_max
         };
-        let [request, response] = details.map(|text| {
+        let texts = details.map(|text| {
             let truncated = truncate_at_line(&text, chars_max);
             any_truncated |= truncated.len() < text.len();
             truncated
         });
-        calls
-            .start
-            .push(call.start_us.wrapping_sub(previous_start_us) as i64);
+        calls.push(call, previous_start_us, texts, &mut strings);
         previous_start_us = call.start_us;
-        calls.duration_us.push(duration_us(call));
-        calls.client.push(call.client);
-        calls.region.push(strings.intern(call.region.clone()));
-        calls.node.push(call.node.unwrap_or(0));
-        calls.operation.push(strings.intern(call.operation.clone()));
-        let mut intern_optional =
-            |text: Option<&str>| text.map_or(NONE, |text| strings.intern(text.to_owned()) as i64);
-        calls.caller.push(intern_optional(call.caller.as_deref()));
-        calls.reads.push(intern_optional(call.reads.as_deref()));
-        calls.outcome.push(match call.outcome {
-            Outcome::Done(_) => 0,
-            Outcome::Refused { .. } => 1,
-            Outcome::NotDone(_) => 2,
-            Outcome::Unknown(_) => 3,
-        });
-        calls.request.push(strings.intern(request));
-        calls.response.push(strings.intern(response));
     }
     let faults_until_us = experiment.faults_until_us;
     TimelineData {
@@ -202,41 +243,10 @@ pub(super) fn timeline_data(experiment: &Experiment) -> TimelineData<'_> {
         calls,
         violation_calls: violation_calls.into_iter().collect(),
         has_truncated_text: any_truncated,
-        faults: (experiment.faults.iter())
-            .map(|fault| Fault {
-                kind: &fault.kind,
-                what: &fault.description,
-                region: fault.region.as_deref(),
-                nodes: &fault.nodes,
-                from: fault.from_us,
-                until: fault.until_us,
-                effects: fault.effects,
-            })
-            .collect(),
+        faults: experiment.faults.iter().map(Fault::of).collect(),
         motion: &experiment.animation,
-        leaders: (experiment.leaders.iter())
-            .map(|observation| {
-                Leader(
-                    observation.at_us,
-                    &observation.region,
-                    observation.node,
-                    observation.term,
-                    observation.leader,
-                )
-            })
-            .collect(),
-        members: (experiment.members.iter())
-            .map(|observation| {
-                let state = observation.state.as_deref();
-                Member(
-                    observation.at_us,
-                    &observation.key,
-                    &observation.region,
-                    state,
-                    observation.primary,
-                )
-            })
-            .collect(),
+        leaders: experiment.leaders.iter().map(Leader::of).collect(),
+        members: experiment.members.iter().map(Member::of).collect(),
     }
 }
 

@@ -289,28 +289,8 @@ fn call_row(
          <span class=\"end {class}\">{outcome_label}</span>{mark}</p>",
         operation = Html(&call.operation),
     );
-    // Write the request and the response, each as a preview that can be expanded.
-    for (label, text) in [
-        ("input", format_value(&call.input)),
-        ("result", format_outcome(&call.outcome)),
-    ] {
-        if !text.is_empty() {
-            let preview = truncate_at_line(&text, PREVIEW_CHARS_MAX);
-            let _ = write!(
-                html,
-                "<p class=\"value\"><i>{label}</i>{}</p>",
-                Html(&preview)
-            );
-            if preview.len() < text.len() {
-                let expanded = truncate(&text, EXPANDED_CHARS_MAX);
-                let expanded = Html(&expanded);
-                let _ = write!(
-                    html,
-                    "<details><summary>Show all</summary><p>{expanded}</p></details>"
-                );
-            }
-        }
-    }
+    value_preview(html, "input", &format_value(&call.input));
+    value_preview(html, "result", &format_outcome(&call.outcome));
     // Write when, where and by whom the call was made.
     let took = match call.end_us {
         Some(end) => format!(
@@ -329,7 +309,33 @@ fn call_row(
         caller = Html(&caller),
         number = format_number(index as u64),
     );
-    // Draw the bar.
+    call_bar(html, scale, background, call, class);
+    html.push_str("</li>\n");
+}
+
+/// Appends a request or response as a preview that can be expanded. Appends nothing for an empty text.
+fn value_preview(html: &mut String, label: &str, text: &str) {
+    if text.is_empty() {
+        return;
+    }
+    let preview = truncate_at_line(text, PREVIEW_CHARS_MAX);
+    let _ = write!(
+        html,
+        "<p class=\"value\"><i>{label}</i>{}</p>",
+        Html(&preview)
+    );
+    if preview.len() < text.len() {
+        let expanded = truncate(text, EXPANDED_CHARS_MAX);
+        let expanded = Html(&expanded);
+        let _ = write!(
+            html,
+            "<details><summary>Show all</summary><p>{expanded}</p></details>"
+        );
+    }
+}
+
+/// Appends the SVG bar that shows a call's period. `class` selects the style of its outcome.
+fn call_bar(html: &mut String, scale: &TimeScale, background: &str, call: &Call, class: &str) {
     let left = scale.position(call.start_us);
     let end_position = call
         .end_us
@@ -353,7 +359,7 @@ fn call_row(
     if may_apply_later {
         html.push_str("<text x=\"100%\" y=\"21\" dx=\"-13\">?</text>");
     }
-    html.push_str("</svg></li>\n");
+    html.push_str("</svg>");
 }
 
 #[cfg(test)]
