@@ -160,7 +160,26 @@ pub async fn run(args: &RunOptions) -> Result<ExitCode, Failure> {
             Some(status) => Ok(ExitCode::from(status.exit_code())),
         };
     };
-    // With `--seeds`, run each seed in turn and summarize their statuses.
+    run_seeds(
+        args,
+        count,
+        &scenario,
+        power_loss.as_deref(),
+        packets.as_ref(),
+        &mut signals,
+    )
+    .await
+}
+
+/// Runs a scenario with `count` seeds in turn, and summarizes their statuses. Returns the exit code of the worst.
+async fn run_seeds(
+    args: &RunOptions,
+    count: NonZeroU64,
+    scenario: &Scenario,
+    power_loss: Option<&Path>,
+    packets: Option<&Rc<PacketFilter>>,
+    signals: &mut Signals,
+) -> Result<ExitCode, Failure> {
     let mut tally = SeedTally::default();
     for nth in 0..count.get() {
         let seed = args.seed.wrapping_add(nth);
@@ -170,14 +189,7 @@ pub async fn run(args: &RunOptions) -> Result<ExitCode, Failure> {
             outputs: args.outputs.for_seed(seed),
             ..args.clone()
         };
-        let packets = packets.clone();
-        let result = run_seed(
-            &args,
-            &scenario,
-            power_loss.as_deref(),
-            packets,
-            &mut signals,
-        );
+        let result = run_seed(&args, scenario, power_loss, packets.cloned(), signals);
         match result.await? {
             None => {
                 output::print_stderr(&format!("interrupted after {nth} of {count} seeds"));
@@ -339,183 +351,263 @@ async fn run_experiment(
     args: &RunOptions,
     packets: Option<Rc<PacketFilter>>,
 ) -> Result<Experiment, Failure> {
-    // Start the cluster.
-    let world = World::real();
-    let topology = topology_file::generate(scenario, args.hosts, args.packets);
-    let hosts = packets.as_ref().map(|packets| packets.hosts());
-    let hosts = hosts.unwrap_or_default();
-    initial_state::create_seeded_keys(dir, &scenario.topology).await?;
-    let cluster = Cluster::start(dir, &topology, power_loss, &hosts).await?;
-    let seeded_keys = match scenario.topology.seed() {
-        Some(_) => initial_state::key_ids(&cluster.data_dir).await?,
-        None => BTreeSet::new(),
-    };
-    // Create the recorder of the history, and the context that all clients share.
-    let started_at = Instant::now();
-    let now_us = move || u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
-    let recorder = Recorder::new(now_us, &*world.entropy);
-    let regions = scenario.topology.regions();
-    let cluster_map = cluster.cluster_map(&regions);
-    let api_faults = cluster_map.api_faults.clone();
-    let host = ClientHost::new(world.clone(), cluster_map.clone());
-    let observations = Observations::default();
-    let context = WorkloadContext {
-        seed: args.seed,
-        hosts: vec![host.clone()],
-        recorder: recorder.clone(),
-        phase: Rc::new(Cell::new(Phase::Load)),
-        leader_of: {
-            let (observations, regions) = (observations.clone(), regions.clone());
-            Rc::new(move |region| observations.leader(&regions[region]))
-        },
-    };
-    // The program can inject faults of its own with `keyrum fault`. The observer detects them.
-    let program_faults = ProgramFaults::default();
-    let has_program = !args.command.is_empty();
-    let observer = {
-        let unused_client_number = 0;
-        let unrecorded_client =
-            RecordingClient::new(host, Recorder::disabled(), unused_client_number);
-        let data_dir = cluster.data_dir.clone();
-        observer::observe(
-            observations.clone(),
-            has_program.then(|| program_faults.clone()),
-            data_dir,
-            recorder.clone(),
-            unrecorded_client,
-            regions.clone(),
-        )
-    };
-    // Create the clients: the built-in workloads, the script and the program. A program replaces the workloads.
-    let workloads = scenario
-        .built_in_workloads(process_mode(power_loss))
-        .into_iter()
-        .filter(|_| !has_program);
-    let clients = (1..)
-        .zip(workloads)
-        .flat_map(|(workload_number, workload)| workload.client_tasks(workload_number, &context));
-    let (mut client_tasks, client_progress): (Vec<ClientTask>, _) =
-        clients.map(|(_, task, progress)| (task, progress)).unzip();
-    let script = ScriptRun::new(scenario, &context);
-    client_tasks.extend(
-        script
-            .as_ref()
-            .map(|(script, _)| Box::pin(script.clone().execute()) as ClientTask),
-    );
-    let program = if has_program {
-        let command = &args.command;
-        let seed = args.seed;
-        let started = Program::start(
-            command,
-            &world,
-            &cluster,
-            &recorder,
-            &scenario.topology,
-            seed,
-            &api_faults,
-        );
-        Some(started.await?)
-    } else {
-        None
-    };
+    let testbed = Testbed::start(scenario, dir, power_loss, args, packets.as_deref()).await?;
+    let context = testbed.workload_context();
+    let observer = testbed.observer(&context);
+    let (client_tasks, clients) = testbed.create_clients(context).await?;
     // Plan the faults.
     let duration = Duration::from_secs_f64(scenario.minutes() * 60.0);
-    let schedule = FaultSchedule::new(scenario.plan(args.seed, process_mode(power_loss), duration));
-    let mut active_run = ActiveRun {
-        started_at,
-        duration,
-        recovery_timeout: RECOVERY_TIMEOUT + scenario.settling_allowance(),
-        observations: observations.clone(),
-        context,
-        client_progress,
-        script,
-        injector: ScenarioInjector::new(
-            cluster.data_dir.clone(),
-            recorder.clone(),
-            (observations.clone(), program_faults.clone()),
-            api_faults.clone(),
-            packets,
-            args.seed,
-        ),
-        program,
-        program_limit: args
-            .program_limit
-            .or(scenario.program_limit)
-            .unwrap_or(DEFAULT_PROGRAM_LIMIT),
-        cluster_access: ClusterAccess {
-            world: world.clone(),
-            cluster_map,
-            seeded_keys: seeded_keys.clone(),
-        },
-    };
+    let schedule = FaultSchedule::new(scenario.plan(args.seed, testbed.mode, duration));
+    let mut active_run = testbed.active_run(clients, duration, packets);
     // The observer never returns, so only `drive` ends this. The second branch runs the clients and the observer
     // meanwhile.
-    let mut outcome = tokio::select! {
+    let outcome = tokio::select! {
         biased;
         outcome = active_run.drive(schedule) => outcome?,
         _ = join(join_all(client_tasks), observer) => RunOutcome::default(),
     };
-    // Assemble the record of the run. Its `gaps` list what the run was meant to test but did not.
-    let (faults_until_us, healed_at_us) = observations.recovery_times();
-    let client_progress = active_run.client_progress.iter();
-    let client_findings = client_progress
-        .flat_map(|progress| progress.findings.take())
-        .collect();
-    let mut experiment = Experiment {
-        title: scenario.title.clone(),
-        about: scenario.about.clone(),
-        replay: replay_command(args),
-        simulated: false,
-        gaps: Vec::from_iter(
-            (scenario.random.is_some() && !active_run.injector.has_random_effect())
-                .then(|| "no random fault took effect".to_owned()),
-        ),
-        faults: active_run.injector.take_windows(),
-        seeded_keys,
-        load_until_us: outcome.load_until_us,
-        final_reads_from_us: outcome.quiesced_at_us.filter(|_| !has_program),
-        unmeasured: recorder.unmeasured(),
-        faults_until_us,
-        healed_at_us: outcome
-            .quiesced_at_us
-            .map(|quiesced_at_us| healed_at_us.unwrap_or(quiesced_at_us)),
-        ended_us: recorder.now_us(),
-        ..Experiment::default()
-    };
-    experiment.gaps.extend(recorder.overflow());
-    (experiment.clients, experiment.calls) = recorder.take();
-    (experiment.leaders, experiment.members) = observations.take();
-    let nodes: Vec<_> = (1..=scenario.topology.nodes()).collect();
-    let region = |name: &String| RegionMembers {
-        name: name.clone(),
-        nodes: nodes.clone(),
-    };
-    experiment.regions = regions.iter().map(region).collect();
-    // If the scenario's timing cannot keep a leader, a failed recovery is no bug. Record it as a gap in the test, which
-    // makes the run inconclusive.
-    if let Some(instability) = scenario.topology.unstable_leader_reason() {
-        let recovery_error = outcome.recovery_error.take();
-        experiment
-            .gaps
-            .extend(recovery_error.map(|cause| format!("{instability}: {cause}")));
-    }
-    // The `program` check requires that the program's calls overlapped with one of the scenario's faults. The faults
-    // that the program injected itself must not count, so they are added after the check.
-    experiment.check_results = outcome.check_results(&observations, &experiment, client_findings);
-    if let Some((script, _)) = &active_run.script {
-        script.record(&mut experiment);
-    }
-    experiment
-        .faults
-        .extend(program_faults.take_windows(experiment.ended_us));
-    experiment.faults.sort_by_key(|fault| fault.from_us);
-    experiment.printed = outcome
-        .program
-        .map(|program_result| program_result.output)
-        .unwrap_or_default();
-    experiment.logs = region_logs::read(&cluster.data_dir).await;
-    cluster.stop().await?;
+    let mut experiment = testbed.record(&mut active_run, outcome);
+    experiment.logs = region_logs::read(&testbed.cluster.data_dir).await;
+    testbed.cluster.stop().await?;
     Ok(experiment)
+}
+
+/// A running cluster, with the state that a run's clients, faults and observer share.
+struct Testbed<'a> {
+    scenario: &'a Scenario,
+    args: &'a RunOptions,
+    mode: ExecutionMode,
+    started_at: Instant,
+    recorder: Recorder,
+    observations: Observations,
+    /// The faults that the program injects itself with `keyrum fault`. The observer detects them.
+    program_faults: ProgramFaults,
+    cluster: Cluster,
+    access: ClusterAccess,
+}
+
+/// The clients of a run: the built-in workloads, the script and the program.
+struct Clients {
+    context: WorkloadContext,
+    progress: Vec<Rc<ClientProgress>>,
+    script: Option<(Rc<ScriptRun>, ControlRequests)>,
+    program: Option<Program>,
+}
+
+impl<'a> Testbed<'a> {
+    /// Starts the cluster in `dir`, and then the recorder of the history.
+    async fn start(
+        scenario: &'a Scenario,
+        dir: &Path,
+        power_loss: Option<&Path>,
+        args: &'a RunOptions,
+        packets: Option<&PacketFilter>,
+    ) -> Result<Self, Failure> {
+        let world = World::real();
+        let topology = topology_file::generate(scenario, args.hosts, args.packets);
+        let hosts = packets.map(PacketFilter::hosts).unwrap_or_default();
+        initial_state::create_seeded_keys(dir, &scenario.topology).await?;
+        let cluster = Cluster::start(dir, &topology, power_loss, &hosts).await?;
+        let seeded_keys = match scenario.topology.seed() {
+            Some(_) => initial_state::key_ids(&cluster.data_dir).await?,
+            None => BTreeSet::new(),
+        };
+        let started_at = Instant::now();
+        let now_us = move || u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let recorder = Recorder::new(now_us, &*world.entropy);
+        let cluster_map = cluster.cluster_map(&scenario.topology.regions());
+        Ok(Self {
+            scenario,
+            args,
+            mode: process_mode(power_loss),
+            started_at,
+            recorder,
+            observations: Observations::default(),
+            program_faults: ProgramFaults::default(),
+            cluster,
+            access: ClusterAccess {
+                world,
+                cluster_map,
+                seeded_keys,
+            },
+        })
+    }
+
+    fn has_program(&self) -> bool {
+        !self.args.command.is_empty()
+    }
+
+    /// Creates the context that all clients share.
+    fn workload_context(&self) -> WorkloadContext {
+        let host = ClientHost::new(self.access.world.clone(), self.access.cluster_map.clone());
+        let (observations, regions) = (self.observations.clone(), self.scenario.topology.regions());
+        WorkloadContext {
+            seed: self.args.seed,
+            hosts: vec![host],
+            recorder: self.recorder.clone(),
+            phase: Rc::new(Cell::new(Phase::Load)),
+            leader_of: Rc::new(move |region| observations.leader(&regions[region])),
+        }
+    }
+
+    /// Returns the task that polls the nodes. It never completes.
+    fn observer(&self, context: &WorkloadContext) -> impl Future<Output = ()> + use<> {
+        let (host, unused_client_number) = (context.hosts[0].clone(), 0);
+        let unrecorded_client =
+            RecordingClient::new(host, Recorder::disabled(), unused_client_number);
+        observer::observe(
+            self.observations.clone(),
+            self.has_program().then(|| self.program_faults.clone()),
+            self.cluster.data_dir.clone(),
+            self.recorder.clone(),
+            unrecorded_client,
+            self.scenario.topology.regions(),
+        )
+    }
+
+    /// Creates the clients, and returns them with the tasks that the caller must poll. A program replaces the built-in
+    /// workloads, and starts immediately.
+    async fn create_clients(
+        &self,
+        context: WorkloadContext,
+    ) -> Result<(Vec<ClientTask>, Clients), Failure> {
+        let workloads = self
+            .scenario
+            .built_in_workloads(self.mode)
+            .into_iter()
+            .filter(|_| !self.has_program());
+        let (mut tasks, progress): (Vec<ClientTask>, Vec<_>) = (1..)
+            .zip(workloads)
+            .flat_map(|(workload_number, workload)| {
+                workload.client_tasks(workload_number, &context)
+            })
+            .map(|(_, task, progress)| (task, progress))
+            .unzip();
+        let script = ScriptRun::new(self.scenario, &context);
+        tasks.extend(
+            script
+                .as_ref()
+                .map(|(script, _)| Box::pin(script.clone().execute()) as ClientTask),
+        );
+        let program = if self.has_program() {
+            let started = Program::start(
+                &self.args.command,
+                &self.access.world,
+                &self.cluster,
+                &self.recorder,
+                &self.scenario.topology,
+                self.args.seed,
+                &self.access.cluster_map.api_faults,
+            );
+            Some(started.await?)
+        } else {
+            None
+        };
+        Ok((
+            tasks,
+            Clients {
+                context,
+                progress,
+                script,
+                program,
+            },
+        ))
+    }
+
+    /// Returns the state of a run whose load lasts for `duration`.
+    fn active_run(
+        &self,
+        clients: Clients,
+        duration: Duration,
+        packets: Option<Rc<PacketFilter>>,
+    ) -> ActiveRun {
+        let program_limit = self.args.program_limit.or(self.scenario.program_limit);
+        ActiveRun {
+            started_at: self.started_at,
+            duration,
+            recovery_timeout: RECOVERY_TIMEOUT + self.scenario.settling_allowance(),
+            observations: self.observations.clone(),
+            context: clients.context,
+            client_progress: clients.progress,
+            script: clients.script,
+            injector: ScenarioInjector::new(
+                self.cluster.data_dir.clone(),
+                self.recorder.clone(),
+                (self.observations.clone(), self.program_faults.clone()),
+                self.access.cluster_map.api_faults.clone(),
+                packets,
+                self.args.seed,
+            ),
+            program: clients.program,
+            program_limit: program_limit.unwrap_or(DEFAULT_PROGRAM_LIMIT),
+            cluster_access: self.access.clone(),
+        }
+    }
+
+    /// Assembles the record of a finished run. Its `gaps` list what the run was meant to test but did not.
+    fn record(&self, active_run: &mut ActiveRun, mut outcome: RunOutcome) -> Experiment {
+        let (scenario, recorder, observations) =
+            (self.scenario, &self.recorder, &self.observations);
+        let (faults_until_us, healed_at_us) = observations.recovery_times();
+        let client_progress = active_run.client_progress.iter();
+        let client_findings = client_progress
+            .flat_map(|progress| progress.findings.take())
+            .collect();
+        let mut experiment = Experiment {
+            title: scenario.title.clone(),
+            about: scenario.about.clone(),
+            replay: replay_command(self.args),
+            simulated: false,
+            gaps: Vec::from_iter(
+                (scenario.random.is_some() && !active_run.injector.has_random_effect())
+                    .then(|| "no random fault took effect".to_owned()),
+            ),
+            faults: active_run.injector.take_windows(),
+            seeded_keys: self.access.seeded_keys.clone(),
+            load_until_us: outcome.load_until_us,
+            final_reads_from_us: outcome.quiesced_at_us.filter(|_| !self.has_program()),
+            unmeasured: recorder.unmeasured(),
+            faults_until_us,
+            healed_at_us: outcome
+                .quiesced_at_us
+                .map(|quiesced_at_us| healed_at_us.unwrap_or(quiesced_at_us)),
+            ended_us: recorder.now_us(),
+            ..Experiment::default()
+        };
+        experiment.gaps.extend(recorder.overflow());
+        (experiment.clients, experiment.calls) = recorder.take();
+        (experiment.leaders, experiment.members) = observations.take();
+        let nodes: Vec<_> = (1..=scenario.topology.nodes()).collect();
+        let region = |name: &String| RegionMembers {
+            name: name.clone(),
+            nodes: nodes.clone(),
+        };
+        experiment.regions = scenario.topology.regions().iter().map(region).collect();
+        // If the scenario's timing cannot keep a leader, a failed recovery is no bug. Record it as a gap in the test,
+        // which makes the run inconclusive.
+        if let Some(instability) = scenario.topology.unstable_leader_reason() {
+            let recovery_error = outcome.recovery_error.take();
+            experiment
+                .gaps
+                .extend(recovery_error.map(|cause| format!("{instability}: {cause}")));
+        }
+        // The `program` check requires that the program's calls overlapped with one of the scenario's faults. The
+        // faults that the program injected itself must not count, so they are added after the check.
+        experiment.check_results =
+            outcome.check_results(observations, &experiment, client_findings);
+        if let Some((script, _)) = &active_run.script {
+            script.record(&mut experiment);
+        }
+        experiment
+            .faults
+            .extend(self.program_faults.take_windows(experiment.ended_us));
+        experiment.faults.sort_by_key(|fault| fault.from_us);
+        experiment.printed = outcome
+            .program
+            .map(|program_result| program_result.output)
+            .unwrap_or_default();
+        experiment
+    }
 }
 
 /// The state of a run in progress.
@@ -534,6 +626,7 @@ struct ActiveRun {
 }
 
 /// The access to the cluster that is needed to list the keys and grants that a program left behind.
+#[derive(Clone)]
 struct ClusterAccess {
     world: World,
     cluster_map: Rc<ClusterMap>,
@@ -557,21 +650,7 @@ impl ActiveRun {
     /// Drives the run through its phases: the faults, the recovery, and the final reads.
     async fn drive(&mut self, mut schedule: FaultSchedule) -> Result<RunOutcome, Failure> {
         let mut outcome = RunOutcome::default();
-        let started_at = self.started_at;
-        // Inject and clear the faults while the clients apply their load.
-        if self.script.is_some() {
-            self.run_script(&mut schedule).await?;
-        } else {
-            while let Some(at) = schedule.next_at()
-                && self.run_until(at).await
-            {
-                self.injector
-                    .run_next_transition(&mut schedule, || started_at.elapsed())
-                    .await?;
-            }
-            self.run_until(self.duration).await;
-        }
-        self.injector.clear_all().await;
+        self.run_faults(&mut schedule).await?;
         let recorder = self.context.recorder.clone();
         if let Some(program) = &mut self.program {
             outcome.program = Some(program.wait_or_terminate(self.program_limit).await?);
@@ -632,6 +711,25 @@ impl ActiveRun {
         .await;
         outcome.recovery_error = final_reads.err();
         Ok(outcome)
+    }
+
+    /// Injects and clears the faults while the clients apply their load, and then clears those that remain.
+    async fn run_faults(&mut self, schedule: &mut FaultSchedule) -> Result<(), Failure> {
+        let started_at = self.started_at;
+        if self.script.is_some() {
+            self.run_script(schedule).await?;
+        } else {
+            while let Some(at) = schedule.next_at()
+                && self.run_until(at).await
+            {
+                self.injector
+                    .run_next_transition(schedule, || started_at.elapsed())
+                    .await?;
+            }
+            self.run_until(self.duration).await;
+        }
+        self.injector.clear_all().await;
+        Ok(())
     }
 
     /// Executes the requests that the script sends to the runner, such as injecting a fault, and the planned faults.

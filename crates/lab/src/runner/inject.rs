@@ -71,6 +71,25 @@ enum Undo {
     ClearKeyStore(u64),
 }
 
+impl Undo {
+    /// Returns the fault numbers of all parts that this action clears.
+    fn fault_numbers(&self) -> Vec<u64> {
+        match self {
+            Self::ClearParts {
+                node_fault_numbers,
+                api_fault_number,
+                ..
+            } => node_fault_numbers
+                .iter()
+                .chain(api_fault_number)
+                .copied()
+                .collect(),
+            Self::ClearKeyStore(number) => vec![*number],
+            _ => Vec::new(),
+        }
+    }
+}
+
 /// A simulated power loss on some nodes.
 struct PowerCut {
     nodes: Vec<NodeName>,
@@ -408,11 +427,10 @@ impl ScenarioInjector {
             return Ok(Some(Undo::ClearKeyStore(fault_number)));
         }
         let region = fault.region();
-        let node_name = |id| NodeName {
+        let node = NodeName {
             region: region.clone(),
-            id,
+            id: fault.node_id().unwrap_or_default(),
         };
-        let node = node_name(fault.node_id().unwrap_or_default());
         // These kinds are requests to the supervisor, or to the Region's leader.
         match fault.kind {
             FaultKind::Crash => {
@@ -422,17 +440,7 @@ impl ScenarioInjector {
             }
             FaultKind::Blackout => {
                 let nodes = injector.nodes_of(&region);
-                for (nth, node) in nodes.iter().enumerate() {
-                    let kill = |node| Request::Kill { node, for_ms: None };
-                    if let Err(failure) = self.request_for_node(kill, node).await {
-                        // Kill either all nodes or none.
-                        for killed in &nodes[..nth] {
-                            self.request_for_node(|node| Request::Restart { node }, killed)
-                                .await?;
-                        }
-                        return Err(failure);
-                    }
-                }
+                self.kill_all_or_none(&nodes).await?;
                 return Ok(Some(Undo::Restart(nodes)));
             }
             FaultKind::Pause => {
@@ -441,21 +449,7 @@ impl ScenarioInjector {
                 return Ok(Some(Undo::Resume(node)));
             }
             FaultKind::BitFlip | FaultKind::Tear => {
-                self.request_for_node(|node| Request::Kill { node, for_ms: None }, &node)
-                    .await?;
-                let corrupt = |node| Request::Damage {
-                    node,
-                    corruption: match fault.kind {
-                        FaultKind::Tear => Corruption::Tear,
-                        _ => Corruption::Flip,
-                    },
-                    file: "journal".to_owned(),
-                };
-                if let Err(failure) = self.request_for_node(corrupt, &node).await {
-                    self.request_for_node(|node| Request::Restart { node }, &node)
-                        .await?;
-                    return Err(failure);
-                }
+                self.corrupt_journal(fault.kind, &node).await?;
                 return Ok(Some(Undo::Replace(node)));
             }
             FaultKind::MemberAdded => {
@@ -470,25 +464,80 @@ impl ScenarioInjector {
                 return Ok(None);
             }
             FaultKind::TimePasses => {
-                let (by_ms, leader) = (
-                    fault.advance_ms(),
-                    self.observations.leader(region.as_str()),
-                );
-                let leader = node_name(leader.ok_or("the Region has no leader")?);
-                self.program_faults
-                    .register_lab_clock_advance(region.as_str(), by_ms);
-                if !fault.is_record_only {
-                    let request = AdvanceClockRequest {
-                        by_ms,
-                        is_step: false,
-                    };
-                    injector.nodes[&leader].advance_clock(request).await?;
-                }
+                self.advance_clock(injector, fault).await?;
                 return Ok(None);
             }
             _ => {}
         }
-        // The remaining kinds consist of parts on the nodes, a part on the endpoint, or both.
+        let undo = self.inject_parts(plan_index, injector, fault, node).await?;
+        Ok(Some(undo))
+    }
+
+    /// Kills `nodes`. If one of them cannot be killed, restarts those that were.
+    async fn kill_all_or_none(&self, nodes: &[NodeName]) -> Result<(), Failure> {
+        for (nth, node) in nodes.iter().enumerate() {
+            let kill = |node| Request::Kill { node, for_ms: None };
+            if let Err(failure) = self.request_for_node(kill, node).await {
+                for killed in &nodes[..nth] {
+                    self.request_for_node(|node| Request::Restart { node }, killed)
+                        .await?;
+                }
+                return Err(failure);
+            }
+        }
+        Ok(())
+    }
+
+    /// Kills a node, and tears its journal or flips a bit in it. Restarts the node if the corruption fails.
+    async fn corrupt_journal(&self, kind: FaultKind, node: &NodeName) -> Result<(), Failure> {
+        self.request_for_node(|node| Request::Kill { node, for_ms: None }, node)
+            .await?;
+        let corrupt = |node| Request::Damage {
+            node,
+            corruption: match kind {
+                FaultKind::Tear => Corruption::Tear,
+                _ => Corruption::Flip,
+            },
+            file: "journal".to_owned(),
+        };
+        if let Err(failure) = self.request_for_node(corrupt, node).await {
+            self.request_for_node(|node| Request::Restart { node }, node)
+                .await?;
+            return Err(failure);
+        }
+        Ok(())
+    }
+
+    /// Advances the clock of the fault's Region through its leader.
+    async fn advance_clock(
+        &self,
+        injector: &FaultInjector,
+        fault: &FaultPlan,
+    ) -> Result<(), Failure> {
+        let (region, by_ms) = (fault.region(), fault.advance_ms());
+        let leader = self.observations.leader(region.as_str());
+        let id = leader.ok_or("the Region has no leader")?;
+        self.program_faults
+            .register_lab_clock_advance(region.as_str(), by_ms);
+        if !fault.is_record_only {
+            let leader = NodeName { region, id };
+            let request = AdvanceClockRequest {
+                by_ms,
+                is_step: false,
+            };
+            injector.nodes[&leader].advance_clock(request).await?;
+        }
+        Ok(())
+    }
+
+    /// Injects a fault that consists of parts on the nodes, a part on the endpoint, or both. `node` is its target.
+    async fn inject_parts(
+        &self,
+        plan_index: usize,
+        injector: &FaultInjector,
+        fault: &FaultPlan,
+        node: NodeName,
+    ) -> Result<Undo, Failure> {
         let faults = fault.node_faults(&Vec::from_iter(injector.nodes.keys().cloned()))?;
         let stops_node = faults.iter().any(|(_, fault)| fault.stops_node());
         let nodes_to_restart = if stops_node { vec![node] } else { Vec::new() };
@@ -504,13 +553,13 @@ impl ScenarioInjector {
             self.program_faults.register_lab_fault(number);
             api_fault_number = Some(number);
         }
-        Ok(Some(Undo::ClearParts {
+        Ok(Undo::ClearParts {
             node_fault_numbers: fault_numbers,
             targets,
             drops_packets,
             nodes_to_restart,
             api_fault_number,
-        }))
+        })
     }
 
     /// Injects either all of these node faults or none. Returns whether packets are dropped for any of them, and the
@@ -604,20 +653,7 @@ impl ScenarioInjector {
         let Some((window_index, undo)) = self.active.remove(&plan_index) else {
             return Ok(());
         };
-        let restart_request = |node| Request::Restart { node };
-        let all_fault_numbers = match &undo {
-            Undo::ClearParts {
-                node_fault_numbers,
-                api_fault_number,
-                ..
-            } => node_fault_numbers
-                .iter()
-                .chain(api_fault_number)
-                .copied()
-                .collect(),
-            Undo::ClearKeyStore(number) => vec![*number],
-            _ => Vec::new(),
-        };
+        let all_fault_numbers = undo.fault_numbers();
         match undo {
             Undo::ClearParts {
                 node_fault_numbers,
@@ -649,37 +685,10 @@ impl ScenarioInjector {
                 } else {
                     effects_total
                 });
-                for node in self.restartable(nodes_to_restart)? {
-                    self.request_for_node(restart_request, &node).await?;
-                }
+                self.restart(nodes_to_restart).await?;
             }
-            Undo::Restart(nodes) => {
-                for node in self.restartable(nodes)? {
-                    self.request_for_node(restart_request, &node).await?;
-                }
-            }
-            Undo::RestorePower(mut power_cut) => {
-                power_cut.nodes = self.restartable(power_cut.nodes)?;
-                if power_cut.lost_changes.is_none() {
-                    // The sync that should trigger the power loss may never have happened, so cut the power
-                    // immediately.
-                    let immediate_loss = PowerLoss {
-                        after_syncs: None,
-                        ..power_cut.loss
-                    };
-                    self.windows[window_index].effects = self
-                        .request_power_loss(&power_cut.nodes, immediate_loss)
-                        .await?;
-                }
-                for node in power_cut.nodes {
-                    if let Err(error) = self.request_for_node(restart_request, &node).await {
-                        output::print_stderr(&format!(
-                            "{node} failed to restart after the power loss: {error}"
-                        ));
-                        self.cleanup_errors.push(error.to_string());
-                    }
-                }
-            }
+            Undo::Restart(nodes) => self.restart(nodes).await?,
+            Undo::RestorePower(power_cut) => self.restore_power(window_index, power_cut).await?,
             Undo::Resume(node) => {
                 for node in self.restartable(vec![node])? {
                     self.request_for_node(|node| Request::Resume { node }, &node)
@@ -698,6 +707,44 @@ impl ScenarioInjector {
         self.program_faults
             .unregister_lab_faults(&all_fault_numbers);
         self.windows[window_index].until_us = Some(self.recorder.now_us());
+        Ok(())
+    }
+
+    /// Restarts those of `nodes` that are [restartable](Self::restartable).
+    async fn restart(&self, nodes: Vec<NodeName>) -> Result<(), Failure> {
+        for node in self.restartable(nodes)? {
+            self.request_for_node(|node| Request::Restart { node }, &node)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Restarts the nodes that lost power. A node that fails to start is recorded as a cleanup error.
+    async fn restore_power(
+        &mut self,
+        window_index: usize,
+        mut power_cut: PowerCut,
+    ) -> Result<(), Failure> {
+        let restart_request = |node| Request::Restart { node };
+        power_cut.nodes = self.restartable(power_cut.nodes)?;
+        if power_cut.lost_changes.is_none() {
+            // The sync that should trigger the power loss may never have happened, so cut the power immediately.
+            let immediate_loss = PowerLoss {
+                after_syncs: None,
+                ..power_cut.loss
+            };
+            self.windows[window_index].effects = self
+                .request_power_loss(&power_cut.nodes, immediate_loss)
+                .await?;
+        }
+        for node in power_cut.nodes {
+            if let Err(error) = self.request_for_node(restart_request, &node).await {
+                output::print_stderr(&format!(
+                    "{node} failed to restart after the power loss: {error}"
+                ));
+                self.cleanup_errors.push(error.to_string());
+            }
+        }
         Ok(())
     }
 

@@ -269,39 +269,48 @@ pub(super) async fn observe(
                 program_faults.observe_clock(&region, ahead_ms, recorder.now_us());
             }
         }
-        // Read the state of each multi-Region key from the leader of each Region.
-        for key in polled_key_ids(&recorder) {
-            for (region, name) in regions.iter().enumerate() {
-                let Some(node) = observations.leader(name) else {
-                    continue;
-                };
-                let location = NodeLocation { region, node };
-                let input = json!({ "KeyId": key });
-                let request = api.call_node(location, "DescribeKey", &input, ReadMode::Local);
-                let Ok(described) = timeout(REQUEST_TIMEOUT, request).await else {
-                    continue;
-                };
-                let at_us = recorder.now_us();
-                let metadata = match described {
-                    Outcome::Done(response) => Some(response["KeyMetadata"].clone()),
-                    Outcome::Refused { .. } => None,
-                    Outcome::NotDone(_) | Outcome::Unknown(_) => continue,
-                };
-                let member = metadata.as_ref();
-                observations.record_key_observation(MemberObservation {
-                    at_us,
-                    key: key.clone(),
-                    region: name.clone(),
-                    state: member
-                        .and_then(|described| described["KeyState"].as_str())
-                        .map(|key_state| key_state.to_owned().into()),
-                    primary: member.is_some_and(|described| {
-                        described["MultiRegionConfiguration"]["MultiRegionKeyType"] == "PRIMARY"
-                    }),
-                });
-            }
-        }
+        poll_keys(&observations, &recorder, &mut api, &regions).await;
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Reads the state of each multi-Region key from the leader of each Region.
+async fn poll_keys(
+    observations: &Observations,
+    recorder: &Recorder,
+    api: &mut RecordingClient,
+    regions: &[String],
+) {
+    for key in polled_key_ids(recorder) {
+        for (region, name) in regions.iter().enumerate() {
+            let Some(node) = observations.leader(name) else {
+                continue;
+            };
+            let location = NodeLocation { region, node };
+            let input = json!({ "KeyId": key });
+            let request = api.call_node(location, "DescribeKey", &input, ReadMode::Local);
+            let Ok(described) = timeout(REQUEST_TIMEOUT, request).await else {
+                continue;
+            };
+            let at_us = recorder.now_us();
+            let metadata = match described {
+                Outcome::Done(response) => Some(response["KeyMetadata"].clone()),
+                Outcome::Refused { .. } => None,
+                Outcome::NotDone(_) | Outcome::Unknown(_) => continue,
+            };
+            let member = metadata.as_ref();
+            observations.record_key_observation(MemberObservation {
+                at_us,
+                key: key.clone(),
+                region: name.clone(),
+                state: member
+                    .and_then(|described| described["KeyState"].as_str())
+                    .map(|key_state| key_state.to_owned().into()),
+                primary: member.is_some_and(|described| {
+                    described["MultiRegionConfiguration"]["MultiRegionKeyType"] == "PRIMARY"
+                }),
+            });
+        }
     }
 }
 
