@@ -114,10 +114,7 @@ pub(crate) fn find_stale_authorizations(
         };
         let foreign_account = Some(call.account())
             .filter(|caller| key.owner.as_ref().is_some_and(|owner| owner != caller));
-        let role = call
-            .role
-            .as_ref()
-            .map(|role| format!("arn:aws:iam::{}:role/{role}", call.account()));
+        let role = role_arn(call);
         // `denies` means an explicit Deny statement. `forbids` also covers a policy that does not allow another
         // account.
         let denies = |policy: &str| key_policy::denies(policy, role.as_deref(), &call.operation);
@@ -169,6 +166,12 @@ pub(crate) fn find_stale_authorizations(
         }
     }
     (violations, succeeded)
+}
+
+/// Returns the ARN of the role that made a call, if the caller was a role.
+fn role_arn(call: &Call) -> Option<String> {
+    let role = call.role.as_ref()?;
+    Some(format!("arn:aws:iam::{}:role/{role}", call.account()))
 }
 
 /// Returns a violation if a call was explicitly denied, although no possibly active policy has a Deny statement.
