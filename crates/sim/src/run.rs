@@ -106,133 +106,149 @@ pub fn record(options: SimOptions) -> (Verdict, Experiment) {
 }
 
 /// Runs a simulation and its checkers. `records_messages` enables the recording of network messages for the report.
-fn run_and_check(options: SimOptions, records_messages: bool) -> (Verdict, Experiment) {
+fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, Experiment) {
     if !CAN_RUN {
         panic!("the simulation is deterministic only when built with `--cfg tokio_unstable`");
     }
-    let SimOptions {
-        seed,
-        minutes,
-        regions,
-        nodes,
-        scenario,
-        trace,
-        planted_bug,
-        faults,
-        workloads,
-        measure,
-        disaster,
-        inspections,
-    } = options;
-    // Resolve the options. A scenario overrides the topology and supplies the workloads.
-    let (scenario_name, scenario) = scenario.unzip();
-    let topology = scenario.as_ref().map(|scenario| &scenario.topology);
-    let regions = topology.map_or(regions, |topology| topology.regions().len());
-    let nodes = topology.map_or(nodes, |topology| topology.nodes());
-    let regions = regions.clamp(1, REGIONS_MAX);
-    let nodes = nodes.clamp(1, NODES_MAX);
-    let mut workloads = workloads;
-    workloads.extend(match &scenario {
-        Some(scenario) => scenario.built_in_workloads(ExecutionMode::Simulation),
-        None => Workload::standard(regions),
-    });
-    // Without a scenario, every fourth seed has custom key stores.
-    if scenario.is_none() && seed % 4 == 2 {
-        workloads.push(Workload::key_stores());
-    }
+    resolve_options(&mut options);
+    let scenario = options.scenario.as_ref().map(|(_, scenario)| scenario);
     let time = SimTime::default();
-    let trace = Trace::new(time.clone(), trace);
-    let minutes = if !minutes.is_finite() {
-        MINUTES_MIN
-    } else if scenario.is_some() {
-        minutes
-    } else {
-        minutes.max(MINUTES_MIN)
-    };
-    // The verdict counts as failed until the checks below have reached a conclusion.
-    let mut verdict = Verdict {
-        seed,
-        minutes,
-        regions,
-        nodes,
-        scenario: scenario_name,
-        settings: scenario
-            .iter()
-            .flat_map(|scenario| &scenario.overrides)
-            .map(ToString::to_string)
-            .collect(),
-        disaster,
-        status: Status::Failed,
-        measurements: None,
-        impacts: Vec::new(),
-        timeline: Vec::new(),
-        plan: Vec::new(),
-        faults: faults.clone(),
-        findings: Vec::new(),
-        figures: RunMetrics::default(),
-        trace: (0, 0),
-        healed_after_ms: None,
-        simulated_ms: 0,
-    };
+    let trace = Trace::new(time.clone(), options.trace.take());
+    let mut verdict = initial_verdict(&options);
     // The planted bug stays enabled for as long as the guard `_planted` lives.
-    let switches = planted_bug.map(PlantedBug::switches).unwrap_or_default();
+    let switches = options
+        .planted_bug
+        .map(PlantedBug::switches)
+        .unwrap_or_default();
     let _planted = planted::plant(&switches);
     if _planted.is_none() && !switches.is_empty() {
         let message = "planted bugs are available only in debug builds; build without --release";
         verdict.findings.push(Finding::new(RUN, message));
         return (verdict, Experiment::default());
     }
-    // Simulate, with the nodes' log output going to the trace.
-    let subscriber = TraceSubscriber(trace.log_buffer());
-    let mut experiment = Experiment::default();
-    let run_simulation = || {
-        let setup = RunSetup {
-            seed,
-            regions,
-            nodes,
-            scenario: scenario.as_ref(),
-            minutes,
-            time: &time,
-            trace: &trace,
-            planted_bug,
-            faults: faults.as_ref(),
-            workloads: &workloads,
-            records_messages,
-            inspections: &inspections,
-        };
-        experiment = simulate(&mut verdict, &setup);
+    let setup = RunSetup {
+        seed: options.seed,
+        regions: options.regions,
+        nodes: options.nodes,
+        scenario,
+        minutes: options.minutes,
+        time: &time,
+        trace: &trace,
+        planted_bug: options.planted_bug,
+        faults: options.faults.as_ref(),
+        workloads: &options.workloads,
+        records_messages,
+        inspections: &options.inspections,
     };
-    let result = tracing::subscriber::with_default(subscriber, || {
-        catch_unwind(AssertUnwindSafe(run_simulation))
+    let mut experiment = simulate_catching_panics(&mut verdict, &setup);
+    check_history(
+        &mut experiment,
+        std::mem::take(&mut verdict.findings),
+        scenario,
+    );
+    verdict.simulated_ms = time.ms();
+    conclude(&mut verdict, &mut experiment, &trace);
+    if options.measure {
+        verdict.measurements = Some(Measurements::of(&experiment));
+        verdict.impacts = impacts(&experiment);
+    }
+    let seed = options.seed;
+    experiment.title = match scenario {
+        Some(scenario) => format!("{}, seed {seed}, simulated", scenario.title),
+        None => format!("Seed {seed}, simulated"),
+    };
+    if let Some(scenario) = scenario {
+        experiment.about.clone_from(&scenario.about);
+    }
+    experiment.replay = verdict.replay_command();
+    (verdict, experiment)
+}
+
+/// Brings the options within their limits, and adds the built-in workloads. A scenario overrides the topology and
+/// supplies the workloads.
+fn resolve_options(options: &mut SimOptions) {
+    let scenario = options.scenario.as_ref().map(|(_, scenario)| scenario);
+    let topology = scenario.map(|scenario| &scenario.topology);
+    let regions = topology.map_or(options.regions, |topology| topology.regions().len());
+    let nodes = topology.map_or(options.nodes, |topology| topology.nodes());
+    options.regions = regions.clamp(1, REGIONS_MAX);
+    options.nodes = nodes.clamp(1, NODES_MAX);
+    options.workloads.extend(match scenario {
+        Some(scenario) => scenario.built_in_workloads(ExecutionMode::Simulation),
+        None => Workload::standard(options.regions),
     });
-    if let Err(panic) = result {
+    // Without a scenario, every fourth seed has custom key stores.
+    if scenario.is_none() && options.seed % 4 == 2 {
+        options.workloads.push(Workload::key_stores());
+    }
+    if !options.minutes.is_finite() {
+        options.minutes = MINUTES_MIN;
+    } else if scenario.is_none() {
+        options.minutes = options.minutes.max(MINUTES_MIN);
+    }
+}
+
+/// Returns the verdict of a run that has not started. It counts as failed until the checks have reached a conclusion.
+fn initial_verdict(options: &SimOptions) -> Verdict {
+    Verdict {
+        seed: options.seed,
+        minutes: options.minutes,
+        regions: options.regions,
+        nodes: options.nodes,
+        scenario: options.scenario.as_ref().map(|(name, _)| name.clone()),
+        settings: options
+            .scenario
+            .iter()
+            .flat_map(|(_, scenario)| &scenario.overrides)
+            .map(ToString::to_string)
+            .collect(),
+        disaster: options.disaster,
+        status: Status::Failed,
+        measurements: None,
+        impacts: Vec::new(),
+        timeline: Vec::new(),
+        plan: Vec::new(),
+        faults: options.faults.clone(),
+        findings: Vec::new(),
+        figures: RunMetrics::default(),
+        trace: (0, 0),
+        healed_after_ms: None,
+        simulated_ms: 0,
+    }
+}
+
+/// Simulates, with the nodes' log output going to the trace. A panic becomes a finding of the verdict.
+fn simulate_catching_panics(verdict: &mut Verdict, setup: &RunSetup<'_>) -> Experiment {
+    let subscriber = TraceSubscriber(setup.trace.log_buffer());
+    let result = tracing::subscriber::with_default(subscriber, || {
+        catch_unwind(AssertUnwindSafe(|| simulate(verdict, setup)))
+    });
+    result.unwrap_or_else(|panic| {
         let text = panic_message(panic);
         verdict
             .findings
             .push(Finding::new(RUN, format_args!("the code panicked: {text}")));
-    }
-    // Collect the findings of the simulation, and run the checkers on its recorded history.
-    experiment.check_results.push(CheckResult::from_findings(
-        INVARIANTS,
-        std::mem::take(&mut verdict.findings),
-    ));
-    experiment.check_results.extend(
-        scenario
-            .as_ref()
-            .and_then(Scenario::check_faults_are_reachable),
-    );
-    let mut expected = scenario
-        .as_ref()
-        .map(Scenario::expected)
-        .unwrap_or_default();
+        Experiment::default()
+    })
+}
+
+/// Adds the findings of the simulation to the experiment, and runs the checkers on its recorded history.
+fn check_history(experiment: &mut Experiment, findings: Vec<Finding>, scenario: Option<&Scenario>) {
+    let results = &mut experiment.check_results;
+    results.push(CheckResult::from_findings(INVARIANTS, findings));
+    results.extend(scenario.and_then(Scenario::check_faults_are_reachable));
+    let mut expected = scenario.map(Scenario::expected).unwrap_or_default();
     // Drop the expectation that a live check passes. Those checks ran during the simulation, and the `INVARIANTS`
     // result already covers them.
     expected.retain(|name, holds| {
         *holds != CheckVerdict::True || !history_checks::LIVE_CHECKS.contains(&name.as_str())
     });
-    history_checks::run_checkers(&mut experiment, expected);
-    verdict.simulated_ms = time.ms();
-    // Finish the trace. A write error is one more finding, so the conclusion is computed again afterwards.
+    history_checks::run_checkers(experiment, expected);
+}
+
+/// Finishes the trace, and stores the run's conclusion in the verdict and the experiment.
+fn conclude(verdict: &mut Verdict, experiment: &mut Experiment, trace: &Trace) {
+    // An error in writing the trace is one more finding, so the conclusion is computed again afterwards.
     for finding in experiment.conclusion().reasons {
         trace.line("verdict", finding);
     }
@@ -249,20 +265,7 @@ fn run_and_check(options: SimOptions, records_messages: bool) -> (Verdict, Exper
     experiment.status = Some(conclusion.status);
     verdict.status = conclusion.status;
     verdict.findings = conclusion.reasons;
-    verdict.timeline = timeline(&experiment);
-    if measure {
-        verdict.measurements = Some(Measurements::of(&experiment));
-        verdict.impacts = impacts(&experiment);
-    }
-    experiment.title = match &scenario {
-        Some(scenario) => format!("{}, seed {seed}, simulated", scenario.title),
-        None => format!("Seed {seed}, simulated"),
-    };
-    if let Some(scenario) = &scenario {
-        experiment.about.clone_from(&scenario.about);
-    }
-    experiment.replay = verdict.replay_command();
-    (verdict, experiment)
+    verdict.timeline = timeline(experiment);
 }
 
 /// Returns the text of a panic's payload.
@@ -558,20 +561,7 @@ impl Run {
                     has_advanced |= monitor.advance(status.digest_index, running.group.state());
                 }
             }
-            // Only a disk fault excuses a node that fails to start or stops itself.
-            let has_disk_fault = self.damaged_disks.contains_key(&location)
-                || self.failing_disks.contains_key(&location);
-            match &process.exit {
-                Some(ExitReason::Refused(reason)) if !has_disk_fault => {
-                    let message = format!("node {location} failed to start: {reason}");
-                    return Err(in_region(location.region, Finding::new(RUN, message)));
-                }
-                Some(ExitReason::Stopped(reason)) => {
-                    no_self_stop::check(location, reason, has_disk_fault)
-                        .map_err(|finding| in_region(location.region, finding))?
-                }
-                _ => {}
-            }
+            self.check_exit(location, process.exit.as_ref())?;
         }
         if leader_changed {
             (0..self.monitors.len()).for_each(|region| self.track_leader(region));
@@ -579,7 +569,29 @@ impl Run {
         if has_advanced && self.has_families() {
             self.check_families()?;
         }
-        // A node that exits because of a failing disk takes its machine down too.
+        self.crash_exited_machines();
+        Ok(())
+    }
+
+    /// Checks why a node has exited, if it has. Only a disk fault excuses a node that fails to start or stops itself.
+    fn check_exit(&self, location: NodeLocation, exit: Option<&ExitReason>) -> Result<(), Finding> {
+        let has_disk_fault = self.damaged_disks.contains_key(&location)
+            || self.failing_disks.contains_key(&location);
+        let checked = match exit {
+            Some(ExitReason::Refused(reason)) if !has_disk_fault => {
+                let message = format!("node {location} failed to start: {reason}");
+                Err(Finding::new(RUN, message))
+            }
+            Some(ExitReason::Stopped(reason)) => {
+                no_self_stop::check(location, reason, has_disk_fault)
+            }
+            _ => Ok(()),
+        };
+        checked.map_err(|finding| in_region(location.region, finding))
+    }
+
+    /// Crashes the machines whose node has exited because of a failing disk.
+    fn crash_exited_machines(&mut self) {
         let exited: Vec<_> = self
             .failing_disks
             .iter()
@@ -594,7 +606,6 @@ impl Run {
             );
             self.crash(node, fault);
         }
-        Ok(())
     }
 
     /// Traces and counts a leader change once a majority of a Region's nodes follows a new leader.

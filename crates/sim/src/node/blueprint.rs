@@ -20,9 +20,9 @@ use keyrum_service::{DiscoveredRegions, RegionAddresses, RemoteRegionConfig, Set
 use keyrum_store::StoreConfig;
 use keyrum_types::NodeId;
 
-use super::{ClusterContext, Machine, secret_entropy};
+use super::{Machine, secret_entropy};
 use crate::clock_and_entropy::SeededEntropy;
-use crate::cluster::{CLUSTER, NodeLocation, account};
+use crate::cluster::{CLUSTER, NodeLocation, Roster, account};
 use crate::key_stores::MockKeyStores;
 use crate::network::SimNetwork;
 use crate::{ADMIN_PORT, API_PORT, PEER_PORT, cluster};
@@ -58,96 +58,16 @@ impl Machine {
     /// Returns the blueprint for one start of the node's process. `boot` counts those starts, so that each gets
     /// different random numbers.
     pub(super) fn blueprint(&self, boot: u64) -> Result<Blueprint, String> {
-        let ClusterContext {
-            seed,
-            time,
-            network: shared_network,
-            ..
-        } = &self.cluster;
         let host = self.location.host();
         let region = cluster::region(self.location.region);
-        let network = SimNetwork {
-            host: host.as_str().into(),
-            shared: shared_network.clone(),
-            time: time.clone(),
-        };
-        let world = World {
-            clock: Arc::new(self.clock.clone()),
-            entropy: Arc::new(SeededEntropy::new(*seed, &format!("{host} boot {boot}"))),
-            network: Arc::new(network),
-            blocking: Blocking::Slowed(self.disk_latency),
-            tasks: Tasks::single_pool(),
-        };
-        // A Region key is the key pair for which other Regions wrap key material. The seed determines it, so every node
-        // can derive every Region's public key.
-        let region_key =
-            |region_index| RegionKey::generate(&secret_entropy(*seed, "region key", region_index));
-        let current_nodes = self.cluster.roster.clone();
-        let other_regions: Vec<usize> = (0..current_nodes.region_count())
-            .filter(|region_index| *region_index != self.location.region)
-            .collect();
-        let shared_nodes = current_nodes.clone();
-        // These are the nodes of the other Regions. The node calls this closure again later, to see their
-        // membership changes.
-        let remote_regions = move || -> RegionAddresses {
-            let indexes = other_regions.iter();
-            indexes
-                .map(|&region_index| {
-                    (
-                        cluster::region(region_index),
-                        shared_nodes.peer_addresses(region_index),
-                    )
-                })
-                .collect()
-        };
-        let config = GroupConfig {
-            cluster_id: CLUSTER.to_owned(),
-            region: region.clone(),
-            node: self.location.node,
-            listen: format!("0.0.0.0:{PEER_PORT}"),
-            peers: if self.is_initial_member {
-                initial_peers(self.location.region, self.cluster.initial_nodes)
-            } else {
-                current_nodes.peer_addresses(self.location.region)
-            },
-            remote_regions: remote_regions(),
-            bootstrap: self.may_bootstrap.get(),
-            snapshot_every: self.cluster.snapshot_every,
-            timing: self.cluster.timing,
-        };
-        // The links to other nodes use TLS only if the run has certificates, and add the scenario's latencies between
-        // Regions.
-        let links = match &self.cluster.certificates {
-            None => Links::simulated(CLUSTER, &region, self.location.node),
-            Some(certificates) => certificates.links(self.location, world.clock.clone())?,
-        };
+        let world = self.world(boot);
+        let config = self.group_config();
+        let links = self.links(&world)?;
         let scenario = self.cluster.scenario.as_deref();
-        let latencies = scenario.map(|scenario| scenario.distances(&region));
-        let links =
-            links.with_simulated_latency(latencies.unwrap_or_default(), world.entropy.clone());
         let topology = scenario
             .map(|scenario| scenario.topology.clone())
             .unwrap_or_default();
-        // The public key that the node trusts for each Region.
-        let pinned: BTreeMap<_, _> = (0..current_nodes.region_count())
-            .map(|region_index| {
-                (
-                    cluster::region(region_index),
-                    region_key(region_index).public(),
-                )
-            })
-            .collect();
-        let lookup_pinned = pinned.clone();
-        let remote_regions = RemoteRegionConfig {
-            region_key: region_key(self.location.region),
-            pinned_keys: pinned,
-            lookup: Box::new(move || {
-                Some(DiscoveredRegions {
-                    addresses: remote_regions(),
-                    pinned_keys: lookup_pinned.clone(),
-                })
-            }),
-        };
+        let remote_regions = self.remote_region_config();
         let key_stores = self.cluster.key_stores.as_ref();
         let latency = self.disk_latency;
         let disk = self.disk.borrow().observing_reads(|| latency.delay_read());
@@ -168,7 +88,7 @@ impl Machine {
             restored_state: None,
             founder_marker: None,
             start_record: self.last_start.borrow().clone(),
-            is_only_node: current_nodes.nodes_in(self.location.region).len() == 1,
+            is_only_node: self.cluster.roster.nodes_in(self.location.region).len() == 1,
             keyring: self.stored_keyring(),
             key_file: "domain-key".into(),
             group: config,
@@ -197,6 +117,94 @@ impl Machine {
             ports: Vec::new(),
         })
     }
+
+    /// Returns the clock, entropy, network and disk latency for one start of the node's process.
+    fn world(&self, boot: u64) -> World {
+        let (seed, host) = (self.cluster.seed, self.location.host());
+        let network = SimNetwork {
+            host: host.as_str().into(),
+            shared: self.cluster.network.clone(),
+            time: self.cluster.time.clone(),
+        };
+        World {
+            clock: Arc::new(self.clock.clone()),
+            entropy: Arc::new(SeededEntropy::new(seed, &format!("{host} boot {boot}"))),
+            network: Arc::new(network),
+            blocking: Blocking::Slowed(self.disk_latency),
+            tasks: Tasks::single_pool(),
+        }
+    }
+
+    fn group_config(&self) -> GroupConfig {
+        let (roster, own_region) = (&self.cluster.roster, self.location.region);
+        GroupConfig {
+            cluster_id: CLUSTER.to_owned(),
+            region: cluster::region(own_region),
+            node: self.location.node,
+            listen: format!("0.0.0.0:{PEER_PORT}"),
+            peers: if self.is_initial_member {
+                initial_peers(own_region, self.cluster.initial_nodes)
+            } else {
+                roster.peer_addresses(own_region)
+            },
+            remote_regions: remote_addresses(roster, own_region),
+            bootstrap: self.may_bootstrap.get(),
+            snapshot_every: self.cluster.snapshot_every,
+            timing: self.cluster.timing,
+        }
+    }
+
+    /// Returns the links to other nodes. They use TLS only if the run has certificates, and add the scenario's
+    /// latencies between Regions.
+    fn links(&self, world: &World) -> Result<Links, String> {
+        let region = cluster::region(self.location.region);
+        let links = match &self.cluster.certificates {
+            None => Links::simulated(CLUSTER, &region, self.location.node),
+            Some(certificates) => certificates.links(self.location, world.clock.clone())?,
+        };
+        let scenario = self.cluster.scenario.as_deref();
+        let latencies = scenario.map(|scenario| scenario.distances(&region));
+        Ok(links.with_simulated_latency(latencies.unwrap_or_default(), world.entropy.clone()))
+    }
+
+    /// Returns the keys and the address lookup with which the node communicates with other Regions.
+    fn remote_region_config(&self) -> RemoteRegionConfig {
+        let (seed, own_region) = (self.cluster.seed, self.location.region);
+        let roster = self.cluster.roster.clone();
+        // A Region key is the key pair for which other Regions wrap key material. The seed determines it, so every node
+        // can derive every Region's public key.
+        let region_key =
+            |region_index| RegionKey::generate(&secret_entropy(seed, "region key", region_index));
+        // The public key that the node trusts for each Region.
+        let pinned: BTreeMap<_, _> = (0..roster.region_count())
+            .map(|region_index| {
+                (
+                    cluster::region(region_index),
+                    region_key(region_index).public(),
+                )
+            })
+            .collect();
+        let lookup_pinned = pinned.clone();
+        RemoteRegionConfig {
+            region_key: region_key(own_region),
+            pinned_keys: pinned,
+            // The node calls this closure again later, to see the other Regions' membership changes.
+            lookup: Box::new(move || {
+                Some(DiscoveredRegions {
+                    addresses: remote_addresses(&roster, own_region),
+                    pinned_keys: lookup_pinned.clone(),
+                })
+            }),
+        }
+    }
+}
+
+/// Returns the peer addresses of the current nodes of all Regions except `own_region`.
+fn remote_addresses(roster: &Roster, own_region: usize) -> RegionAddresses {
+    (0..roster.region_count())
+        .filter(|index| *index != own_region)
+        .map(|index| (cluster::region(index), roster.peer_addresses(index)))
+        .collect()
 }
 
 /// Returns the peer addresses of a Region's initial members.

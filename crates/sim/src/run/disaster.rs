@@ -117,9 +117,27 @@ impl Run {
             "after the recovery",
             &self.leader_states(&remaining).unwrap_or_default(),
         );
-        // Check the guide's promises, starting with the agreement of every key's members.
+        self.check_recovered_keys(&remaining, &surviving_materials)?;
+
+        let decrypted = self
+            .run_as_operator(load.decrypt_all(remaining))?
+            .map_err(failure)?;
+        self.metrics.decrypted += decrypted;
+        self.trace.line(
+            "run",
+            format_args!("{decrypted} decryptions succeeded after the {disaster}"),
+        );
+        Ok(())
+    }
+
+    /// Checks that the members of every key come to agree, and that the recovery has kept the surviving material.
+    fn check_recovered_keys(
+        &mut self,
+        remaining: &[usize],
+        surviving_materials: &BTreeSet<(KeyId, MaterialId)>,
+    ) -> Result<(), Finding> {
         let states = self.wait_for(SETTLE_LIMIT_MS, |run| {
-            let states = run.leader_states(&remaining)?;
+            let states = run.leader_states(remaining)?;
             let members = families::members(states.iter().map(|state| &**state), account());
             families::check_cut(&members).and_then(|()| families::check_quiescent(&members))?;
             Ok(states)
@@ -136,15 +154,6 @@ impl Run {
                 "the recovery discarded material {material} of key {key}"
             )));
         }
-
-        let decrypted = self
-            .run_as_operator(load.decrypt_all(remaining))?
-            .map_err(failure)?;
-        self.metrics.decrypted += decrypted;
-        self.trace.line(
-            "run",
-            format_args!("{decrypted} decryptions succeeded after the {disaster}"),
-        );
         Ok(())
     }
 

@@ -15,6 +15,7 @@
 //! - Applying an active network fault to a node that joins the cluster after the fault began.
 //! - Adding a Region during a run.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -120,28 +121,8 @@ impl Run {
         fault_number: usize,
         fault: &FaultPlan,
     ) -> Result<(), String> {
-        let (now_ms, from_us) = (self.time.ms(), self.recording.recorder.now_us());
-        let region = cluster::region_index(fault.region().as_str()).unwrap_or_default();
-        // Resolve targets such as "leader" to nodes, and split the fault into its parts. Skip the fault if that fails.
-        let members: Vec<_> = self
-            .roster
-            .nodes_in(region)
-            .iter()
-            .map(|location| location.node)
-            .collect();
-        let leader = self
-            .leader_of(region)
-            .map_or(members[0], |leader| leader.node);
-        let nodes: Vec<NodeName> = self
-            .roster
-            .all()
-            .into_iter()
-            .map(cluster::node_name)
-            .collect();
-        let resolved = fault
-            .resolve_nodes(&members, Some(leader))
-            .and_then(|fault| Ok((fault.node_faults(&nodes)?, fault)));
-        let (parts, fault) = resolved.inspect_err(|reason| {
+        let from_us = self.recording.recorder.now_us();
+        let mut injected = self.resolve_fault(fault).inspect_err(|reason| {
             self.trace.line(
                 "fault",
                 format_args!("#{fault_number} is skipped: {reason}"),
@@ -149,6 +130,7 @@ impl Run {
             self.recording
                 .record_skipped_fault(fault_number, fault.window(from_us), reason);
         })?;
+        let (fault, node) = (injected.fault.clone(), injected.node);
         self.trace
             .line("fault", format_args!("#{fault_number} {fault}"));
         self.recording
@@ -165,14 +147,59 @@ impl Run {
             .map(millis)
             .or((!fault.kind.has_duration()).then_some(1));
         if let Some(lasts_ms) = lasts_ms {
+            let until_ms = injected.since_ms + lasts_ms.max(1);
             self.schedule
-                .insert((now_ms + lasts_ms.max(1), fault_number, FaultAction::Clear));
+                .insert((until_ms, fault_number, FaultAction::Clear));
         }
 
-        // Inject the fault's effects on network links and on API responses.
-        let links: Vec<_> = parts
+        self.inject_link_faults(fault_number, &injected);
+        injected.api_fault_id = self.inject_api_fault(&fault)?;
+        injected.disk_copy =
+            (fault.kind == FaultKind::OldDisk).then(|| self.machine(node).disk.borrow().copy());
+        self.injected.insert(fault_number, injected);
+        self.inject_machine_fault(fault_number, &fault, node);
+        Ok(())
+    }
+
+    /// Resolves targets such as "leader" to nodes, and splits the fault into its parts. The fault has no effect yet.
+    fn resolve_fault(&self, fault: &FaultPlan) -> Result<InjectedFault, String> {
+        let region = cluster::region_index(fault.region().as_str()).unwrap_or_default();
+        let members: Vec<_> = self
+            .roster
+            .nodes_in(region)
             .iter()
-            .flat_map(|(node, part)| self.link_faults_for(&fault, node, part))
+            .map(|location| location.node)
+            .collect();
+        let leader = self
+            .leader_of(region)
+            .map_or(members[0], |leader| leader.node);
+        let nodes: Vec<NodeName> = self
+            .roster
+            .all()
+            .into_iter()
+            .map(cluster::node_name)
+            .collect();
+        let fault = fault.resolve_nodes(&members, Some(leader))?;
+        Ok(InjectedFault {
+            parts: fault.node_faults(&nodes)?,
+            node: NodeLocation {
+                region,
+                node: fault.node_id().unwrap_or(leader),
+            },
+            fault,
+            since_ms: self.time.ms(),
+            is_active: true,
+            api_fault_id: None,
+            disk_copy: None,
+        })
+    }
+
+    /// Injects a fault's effects on network links.
+    fn inject_link_faults(&mut self, fault_number: usize, injected: &InjectedFault) {
+        let links: Vec<_> = injected
+            .parts
+            .iter()
+            .flat_map(|(node, part)| self.link_faults_for(&injected.fault, node, part))
             .collect();
         if !links.is_empty() {
             // A hold also catches the segments that are already in flight, which count as its effects.
@@ -183,34 +210,21 @@ impl Run {
             );
             self.link_faults.inject(fault_number, links, &self.network);
         }
+    }
+
+    /// Injects a fault's effects on API responses, if it has any, and returns the ID of the API fault.
+    fn inject_api_fault(&self, fault: &FaultPlan) -> Result<Option<u64>, String> {
         // The endpoint assigns a higher ID if this one is in use.
         let lowest_id = 1;
         let api_fault_id = fault
             .api_fault(lowest_id, self.seed)?
             .map(|api_fault| self.cluster_map.api_faults.inject(api_fault));
-        let api_fault_id = api_fault_id
-            .transpose()
-            .map_err(|error| error.to_string())?;
-        let node = NodeLocation {
-            region,
-            node: fault.node_id().unwrap_or(leader),
-        };
-        let disk_copy =
-            (fault.kind == FaultKind::OldDisk).then(|| self.machine(node).disk.borrow().copy());
-        self.injected.insert(
-            fault_number,
-            InjectedFault {
-                fault: fault.clone(),
-                node,
-                since_ms: now_ms,
-                is_active: true,
-                parts,
-                api_fault_id,
-                disk_copy,
-            },
-        );
+        api_fault_id.transpose().map_err(|error| error.to_string())
+    }
 
-        // Inject its effects on nodes, disks and key stores.
+    /// Injects a fault's effects on nodes, disks and key stores.
+    fn inject_machine_fault(&mut self, fault_number: usize, fault: &FaultPlan, node: NodeLocation) {
+        let (region, cause, now_ms) = (node.region, Some(fault_number), self.time.ms());
         match fault.kind {
             FaultKind::Crash => self.crash(node, fault_number),
             FaultKind::Blackout => {
@@ -221,7 +235,7 @@ impl Run {
             FaultKind::SyncFails
             | FaultKind::LostWrites
             | FaultKind::TornWrites
-            | FaultKind::DiskFull => self.fail_disk(node, fault_number, &fault),
+            | FaultKind::DiskFull => self.fail_disk(node, fault_number, fault),
             FaultKind::BitFlip => {
                 self.crash(node, fault_number);
                 self.flip_bit(node, fault_number);
@@ -249,43 +263,31 @@ impl Run {
                 fault.to.as_deref().and_then(cluster::region_index),
             ),
             FaultKind::MemberAdded => {
-                self.request_membership_change(region, Some(fault_number), ChangeKind::Added)
+                self.request_membership_change(region, cause, ChangeKind::Added)
             }
-            FaultKind::MemberRemoved => self.request_membership_change(
-                region,
-                Some(fault_number),
-                ChangeKind::Removed(node),
-            ),
-            FaultKind::SnapshotNow => {
-                self.send_to_node(node, Some(fault_number), AdminAction::Snapshot)
+            FaultKind::MemberRemoved => {
+                self.request_membership_change(region, cause, ChangeKind::Removed(node))
             }
-            FaultKind::PurgeNow => {
-                self.send_to_node(node, Some(fault_number), AdminAction::ForgetPast)
-            }
+            FaultKind::SnapshotNow => self.send_to_node(node, cause, AdminAction::Snapshot),
+            FaultKind::PurgeNow => self.send_to_node(node, cause, AdminAction::ForgetPast),
             FaultKind::TimePasses if fault.is_record_only => self.effects.add(fault_number, 1),
-            FaultKind::TimePasses => self.send_to_leader(
-                region,
-                Some(fault_number),
-                AdminAction::AdvanceClock {
-                    by_ms: fault.advance_ms(),
-                },
-            ),
+            FaultKind::TimePasses => {
+                let by_ms = fault.advance_ms();
+                self.send_to_leader(region, cause, AdminAction::AdvanceClock { by_ms });
+            }
             FaultKind::DomainKeyTurns => {
-                self.send_to_leader(region, Some(fault_number), AdminAction::TurnDomainKey)
+                self.send_to_leader(region, cause, AdminAction::TurnDomainKey)
             }
             FaultKind::Store(kind) => {
                 if let Some(key_stores) = &self.key_stores {
-                    key_stores.inject(
-                        fault_number,
-                        &kind.to_key_store_fault(Duration::from_millis(fault.latency_ms())),
-                    );
+                    let latency = Duration::from_millis(fault.latency_ms());
+                    key_stores.inject(fault_number, &kind.to_key_store_fault(latency));
                 }
             }
             // The other kinds consist only of link faults, API faults, or the clock changes that `skew_clocks` applies
             // at each step.
             _ => {}
         }
-        Ok(())
     }
 
     /// Returns the link faults that implement `part`, the share of a network fault that applies to `node`. Each item is
@@ -330,8 +332,29 @@ impl Run {
             } => (scope, vec![LinkFault::Limit(*bits_per_second)]),
             _ => return Vec::new(),
         };
+        let host = NodeLocation {
+            region: cluster::region_index(node.region.as_str()).unwrap_or_default(),
+            node: node.id,
+        }
+        .host();
+        let others = self.hosts_in_scope(fault, node, scope).into_iter();
+        others
+            .flat_map(|other| {
+                link_faults
+                    .iter()
+                    .map(|effect| (host.clone(), other.clone(), *effect))
+                    .collect::<Vec<_>>()
+            })
+            .collect()
+    }
 
-        // The scope selects the hosts at the other end of the links: other nodes, or clients.
+    /// Returns the hosts at the other end of the links of `node` that `scope` selects: other nodes, or clients.
+    fn hosts_in_scope(
+        &self,
+        fault: &FaultPlan,
+        node: &NodeName,
+        scope: &FaultScope,
+    ) -> Vec<String> {
         let is_affected = |other: NodeName| match scope {
             FaultScope::Nodes => other != *node,
             FaultScope::OtherRegions => other.region != node.region,
@@ -349,20 +372,7 @@ impl Run {
         let clients = (0..CLIENT_HOSTS).filter(|host| {
             *scope == FaultScope::Clients && fault.client.is_none_or(|only| only == host + 1)
         });
-        let host = NodeLocation {
-            region: cluster::region_index(node.region.as_str()).unwrap_or_default(),
-            node: node.id,
-        }
-        .host();
-        let others = nodes.chain(clients.map(client_host));
-        others
-            .flat_map(|other| {
-                link_faults
-                    .iter()
-                    .map(|effect| (host.clone(), other.clone(), *effect))
-                    .collect::<Vec<_>>()
-            })
-            .collect()
+        nodes.chain(clients.map(client_host)).collect()
     }
 
     /// Fills a node's disk, or makes it fail after some syncs.
@@ -458,14 +468,18 @@ impl Run {
             _ => {}
         }
         self.effects.add(fault_number, effects);
-        let nodes_of_fault =
-            |nodes: &std::collections::BTreeMap<NodeLocation, usize>| -> Vec<NodeLocation> {
-                nodes
-                    .iter()
-                    .filter(|(_, fault)| **fault == fault_number)
-                    .map(|(node, _)| *node)
-                    .collect()
-            };
+        self.restart_nodes_of_fault(fault_number);
+    }
+
+    /// Restarts the nodes that a fault brought down, or whose disk it made fail.
+    fn restart_nodes_of_fault(&mut self, fault_number: usize) {
+        let nodes_of_fault = |nodes: &BTreeMap<NodeLocation, usize>| -> Vec<NodeLocation> {
+            nodes
+                .iter()
+                .filter(|(_, fault)| **fault == fault_number)
+                .map(|(node, _)| *node)
+                .collect()
+        };
         // Clearing a disk fault always crashes the node, even if it has not noticed the failure.
         nodes_of_fault(&self.failing_disks)
             .into_iter()
@@ -542,6 +556,11 @@ impl Run {
             machine.is_killed.set(true);
             return self.hosts.restart(&host);
         }
+        self.cut_power(&host);
+    }
+
+    /// Stops a machine without closing its connections.
+    fn cut_power(&mut self, host: &str) {
         // A machine without power sends nothing when its sockets are dropped. A temporary fault, with a number that no
         // real fault has, drops the segments that would close its connections.
         let hosts = self
@@ -551,11 +570,11 @@ impl Run {
             .map(NodeLocation::host)
             .chain((0..CLIENT_HOSTS).map(client_host));
         let silence = hosts
-            .filter(|other| *other != host)
-            .map(|other| (host.clone(), other, LinkFault::DropForward));
+            .filter(|other| other != host)
+            .map(|other| (host.to_owned(), other, LinkFault::DropForward));
         self.link_faults
             .inject(usize::MAX, silence.collect(), &self.network);
-        self.hosts.kill(&host);
+        self.hosts.kill(host);
         self.link_faults.clear(usize::MAX, &self.network);
     }
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use keyrum_lab::formatting::millis;
 use keyrum_lab::scenario::{
-    ExecutionMode, FaultKind, Origin, RANDOM_FROM_MS, Scenario, standard_plan,
+    ExecutionMode, FaultKind, FaultPlan, Origin, RANDOM_FROM_MS, Scenario, standard_plan,
 };
 use keyrum_lab::script::interpreter::ScriptRun;
 use keyrum_lab::seeded_rng::SeededRng;
@@ -29,7 +29,7 @@ use keyrum_lab::state_checks::healed::Recovery;
 use keyrum_lab::workload::cluster_map::ClusterMap;
 use keyrum_lab::workload::recorder::Recorder;
 use keyrum_lab::workload::{
-    ClientHost, ClientTask, Phase, Workload, WorkloadContext, WorkloadKind,
+    ClientHost, ClientProgress, ClientTask, Phase, Workload, WorkloadContext, WorkloadKind,
 };
 use keyrum_runtime::{Blocking, Tasks, World};
 use keyrum_store::SimDisk;
@@ -87,262 +87,51 @@ impl Run {
     /// Creates a run at simulated time zero: first the network and the fault plan, then the nodes' machines, then the
     /// clients and the script.
     pub(crate) fn new(setup: &RunSetup<'_>) -> Self {
-        let RunSetup {
-            seed,
-            regions,
-            nodes,
-            scenario,
-            minutes,
-            time,
-            trace,
-            planted_bug,
-            faults: selected_faults,
-            workloads,
-            records_messages,
-            inspections,
-        } = *setup;
-        let mut rng = SeededRng::new(seed, "run");
-        let duration = Duration::try_from_secs_f64(minutes * 60.0).unwrap_or(Duration::MAX);
-        // Limit the duration to about a year, so that sums of times cannot overflow.
-        let duration_ms = u64::try_from(duration.as_millis())
-            .unwrap_or(u64::MAX)
-            .min(1 << 35);
-        // Without a scenario, faults begin only at `RANDOM_FROM_MS`, so the fault phase ends that much later. A
-        // scenario's times count from the start of the clients.
-        let mut faults_until_ms = duration_ms + scenario.map_or(RANDOM_FROM_MS, |_| 0);
-        // Create the network and the mock key stores. `world` gives a host that runs no node its clock, entropy and
-        // network.
-        let effects = EffectCounts::default();
-        let network = Arc::new(SharedNetwork::new(seed, time.clone(), effects.clone()));
-        let roster = Roster::new(regions, nodes);
-        let world = |host: &str| World {
-            clock: Arc::new(SimClock::new(time.clone())),
-            entropy: Arc::new(SeededEntropy::new(seed, host)),
-            network: Arc::new(SimNetwork {
-                host: host.into(),
-                shared: network.clone(),
-                time: time.clone(),
-            }),
-            blocking: Blocking::Inline,
-            tasks: Tasks::single_pool(),
-        };
-        let script = scenario.and_then(Scenario::script);
-        let has_key_stores = workloads
-            .iter()
-            .any(|workload| workload.kind == WorkloadKind::KeyStores)
-            || script.is_some_and(|script| script.uses_key_stores());
-        let key_stores = has_key_stores.then(|| MockKeyStores::new(&world("outside")));
-        // Plan the faults.
-        let region_names: Vec<String> = REGIONS[..regions]
-            .iter()
-            .map(|name| (*name).to_owned())
-            .collect();
-        let mut plan = match scenario {
-            Some(scenario) => scenario.plan(
-                seed,
-                ExecutionMode::Simulation,
-                Duration::from_millis(duration_ms),
-            ),
-            None => standard_plan(
-                seed,
-                region_names.clone(),
-                nodes,
-                faults_until_ms,
-                has_key_stores,
-            ),
-        };
-        let is_selected =
-            |number: &usize| selected_faults.is_none_or(|numbers| numbers.contains(number));
-        // With a script, the faults' times count from its start. Without one, the fault phase lasts until the last
-        // random fault has ended.
-        for (number, fault) in plan.iter_mut().enumerate() {
-            if script.is_some() {
-                fault.at += SCRIPT_BEGINS;
-            } else if fault.origin == Origin::Random && is_selected(&number) {
-                faults_until_ms =
-                    faults_until_ms.max(millis(fault.at + fault.lasts.unwrap_or_default()));
-            }
-        }
-        // With a script, the fault phase has no time limit, because it ends with the script.
-        if script.is_some() {
-            faults_until_ms = u64::MAX;
-        }
-
-        // Nodes use TLS only if a selected fault makes certificates expire. Encrypted messages cannot be recorded.
-        let selected = plan.iter().enumerate();
-        let selected = selected.filter(|(number, _)| is_selected(number));
-        let certificates = Certificates::for_faults(
-            selected
-                .map(|(_, fault)| fault)
-                .filter(|fault| fault.kind == FaultKind::CertificatesEnd),
-            &roster,
-        );
-        network
-            .uses_tls
-            .store(certificates.is_some(), Ordering::Relaxed);
-        if records_messages && certificates.is_none() {
-            network.message_recorder.enable();
-        }
-        // Create and start the nodes' machines.
-        let random_snapshot_every = rng.pick(&[20, 50, 150, 500, 2_000]);
-        let configured_snapshot_every =
-            scenario.and_then(|scenario| scenario.topology.snapshot_every());
-        let cluster = ClusterContext {
-            seed,
-            roster: roster.clone(),
-            initial_nodes: nodes,
-            timing: scenario
-                .map(|scenario| scenario.topology.timing())
-                .unwrap_or_default(),
-            snapshot_every: configured_snapshot_every.unwrap_or(random_snapshot_every),
-            scenario: scenario.cloned().map(Rc::new),
-            time: time.clone(),
-            network: network.clone(),
-            trace: trace.clone(),
-            effects: effects.clone(),
-            key_stores: key_stores.clone(),
-            certificates: certificates.clone(),
-        };
-        trace.line(
-            "run",
-            format_args!("seed {seed}, snapshots every {}", cluster.snapshot_every),
-        );
-        // Each machine needs its own monotonic clock only if a fault changes the rate of one.
-        let mut kinds = plan
-            .iter()
-            .map(|fault| fault.kind)
-            .chain(script.iter().flat_map(|script| script.fault_kinds()));
-        let mut hosts = Hosts::new(seed, kinds.any(|kind| kind == FaultKind::ClockRate));
-        drop(kinds);
-        let mut machines = Vec::new();
-        for location in roster.all() {
-            let disk = SimDisk::new();
-            if planted_bug == Some(PlantedBug::LyingDisks) {
-                disk.lie_about_syncs();
-            }
-            let machine = Machine::new(location, disk, cluster.clone());
-            machines.push(machine.clone());
-            membership::start_machine(&mut hosts, &machine);
-        }
-        // Create the clients. The seed varies the load, because some bugs show only under light traffic and others only
-        // under heavy traffic.
-        let pause_factor = rng.pick(&[1, 1, 3, 8]);
-        trace.line(
-            "run",
-            format_args!("clients pause {pause_factor} times as long as usual"),
-        );
-        let multi_region_pause_factor = pause_factor.min(MULTI_REGION_PAUSE_FACTOR_MAX);
-        let phase = Rc::new(Cell::new(Phase::Load));
-        let recording = Recording::new(recorder(setup));
-        let cluster_map = Rc::new(ClusterMap::new(region_names));
-        cluster_map.set(cluster::api_addresses(roster.all()));
-        let shared_machines = Rc::new(RefCell::new(machines.clone()));
-        let workload_context = WorkloadContext {
-            seed,
-            hosts: (0..CLIENT_HOSTS)
-                .map(|host| ClientHost::new(world(&client_host(host)), cluster_map.clone()))
-                .collect(),
-            recorder: recording.recorder.clone(),
-            phase: phase.clone(),
-            leader_of: {
-                let shared_machines = shared_machines.clone();
-                Rc::new(move |region| {
-                    find_leader(&shared_machines.borrow(), region).map(|location| location.node)
-                })
-            },
-        };
-        let mut clients = Vec::new();
-        let mut tasks_by_host = BTreeMap::<usize, Vec<ClientTask>>::new();
-        for (number, workload) in (1..).zip(workloads) {
-            let pause_factor = match workload.kind {
-                WorkloadKind::Sessions => pause_factor,
-                WorkloadKind::Families => multi_region_pause_factor,
-                _ => 1,
-            };
-            let pause = (
-                workload.pause.0 * pause_factor,
-                workload.pause.1 * pause_factor,
-            );
-            let paced_workload = Workload {
-                pause,
-                ..workload.clone()
-            };
-            for (host, task, progress) in paced_workload.client_tasks(number, &workload_context) {
-                tasks_by_host.entry(host).or_default().push(task);
-                clients.push(progress);
-            }
-        }
-        // The script runs on the first client machine, and begins once all Regions enforce key policies.
-        let script = scenario
-            .and_then(|scenario| ScriptRun::new(scenario, &workload_context))
-            .map(|(run, requests)| {
-                let (script, ready_us) = (run.clone(), recording.policies_from_us.clone());
-                tasks_by_host
-                    .entry(0)
-                    .or_default()
-                    .push(Box::pin(async move {
-                        sleep(SCRIPT_BEGINS).await;
-                        while ready_us.get().is_none() {
-                            sleep(Duration::from_millis(STEP_MS)).await;
-                        }
-                        script.execute().await;
-                    }));
-                ActiveScript {
-                    run,
-                    requests,
-                    inspections: inspections.clone(),
-                    awaiting: Vec::new(),
-                    completing: Vec::new(),
-                }
-            });
-        for host in 0..CLIENT_HOSTS {
-            let client_tasks = tasks_by_host.remove(&host).unwrap_or_default();
-            hosts.add_client(&client_host(host), async move {
-                futures_util::future::join_all(client_tasks).await;
-            });
-        }
-        // Schedule the injection of the selected faults.
-        let selected = plan
-            .iter()
-            .enumerate()
-            .filter(|(number, _)| is_selected(number));
-        let schedule = selected
+        let (regions, scenario) = (setup.regions, setup.scenario);
+        let mut rng = SeededRng::new(setup.seed, "run");
+        let mut cluster = setup.cluster_context(&mut rng);
+        let (plan, faults_until_ms) = setup.plan_faults();
+        cluster.certificates = setup.configure_tls(&cluster, &plan);
+        let (mut hosts, machines) = setup.start_machines(&cluster, &plan);
+        let clients = setup.start_clients(&cluster, &machines, &mut hosts, &mut rng);
+        let schedule = setup
+            .selected_faults(&plan)
             .map(|(number, fault)| (millis(fault.at), number, FaultAction::Inject))
             .collect();
         let election_allowance_ms =
             scenario.map_or(0, |scenario| millis(scenario.topology.election_allowance()));
         Self {
             hosts,
-            seed,
-            script,
-            operator: Operator::new(world(operator::HOST)),
+            seed: setup.seed,
+            script: clients.script,
+            operator: Operator::new(setup.world(&cluster.network, operator::HOST)),
             settling_allowance_ms: scenario
                 .map_or(0, |scenario| millis(scenario.settling_allowance())),
-            cluster_map,
-            time: time.clone(),
-            trace: trace.clone(),
-            network,
+            cluster_map: clients.cluster_map,
+            time: cluster.time,
+            trace: cluster.trace,
+            network: cluster.network,
             machines,
-            multi_region_pause_factor: multi_region_pause_factor.into(),
-            phase,
+            multi_region_pause_factor: clients.multi_region_pause_factor.into(),
+            phase: clients.phase,
             plan,
             schedule,
             injected: BTreeMap::new(),
             armed: Vec::new(),
             faults_until_ms,
-            initial_nodes: nodes,
+            initial_nodes: setup.nodes,
             scenario: scenario.cloned(),
             link_faults: LinkFaultTable::default(),
-            effects,
+            effects: cluster.effects,
             membership_changes: (0..regions).map(|_| ChangeQueue::default()).collect(),
-            roster,
-            shared_machines,
+            roster: cluster.roster,
+            shared_machines: clients.shared_machines,
             archived_histories: vec![Vec::new(); regions],
             damaged_disks: BTreeMap::new(),
-            key_stores,
-            certificates,
+            key_stores: cluster.key_stores,
+            certificates: cluster.certificates,
             rng,
-            planted_bug,
+            planted_bug: setup.planted_bug,
             next_planted_bug_ms: RANDOM_FROM_MS,
             down: BTreeMap::new(),
             failing_disks: BTreeMap::new(),
@@ -353,9 +142,301 @@ impl Run {
             metrics: RunMetrics::default(),
             findings: Vec::new(),
             recovery: Recovery::default(),
-            recording,
-            clients,
+            recording: clients.recording,
+            clients: clients.progress,
         }
+    }
+}
+
+/// The clients and the script of a run, and the state that they share with it. `Run` documents the fields.
+struct Clients {
+    progress: Vec<Rc<ClientProgress>>,
+    script: Option<ActiveScript>,
+    multi_region_pause_factor: u32,
+    phase: Rc<Cell<Phase>>,
+    recording: Recording,
+    cluster_map: Rc<ClusterMap>,
+    shared_machines: Rc<RefCell<Vec<Rc<Machine>>>>,
+}
+
+impl RunSetup<'_> {
+    /// Creates the network and the mock key stores, and chooses the nodes' settings. The context has no certificates
+    /// yet, because they depend on the fault plan.
+    fn cluster_context(&self, rng: &mut SeededRng) -> ClusterContext {
+        let (seed, scenario) = (self.seed, self.scenario);
+        let effects = EffectCounts::default();
+        let network = Arc::new(SharedNetwork::new(seed, self.time.clone(), effects.clone()));
+        let key_stores = self
+            .has_key_stores()
+            .then(|| MockKeyStores::new(&self.world(&network, "outside")));
+        let random_snapshot_every = rng.pick(&[20, 50, 150, 500, 2_000]);
+        let configured_snapshot_every =
+            scenario.and_then(|scenario| scenario.topology.snapshot_every());
+        ClusterContext {
+            seed,
+            roster: Roster::new(self.regions, self.nodes),
+            initial_nodes: self.nodes,
+            timing: scenario
+                .map(|scenario| scenario.topology.timing())
+                .unwrap_or_default(),
+            snapshot_every: configured_snapshot_every.unwrap_or(random_snapshot_every),
+            scenario: scenario.cloned().map(Rc::new),
+            time: self.time.clone(),
+            network,
+            trace: self.trace.clone(),
+            effects,
+            key_stores,
+            certificates: None,
+        }
+    }
+
+    /// Returns the clock, entropy and network of a host that runs no node.
+    fn world(&self, network: &Arc<SharedNetwork>, host: &str) -> World {
+        World {
+            clock: Arc::new(SimClock::new(self.time.clone())),
+            entropy: Arc::new(SeededEntropy::new(self.seed, host)),
+            network: Arc::new(SimNetwork {
+                host: host.into(),
+                shared: network.clone(),
+                time: self.time.clone(),
+            }),
+            blocking: Blocking::Inline,
+            tasks: Tasks::single_pool(),
+        }
+    }
+
+    fn has_key_stores(&self) -> bool {
+        let script = self.scenario.and_then(Scenario::script);
+        self.workloads
+            .iter()
+            .any(|workload| workload.kind == WorkloadKind::KeyStores)
+            || script.is_some_and(|script| script.uses_key_stores())
+    }
+
+    fn region_names(&self) -> Vec<String> {
+        let names = REGIONS[..self.regions].iter();
+        names.map(|name| (*name).to_owned()).collect()
+    }
+
+    fn is_selected(&self, fault_number: usize) -> bool {
+        self.faults
+            .is_none_or(|numbers| numbers.contains(&fault_number))
+    }
+
+    /// Returns the faults of the plan that the run injects, with their numbers.
+    fn selected_faults<'p>(
+        &self,
+        plan: &'p [FaultPlan],
+    ) -> impl Iterator<Item = (usize, &'p FaultPlan)> {
+        let faults = plan.iter().enumerate();
+        faults.filter(move |(number, _)| self.is_selected(*number))
+    }
+
+    /// Returns the fault plan, and the time in milliseconds at which the fault phase ends.
+    fn plan_faults(&self) -> (Vec<FaultPlan>, u64) {
+        let (seed, scenario) = (self.seed, self.scenario);
+        let script = scenario.and_then(Scenario::script);
+        let duration = Duration::try_from_secs_f64(self.minutes * 60.0).unwrap_or(Duration::MAX);
+        // Limit the duration to about a year, so that sums of times cannot overflow.
+        let duration_ms = u64::try_from(duration.as_millis())
+            .unwrap_or(u64::MAX)
+            .min(1 << 35);
+        // Without a scenario, faults begin only at `RANDOM_FROM_MS`, so the fault phase ends that much later. A
+        // scenario's times count from the start of the clients.
+        let mut faults_until_ms = duration_ms + scenario.map_or(RANDOM_FROM_MS, |_| 0);
+        let mut plan = match scenario {
+            Some(scenario) => scenario.plan(
+                seed,
+                ExecutionMode::Simulation,
+                Duration::from_millis(duration_ms),
+            ),
+            None => standard_plan(
+                seed,
+                self.region_names(),
+                self.nodes,
+                faults_until_ms,
+                self.has_key_stores(),
+            ),
+        };
+        // With a script, the faults' times count from its start. Without one, the fault phase lasts until the last
+        // random fault has ended.
+        for (number, fault) in plan.iter_mut().enumerate() {
+            if script.is_some() {
+                fault.at += SCRIPT_BEGINS;
+            } else if fault.origin == Origin::Random && self.is_selected(number) {
+                faults_until_ms =
+                    faults_until_ms.max(millis(fault.at + fault.lasts.unwrap_or_default()));
+            }
+        }
+        // With a script, the fault phase has no time limit, because it ends with the script.
+        if script.is_some() {
+            faults_until_ms = u64::MAX;
+        }
+        (plan, faults_until_ms)
+    }
+
+    /// Enables TLS between the nodes only if a selected fault makes certificates expire, and returns the certificates.
+    /// Otherwise enables the recording of messages if it was requested, because encrypted messages cannot be recorded.
+    fn configure_tls(
+        &self,
+        cluster: &ClusterContext,
+        plan: &[FaultPlan],
+    ) -> Option<Rc<Certificates>> {
+        let network = &cluster.network;
+        let certificates = Certificates::for_faults(
+            self.selected_faults(plan)
+                .map(|(_, fault)| fault)
+                .filter(|fault| fault.kind == FaultKind::CertificatesEnd),
+            &cluster.roster,
+        );
+        network
+            .uses_tls
+            .store(certificates.is_some(), Ordering::Relaxed);
+        if self.records_messages && certificates.is_none() {
+            network.message_recorder.enable();
+        }
+        certificates
+    }
+
+    /// Creates and starts the nodes' machines.
+    fn start_machines(
+        &self,
+        cluster: &ClusterContext,
+        plan: &[FaultPlan],
+    ) -> (Hosts, Vec<Rc<Machine>>) {
+        let (seed, script) = (self.seed, self.scenario.and_then(Scenario::script));
+        self.trace.line(
+            "run",
+            format_args!("seed {seed}, snapshots every {}", cluster.snapshot_every),
+        );
+        // Each machine needs its own monotonic clock only if a fault changes the rate of one.
+        let mut kinds = plan
+            .iter()
+            .map(|fault| fault.kind)
+            .chain(script.iter().flat_map(|script| script.fault_kinds()));
+        let mut hosts = Hosts::new(seed, kinds.any(|kind| kind == FaultKind::ClockRate));
+        let mut machines = Vec::new();
+        for location in cluster.roster.all() {
+            let disk = SimDisk::new();
+            if self.planted_bug == Some(PlantedBug::LyingDisks) {
+                disk.lie_about_syncs();
+            }
+            let machine = Machine::new(location, disk, cluster.clone());
+            machines.push(machine.clone());
+            membership::start_machine(&mut hosts, &machine);
+        }
+        (hosts, machines)
+    }
+
+    /// Creates the clients and the script, and adds the client machines to `hosts`.
+    fn start_clients(
+        &self,
+        cluster: &ClusterContext,
+        machines: &[Rc<Machine>],
+        hosts: &mut Hosts,
+        rng: &mut SeededRng,
+    ) -> Clients {
+        // The seed varies the load, because some bugs show only under light traffic and others only under heavy
+        // traffic.
+        let pause_factor = rng.pick(&[1, 1, 3, 8]);
+        self.trace.line(
+            "run",
+            format_args!("clients pause {pause_factor} times as long as usual"),
+        );
+        let multi_region_pause_factor = pause_factor.min(MULTI_REGION_PAUSE_FACTOR_MAX);
+        let phase = Rc::new(Cell::new(Phase::Load));
+        let recording = Recording::new(recorder(self));
+        let cluster_map = Rc::new(ClusterMap::new(self.region_names()));
+        cluster_map.set(cluster::api_addresses(cluster.roster.all()));
+        let shared_machines = Rc::new(RefCell::new(machines.to_vec()));
+        let workload_context = WorkloadContext {
+            seed: self.seed,
+            hosts: (0..CLIENT_HOSTS)
+                .map(|host| self.world(&cluster.network, &client_host(host)))
+                .map(|world| ClientHost::new(world, cluster_map.clone()))
+                .collect(),
+            recorder: recording.recorder.clone(),
+            phase: phase.clone(),
+            leader_of: {
+                let shared_machines = shared_machines.clone();
+                Rc::new(move |region| {
+                    find_leader(&shared_machines.borrow(), region).map(|location| location.node)
+                })
+            },
+        };
+        let mut progress = Vec::new();
+        let mut tasks_by_host = BTreeMap::<usize, Vec<ClientTask>>::new();
+        for (number, workload) in (1..).zip(self.workloads) {
+            let paced_workload = paced(workload, pause_factor, multi_region_pause_factor);
+            for (host, task, client) in paced_workload.client_tasks(number, &workload_context) {
+                tasks_by_host.entry(host).or_default().push(task);
+                progress.push(client);
+            }
+        }
+        // The script runs on the first client machine.
+        let script = self.start_script(
+            &workload_context,
+            &recording,
+            tasks_by_host.entry(0).or_default(),
+        );
+        for host in 0..CLIENT_HOSTS {
+            let client_tasks = tasks_by_host.remove(&host).unwrap_or_default();
+            hosts.add_client(&client_host(host), async move {
+                futures_util::future::join_all(client_tasks).await;
+            });
+        }
+        Clients {
+            progress,
+            script,
+            multi_region_pause_factor,
+            phase,
+            recording,
+            cluster_map,
+            shared_machines,
+        }
+    }
+
+    /// Adds the task of the scenario's script, if it has one, to `tasks`. The script begins once all Regions enforce
+    /// key policies.
+    fn start_script(
+        &self,
+        context: &WorkloadContext,
+        recording: &Recording,
+        tasks: &mut Vec<ClientTask>,
+    ) -> Option<ActiveScript> {
+        let (run, requests) = ScriptRun::new(self.scenario?, context)?;
+        let (script, ready_us) = (run.clone(), recording.policies_from_us.clone());
+        tasks.push(Box::pin(async move {
+            sleep(SCRIPT_BEGINS).await;
+            while ready_us.get().is_none() {
+                sleep(Duration::from_millis(STEP_MS)).await;
+            }
+            script.execute().await;
+        }));
+        Some(ActiveScript {
+            run,
+            requests,
+            inspections: self.inspections.clone(),
+            awaiting: Vec::new(),
+            completing: Vec::new(),
+        })
+    }
+}
+
+/// Returns a workload with its pauses lengthened by the factor that applies to its kind.
+fn paced(workload: &Workload, pause_factor: u32, multi_region_pause_factor: u32) -> Workload {
+    let pause_factor = match workload.kind {
+        WorkloadKind::Sessions => pause_factor,
+        WorkloadKind::Families => multi_region_pause_factor,
+        _ => 1,
+    };
+    let pause = (
+        workload.pause.0 * pause_factor,
+        workload.pause.1 * pause_factor,
+    );
+    Workload {
+        pause,
+        ..workload.clone()
     }
 }
 
