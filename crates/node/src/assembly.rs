@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_audit::Audit;
+use keyrum_audit::{Audit, AuditTarget};
 use keyrum_consensus::{Group, NodeStatus, ReadMode, StopReason, last_start};
 use keyrum_crypto::Unlock;
 use keyrum_endpoint::{Endpoint, EndpointSettings, LocalRegions, ServedNode};
@@ -215,13 +215,8 @@ impl RunningNode {
         }
         // The node rejects requests from here on, until the `admission` task finds that its Region can authorize them.
         let admission = service.start_admission();
-        let audit = match blueprint.audit {
-            None => None,
-            Some(target) => {
-                let audit = Audit::start(&world, target, service.clone(), &cluster_id).await;
-                Some(or_shut_down(&group, audit.map_err(NodeError::from)).await?)
-            }
-        };
+        let audit = start_audit(&world, blueprint.audit, &service, &cluster_id).await;
+        let audit = or_shut_down(&group, audit).await?;
         // Build the handlers of the KMS API and the admin API, and open their listeners.
         let (api_address, api_options) = blueprint.api;
         let (admin_address, admin_options) = blueprint.admin;
@@ -261,21 +256,7 @@ impl RunningNode {
         let api = or_shut_down(&group, api).await?;
         let admin = listen(&world, &name, admin_address, admin, admin_options).await;
         let admin = or_shut_down(&group, admin).await?;
-        // Start the background tasks.
-        let tasks = &world.tasks;
-        let admission = tasks.spawn_background(admission);
-        let clock_service = service.clone();
-        let clock = tasks.spawn_background(async move { clock_service.run_clock().await });
-        let domain_key_service = service.clone();
-        let domain_key =
-            tasks.spawn_background(async move { domain_key_service.run_domain_key().await });
-        // Couriers deliver this Region's messages to the other Regions.
-        let courier_service = service.clone();
-        let courier = tasks.spawn_background(async move { courier_service.run_couriers().await });
-        let key_store_service = service.clone();
-        let key_stores =
-            tasks.spawn_background(async move { key_store_service.run_key_stores().await });
-        let space = tasks.spawn_background(storage.clone().watch_space(world.clone(), group));
+        let tasks = spawn_background_tasks(&world, admission, &service, &storage, group);
         Ok(Self {
             name,
             service,
@@ -284,7 +265,7 @@ impl RunningNode {
             tls,
             api,
             admin,
-            tasks: vec![admission, clock, courier, domain_key, key_stores, space],
+            tasks,
         })
     }
 
@@ -362,6 +343,45 @@ impl RunningNode {
             admin: self.admin,
         }
     }
+}
+
+/// Starts writing audit records, if the node has a destination for them.
+async fn start_audit(
+    world: &World,
+    target: Option<AuditTarget>,
+    service: &Service,
+    cluster_id: &str,
+) -> Result<Option<Audit>, NodeError> {
+    let Some(target) = target else {
+        return Ok(None);
+    };
+    let audit = Audit::start(world, target, service.clone(), cluster_id).await?;
+    Ok(Some(audit))
+}
+
+/// Spawns a node's background tasks, and returns their handles.
+fn spawn_background_tasks(
+    world: &World,
+    admission: impl Future<Output = ()> + Send + 'static,
+    service: &Service,
+    storage: &Arc<Storage>,
+    group: Group,
+) -> Vec<JoinHandle<()>> {
+    let tasks = &world.tasks;
+    let admission = tasks.spawn_background(admission);
+    let clock_service = service.clone();
+    let clock = tasks.spawn_background(async move { clock_service.run_clock().await });
+    let domain_key_service = service.clone();
+    let domain_key =
+        tasks.spawn_background(async move { domain_key_service.run_domain_key().await });
+    // Couriers deliver this Region's messages to the other Regions.
+    let courier_service = service.clone();
+    let courier = tasks.spawn_background(async move { courier_service.run_couriers().await });
+    let key_store_service = service.clone();
+    let key_stores =
+        tasks.spawn_background(async move { key_store_service.run_key_stores().await });
+    let space = tasks.spawn_background(storage.clone().watch_space(world.clone(), group));
+    vec![admission, clock, courier, domain_key, key_stores, space]
 }
 
 /// Shuts the group down if a step of a node's start has failed.

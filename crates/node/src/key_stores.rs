@@ -239,7 +239,26 @@ impl KeyStoresPlan {
             proxies: self.xks_hosts.iter().map(backend).collect(),
             ..KeyStoreBackends::default()
         };
-        // Load the configured HSM clusters.
+        self.load_hsm_clusters(&mut backends)?;
+        // Add the mocks, unless a configured proxy or cluster has the same name.
+        if let Some(running) = &self.mocks.0 {
+            let backend = XksProxyConfig {
+                address: running.listener.addr().to_string(),
+                ca_certificates: running.ca_certificate.clone(),
+                mock: Some(running.proxy.clone()),
+            };
+            let entry = backends.proxies.entry(MOCK_PROXY_HOST.to_owned());
+            entry.or_insert(backend);
+            for (id, backend) in &running.clusters {
+                let entry = backends.clusters.entry((*id).to_owned());
+                entry.or_insert_with(|| backend.clone());
+            }
+        }
+        Ok(backends)
+    }
+
+    /// Adds the configured HSM clusters to `backends`.
+    fn load_hsm_clusters(&self, backends: &mut KeyStoreBackends) -> Result<(), String> {
         if let Some(id) = self
             .hsm_trust_anchors
             .keys()
@@ -268,21 +287,7 @@ impl KeyStoresPlan {
                 backends.clusters.insert(id.clone(), backend);
             }
         }
-        // Add the mocks, unless a configured proxy or cluster has the same name.
-        if let Some(running) = &self.mocks.0 {
-            let backend = XksProxyConfig {
-                address: running.listener.addr().to_string(),
-                ca_certificates: running.ca_certificate.clone(),
-                mock: Some(running.proxy.clone()),
-            };
-            let entry = backends.proxies.entry(MOCK_PROXY_HOST.to_owned());
-            entry.or_insert(backend);
-            for (id, backend) in &running.clusters {
-                let entry = backends.clusters.entry((*id).to_owned());
-                entry.or_insert_with(|| backend.clone());
-            }
-        }
-        Ok(backends)
+        Ok(())
     }
 }
 

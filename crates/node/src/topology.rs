@@ -515,7 +515,14 @@ impl Topology {
             (ErrorLocation::Field(field), error.to_string())
         })?;
         self.check_reads()?;
-        // Region names, node IDs within a Region, and ports on a host must be unique.
+        let regions = self.check_regions()?;
+        self.check_multi_host()?;
+        link::check(&self.links, &regions)
+            .map_err(|(byte_offset, problem)| (ErrorLocation::Offset(byte_offset), problem))
+    }
+
+    /// Checks that Region names, node IDs within a Region, and ports on a host are unique. Returns the Region names.
+    fn check_regions(&self) -> Result<BTreeSet<&Region>, (ErrorLocation, String)> {
         let mut regions = BTreeSet::new();
         // The ports in use, each with its host. `None` stands for this host, where the endpoint listens.
         let mut ports = BTreeSet::from([(None, self.port)]);
@@ -552,9 +559,7 @@ impl Topology {
                 }
             }
         }
-        self.check_multi_host()?;
-        link::check(&self.links, &regions)
-            .map_err(|(byte_offset, problem)| (ErrorLocation::Offset(byte_offset), problem))
+        Ok(regions)
     }
 }
 
