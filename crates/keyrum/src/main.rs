@@ -153,41 +153,7 @@ fn run_command(command: CliCommand) -> Result<ExitCode, Failure> {
         }
         _ => None,
     };
-    let code = runtime.block_on(async {
-        notices::warn_about_regions(&command);
-        notices::print_target(&command).await;
-        match command {
-            CliCommand::Dev(args) => serve::dev::run(*args, tasks).await,
-            CliCommand::Env(args) => commands::env::run(args).await,
-            CliCommand::Status(selector) => commands::status::run(&selector).await,
-            CliCommand::Node(args) => serve::node::run(args, tasks).await,
-            CliCommand::Endpoint(args) => serve::endpoint::run(args).await,
-            CliCommand::Cluster(command) => commands::cluster::run(command).await,
-            CliCommand::Log(cli::Log::Show(args)) => commands::log::show(*args).await,
-            CliCommand::Log(cli::Log::Verify(args)) => commands::log::verify(args).await,
-            CliCommand::Clock(command) => commands::clock::run(command).await,
-            CliCommand::Identity(command) => commands::identities::run(command).await,
-            CliCommand::Policy(cli::Policy::Explain(args)) => commands::policy::explain(args).await,
-            CliCommand::DomainKey(cli::DomainKey::Versions(command)) => {
-                commands::maintenance::key_versions(command).await
-            }
-            CliCommand::DomainKey(cli::DomainKey::Files(command)) => {
-                commands::maintenance::key_files(command).await
-            }
-            CliCommand::Fault(command) => commands::fault::run(command).await,
-            CliCommand::Test(command) => commands::test_control::run(command).await,
-            CliCommand::XksProxy(args) => commands::xks::run(args).await,
-            CliCommand::Hsm(cli::Hsm::Unlock(selector)) => commands::hsm::unlock(&selector).await,
-            CliCommand::HsmModule(args) => commands::xks::serve_module(args).await,
-            CliCommand::Health(args) => commands::health::run(args).await,
-            CliCommand::Lab(cli::Lab::Sim(args)) => commands::lab::run_simulations(&args).await,
-            CliCommand::Lab(cli::Lab::Run(args)) => keyrum_lab::runner::run(&args.into()).await,
-            CliCommand::Lab(cli::Lab::Explore(args)) => commands::lab::explore(*args).await,
-            CliCommand::Lab(cli::Lab::Sweep(args)) => commands::lab::sweep::run(&args).await,
-            CliCommand::Lab(cli::Lab::Report(args)) => commands::lab::report::write(&args),
-            CliCommand::Completions { shell } => print_completions(shell),
-        }
-    });
+    let code = runtime.block_on(dispatch(command, tasks));
     // Dropping the exporter flushes its last spans, which needs the runtimes.
     drop(traces);
     // Do not wait for blocking work that may still be running, such as a flush. The stores have already been closed
@@ -196,6 +162,43 @@ fn run_command(command: CliCommand) -> Result<ExitCode, Failure> {
         runtime.shutdown_background();
     }
     code
+}
+
+/// Prints the notices for a subcommand, and runs it.
+async fn dispatch(command: CliCommand, tasks: Tasks) -> Result<ExitCode, Failure> {
+    notices::warn_about_regions(&command);
+    notices::print_target(&command).await;
+    match command {
+        CliCommand::Dev(args) => serve::dev::run(*args, tasks).await,
+        CliCommand::Env(args) => commands::env::run(args).await,
+        CliCommand::Status(selector) => commands::status::run(&selector).await,
+        CliCommand::Node(args) => serve::node::run(args, tasks).await,
+        CliCommand::Endpoint(args) => serve::endpoint::run(args).await,
+        CliCommand::Cluster(command) => commands::cluster::run(command).await,
+        CliCommand::Log(cli::Log::Show(args)) => commands::log::show(*args).await,
+        CliCommand::Log(cli::Log::Verify(args)) => commands::log::verify(args).await,
+        CliCommand::Clock(command) => commands::clock::run(command).await,
+        CliCommand::Identity(command) => commands::identities::run(command).await,
+        CliCommand::Policy(cli::Policy::Explain(args)) => commands::policy::explain(args).await,
+        CliCommand::DomainKey(cli::DomainKey::Versions(command)) => {
+            commands::maintenance::key_versions(command).await
+        }
+        CliCommand::DomainKey(cli::DomainKey::Files(command)) => {
+            commands::maintenance::key_files(command).await
+        }
+        CliCommand::Fault(command) => commands::fault::run(command).await,
+        CliCommand::Test(command) => commands::test_control::run(command).await,
+        CliCommand::XksProxy(args) => commands::xks::run(args).await,
+        CliCommand::Hsm(cli::Hsm::Unlock(selector)) => commands::hsm::unlock(&selector).await,
+        CliCommand::HsmModule(args) => commands::xks::serve_module(args).await,
+        CliCommand::Health(args) => commands::health::run(args).await,
+        CliCommand::Lab(cli::Lab::Sim(args)) => commands::lab::run_simulations(&args).await,
+        CliCommand::Lab(cli::Lab::Run(args)) => keyrum_lab::runner::run(&args.into()).await,
+        CliCommand::Lab(cli::Lab::Explore(args)) => commands::lab::explore(*args).await,
+        CliCommand::Lab(cli::Lab::Sweep(args)) => commands::lab::sweep::run(&args).await,
+        CliCommand::Lab(cli::Lab::Report(args)) => commands::lab::report::write(&args),
+        CliCommand::Completions { shell } => print_completions(shell),
+    }
 }
 
 /// Sends log output to standard error. `KEYRUM_LOG` sets the filter, such as `info` or `keyrum_consensus=debug`. The

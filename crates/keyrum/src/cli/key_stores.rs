@@ -34,13 +34,13 @@ pub(crate) struct KeyStores {
 
 impl KeyStores {
     /// Converts the flags to the topology's key store settings.
-    pub(crate) fn into_settings(self) -> KeyStoresPlan {
+    pub(crate) fn to_settings(&self) -> KeyStoresPlan {
         KeyStoresPlan {
-            xks_hosts: self.xks_host.into_iter().collect(),
-            xks_authority: self.xks_authority,
-            hsm_library: self.hsm_library,
-            hsm_clusters: self.hsm_cluster.into_iter().collect(),
-            hsm_trust_anchors: self.hsm_trust_anchor.into_iter().collect(),
+            xks_hosts: self.xks_host.iter().cloned().collect(),
+            xks_authority: self.xks_authority.clone(),
+            hsm_library: self.hsm_library.clone(),
+            hsm_clusters: self.hsm_cluster.iter().cloned().collect(),
+            hsm_trust_anchors: self.hsm_trust_anchor.iter().cloned().collect(),
             ..KeyStoresPlan::default()
         }
     }

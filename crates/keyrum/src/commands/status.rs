@@ -40,29 +40,9 @@ pub(crate) async fn run(selector: &cli::ClusterSelector) -> Result<ExitCode, Fai
     for nodes in by_region {
         let region = nodes[0].region();
         let ready = Vec::from_iter(nodes.iter().filter(|node| not_ready_cause(node).is_none()));
-        let status = match ready.len() {
-            _ if faults
-                .as_ref()
-                .is_some_and(|faults| has_outage(faults, nodes)) =>
-            {
-                "outage"
-            }
-            count if count == 0 || !has_quorum(nodes) => "unavailable",
-            count if count < nodes.len() => "degraded",
-            _ => "ready",
-        };
+        let status = region_status(nodes, ready.len(), faults.as_ref());
         is_available &= matches!(status, "ready" | "degraded");
-        // A deposed leader may not know yet that it was replaced, so only the highest term counts.
-        let term = |node: &NodeReport| node.status.as_ref().map(|status| status.term);
-        let highest_term = nodes.iter().filter_map(term).max();
-        let leader = ready.iter().find(|node| {
-            term(node) == highest_term
-                && node
-                    .status
-                    .as_ref()
-                    .is_some_and(|status| status.role == Role::Leader)
-        });
-        let leader = leader.map(|node| node.node.as_str());
+        let leader = leader_name(nodes, &ready);
         let counts = format!("{}/{}", ready.len(), nodes.len());
         rows.push([region, status, &counts, leader.unwrap_or("-")].map(str::to_owned));
         regions.push(json!({
@@ -72,16 +52,7 @@ pub(crate) async fn run(selector: &cli::ClusterSelector) -> Result<ExitCode, Fai
     text += &format!("\n{}", output::columns(&rows));
 
     let summaries = faults.as_ref().map(FaultReport::summaries);
-    let mut lines = Vec::from_iter(report.nodes.iter().filter_map(|node| {
-        let cause = not_ready_cause(node)?;
-        Some(match node.status {
-            Some(_) => format!("{}: not ready ({cause})\n", node.node),
-            None if matches!(&*node.process_state, "running" | "silent") => {
-                format!("{}: not responding\n", node.node)
-            }
-            None => format!("{}: {}\n", node.node, node.process_state),
-        })
-    }));
+    let mut lines = Vec::from_iter(report.nodes.iter().filter_map(problem_line));
     let active = summaries.iter().flatten();
     lines.extend(active.map(|fault| format!("fault {}: {}\n", fault.number, fault.description)));
     if !lines.is_empty() {
@@ -96,6 +67,47 @@ pub(crate) async fn run(selector: &cli::ClusterSelector) -> Result<ExitCode, Fai
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
+    })
+}
+
+/// Returns the status of the Region of `nodes`, of which `ready_count` are ready.
+fn region_status(
+    nodes: &[NodeReport],
+    ready_count: usize,
+    faults: Option<&FaultReport>,
+) -> &'static str {
+    match ready_count {
+        _ if faults.is_some_and(|faults| has_outage(faults, nodes)) => "outage",
+        count if count == 0 || !has_quorum(nodes) => "unavailable",
+        count if count < nodes.len() => "degraded",
+        _ => "ready",
+    }
+}
+
+/// Returns the name of the leader of `nodes`, if it is among the `ready` ones.
+fn leader_name<'n>(nodes: &[NodeReport], ready: &[&'n NodeReport]) -> Option<&'n str> {
+    // A deposed leader may not know yet that it was replaced, so only the highest term counts.
+    let term = |node: &NodeReport| node.status.as_ref().map(|status| status.term);
+    let highest_term = nodes.iter().filter_map(term).max();
+    let leader = ready.iter().copied().find(|node| {
+        term(node) == highest_term
+            && node
+                .status
+                .as_ref()
+                .is_some_and(|status| status.role == Role::Leader)
+    });
+    leader.map(|node| node.node.as_str())
+}
+
+/// Returns a line that describes why a node is not ready, or `None` if it is ready.
+fn problem_line(node: &NodeReport) -> Option<String> {
+    let cause = not_ready_cause(node)?;
+    Some(match node.status {
+        Some(_) => format!("{}: not ready ({cause})\n", node.node),
+        None if matches!(&*node.process_state, "running" | "silent") => {
+            format!("{}: not responding\n", node.node)
+        }
+        None => format!("{}: {}\n", node.node, node.process_state),
     })
 }
 

@@ -6,10 +6,10 @@
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use keyrum_console::Access;
 use keyrum_control::api::ControlServer;
 use keyrum_control::controller::LocalCluster;
 use keyrum_control::discovery;
-use keyrum_control::discovery::run_file::remove_ready_file;
 use keyrum_control::host::child::ChildHost;
 use keyrum_control::host::proxy::ProxyEndpoint;
 use keyrum_control::signals::{INTERRUPTED, Signals};
@@ -17,16 +17,18 @@ use keyrum_control::supervisor::protocol::ControlSocket;
 use keyrum_control::supervisor::{Listeners, Provision, Supervisor, SupervisorSettings};
 use keyrum_emulator::hooks::READY;
 use keyrum_node::assembly::{attestation_roots, check_data};
-use keyrum_node::data::{DataDir, DataError, UnlistedRegions, io_at};
+use keyrum_node::data::{DataDir, UnlistedRegions, io_at};
 use keyrum_node::key_stores::MockKeyStores;
 use keyrum_node::topology::Topology;
 use keyrum_node::{files, output};
 use keyrum_operator::exposure::network::Exposure;
 use keyrum_operator::identities::IdentitiesFile;
-use keyrum_operator::{exposure, key_files, unlock};
+use keyrum_operator::unlock;
 use keyrum_runtime::World;
+use keyrum_server::http::Server;
 
 use crate::commands::xks::mock_key_stores_error;
+use crate::serve::data_dir::claim_data_dir;
 use crate::serve::{banner, console};
 use crate::{Failure, cli, notices, selection};
 
@@ -38,49 +40,16 @@ const MULTI_HOST_ERROR: &str = "nothing was started: the topology file places no
 pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
     let mut signals = Signals::catch()?;
     let world = World::real();
-    // Load and validate the configuration.
-    let (mut topology, topology_text) = Topology::load_with_text(&args.config)?;
-    notices::warn_about_unknown(topology.regions.iter().map(|region| region.name.get_ref()));
-    topology.bind = args.bind.unwrap_or(topology.bind);
-    if args.power_loss.is_some() && !topology.test_clock {
-        return Err("--power-loss discards writes, so it requires a test cluster (`test_clock = true` in the \
-                    topology file)".into());
-    }
-    // The simulated hosts of the lab (--host) are an exception: they share one machine and one data directory.
-    if topology.is_multi_host() && args.host.is_empty() {
-        return Err(MULTI_HOST_ERROR.into());
-    }
+    let (topology, topology_text) = load_topology(&args)?;
     let identities = topology.identities.as_deref().map(IdentitiesFile::read);
     let identities = identities.transpose()?;
     // Validate these settings once here. Otherwise every node would read their files and fail separately.
     let _ = attestation_roots(&topology)?;
     let _ = topology.key_stores.load_backends()?;
-    // Claim the data directory, and prepare it for the nodes.
-    let data = selection::data_dir_to_start(args.data.as_deref(), &topology);
-    let data_dir = DataDir::claim(&data, &topology, UnlistedRegions::Run, &*world.entropy);
-    // Remove the ready file of an earlier run, unless another process is running the cluster and still owns that file.
-    if !matches!(data_dir, Err(DataError::InUse { .. })) {
-        remove_ready_file(args.ready_file.as_deref())?;
-    }
-    let data_dir = data_dir?;
+    let data_dir = prepare_data_dir(&args, &world, &topology)?;
     let root = data_dir.root().to_owned();
-    exposure::warn_about_exposed_files(&data_dir, &topology);
-    key_files::warn_about_missing_versions(&data_dir);
-    // Only a majority of each Region's nodes must still have their data. The others can be replaced while the cluster
-    // runs.
-    let require_all_nodes = false;
-    check_data(&data_dir, require_all_nodes)?;
-    if topology.test_clock {
-        MockKeyStores::prepare_files(&world, &root)
-            .map_err(|error| mock_key_stores_error(&root, &error))?;
-    }
-    let unlock = unlock::obtain_keys(
-        &world,
-        &data_dir,
-        args.unlock_args.unlock.as_deref(),
-        &mut signals,
-    )
-    .await?;
+    let unlock_file = args.unlock_args.unlock.as_deref();
+    let unlock = unlock::obtain_keys(&world, &data_dir, unlock_file, &mut signals).await?;
     // Nodes read this copy of the topology, so a restarted node has the same settings even if the original file has
     // changed.
     let config = root.join("topology.toml");
@@ -95,11 +64,11 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
         config,
         unlock: Arc::new(unlock),
         proxy: ProxyEndpoint::new(&world, &topology, &data_dir),
-        power_loss: args.power_loss,
-        networks: args.host,
+        power_loss: args.power_loss.clone(),
+        networks: args.host.clone(),
     });
     let settings = SupervisorSettings {
-        ready_file: args.ready_file,
+        ready_file: args.ready_file.clone(),
         operator: discovery::load_operator(&data_dir)?,
         api_faults: host.proxy.api_faults.clone(),
         runs_command: false,
@@ -108,35 +77,106 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
     };
     let cluster_id = data_dir.record().cluster_id.clone();
     let supervisor = Supervisor::new(&world, data_dir, host.clone(), settings);
-    let cluster = LocalCluster {
-        directory: root.clone(),
-        supervisor: Some(supervisor.clone()),
-    };
-    let control = ControlServer::for_topology(cluster.clone(), &topology);
-    let console = console_access.map(|mut console_access| {
-        console_access.control_api = control.is_enabled();
-        console::create(&world, &topology, &cluster, console_access)
-    });
-    let has_console = console.is_some();
-    let server = host
-        .proxy
-        .listen(&world, &topology, &args.config, console, control);
-    // If the start fails before any node has run, `discard` removes the files of a newly created data directory.
-    let server = server
-        .await
-        .inspect_err(|_| supervisor.data_dir().discard())?;
-    let addr = server.local_addr();
+    let has_console = console_access.is_some();
+    let server =
+        open_endpoint(&args, &world, &topology, &host, &supervisor, console_access).await?;
     let exposure = Exposure {
         credentials: topology.credentials,
         control: false,
         console: has_console && args.console.share_console,
     };
-    exposure.warn(&[addr]);
+    exposure.warn(&[server.local_addr()]);
     let socket = ControlSocket::bind(&root, &cluster_id).map_err(|error| {
         supervisor.data_dir().discard();
         format!("{error}; choose another data directory with --data")
     })?;
+    run_until_stopped(
+        &supervisor,
+        server,
+        &socket,
+        &topology,
+        has_console,
+        &mut signals,
+    )
+    .await
+}
 
+/// Loads the topology, applies the flags to it, and checks that this command can run it. Also returns the file's text.
+fn load_topology(args: &cli::Up) -> Result<(Topology, String), Failure> {
+    let (mut topology, topology_text) = Topology::load_with_text(&args.config)?;
+    notices::warn_about_unknown(topology.regions.iter().map(|region| region.name.get_ref()));
+    topology.bind = args.bind.unwrap_or(topology.bind);
+    if args.power_loss.is_some() && !topology.test_clock {
+        return Err("--power-loss discards writes, so it requires a test cluster (`test_clock = true` in the \
+                    topology file)".into());
+    }
+    // The simulated hosts of the lab (--host) are an exception: they share one machine and one data directory.
+    if topology.is_multi_host() && args.host.is_empty() {
+        return Err(MULTI_HOST_ERROR.into());
+    }
+    Ok((topology, topology_text))
+}
+
+/// Claims the data directory, and prepares it for the nodes.
+fn prepare_data_dir(
+    args: &cli::Up,
+    world: &World,
+    topology: &Topology,
+) -> Result<DataDir, Failure> {
+    let data = selection::data_dir_to_start(args.data.as_deref(), topology);
+    let ready_file = args.ready_file.as_deref();
+    let data_dir = claim_data_dir(world, &data, topology, UnlistedRegions::Run, ready_file)?;
+    // Only a majority of each Region's nodes must still have their data. The others can be replaced while the cluster
+    // runs.
+    let require_all_nodes = false;
+    check_data(&data_dir, require_all_nodes)?;
+    if topology.test_clock {
+        let root = data_dir.root();
+        MockKeyStores::prepare_files(world, root)
+            .map_err(|error| mock_key_stores_error(root, &error))?;
+    }
+    Ok(data_dir)
+}
+
+/// Opens the endpoint, with the control API and the console.
+async fn open_endpoint(
+    args: &cli::Up,
+    world: &World,
+    topology: &Topology,
+    host: &ChildHost,
+    supervisor: &Arc<Supervisor>,
+    console_access: Option<Access>,
+) -> Result<Server, Failure> {
+    let directory = supervisor.data_dir().root().to_owned();
+    let cluster = LocalCluster {
+        directory,
+        supervisor: Some(supervisor.clone()),
+    };
+    let control = ControlServer::for_topology(cluster.clone(), topology);
+    let console = console_access.map(|mut console_access| {
+        console_access.control_api = control.is_enabled();
+        console::create(world, topology, &cluster, console_access)
+    });
+    let server = host
+        .proxy
+        .listen(world, topology, &args.config, console, control);
+    // If the start fails before any node has run, `discard` removes the files of a newly created data directory.
+    let server = server
+        .await
+        .inspect_err(|_| supervisor.data_dir().discard())?;
+    Ok(server)
+}
+
+/// Starts the nodes, serves the control socket until a stop request or a signal arrives, and shuts the cluster down.
+async fn run_until_stopped(
+    supervisor: &Arc<Supervisor>,
+    server: Server,
+    socket: &ControlSocket,
+    topology: &Topology,
+    has_console: bool,
+    signals: &mut Signals,
+) -> Result<ExitCode, Failure> {
+    let addr = server.local_addr();
     let listeners = Listeners {
         endpoint: format!("{}://{addr}", topology.scheme()),
         scheme: topology.scheme(),
@@ -160,7 +200,7 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
     };
     let outcome: Result<(), Failure> = tokio::select! {
         failed = start_and_announce => failed,
-        served = supervisor.serve(Some(&socket)) => served.map_err(Failure::from),
+        served = supervisor.serve(Some(socket)) => served.map_err(Failure::from),
         () = supervisor.wait_for_interrupt(async || signals.next().await) => Ok(()),
     };
     supervisor.begin_shutdown();
@@ -176,7 +216,7 @@ pub(crate) async fn run(args: cli::Up) -> Result<ExitCode, Failure> {
     }
     output::print_best_effort(&format!(
         "keyrum: stopped; the data is in {}\n",
-        root.display()
+        supervisor.data_dir().root().display()
     ));
     Ok(ExitCode::SUCCESS)
 }

@@ -8,9 +8,8 @@
 mod command;
 mod layout;
 
-use std::ffi::OsString;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::Path;
 use std::pin::pin;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,33 +20,37 @@ use keyrum_control::api::ControlServer;
 use keyrum_control::controller::LocalCluster;
 use keyrum_control::discovery::client_environment::ClientEnvironment;
 use keyrum_control::discovery::ephemeral;
-use keyrum_control::discovery::run_file::{ClusterAddresses, remove_ready_file};
+use keyrum_control::discovery::run_file::ClusterAddresses;
 use keyrum_control::host::in_process::InProcessHost;
 use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_control::supervisor::protocol::ControlSocket;
 use keyrum_control::supervisor::{Listeners, Provision, Supervisor, SupervisorSettings};
-use keyrum_emulator::first_use::FirstUseGate;
+use keyrum_crypto::Unlock;
+use keyrum_emulator::first_use::{FirstUseGate, FirstUsePolicy};
 use keyrum_emulator::hooks::{DevHooks, READY};
 use keyrum_emulator::init_scripts::InitScripts;
 use keyrum_emulator::seed::SeedFile;
 use keyrum_endpoint::api_faults::ApiFaults;
 use keyrum_endpoint::forward::{Upstream, localstack_enforces_iam};
-use keyrum_endpoint::{Endpoint, LocalKmsPort};
+use keyrum_endpoint::{Endpoint, LocalKmsPort, RequestScope};
 use keyrum_node::assembly::{
     NodeError, api_options, api_tls, attestation_roots, check_data, endpoint_settings,
 };
-use keyrum_node::data::{DataDir, DataError, UnlistedRegions};
+use keyrum_node::data::{DataDir, UnlistedRegions};
 use keyrum_node::key_stores::MockKeyStores;
 use keyrum_node::output;
 use keyrum_node::topology::{AuditPlan, Topology};
 use keyrum_operator::exposure::network::Exposure;
 use keyrum_operator::identities::IdentitiesFile;
-use keyrum_operator::{exposure, key_files, unlock};
+use keyrum_operator::unlock;
 use keyrum_runtime::{Tasks, World};
+use keyrum_server::http::Tls;
+use tempfile::TempDir;
 use tokio::time::Instant;
 
 use self::layout::{Layout, ignore_seed_error};
 use crate::commands::xks::mock_key_stores_error;
+use crate::serve::data_dir::claim_data_dir;
 use crate::serve::listen::EndpointListeners;
 use crate::serve::node::wait_for_stdin_close;
 use crate::serve::{banner, console, listen};
@@ -60,208 +63,40 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
         tasks,
         ..World::real()
     };
-    if args.until_stdin_closes && args.unlock_args.reads_standard_input() {
-        return Err(
-            "`--until-stdin-closes` and `--unlock -` both need standard input; pass a file to --unlock instead"
-                .into(),
-        );
-    }
+    check_stdin_flags(&args)?;
     let layout = Layout::resolve(&args)?;
     let scripts = InitScripts::find(&args.init)?;
-    let (ports, data, ephemeral) = (args.ports(), args.data(), args.is_ephemeral());
     if let Some(url) = &args.forward {
-        listen::check_upstream(url, &ports)?;
+        listen::check_upstream(url, &args.ports())?;
     }
-    // Build the topology from the flags, because `keyrum dev` has no topology file.
-    let mut topology = Topology::for_dev(&layout.regions, ports[0], args.bind, layout.account)?;
-    topology.propagation_delay = args.propagation_delay;
-    topology.hold_transient = args.hold_transient;
-    topology.enforce_iam = args.enforce_iam || localstack_enforces_iam();
-    topology.set_timing(keyrum_consensus::Timing::new(
-        args.heartbeat,
-        args.election_timeout,
-    )?);
-    topology.allow_origins = args.allow_origin;
-    topology.set_weakest_reads(args.weakest_reads)?;
-    topology.attestation_root = args.attestation_root;
-    topology.key_stores = args.key_stores.into_settings();
-    // Validate the attestation roots once here. Otherwise every node would read the file and fail separately.
-    let _ = attestation_roots(&topology)?;
-    // Let the tags of a CreateKey request choose the key's ID and material, as in LocalStack.
-    topology.custom_tags = true;
-    (topology.tls_cert, topology.tls_key) = (args.tls_cert, args.tls_key);
-    let tls = api_tls(&topology).map_err(NodeError::from)?;
-    if let Some(factor) = args.request_quotas {
-        topology.request_quotas = true;
-        topology.request_quota_factor = factor;
-    }
-    topology.audit = args.audit.map(|dir| AuditPlan {
-        folder: dir,
-        required: args.audit_required,
-        sync: false,
-        file_mib: None,
-        files: None,
-    });
+    let (mut topology, tls) = build_topology(&args, &layout)?;
     let identities = args.identities.as_deref().map(IdentitiesFile::read);
     let identities = identities.transpose()?;
-    // Create the temporary directory of an ephemeral cluster, whose writes need not be synced to disk.
-    let temp_dir = if ephemeral {
-        keyrum_types::durability::declare_disposable();
-        // Other `keyrum` commands must not discover the private cluster of `keyrum dev -- COMMAND` or of a test
-        // fixture.
-        let discoverable = args.command.is_empty() && !args.until_stdin_closes;
-        Some(ephemeral::create(discoverable).map_err(|error| {
-            format!(
-                "cannot create a temporary directory for --ephemeral ({error}); set the environment variable TMPDIR \
-                 to a writable directory, or use --data"
-            )
-        })?)
-    } else {
-        None
-    };
-    let data: PathBuf = temp_dir.as_ref().map_or(data, |dir| dir.path().to_owned());
-    // Claim the data directory, unlock its keys, and start the mock key stores.
-    let dir = DataDir::claim(&data, &topology, UnlistedRegions::Reject, &*world.entropy);
-    // Remove the ready file of an earlier run, unless another process is running the cluster and still owns that file.
-    if !matches!(dir, Err(DataError::InUse { .. })) {
-        remove_ready_file(args.ready_file.as_deref())?;
-    }
-    let dir = dir?;
-    exposure::warn_about_exposed_files(&dir, &topology);
-    key_files::warn_about_missing_versions(&dir);
-    let unlock = unlock::obtain_keys(
-        &world,
-        &dir,
-        args.unlock_args.unlock.as_deref(),
-        &mut signals,
-    )
-    .await?;
+    let temp_dir = create_temp_dir(&args)?;
+    let data = temp_dir
+        .as_ref()
+        .map_or(args.data(), |dir| dir.path().to_owned());
+    let (dir, unlock) = prepare_data_dir(&args, &world, &data, &mut topology, &mut signals).await?;
     let (root, cluster_id) = (dir.root().to_owned(), dir.record().cluster_id.clone());
-    MockKeyStores::prepare_files(&world, &root)
-        .map_err(|error| mock_key_stores_error(&root, &error))?;
-    let started = MockKeyStores::start(&world, &root).await;
-    topology.key_stores.mocks = started.map_err(|error| mock_key_stores_error(&root, &error))?;
-    let require_all_nodes = true;
-    check_data(&dir, require_all_nodes)?;
 
-    // Create the supervisor. No node starts until `Session::run`.
-    let runs_command = !args.command.is_empty();
-    let host = InProcessHost::new(&world, topology.clone(), unlock);
-    let api_faults = Arc::<ApiFaults>::default();
-    let contents = InitialContents {
-        host: host.clone(),
-        identities,
-        seeds: layout.seeds,
-        ignores_invalid_seed: args.ignore_invalid_seed,
-        // With --hold-transient, the user wants to observe seeded replicas in the Creating state.
-        waits_for_replicas: topology.hold_transient.is_zero(),
-        runs_command,
-    };
-    let settings = SupervisorSettings {
-        ready_file: args.ready_file,
-        operator: None,
-        api_faults: Some(api_faults.clone()),
-        runs_command,
-        first_use: layout.policy.is_enabled,
-        provision: contents.into_provision(),
-    };
-    let supervisor = Supervisor::new(&world, dir, host.clone(), settings);
-    let cluster = LocalCluster {
-        directory: root.clone(),
-        supervisor: Some(supervisor.clone()),
-    };
-    // Assemble the endpoint.
-    let hooks = Arc::new(DevHooks {
-        supervisor: supervisor.clone(),
-        host: host.clone(),
-        scripts,
-        scripts_target: OnceLock::new(),
-        upstream: args.forward.map(|url| {
-            Arc::new(Upstream::new(url, world.network.clone()).enforcing_iam(topology.enforce_iam))
-        }),
-        is_disposable: ephemeral || args.disposable,
-        had_data: layout.has_data.into(),
-        runs_command,
-        started: Instant::now(),
-    });
-    let first_use = FirstUseGate::new(supervisor.clone(), &host, layout.policy);
-    let console = (!args.console.no_console).then(|| {
-        let policy = first_use.policy().clone();
-        let access = Access {
-            startable_regions: Some(Box::new(move || policy.admitted())),
-            shared: args.console.share_console,
-            control_api: true,
-            ..Access::default()
-        };
-        console::create(&world, &topology, &cluster, access)
-    });
-    let settings = endpoint_settings(&topology, topology.reads());
-    let endpoint = Endpoint::new(host.routes(), settings, Some(hooks.clone()))
-        .with_gate(first_use.clone())
-        .with_upstream(hooks.upstream.clone())
-        .with_node_metrics(host)
-        .with_api_faults(api_faults)
-        .with_control(ControlServer::open(cluster))
-        .with_console(console);
-    // Each node enforces request quotas separately, so send all of a Region's requests to its leader.
-    let endpoint = Arc::new(if topology.request_quotas {
-        endpoint.with_leader_only_routing()
-    } else {
-        endpoint
-    });
-    // Open the endpoint's ports. Without --tls-cert, each port serves both HTTP and HTTPS, with a self-signed
-    // certificate.
-    let certs = supervisor.data_dir().certs();
-    let tls = tls.or_else(|| listen::optional_tls(&world, &certs));
-    let mut options = api_options(&topology, tls);
-    options.forwarder = hooks.upstream.clone().map(|upstream| upstream as _);
-    let addrs = ports.iter().map(|&port| SocketAddr::new(args.bind, port));
-    let mut api_listeners = match EndpointListeners::open(&world, addrs, &endpoint, &options).await
-    {
-        Ok(api_listeners) => api_listeners,
-        Err(error) => {
-            supervisor.data_dir().discard();
-            return Err(error.into());
-        }
-    };
-    let mut local_kms_addr = None;
-    if let Some((port, scope)) = layout.local_kms {
-        let first_use = first_use.clone();
-        let handler = LocalKmsPort {
-            endpoint,
-            gate: first_use,
-            scope,
-        };
-        let addr = SocketAddr::new(args.bind, port);
-        local_kms_addr = api_listeners
-            .add_local_kms(&world, addr, handler, options)
-            .await;
-    }
+    // Assemble the supervisor and the endpoint. No node starts until `Session::run`.
+    let assembly = Assembly::new(&args, &world, &topology, unlock);
+    let supervisor = assembly.supervisor(dir, identities, layout.seeds, &layout.policy);
+    let hooks = assembly.hooks(&supervisor, scripts, layout.has_data);
+    let first_use = FirstUseGate::new(supervisor.clone(), &assembly.host, layout.policy);
+    let endpoint = assembly.endpoint(&hooks, &first_use);
+    let opened = assembly.open_ports(&hooks, &endpoint, &first_use, tls, layout.local_kms);
+    let (api_listeners, local_kms_addr) = opened.await?;
+    let socket = bind_control_socket(&root, &cluster_id);
 
-    let exposure = Exposure {
-        credentials: topology.credentials,
-        control: true,
-        console: args.console.share_console && !args.console.no_console,
-    };
-    exposure.warn(&api_listeners.addrs());
-    // Some file systems do not support Unix sockets, and the cluster is still useful without the control socket.
-    let socket = ControlSocket::bind(&root, &cluster_id).inspect_err(|error| {
-        output::print_stderr(&format!(
-            "keyrum: {error}. Without this control socket, commands that kill or pause nodes require --endpoint"
-        ));
-    });
-    let socket = socket.ok();
     // Run the cluster until it is time to shut down.
     let session = Session {
+        args: &args,
         supervisor: &supervisor,
         addrs: api_listeners.addrs(),
-        ephemeral,
-        has_console: !args.console.no_console,
         hooks,
         first_use,
         local_kms_addr,
-        command: args.command,
-        until_stdin_closes: args.until_stdin_closes,
     };
     let listeners = Listeners {
         endpoint: format!("{}://{}", topology.scheme(), api_listeners.main_addr()),
@@ -280,6 +115,112 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
         () = signals.next() => return Ok(ExitCode::from(INTERRUPTED)),
     }
     let code = outcome?;
+    finish_with_data(&args, temp_dir, &data)?;
+    Ok(code)
+}
+
+fn check_stdin_flags(args: &cli::Dev) -> Result<(), Failure> {
+    if args.until_stdin_closes && args.unlock_args.reads_standard_input() {
+        return Err(
+            "`--until-stdin-closes` and `--unlock -` both need standard input; pass a file to --unlock instead"
+                .into(),
+        );
+    }
+    Ok(())
+}
+
+/// Builds the topology from the flags, because `keyrum dev` has no topology file. Also loads the certificate of
+/// `--tls-cert`.
+fn build_topology(args: &cli::Dev, layout: &Layout) -> Result<(Topology, Option<Tls>), Failure> {
+    let port = args.ports()[0];
+    let mut topology = Topology::for_dev(&layout.regions, port, args.bind, layout.account)?;
+    topology.propagation_delay = args.propagation_delay;
+    topology.hold_transient = args.hold_transient;
+    topology.enforce_iam = args.enforce_iam || localstack_enforces_iam();
+    topology.set_timing(keyrum_consensus::Timing::new(
+        args.heartbeat,
+        args.election_timeout,
+    )?);
+    topology.allow_origins = args.allow_origin.clone();
+    topology.set_weakest_reads(args.weakest_reads)?;
+    topology.attestation_root = args.attestation_root.clone();
+    topology.key_stores = args.key_stores.to_settings();
+    // Validate the attestation roots once here. Otherwise every node would read the file and fail separately.
+    let _ = attestation_roots(&topology)?;
+    // Let the tags of a CreateKey request choose the key's ID and material, as in LocalStack.
+    topology.custom_tags = true;
+    (topology.tls_cert, topology.tls_key) = (args.tls_cert.clone(), args.tls_key.clone());
+    let tls = api_tls(&topology).map_err(NodeError::from)?;
+    if let Some(factor) = args.request_quotas {
+        topology.request_quotas = true;
+        topology.request_quota_factor = factor;
+    }
+    topology.audit = args.audit.clone().map(|dir| AuditPlan {
+        folder: dir,
+        required: args.audit_required,
+        sync: false,
+        file_mib: None,
+        files: None,
+    });
+    Ok((topology, tls))
+}
+
+/// Creates the temporary directory of an ephemeral cluster, whose writes need not be synced to disk.
+fn create_temp_dir(args: &cli::Dev) -> Result<Option<TempDir>, Failure> {
+    if !args.is_ephemeral() {
+        return Ok(None);
+    }
+    keyrum_types::durability::declare_disposable();
+    // Other `keyrum` commands must not discover the private cluster of `keyrum dev -- COMMAND` or of a test fixture.
+    let discoverable = args.command.is_empty() && !args.until_stdin_closes;
+    let dir = ephemeral::create(discoverable).map_err(|error| {
+        format!(
+            "cannot create a temporary directory for --ephemeral ({error}); set the environment variable TMPDIR \
+             to a writable directory, or use --data"
+        )
+    })?;
+    Ok(Some(dir))
+}
+
+/// Claims the data directory, unlocks its keys, and starts the mock key stores, which it adds to `topology`.
+async fn prepare_data_dir(
+    args: &cli::Dev,
+    world: &World,
+    data: &Path,
+    topology: &mut Topology,
+    signals: &mut Signals,
+) -> Result<(DataDir, Unlock), Failure> {
+    let ready_file = args.ready_file.as_deref();
+    let dir = claim_data_dir(world, data, topology, UnlistedRegions::Reject, ready_file)?;
+    let unlock_file = args.unlock_args.unlock.as_deref();
+    let unlock = unlock::obtain_keys(world, &dir, unlock_file, signals).await?;
+    let root = dir.root();
+    MockKeyStores::prepare_files(world, root)
+        .map_err(|error| mock_key_stores_error(root, &error))?;
+    let started = MockKeyStores::start(world, root).await;
+    topology.key_stores.mocks = started.map_err(|error| mock_key_stores_error(root, &error))?;
+    let require_all_nodes = true;
+    check_data(&dir, require_all_nodes)?;
+    Ok((dir, unlock))
+}
+
+/// Binds the control socket, or prints a warning. Some file systems do not support Unix sockets, and the cluster is
+/// still useful without the control socket.
+fn bind_control_socket(root: &Path, cluster_id: &str) -> Option<ControlSocket> {
+    let socket = ControlSocket::bind(root, cluster_id).inspect_err(|error| {
+        output::print_stderr(&format!(
+            "keyrum: {error}. Without this control socket, commands that kill or pause nodes require --endpoint"
+        ));
+    });
+    socket.ok()
+}
+
+/// Removes the temporary directory of a stopped cluster, if it has one, and reports what happened to the data.
+fn finish_with_data(
+    args: &cli::Dev,
+    temp_dir: Option<TempDir>,
+    data: &Path,
+) -> Result<(), Failure> {
     let data_note = match temp_dir {
         None => format!("the data is in {}", std::path::absolute(data)?.display()),
         Some(dir) => {
@@ -288,11 +229,12 @@ pub(crate) async fn run(args: cli::Dev, tasks: Tasks) -> Result<ExitCode, Failur
             format!("removed the temporary data in {}", path.display())
         }
     };
+    let runs_command = !args.command.is_empty();
     // After a command, print this message only if data remains on disk.
-    if !runs_command || !ephemeral {
+    if !runs_command || !args.is_ephemeral() {
         print_status(runs_command, &format!("keyrum: stopped; {data_note}\n"));
     }
-    Ok(code)
+    Ok(())
 }
 
 /// Prints to standard output, or to standard error if the user's command owns standard output.
@@ -301,6 +243,163 @@ fn print_status(runs_command: bool, text: &str) {
         output::print_stderr(text.trim_end())
     } else {
         output::print_best_effort(text)
+    }
+}
+
+/// The settings and parts from which both the supervisor and the endpoint are built.
+struct Assembly<'a> {
+    args: &'a cli::Dev,
+    world: &'a World,
+    topology: &'a Topology,
+    host: Arc<InProcessHost>,
+    api_faults: Arc<ApiFaults>,
+}
+
+impl<'a> Assembly<'a> {
+    fn new(args: &'a cli::Dev, world: &'a World, topology: &'a Topology, unlock: Unlock) -> Self {
+        Self {
+            args,
+            world,
+            topology,
+            host: InProcessHost::new(world, topology.clone(), unlock),
+            api_faults: Arc::default(),
+        }
+    }
+
+    /// Creates the supervisor, which provisions `identities` and `seeds` once the nodes run.
+    fn supervisor(
+        &self,
+        dir: DataDir,
+        identities: Option<IdentitiesFile>,
+        seeds: Option<SeedFile>,
+        policy: &FirstUsePolicy,
+    ) -> Arc<Supervisor> {
+        let runs_command = !self.args.command.is_empty();
+        let contents = InitialContents {
+            host: self.host.clone(),
+            identities,
+            seeds,
+            ignores_invalid_seed: self.args.ignore_invalid_seed,
+            // With --hold-transient, the user wants to observe seeded replicas in the Creating state.
+            waits_for_replicas: self.topology.hold_transient.is_zero(),
+            runs_command,
+        };
+        let settings = SupervisorSettings {
+            ready_file: self.args.ready_file.clone(),
+            operator: None,
+            api_faults: Some(self.api_faults.clone()),
+            runs_command,
+            first_use: policy.is_enabled,
+            provision: contents.into_provision(),
+        };
+        Supervisor::new(self.world, dir, self.host.clone(), settings)
+    }
+
+    /// Creates the hooks through which the endpoint runs init scripts, resets the cluster and forwards requests.
+    fn hooks(
+        &self,
+        supervisor: &Arc<Supervisor>,
+        scripts: InitScripts,
+        has_data: bool,
+    ) -> Arc<DevHooks> {
+        let (args, world, topology) = (self.args, self.world, self.topology);
+        Arc::new(DevHooks {
+            supervisor: supervisor.clone(),
+            host: self.host.clone(),
+            scripts,
+            scripts_target: OnceLock::new(),
+            upstream: args.forward.clone().map(|url| {
+                Arc::new(
+                    Upstream::new(url, world.network.clone()).enforcing_iam(topology.enforce_iam),
+                )
+            }),
+            is_disposable: args.is_ephemeral() || args.disposable,
+            had_data: has_data.into(),
+            runs_command: !args.command.is_empty(),
+            started: Instant::now(),
+        })
+    }
+
+    /// Creates the endpoint, with the control API and the console.
+    fn endpoint(&self, hooks: &Arc<DevHooks>, first_use: &Arc<FirstUseGate>) -> Arc<Endpoint> {
+        let (args, world, topology) = (self.args, self.world, self.topology);
+        let directory = hooks.supervisor.data_dir().root().to_owned();
+        let cluster = LocalCluster {
+            directory,
+            supervisor: Some(hooks.supervisor.clone()),
+        };
+        let console = (!args.console.no_console).then(|| {
+            let policy = first_use.policy().clone();
+            let access = Access {
+                startable_regions: Some(Box::new(move || policy.admitted())),
+                shared: args.console.share_console,
+                control_api: true,
+                ..Access::default()
+            };
+            console::create(world, topology, &cluster, access)
+        });
+        let settings = endpoint_settings(topology, topology.reads());
+        let endpoint = Endpoint::new(self.host.routes(), settings, Some(hooks.clone()))
+            .with_gate(first_use.clone())
+            .with_upstream(hooks.upstream.clone())
+            .with_node_metrics(self.host.clone())
+            .with_api_faults(self.api_faults.clone())
+            .with_control(ControlServer::open(cluster))
+            .with_console(console);
+        // Each node enforces request quotas separately, so send all of a Region's requests to its leader.
+        Arc::new(if topology.request_quotas {
+            endpoint.with_leader_only_routing()
+        } else {
+            endpoint
+        })
+    }
+
+    /// Opens the endpoint's ports, and warns if they expose the cluster. Also returns the address of the local-kms
+    /// port, if there is one.
+    async fn open_ports(
+        &self,
+        hooks: &DevHooks,
+        endpoint: &Arc<Endpoint>,
+        first_use: &Arc<FirstUseGate>,
+        tls: Option<Tls>,
+        local_kms: Option<(u16, RequestScope)>,
+    ) -> Result<(EndpointListeners, Option<SocketAddr>), Failure> {
+        let (args, world, topology) = (self.args, self.world, self.topology);
+        // Without --tls-cert, each port serves both HTTP and HTTPS, with a self-signed certificate.
+        let certs = hooks.supervisor.data_dir().certs();
+        let tls = tls.or_else(|| listen::optional_tls(world, &certs));
+        let mut options = api_options(topology, tls);
+        options.forwarder = hooks.upstream.clone().map(|upstream| upstream as _);
+        let ports = args.ports();
+        let addrs = ports.iter().map(|&port| SocketAddr::new(args.bind, port));
+        let mut api_listeners =
+            match EndpointListeners::open(world, addrs, endpoint, &options).await {
+                Ok(api_listeners) => api_listeners,
+                Err(error) => {
+                    hooks.supervisor.data_dir().discard();
+                    return Err(error.into());
+                }
+            };
+        let mut local_kms_addr = None;
+        if let Some((port, scope)) = local_kms {
+            let handler = LocalKmsPort {
+                endpoint: endpoint.clone(),
+                gate: first_use.clone(),
+                scope,
+            };
+            let addr = SocketAddr::new(args.bind, port);
+            local_kms_addr = api_listeners
+                .add_local_kms(world, addr, handler, options)
+                .await;
+        }
+
+        let exposure = Exposure {
+            credentials: topology.credentials,
+            control: true,
+            console: args.console.share_console && !args.console.no_console,
+        };
+        exposure.warn(&api_listeners.addrs());
+        Ok((api_listeners, local_kms_addr))
     }
 }
 
@@ -345,31 +444,28 @@ impl InitialContents {
 
 /// One run of the cluster, from the start of its nodes until it is time to shut down.
 struct Session<'s> {
+    /// The flags. The user's command, if there is one, runs alongside the cluster and owns standard output.
+    args: &'s cli::Dev,
     supervisor: &'s Arc<Supervisor>,
     addrs: Vec<SocketAddr>,
-    ephemeral: bool,
-    has_console: bool,
     /// The hooks hold the init scripts, which run once the cluster is up and before it is announced as ready.
     hooks: Arc<DevHooks>,
     first_use: Arc<FirstUseGate>,
     local_kms_addr: Option<SocketAddr>,
-    /// The user's command, or empty if there is none. It runs alongside the cluster, and owns standard output.
-    command: Vec<OsString>,
-    until_stdin_closes: bool,
 }
 
 impl Session<'_> {
     /// Starts the cluster, and waits for an interrupt or for the command to exit.
     async fn run(&self, listeners: Listeners, signals: &mut Signals) -> Result<ExitCode, Failure> {
         let mut stdin_closed = pin!(async {
-            if self.until_stdin_closes {
+            if self.args.until_stdin_closes {
                 wait_for_stdin_close().await
             } else {
                 std::future::pending().await
             }
         });
         // If the command never runs, do not report success.
-        let interrupted = Ok(if self.command.is_empty() {
+        let interrupted = Ok(if self.args.command.is_empty() {
             ExitCode::SUCCESS
         } else {
             ExitCode::from(INTERRUPTED)
@@ -403,7 +499,7 @@ impl Session<'_> {
         }
         .with_first_use(|name| self.first_use.policy().admit(name).ok());
         let command = async {
-            match &self.command[..] {
+            match &self.args.command[..] {
                 [] => {
                     self.supervisor
                         .wait_for_interrupt(async || signals.next().await)
@@ -426,14 +522,14 @@ impl Session<'_> {
         self.first_use.open();
         self.hooks.run_scripts(&addresses.endpoint, region).await;
         let addresses = self.supervisor.publish_ready_file()?;
-        if self.command.is_empty() {
+        if self.args.command.is_empty() {
             let data_dir = self.supervisor.data_dir();
             banner::print(
                 &addresses,
                 &data_dir,
                 &self.addrs,
-                self.ephemeral,
-                self.has_console,
+                self.args.is_ephemeral(),
+                !self.args.console.no_console,
             );
             if let Some(addr) = self.local_kms_addr {
                 // Applications that start local-kms wait for this line.

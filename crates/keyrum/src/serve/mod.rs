@@ -3,6 +3,7 @@
 mod banner;
 pub(crate) mod cluster_up;
 mod console;
+mod data_dir;
 pub(crate) mod dev;
 pub(crate) mod endpoint;
 pub(crate) mod listen;

@@ -18,8 +18,9 @@ use keyrum_control::discovery::RunningCluster;
 use keyrum_control::membership::gossip::{self, watch_cluster_record};
 use keyrum_control::signals::{INTERRUPTED, Signals};
 use keyrum_crypto::Unlock;
+use keyrum_endpoint::console::ConsoleHandler;
 use keyrum_node::assembly::{NodeError, RunningNode, Storage};
-use keyrum_node::data::DataDir;
+use keyrum_node::data::{DataDir, NodeRecord};
 use keyrum_node::key_stores::MockKeyStores;
 use keyrum_node::output;
 use keyrum_node::topology::{Address, Topology};
@@ -39,86 +40,10 @@ use crate::{Failure, cli, selection};
 /// Runs the node until shutdown is requested, or until the node stops with a permanent error.
 pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failure> {
     let mut signals = Signals::catch()?;
-    if args.supervised {
-        resume_on_parent_death();
-    }
-    let mut world = World {
-        tasks,
-        ..World::real()
-    };
-    let supervisor_keys = if args.supervised {
-        Some(unlock::read_supervisor_keys()?)
-    } else {
-        None
-    };
-    // Find the node in the data directory.
-    let mut topology = Topology::load(&args.config)?;
-    let data = selection::data_dir_to_start(args.data.as_deref(), &topology);
-    let name = match args.node {
-        Some(id) => NodeName {
-            region: args.region,
-            id,
-        },
-        None => only_node(&DataDir::read(&data)?, &args.region)?,
-    };
-    let data_dir = DataDir::read_for_node(&data, &name)?;
-    let data_dir = if args.supervised {
-        // The supervisor has already applied the topology to the data directory, and holds the directory's lock.
-        data_dir
-    } else {
-        data_dir.update_addresses(&topology)?
-    };
-    let own_address = data_dir.node(&name).map(|record| record.address);
-    if let (true, Some(Address::Ip(IpAddr::V4(own_ip)))) = (args.supervised, own_address)
-        && !own_ip.is_loopback()
-    {
-        // A simulated host of the lab runs one node of each Region. Each node connects from its own address, so that
-        // packet filters can tell the nodes apart.
-        world.network = keyrum_runtime::network_with_source_addr(own_ip);
-    }
-    if let Some(warning) = topology.warning() {
-        output::print_stderr(&format!("keyrum: {warning}"));
-    }
-    if !args.supervised {
-        keyrum_node::data::hide_from_git(data_dir.root());
-        exposure::warn_about_exposed_files(&data_dir, &topology);
-    }
-    // Obtain the keys that unlock the domain key, and start the node.
-    let unlock = match supervisor_keys {
-        Some(unlock) => unlock,
-        None => {
-            unlock::obtain_keys(
-                &world,
-                &data_dir,
-                args.unlock_args.unlock.as_deref(),
-                &mut signals,
-            )
-            .await?
-        }
-    };
-    if args.supervised && topology.test_clock {
-        topology.key_stores.mocks = MockKeyStores::start(&world, data_dir.root())
-            .await
-            .map_err(|error| mock_key_stores_error(data_dir.root(), &error))?;
-    }
-    let record = data_dir
-        .node(&name)
-        .ok_or("this node was removed from the cluster; add a node with a new ID instead")?;
-    let listen_addr = record.listen_address(record.api);
-    // Under a supervisor, the endpoint in front of the nodes serves the console.
-    if !args.supervised {
-        let cluster = LocalCluster::at(data_dir.root().to_owned());
-        topology.console =
-            console::access(&args.console, &topology, &data_dir, &name)?.map(|access| {
-                let access = Access {
-                    read_only: !args.console_acts,
-                    own_address: Some(listen_addr.ip()),
-                    ..access
-                };
-                console::create(&world, &topology, &cluster, access)
-            });
-    }
-    let node = RunningNode::start(&world, &data_dir, &topology, &name, &unlock).await?;
+    let setup = NodeSetup::prepare(&args, tasks, &mut signals).await?;
+    let (world, data_dir, name) = (&setup.world, &setup.data_dir, &setup.name);
+    let (topology, unlock) = (&setup.topology, &setup.unlock);
+    let node = RunningNode::start(world, data_dir, topology, name, unlock).await?;
     let is_multi_host = data_dir.record().is_multi_host();
     // Exchange the list of nodes with the other hosts in the background.
     if is_multi_host {
@@ -127,50 +52,23 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
             data_dir.root().to_owned(),
         ));
     }
-    // Only the first Region, the home Region, accepts changes to identities. A standalone node of that Region declares
-    // the topology's identities through its own admin API.
-    let home = data_dir.record().regions.first();
-    let declares_identities = !args.supervised && home.is_some_and(|home| home.name == name.region);
-    let standalone = RunningCluster::standalone(&data_dir).ok();
-    let admin_client = standalone.and_then(|standalone| standalone.admin(&world, &name));
-    let declare_identities = async {
-        let file = topology.identities.clone().filter(|_| declares_identities);
-        if let Some((admin_client, file)) = admin_client.zip(file) {
-            declare_initial_identities(admin_client, file).await;
-        }
-        std::future::pending().await
-    };
+    let declare_identities = setup.declare_identities(args.supervised);
     if !args.supervised {
-        // Clients cannot connect to a wildcard listen address, so print the loopback address instead.
-        let (scheme, local) = (topology.scheme(), connectable_addr(listen_addr));
-        let api = format!("{scheme}://{}", record.api_address());
-        // The URL uses the IP address, because the console rejects most host names.
-        let console = match (&topology.console, args.console.share_console) {
-            (None, _) => String::new(),
-            (Some(_), false) => {
-                format!("; its console is {scheme}://{local}{CONSOLE_PATH} (this machine only)")
-            }
-            (Some(_), true) => format!(
-                "; its console is {scheme}://{local}{CONSOLE_PATH} (open to other machines)"
-            ),
-        };
-        output::print_best_effort(&format!(
-            "keyrum: node {name} accepts requests at {api}{console}; Ctrl-C stops it\n"
-        ));
+        setup.print_addresses(args.console.share_console);
     }
 
     // Shut down when the node is removed from the cluster, on a signal, or when the supervisor closes standard input.
     // `declare_identities` never completes, and is here only to be polled.
     let shutdown = async {
         tokio::select! {
-            () = watch_cluster_record(&world, data_dir.root(), &name), if is_multi_host || !args.supervised => {}
+            () = watch_cluster_record(world, data_dir.root(), name), if is_multi_host || !args.supervised => {}
             () = signals.next() => {}
             () = declare_identities => {}
             () = wait_for_stdin_close(), if args.supervised => {}
         }
     };
     let (node, stop_reason) =
-        match run_until_shutdown(shutdown, node, &world, &data_dir, &topology, &unlock).await? {
+        match run_until_shutdown(shutdown, node, world, data_dir, topology, unlock).await? {
             Some(ended) => ended,
             None => return Ok(ExitCode::SUCCESS),
         };
@@ -184,6 +82,167 @@ pub(crate) async fn run(args: cli::Node, tasks: Tasks) -> Result<ExitCode, Failu
         Some(reason) => Err(format!("node {name} stopped: {reason}").into()),
         None => Ok(ExitCode::SUCCESS),
     }
+}
+
+/// Everything that the node needs to start, and to restart.
+struct NodeSetup {
+    record: NodeRecord,
+    unlock: Unlock,
+    data_dir: DataDir,
+    name: NodeName,
+    topology: Topology,
+    world: World,
+}
+
+impl NodeSetup {
+    /// Reads the topology and the data directory, and obtains the keys that unlock the domain key.
+    async fn prepare(
+        args: &cli::Node,
+        tasks: Tasks,
+        signals: &mut Signals,
+    ) -> Result<Self, Failure> {
+        if args.supervised {
+            resume_on_parent_death();
+        }
+        let mut world = World {
+            tasks,
+            ..World::real()
+        };
+        let supervisor_keys = if args.supervised {
+            Some(unlock::read_supervisor_keys()?)
+        } else {
+            None
+        };
+        let mut topology = Topology::load(&args.config)?;
+        let (data_dir, name) = find_node(args, &topology)?;
+        let own_address = data_dir.node(&name).map(|record| record.address);
+        if let (true, Some(Address::Ip(IpAddr::V4(own_ip)))) = (args.supervised, own_address)
+            && !own_ip.is_loopback()
+        {
+            // A simulated host of the lab runs one node of each Region. Each node connects from its own address, so
+            // that packet filters can tell the nodes apart.
+            world.network = keyrum_runtime::network_with_source_addr(own_ip);
+        }
+        if let Some(warning) = topology.warning() {
+            output::print_stderr(&format!("keyrum: {warning}"));
+        }
+        if !args.supervised {
+            keyrum_node::data::hide_from_git(data_dir.root());
+            exposure::warn_about_exposed_files(&data_dir, &topology);
+        }
+        let unlock_file = args.unlock_args.unlock.as_deref();
+        let unlock = match supervisor_keys {
+            Some(unlock) => unlock,
+            None => unlock::obtain_keys(&world, &data_dir, unlock_file, signals).await?,
+        };
+        if args.supervised && topology.test_clock {
+            topology.key_stores.mocks = MockKeyStores::start(&world, data_dir.root())
+                .await
+                .map_err(|error| mock_key_stores_error(data_dir.root(), &error))?;
+        }
+        let record = data_dir
+            .node(&name)
+            .ok_or("this node was removed from the cluster; add a node with a new ID instead")?;
+        // Under a supervisor, the endpoint in front of the nodes serves the console.
+        if !args.supervised {
+            topology.console = create_console(args, &world, &topology, &data_dir, &name, &record)?;
+        }
+        Ok(Self {
+            record,
+            unlock,
+            data_dir,
+            name,
+            topology,
+            world,
+        })
+    }
+
+    /// Returns a future that declares the topology's identities if this node is responsible for them, and that never
+    /// completes.
+    fn declare_identities(&self, is_supervised: bool) -> impl Future<Output = ()> {
+        // Only the first Region, the home Region, accepts changes to identities. A standalone node of that Region
+        // declares the topology's identities through its own admin API.
+        let home = self.data_dir.record().regions.first();
+        let declares_identities =
+            !is_supervised && home.is_some_and(|home| home.name == self.name.region);
+        let standalone = RunningCluster::standalone(&self.data_dir).ok();
+        let admin_client =
+            standalone.and_then(|standalone| standalone.admin(&self.world, &self.name));
+        async move {
+            let file = self
+                .topology
+                .identities
+                .clone()
+                .filter(|_| declares_identities);
+            if let Some((admin_client, file)) = admin_client.zip(file) {
+                declare_initial_identities(admin_client, file).await;
+            }
+            std::future::pending().await
+        }
+    }
+
+    /// Prints the URLs of a standalone node's API and console.
+    fn print_addresses(&self, is_console_shared: bool) {
+        let (name, record, topology) = (&self.name, &self.record, &self.topology);
+        let listen_addr = record.listen_address(record.api);
+        // Clients cannot connect to a wildcard listen address, so print the loopback address instead.
+        let (scheme, local) = (topology.scheme(), connectable_addr(listen_addr));
+        let api = format!("{scheme}://{}", record.api_address());
+        // The URL uses the IP address, because the console rejects most host names.
+        let console = match (&topology.console, is_console_shared) {
+            (None, _) => String::new(),
+            (Some(_), false) => {
+                format!("; its console is {scheme}://{local}{CONSOLE_PATH} (this machine only)")
+            }
+            (Some(_), true) => format!(
+                "; its console is {scheme}://{local}{CONSOLE_PATH} (open to other machines)"
+            ),
+        };
+        output::print_best_effort(&format!(
+            "keyrum: node {name} accepts requests at {api}{console}; Ctrl-C stops it\n"
+        ));
+    }
+}
+
+/// Finds the node in its data directory.
+fn find_node(args: &cli::Node, topology: &Topology) -> Result<(DataDir, NodeName), Failure> {
+    let data = selection::data_dir_to_start(args.data.as_deref(), topology);
+    let name = match args.node {
+        Some(id) => NodeName {
+            region: args.region.clone(),
+            id,
+        },
+        None => only_node(&DataDir::read(&data)?, &args.region)?,
+    };
+    let data_dir = DataDir::read_for_node(&data, &name)?;
+    let data_dir = if args.supervised {
+        // The supervisor has already applied the topology to the data directory, and holds the directory's lock.
+        data_dir
+    } else {
+        data_dir.update_addresses(topology)?
+    };
+    Ok((data_dir, name))
+}
+
+/// Creates the console of a standalone node, unless the flags disable it.
+fn create_console(
+    args: &cli::Node,
+    world: &World,
+    topology: &Topology,
+    data_dir: &DataDir,
+    name: &NodeName,
+    record: &NodeRecord,
+) -> Result<Option<Arc<dyn ConsoleHandler>>, Failure> {
+    let Some(access) = console::access(&args.console, topology, data_dir, name)? else {
+        return Ok(None);
+    };
+    let cluster = LocalCluster::at(data_dir.root().to_owned());
+    let access = Access {
+        read_only: !args.console_acts,
+        own_address: Some(record.listen_address(record.api).ip()),
+        ..access
+    };
+    Ok(Some(console::create(world, topology, &cluster, access)))
 }
 
 /// Returns the only node of a Region that this host runs.

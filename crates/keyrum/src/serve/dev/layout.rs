@@ -7,7 +7,7 @@ use keyrum_emulator::first_use::FirstUsePolicy;
 use keyrum_emulator::local_kms_env;
 use keyrum_emulator::seed::{SeedDefaults, SeedFile, SeedFileError};
 use keyrum_endpoint::RequestScope;
-use keyrum_node::data::DataDir;
+use keyrum_node::data::{DataDir, RegionRecord};
 use keyrum_node::output;
 use keyrum_types::{AccountId, NodeId, Region};
 
@@ -41,15 +41,7 @@ impl Layout {
         let local_kms_port = args.local_kms_port.filter(|local_kms_port| {
             *local_kms_port == 0 || !args.ports().contains(local_kms_port)
         });
-        let flag_settings = local_kms_env::Settings {
-            regions: args.regions.clone(),
-            default_region: args.default_region.clone(),
-            account: args.account,
-            seed: args.seed_file.clone(),
-            ..local_kms_env::Settings::default()
-        };
-        let settings = flag_settings
-            .with_variables(local_kms_port.is_some(), &|name| std::env::var(name).ok());
+        let settings = read_settings(args, local_kms_port.is_some());
         let data_dir = if args.is_ephemeral() {
             None
         } else {
@@ -58,21 +50,7 @@ impl Layout {
         let recorded = data_dir
             .as_ref()
             .map_or(&[][..], |data_dir| &data_dir.record().regions);
-        // The Regions come from the settings, or else from the existing data directory, or else from the defaults. The
-        // seed file may add more below.
-        let mut region_names = settings.regions.clone();
-        if region_names.is_empty() {
-            region_names.extend(recorded.iter().map(|region| region.name.clone()));
-        }
-        if region_names.is_empty() {
-            let defaults = DEFAULT_REGIONS
-                .into_iter()
-                .filter_map(Region::from_aws_name);
-            add_missing(
-                &mut region_names,
-                settings.default_region.into_iter().chain(defaults),
-            );
-        }
+        let mut region_names = initial_regions(&settings, recorded);
         // Without --nodes, a new Region gets as many nodes as the first Region was bootstrapped with.
         let first_region_nodes = recorded
             .first()
@@ -95,17 +73,7 @@ impl Layout {
             ));
         }
         // Read the seed file, and add the Regions that it names.
-        let seed_context = SeedDefaults {
-            region: settings.seed_region.as_ref().unwrap_or(&region_names[0]),
-            regions: &region_names,
-            policy: &policy,
-            account: settings.seed_account.unwrap_or(account),
-        };
-        let seeds = settings
-            .seed
-            .map(|file| SeedFile::read(&file, &seed_context))
-            .transpose()
-            .or_else(|error| ignore_seed_error(error, args.ignore_invalid_seed))?;
+        let seeds = read_seeds(args, &settings, &region_names, &policy, account)?;
         for warning in settings
             .warnings
             .into_iter()
@@ -137,6 +105,59 @@ impl Layout {
             has_data: data_dir.is_some_and(|data_dir| data_dir.record().has_started()),
         })
     }
+}
+
+/// Combines the flags with the variables of local-kms.
+fn read_settings(args: &cli::Dev, has_local_kms_port: bool) -> local_kms_env::Settings {
+    let flag_settings = local_kms_env::Settings {
+        regions: args.regions.clone(),
+        default_region: args.default_region.clone(),
+        account: args.account,
+        seed: args.seed_file.clone(),
+        ..local_kms_env::Settings::default()
+    };
+    flag_settings.with_variables(has_local_kms_port, &|name| std::env::var(name).ok())
+}
+
+/// Returns the Regions from the settings, or else from the existing data directory, or else the default Regions. The
+/// seed file may add more.
+fn initial_regions(settings: &local_kms_env::Settings, recorded: &[RegionRecord]) -> Vec<Region> {
+    let mut region_names = settings.regions.clone();
+    if region_names.is_empty() {
+        region_names.extend(recorded.iter().map(|region| region.name.clone()));
+    }
+    if region_names.is_empty() {
+        let defaults = DEFAULT_REGIONS
+            .into_iter()
+            .filter_map(Region::from_aws_name);
+        add_missing(
+            &mut region_names,
+            settings.default_region.clone().into_iter().chain(defaults),
+        );
+    }
+    region_names
+}
+
+/// Reads the seed file, if there is one.
+fn read_seeds(
+    args: &cli::Dev,
+    settings: &local_kms_env::Settings,
+    region_names: &[Region],
+    policy: &FirstUsePolicy,
+    account: AccountId,
+) -> Result<Option<SeedFile>, SeedFileError> {
+    let seed_context = SeedDefaults {
+        region: settings.seed_region.as_ref().unwrap_or(&region_names[0]),
+        regions: region_names,
+        policy,
+        account: settings.seed_account.unwrap_or(account),
+    };
+    settings
+        .seed
+        .as_ref()
+        .map(|file| SeedFile::read(file, &seed_context))
+        .transpose()
+        .or_else(|error| ignore_seed_error(error, args.ignore_invalid_seed))
 }
 
 /// Prints an error as a warning if `is_ignored`, and otherwise returns it.

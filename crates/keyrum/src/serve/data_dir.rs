@@ -1,0 +1,30 @@
+//! Claims the data directory of a cluster that this process supervises.
+
+use std::path::Path;
+
+use keyrum_control::discovery::run_file::remove_ready_file;
+use keyrum_node::data::{DataDir, DataError, UnlistedRegions};
+use keyrum_node::topology::Topology;
+use keyrum_operator::{exposure, key_files};
+use keyrum_runtime::World;
+
+use crate::Failure;
+
+/// Claims the data directory `data`, removes a stale ready file, and warns about exposed or incomplete key files.
+pub(super) fn claim_data_dir(
+    world: &World,
+    data: &Path,
+    topology: &Topology,
+    unlisted: UnlistedRegions,
+    ready_file: Option<&Path>,
+) -> Result<DataDir, Failure> {
+    let data_dir = DataDir::claim(data, topology, unlisted, &*world.entropy);
+    // Remove the ready file of an earlier run, unless another process is running the cluster and still owns that file.
+    if !matches!(data_dir, Err(DataError::InUse { .. })) {
+        remove_ready_file(ready_file)?;
+    }
+    let data_dir = data_dir?;
+    exposure::warn_about_exposed_files(&data_dir, topology);
+    key_files::warn_about_missing_versions(&data_dir);
+    Ok(data_dir)
+}
