@@ -22,7 +22,7 @@ use keyrum_types::{AccountId, Operation, key_arn};
 
 use crate::record::{Actor, Identity, Record, RequestSource, Resource};
 use crate::writer::AuditWriteError;
-use crate::{Audit, history, parameters};
+use crate::{Audit, parameters};
 
 /// Returns the error for a request that was not executed because no record can be written.
 pub(crate) fn request_rejected_error(write_error: AuditWriteError) -> ApiError {
@@ -340,8 +340,13 @@ impl PendingRecord<'_> {
         resources.extend(trace_data.ciphertext_key.map(resource));
         let key_parameters = ["sourceKeyId", "destinationKeyId", "keyId", "targetKeyId"];
         let key_identifiers = key_parameters.into_iter().filter_map(text);
-        let keys = key_identifiers
-            .filter_map(|text| self.audit.0.service.resolve_key_for_audit(context, text));
+        let keys = key_identifiers.filter_map(|text| {
+            self.audit
+                .0
+                .service
+                .log()
+                .resolve_key_for_audit(context, text)
+        });
         resources.extend(keys.map(resource));
         resources
     }

@@ -214,7 +214,7 @@ impl RunningNode {
             follower.apply(&service).await;
         }
         // The node rejects requests from here on, until the `admission` task finds that its Region can authorize them.
-        let admission = service.start_admission();
+        let admission = service.identities().start_admission();
         let audit = start_audit(&world, blueprint.audit, &service, &cluster_id).await;
         let audit = or_shut_down(&group, audit).await?;
         // Build the handlers of the KMS API and the admin API, and open their listeners.
@@ -325,7 +325,7 @@ impl RunningNode {
         self.api.stop().await;
         self.tasks.iter().for_each(JoinHandle::abort);
         let deadline = (started_at + STOP_WAIT).max(Instant::now() + LAST_USE_COMMIT_WAIT_MIN);
-        match timeout_at(deadline, self.service.commit_uses()).await {
+        match timeout_at(deadline, self.service.uses().commit_uses()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "cannot record when each key was last used"),
             Err(_) => {
@@ -370,16 +370,17 @@ fn spawn_background_tasks(
     let tasks = &world.tasks;
     let admission = tasks.spawn_background(admission);
     let clock_service = service.clone();
-    let clock = tasks.spawn_background(async move { clock_service.run_clock().await });
+    let clock = tasks.spawn_background(async move { clock_service.scheduler().run_clock().await });
     let domain_key_service = service.clone();
-    let domain_key =
-        tasks.spawn_background(async move { domain_key_service.run_domain_key().await });
+    let domain_key = tasks
+        .spawn_background(async move { domain_key_service.domain_key().run_domain_key().await });
     // Couriers deliver this Region's messages to the other Regions.
     let courier_service = service.clone();
-    let courier = tasks.spawn_background(async move { courier_service.run_couriers().await });
+    let courier =
+        tasks.spawn_background(async move { courier_service.replication().run_couriers().await });
     let key_store_service = service.clone();
-    let key_stores =
-        tasks.spawn_background(async move { key_store_service.run_key_stores().await });
+    let key_stores = tasks
+        .spawn_background(async move { key_store_service.key_stores().run_key_stores().await });
     let space = tasks.spawn_background(storage.clone().watch_space(world.clone(), group));
     vec![admission, clock, courier, domain_key, key_stores, space]
 }

@@ -215,9 +215,12 @@ impl Admin {
             }
             (&Method::POST, "/calls") => self.recent_requests(request),
             (&Method::POST, "/keys") => self.list_keys(body).await,
-            (&Method::POST, "/clock/outlook") => {
-                Ok(json!(self.service.clock_outlook(&parse_body(body)?).await?))
-            }
+            (&Method::POST, "/clock/outlook") => Ok(json!(
+                self.service
+                    .scheduler()
+                    .clock_outlook(&parse_body(body)?)
+                    .await?
+            )),
             (&Method::POST, "/clock/advance") => self.advance_clock(body).await,
             (&Method::POST, "/regions") => self.remote_regions().await,
             (&Method::POST, "/regions/reunite") => self.resume_channel(body).await,
@@ -236,7 +239,7 @@ impl Admin {
             (&Method::POST, "/certificates") => Ok(json!(group.reload_certificates().await)),
             (&Method::GET, "/identities") => identities::list(&self.service).await,
             (&Method::GET, "/identities/applied") => {
-                let applied = self.service.applied_identities();
+                let applied = self.service.identities().applied_identities();
                 Ok(json!(AppliedResponse { applied }))
             }
             (&Method::POST, "/identities") => {
@@ -264,13 +267,16 @@ impl Admin {
             (&Method::POST, "/faults/rules") => {
                 faults::apply_rules(self.fault_rules.as_ref()).await
             }
-            (&Method::POST, "/propagation") => {
-                Ok(json!(self.service.propagation(&parse_body(body)?).await?))
-            }
+            (&Method::POST, "/propagation") => Ok(json!(
+                self.service
+                    .faults()
+                    .propagation(&parse_body(body)?)
+                    .await?
+            )),
             (&Method::DELETE, "/faults") => {
                 faults::clear(&self.service, self.faults.as_ref(), query).await
             }
-            (&Method::POST, "/uses") => empty_response(self.service.commit_uses().await),
+            (&Method::POST, "/uses") => empty_response(self.service.uses().commit_uses().await),
             (&Method::POST, "/snapshot") => self.take_snapshot().await,
             (method, path) => Err(AdminError(
                 404,
@@ -317,9 +323,15 @@ impl Admin {
     async fn advance_clock(&self, body: &[u8]) -> Result<Value, AdminError> {
         let advance: AdvanceClockRequest = parse_body(body)?;
         let advanced = if advance.is_step {
-            self.service.advance_clock(advance.by_ms).await?
+            self.service
+                .scheduler()
+                .advance_clock(advance.by_ms)
+                .await?
         } else {
-            self.service.advance_clock_and_settle(advance.by_ms).await?
+            self.service
+                .scheduler()
+                .advance_clock_and_settle(advance.by_ms)
+                .await?
         };
         Ok(json!(ClockAdvanceResult {
             region_clock_ms: advanced.now.0,
@@ -330,7 +342,7 @@ impl Admin {
     }
 
     async fn remote_regions(&self) -> Result<Value, AdminError> {
-        let known = self.service.look_up_remote_regions().await;
+        let known = self.service.replication().look_up_remote_regions().await;
         let regions = known.iter().map(ToString::to_string).collect();
         Ok(json!(RegionsResponse { regions }))
     }
@@ -342,9 +354,13 @@ impl Admin {
             resend,
         } = parse_body(body)?;
         let resent_keys = if resend {
-            self.service.resend_shared_keys(&other_region).await?
+            self.service
+                .replication()
+                .resend_shared_keys(&other_region)
+                .await?
         } else {
             self.service
+                .replication()
                 .resume_channel(&other_region)
                 .await
                 .map(|()| 0)?

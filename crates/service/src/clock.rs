@@ -4,7 +4,7 @@
 //! deletion, a material expiry or an automatic rotation is due.
 //!
 //! `keyrum clock advance` moves the clocks of all Regions of a test cluster from one due date to the next. For each
-//! step, it reads every Region's [`ClockOutlook`] and then calls [`Service::advance_clock`].
+//! step, it reads every Region's [`ClockOutlook`] and then calls `Scheduler::advance_clock`.
 //!
 //! # Rate limit on multi-Region rotation
 //!
@@ -56,14 +56,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_consensus::ReadMode;
+use keyrum_consensus::{Group, ReadMode};
+use keyrum_runtime::World;
 use keyrum_state::{Command, FEATURE_LEVEL_SUPPORTED, KeyRef, State, command};
 use keyrum_types::{KeyState, Region, RotationKind, UnixMillis};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use crate::faults::FaultEffects;
+use crate::log::LogClient;
+use crate::multi_region::Replication;
+use crate::operations::last_use::UseRecorder;
 use crate::operations::rotation::due_rotations;
-use crate::{Service, ServiceError};
+use crate::secrets::Secrets;
+use crate::{ServiceError, Settings};
 
 /// The minimum time between two checks for due work. Checking after every command would slow down a busy Region.
 const POLL_MS_MIN: u64 = 200;
@@ -144,24 +150,59 @@ pub struct ClockAdvanced {
     pub rotations_waiting: u64,
 }
 
-impl Service {
+/// Runs the work that becomes due by the Region's clock, and advances that clock in a test cluster.
+pub struct Scheduler {
+    pub(crate) group: Group,
+    pub(crate) world: World,
+    pub(crate) faults: Arc<FaultEffects>,
+    pub(crate) secrets: Arc<Secrets>,
+    pub(crate) log: Arc<LogClient>,
+    pub(crate) replication: Arc<Replication>,
+    pub(crate) uses: Arc<UseRecorder>,
+    test_clock: bool,
+    /// Held while this node runs due deletions, expirations and rotations.
+    due_work_lock: tokio::sync::Mutex<()>,
+}
+
+impl Scheduler {
+    pub(crate) fn new(
+        group: &Group,
+        world: &World,
+        settings: &Settings,
+        log: &Arc<LogClient>,
+        replication: &Arc<Replication>,
+        uses: &Arc<UseRecorder>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            group: group.clone(),
+            world: world.clone(),
+            faults: log.faults.clone(),
+            secrets: log.secrets.clone(),
+            log: log.clone(),
+            replication: replication.clone(),
+            uses: uses.clone(),
+            test_clock: settings.test_clock,
+            due_work_lock: tokio::sync::Mutex::default(),
+        })
+    }
+
     /// Runs the node's background work until the node stops, and sleeps while there is none.
     ///
     /// The leader raises the feature level and proposes scheduled work when it is due. Every node evicts the cached
     /// material of unusable keys, and records key usage.
     pub async fn run_clock(&self) {
         tokio::select! {
-            _ = self.inner.group.stopped() => {}
+            _ = self.group.stopped() => {}
             () = self.keep_feature_level_current() => {}
             () = self.run_scheduler() => {}
-            () = self.commit_uses_periodically() => {}
+            () = self.uses.commit_uses_periodically() => {}
         }
     }
 
     /// While this node leads, raises the feature level (the version of the state machine rules) to the highest one that
     /// every node supports. It does so immediately, so that a new Region's first requests do not run under older rules.
     async fn keep_feature_level_current(&self) {
-        let group = &self.inner.group;
+        let group = &self.group;
         let mut leader = group.leader();
         loop {
             leader.borrow_and_update();
@@ -186,7 +227,7 @@ impl Service {
     /// Waits until this node has applied the latest feature level. Gives up after 2 seconds, because another node's
     /// binary may not support that level.
     pub async fn wait_for_latest_feature_level(&self) {
-        let group = &self.inner.group;
+        let group = &self.group;
         let mut applied = group.applied();
         let is_latest = |_: &_| group.state().feature_level() >= FEATURE_LEVEL_SUPPORTED;
         let _ = timeout(FEATURE_LEVEL_TIMEOUT, applied.wait_for(is_latest)).await;
@@ -194,7 +235,7 @@ impl Service {
 
     /// Proposes scheduled work when it is due, if this node leads, and evicts unusable material from the cache.
     async fn run_scheduler(&self) {
-        let group = &self.inner.group;
+        let group = &self.group;
         let (mut applied, mut leader) = (group.applied(), group.leader());
         let mut evict_at = Instant::now();
         let mut was_suspended = false;
@@ -208,11 +249,11 @@ impl Service {
                 evict_at = Instant::now() + Duration::from_millis(EVICTION_INTERVAL_MS);
                 None
             } else {
-                (self.inner.materials.len() > 0).then_some(EVICTION_INTERVAL_MS)
+                (self.secrets.materials().len() > 0).then_some(EVICTION_INTERVAL_MS)
             };
             let is_suspended = group.is_leader() && group.unconfirmed_clock_jump().is_some();
             if is_suspended && !was_suspended {
-                tracing::warn!(region = %self.region(), "the system clock is more than a day ahead of the Region's clock, and \
+                tracing::warn!(region = %self.group.region(), "the system clock is more than a day ahead of the Region's clock, and \
                     no other voter can confirm it, so key deletion, expiry and automatic rotation are suspended. Correct the \
                     system clock, or run `keyrum clock accept REGION` if it is right");
             }
@@ -224,10 +265,13 @@ impl Service {
                 if group.needs_clock_entry() {
                     // An idle Region needs an occasional entry to keep its clock current. If this fails, the next
                     // iteration retries it.
-                    let _ = self.propose_as_region(Command::Tick(command::Tick)).await;
+                    let _ = self
+                        .log
+                        .propose_as_region(Command::Tick(command::Tick))
+                        .await;
                 }
                 // Do not hold a view of the state while sleeping, because it would keep deleted data in memory.
-                let due = due_in_ms(&group.state(), self.inner.world.clock.now());
+                let due = due_in_ms(&group.state(), self.world.clock.now());
                 let next_poll_ms = match due {
                     Some(0) => match self.run_due_work().await {
                         // Nothing happened, because the work is not due yet by the clocks of a majority.
@@ -264,7 +308,7 @@ impl Service {
 
     /// Evicts the cached material of keys that are neither Enabled nor Updating.
     fn evict_unusable_material(&self, state: &State) {
-        self.inner.materials.retain_keys(|key| {
+        self.secrets.materials().retain_keys(|key| {
             let state = state.key(key).map(|key| state.effective_state(key));
             matches!(state, Some(KeyState::Enabled | KeyState::Updating))
         });
@@ -276,7 +320,7 @@ impl Service {
         query: &ClockOutlookQuery,
     ) -> Result<ClockOutlook, ServiceError> {
         let state = self.state_to_advance(query.planned_ms).await?;
-        let now = state.region_time(self.inner.world.clock.now());
+        let now = state.region_time(self.world.clock.now());
         let window_end = |first: UnixMillis| first.plus_ms(CLOCK_STEP_WINDOW_MS);
         let deletions = state
             .next_due()
@@ -285,7 +329,7 @@ impl Service {
             .next_rotation_due()
             .and_then(|first| state.rotations_due_by(window_end(first)).last());
         let mut outlook = ClockOutlook {
-            has_outage: self.has_outage(),
+            has_outage: self.faults.has_outage(),
             clock_ms: state.clock().0,
             deletions_in_ms: deletions.map(|due| due.0.saturating_sub(now.0)),
             rotations_in_ms: rotations.map(|(_, due)| due.0.saturating_sub(now.0)),
@@ -293,7 +337,7 @@ impl Service {
         };
         for region in state.peer_regions() {
             let (sent, received) = (
-                self.deliverable_through(&state, region),
+                self.faults.deliverable_through(&state, region),
                 state.channel(region).cursor,
             );
             outlook.sent.insert(region.clone(), sent);
@@ -314,11 +358,11 @@ impl Service {
 
     /// Returns the latest state, if the clock may advance by `by_ms` milliseconds.
     async fn state_to_advance(&self, by_ms: u64) -> Result<Arc<State>, ServiceError> {
-        if !self.inner.settings.test_clock {
+        if !self.test_clock {
             return Err(ServiceError::ClockNotForTests);
         }
-        let state = self.inner.group.read(ReadMode::Linearizable).await?;
-        check_advance_limit(&state, self.inner.world.clock.now(), by_ms)?;
+        let state = self.group.read(ReadMode::Linearizable).await?;
+        check_advance_limit(&state, self.world.clock.now(), by_ms)?;
         Ok(state)
     }
 
@@ -342,23 +386,23 @@ impl Service {
         let settled = timeout(SETTLE_TIMEOUT, self.wait_until_settled(&before, &after)).await;
         // A timeout is not an error, because the summary reports the rotations that are still waiting.
         settled.unwrap_or(Ok(()))?;
-        Ok(summarize_advance(&before, &self.inner.group.state()))
+        Ok(summarize_advance(&before, &self.group.state()))
     }
 
     /// Waits until other Regions have received the messages sent between the two states, and have done their part of
     /// the rotations that were due. Does not wait for rotations while the injected `hold` fault delays their messages.
     async fn wait_until_settled(&self, before: &State, after: &State) -> Result<(), ServiceError> {
-        let group = &self.inner.group;
+        let group = &self.group;
         let index = *group.applied().borrow();
         for region in after.peer_regions() {
             if after.channel(region).sent > before.channel(region).sent {
-                self.wait_until_received(region, index).await?;
+                self.replication.wait_until_received(region, index).await?;
             }
         }
         let mut applied = group.applied();
         loop {
             applied.borrow_and_update();
-            if waiting_rotations(before, &group.state()).all(|key| self.is_key_held(key)) {
+            if waiting_rotations(before, &group.state()).all(|key| self.faults.is_key_held(key)) {
                 return Ok(());
             }
             let changed = applied.changed().await;
@@ -371,9 +415,10 @@ impl Service {
         &self,
         by_ms: u64,
     ) -> Result<(Arc<State>, Arc<State>), ServiceError> {
-        let group = &self.inner.group;
+        let group = &self.group;
         let before = self.state_to_advance(by_ms).await?;
-        self.propose_as_region(Command::AdvanceClock(command::AdvanceClock { by_ms }))
+        self.log
+            .propose_as_region(Command::AdvanceClock(command::AdvanceClock { by_ms }))
             .await?;
         loop {
             let state = group.read(ReadMode::Linearizable).await?;
@@ -389,11 +434,11 @@ impl Service {
     /// Runs a bounded batch of the due work, and returns the number of resulting events.
     async fn run_due_work(&self) -> Result<usize, ServiceError> {
         // Without this lock, two concurrent calls on this node would propose the same work.
-        let _guard = self.inner.due_work_lock.lock().await;
+        let _guard = self.due_work_lock.lock().await;
         let started = Instant::now();
         let (has_deletions, rotations, has_multi_region_keys) = {
-            let state = self.inner.group.state();
-            let time = state.region_time(self.inner.world.clock.now());
+            let state = self.group.state();
+            let time = state.region_time(self.world.clock.now());
             let has_deletions = state.next_due().is_some_and(|due| due <= time);
             let due = due_rotations(&state, time);
             let has_multi_region_keys = due.iter().any(|(key, _)| state.family(*key).is_some());
@@ -402,19 +447,20 @@ impl Service {
         let mut event_count = 0;
         if has_deletions {
             event_count += self
+                .log
                 .propose_as_region(Command::Tick(command::Tick))
                 .await?
                 .len();
         }
         // Only the leader rotates keys that have replicas, so that the rate limit holds for the whole Region.
-        if !rotations.is_empty() && (!has_multi_region_keys || self.inner.group.is_leader()) {
+        if !rotations.is_empty() && (!has_multi_region_keys || self.group.is_leader()) {
             let rotations = self.prepare_rotations(rotations);
             let command = Command::RotateKeys(command::RotateKeys { rotations });
-            event_count += self.propose_as_region(command).await?.len();
+            event_count += self.log.propose_as_region(command).await?.len();
         }
         // The last batch needs no pause, which would slow down every step of a long clock advance.
-        let now = self.inner.world.clock.now();
-        if has_multi_region_keys && due_in_ms(&self.inner.group.state(), now) == Some(0) {
+        let now = self.world.clock.now();
+        if has_multi_region_keys && due_in_ms(&self.group.state(), now) == Some(0) {
             sleep_until(started + FAMILY_ROTATION_INTERVAL).await;
         }
         Ok(event_count)

@@ -8,41 +8,33 @@
 //! This crate knows neither HTTP nor wire names. It keeps nothing in memory that must survive a crash: only caches of
 //! unsealed key material and identity secrets, spare RSA key pairs, and key usage that is not committed yet.
 
-mod backup;
 mod bulk_load;
 mod clock;
 mod domain_key;
 mod error;
 mod faults;
 mod identities;
-mod material;
+mod log;
 mod multi_region;
 mod operations;
 mod request;
+mod secrets;
 mod seed;
 #[cfg(test)]
 mod testing;
 
-use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_consensus::{DomainKeyProblem, Group, ReadMode};
-use keyrum_crypto::{
-    DomainKeyStore, DomainKeyring, MemoryDomainKeyStore, SessionTokenKey, TokenKey,
-};
+use keyrum_consensus::{Group, ReadMode};
+use keyrum_crypto::{DomainKeyStore, DomainKeyring};
 use keyrum_peers::faults::Faults;
-use keyrum_runtime::{Span, World};
-use keyrum_state::{
-    Caller, CallerDetails, Command, ENFORCE_IAM, Enforcement, Event, Feature, Key, KeyRef, Refusal,
-    State, decide, permit_key,
-};
-use keyrum_types::planted::{self, Bug};
-use keyrum_types::{LogIndex, Region};
+use keyrum_runtime::World;
+use keyrum_state::{Caller, Enforcement, Key, KeyRef, State, permit_key};
+use keyrum_types::Region;
 
-pub use backup::PinnedState;
 pub use clock::{CLOCK_MAX, CLOCK_STEP_WINDOW_MS, ClockAdvanced, ClockOutlook, ClockOutlookQuery};
-pub use domain_key::{DomainKeyError, DomainKeyStatus, DomainKeyVersionStatus, ExportedKeys};
+pub use domain_key::{DomainKeyError, DomainKeyStatus, DomainKeyVersionStatus};
 pub use error::ServiceError;
 pub use faults::propagation::{ChannelProgress, NextMessage, Propagation, PropagationQuery};
 pub use identities::{
@@ -52,6 +44,7 @@ pub use identities::{
 };
 pub use keyrum_crypto::{AttestationRoots, EncryptionContext};
 pub use keyrum_state::POLICY_NAME;
+pub use multi_region::backup::PinnedState;
 pub use multi_region::remote_regions::{
     DiscoveredRegions, RegionAddresses, RemoteRegionConfig, RemoteRegionLookup,
 };
@@ -112,17 +105,22 @@ pub use request::audit_trace::{AuditTrace, AuditTraceData};
 pub use request::dry_run::with_evidence;
 pub use request::pagination::{Page, PageRequest};
 pub use request::quota::RequestQuotas;
+pub use secrets::ExportedKeys;
 pub use seed::{KeySeed, RegionalSettings, RotationSeed, SeedError, check_seeds};
 
-use faults::hold::TransientHold;
-use identities::{LookupLimiter, SecretCache, UnsealedAccessKey};
-use material::cache::{MATERIALS_BYTES_MAX, MATERIALS_MAX, MaterialCache};
-use material::rsa_pool::KeyPairPool;
+pub use clock::Scheduler;
+pub use domain_key::DomainKeyRotation;
+pub use faults::FaultEffects;
+pub use identities::IdentityManager;
+pub use log::LogClient;
+pub use multi_region::Replication;
 use multi_region::courier::{Couriers, DeliveryReceiver};
-use operations::key_store::BackendClients;
-use operations::last_use::PendingUses;
-use request::policy_errors::PolicyTexts;
+pub use operations::key_store::KeyStoreClients;
+pub use operations::last_use::UseRecorder;
+use request::attestation::Recipients;
+pub use request::quota::Quotas;
 use request::resolve::{AccountScope, KeyAccessRequest};
+pub use secrets::Secrets;
 
 /// The operator's configuration of a node's service.
 #[derive(Clone, Default)]
@@ -177,39 +175,22 @@ pub struct Service {
     inner: Arc<Inner>,
 }
 
-/// The data that all clones of a [`Service`] share.
+/// The parts that all clones of a [`Service`] share. A part keeps its state private, and uses only parts above it.
 struct Inner {
     group: Group,
-    keyring: DomainKeyring,
-    domain_keys: Arc<dyn DomainKeyStore>,
-    /// The current problem with this node's domain key, if any.
-    domain_key_problem: Mutex<Option<DomainKeyProblem>>,
-    /// Authenticates tokens that callers hand back, such as pagination markers.
-    token_key: TokenKey,
     world: World,
-    settings: Settings,
-    materials: MaterialCache,
-    /// The shared data of the tasks that deliver messages to other Regions.
-    couriers: Couriers,
-    /// Whether the Region has the identities that it needs to authorize requests; see `request::admission`.
-    is_admitted: AtomicBool,
-    /// The last absence after which this node has received the identities that it missed; see `identities::fallback`.
-    caught_up_after: tokio::sync::watch::Sender<u64>,
-    backups: backup::Backups,
-    pending_uses: PendingUses,
-    /// Implements [`Settings::hold_transient`].
-    hold: TransientHold,
-    /// Held while this node runs due deletions, expirations and rotations.
-    due_work_lock: tokio::sync::Mutex<()>,
-    key_pairs: Arc<KeyPairPool>,
-    access_key_lookups: LookupLimiter,
-    /// Held while an IAM request is repeated after a conflict.
-    iam_retry_lock: tokio::sync::Mutex<()>,
-    /// How many identities of the latest identity plan this node has processed.
-    applied_identities: AtomicUsize,
-    access_keys: SecretCache<UnsealedAccessKey>,
-    session_keys: SecretCache<SessionTokenKey>,
-    backend_clients: BackendClients,
+    custom_tags: bool,
+    faults: Arc<FaultEffects>,
+    secrets: Arc<Secrets>,
+    log: Arc<LogClient>,
+    quotas: Arc<Quotas>,
+    recipients: Arc<Recipients>,
+    domain_key: Arc<DomainKeyRotation>,
+    replication: Arc<Replication>,
+    identities: Arc<IdentityManager>,
+    key_stores: Arc<KeyStoreClients>,
+    uses: Arc<UseRecorder>,
+    scheduler: Arc<Scheduler>,
 }
 
 impl Service {
@@ -241,31 +222,39 @@ impl Service {
         if !settings.test_clock {
             group.guard_clock();
         }
-        let keys = settings.domain_keys.clone();
+        let (region_key, couriers) = match remote_regions {
+            Some(config) => (
+                Some(config.region_key),
+                Couriers::new(Some(config.lookup), config.pinned_keys),
+            ),
+            None => (None, Couriers::new(None, Default::default())),
+        };
+        let faults = FaultEffects::new(&group, &world, &settings);
+        let secrets = Secrets::new(&group, &world, &settings, keyring, region_key);
+        let log = LogClient::new(&group, &world, &settings, &faults, &secrets);
+        let quotas = Quotas::new(&world, &settings);
+        let recipients = Recipients::new(&world, &settings);
+        let domain_key = DomainKeyRotation::new(&group, &world, &secrets, &log);
+        let replication = Replication::new(&group, &world, couriers, &log, &quotas);
+        let identities = IdentityManager::new(&group, &world, &settings, &log, &replication);
+        let key_stores = KeyStoreClients::new(&group, &world, &settings, &log);
+        let uses = UseRecorder::new(&world, &log);
+        let scheduler = Scheduler::new(&group, &world, &settings, &log, &replication, &uses);
         let inner = Arc::new(Inner {
-            domain_keys: keys
-                .unwrap_or_else(|| Arc::new(MemoryDomainKeyStore::from_keyring(&keyring))),
-            domain_key_problem: Mutex::default(),
-            token_key: keyring.token_key(),
             group,
-            keyring,
             world,
-            hold: TransientHold::new(settings.hold_transient),
-            settings,
-            materials: MaterialCache::new(MATERIALS_MAX, MATERIALS_BYTES_MAX),
-            couriers: Couriers::new(remote_regions),
-            is_admitted: AtomicBool::new(true),
-            caught_up_after: tokio::sync::watch::Sender::new(identities::fallback::FIRST_ABSENCE),
-            backups: backup::Backups::default(),
-            pending_uses: PendingUses::default(),
-            due_work_lock: tokio::sync::Mutex::default(),
-            key_pairs: KeyPairPool::shared(),
-            access_key_lookups: LookupLimiter::default(),
-            iam_retry_lock: tokio::sync::Mutex::default(),
-            applied_identities: AtomicUsize::new(0),
-            access_keys: SecretCache::default(),
-            session_keys: SecretCache::default(),
-            backend_clients: BackendClients::default(),
+            custom_tags: settings.custom_tags,
+            faults,
+            secrets,
+            log,
+            quotas,
+            recipients,
+            domain_key,
+            replication,
+            identities,
+            key_stores,
+            uses,
+            scheduler,
         });
         let receiver = DeliveryReceiver(Arc::downgrade(&inner));
         inner.group.set_receiver(Arc::new(receiver));
@@ -279,7 +268,7 @@ impl Service {
 
     /// Returns whether LocalStack's tags choose a new key's ID and material.
     pub fn has_custom_tags(&self) -> bool {
-        self.inner.settings.custom_tags
+        self.inner.custom_tags
     }
 
     /// Returns the Region's Raft group, for administration.
@@ -287,11 +276,72 @@ impl Service {
         &self.inner.group
     }
 
+    /// Returns the part that applies injected faults.
+    pub fn faults(&self) -> &Arc<FaultEffects> {
+        &self.inner.faults
+    }
+
+    /// Returns the part that holds this node's keys.
+    pub fn secrets(&self) -> &Arc<Secrets> {
+        &self.inner.secrets
+    }
+
+    /// Returns the part that reads from and writes to the Raft log.
+    pub fn log(&self) -> &Arc<LogClient> {
+        &self.inner.log
+    }
+
+    /// Returns the part that enforces request quotas.
+    pub fn quotas(&self) -> &Arc<Quotas> {
+        &self.inner.quotas
+    }
+
+    /// Returns the part that serves attested enclaves.
+    pub(crate) fn recipients(&self) -> &Arc<Recipients> {
+        &self.inner.recipients
+    }
+
+    /// Returns the part that rotates the domain key.
+    pub fn domain_key(&self) -> &Arc<DomainKeyRotation> {
+        &self.inner.domain_key
+    }
+
+    /// Returns the part that exchanges messages with other Regions.
+    pub fn replication(&self) -> &Arc<Replication> {
+        &self.inner.replication
+    }
+
+    /// Returns the part that manages identities and authenticates callers.
+    pub fn identities(&self) -> &Arc<IdentityManager> {
+        &self.inner.identities
+    }
+
+    /// Returns the part that connects to custom key stores.
+    pub fn key_stores(&self) -> &Arc<KeyStoreClients> {
+        &self.inner.key_stores
+    }
+
+    /// Returns the part that records the last uses of keys.
+    pub fn uses(&self) -> &Arc<UseRecorder> {
+        &self.inner.uses
+    }
+
+    /// Returns the part that runs the work that the Region's clock makes due.
+    pub fn scheduler(&self) -> &Arc<Scheduler> {
+        &self.inner.scheduler
+    }
+
+    /// Returns the node's status, including its channels to other Regions and any problem with its domain key.
+    pub fn status(&self) -> keyrum_consensus::NodeStatus {
+        self.replication().status()
+    }
+
     /// Drops this handle, and returns a function that tells whether all other handles have been dropped too. From then
     /// on, no request or task of this service can use its Raft group.
     pub fn into_drop_check(self) -> impl Fn() -> bool + Send + Sync + 'static {
-        let inner = Arc::downgrade(&self.inner);
-        move || inner.strong_count() == 0
+        // Every part that a task can keep alive holds the secrets.
+        let secrets = Arc::downgrade(&self.inner.secrets);
+        move || secrets.strong_count() == 0
     }
 
     /// Runs `work` on this node's latest applied state. It runs on a blocking thread, so slow work does not delay
@@ -302,168 +352,6 @@ impl Service {
     ) -> T {
         let state = self.inner.group.state();
         self.inner.world.blocking.run(move || work(&state)).await
-    }
-
-    fn token_key(&self) -> &TokenKey {
-        &self.inner.token_key
-    }
-
-    /// Returns a view of the state in the request's read mode.
-    async fn read(&self, ctx: &RequestContext) -> Result<Arc<State>, ServiceError> {
-        self.read_with_mode(ctx, ctx.mode).await
-    }
-
-    /// Returns a view of the state that is as recent as `mode` requires.
-    ///
-    /// The caller was authenticated against this node's applied state, which may be stale, so the credentials are
-    /// checked again against the view. That check is skipped for eventual reads and under the `lag` fault, where the
-    /// view is no newer and [`Self::check_caller`] has made it.
-    async fn read_with_mode(
-        &self,
-        ctx: &RequestContext,
-        mode: ReadMode,
-    ) -> Result<Arc<State>, ServiceError> {
-        if let Some(state) = self.lagging_state(mode) {
-            return Ok(state);
-        }
-        let span = Span::begin("read");
-        let state = self.inner.group.read(mode).await?;
-        drop(span);
-        if mode == ReadMode::Eventual || state.credentials_are_valid(&ctx.caller) {
-            Ok(state)
-        } else {
-            Err(Refusal::CredentialsInvalid.into())
-        }
-    }
-
-    /// Returns a view of the state for a request that may include grant tokens.
-    ///
-    /// A grant token refers to a grant that this node may not have applied yet, so any token makes the read
-    /// linearizable.
-    async fn read_with_grant_tokens(
-        &self,
-        ctx: &RequestContext,
-        grant_tokens: &[String],
-    ) -> Result<Arc<State>, ServiceError> {
-        let mode = if grant_tokens.is_empty() {
-            ctx.mode
-        } else {
-            ReadMode::Linearizable
-        };
-        self.read_with_mode(ctx, mode).await
-    }
-
-    /// Proposes a caller's command, and returns the events that it caused.
-    async fn propose(
-        &self,
-        ctx: &RequestContext,
-        command: Command,
-    ) -> Result<Vec<Event>, ServiceError> {
-        Ok(self.propose_with_index(ctx, command).await?.1)
-    }
-
-    /// Proposes a caller's command, and returns its log index and the events that it caused.
-    async fn propose_with_index(
-        &self,
-        ctx: &RequestContext,
-        command: Command,
-    ) -> Result<(LogIndex, Vec<Event>), ServiceError> {
-        if ctx.dry_run {
-            return Err(self.dry_run_on_latest(ctx, &command).await);
-        }
-        if self.enforcement() == Enforcement::AllAccounts {
-            Box::pin(self.require_feature(Feature::Enforcement)).await?;
-        }
-        let caller = self.caller_for_log(ctx);
-        if let Some(stale) = self.stale_state(ctx.mode) {
-            Box::pin(self.check_visible(&stale, &caller, &command)).await?;
-        }
-        if planted::is(Bug::AuthorizeBeforeDecide) {
-            self.authorize_locally(&caller, &command)?;
-        }
-        let has_audit_details = caller.details.audit.is_some();
-        let (index, events) = self.propose_for(Some(caller), command).await?;
-        if has_audit_details && !events.is_empty() {
-            ctx.trace.record_log_index(index);
-        }
-        Ok((index, events))
-    }
-
-    /// Rejects a caller who is not authorized according to this node's possibly stale state. Only the planted bug
-    /// `AuthorizeBeforeDecide`, a deliberate defect that tests can enable, relies on this check.
-    fn authorize_locally(&self, caller: &Caller, command: &Command) -> Result<(), ServiceError> {
-        let (state, now) = (self.inner.group.state(), self.inner.world.clock.now());
-        match planted::without(|| decide(&state, Some(caller), now, command)) {
-            Err(refusal @ Refusal::NotAuthorized(_)) => Err(ServiceError::Refused(refusal)),
-            _ => Ok(()),
-        }
-    }
-
-    /// Returns the caller in the form that can be written to the log at the current feature level, the version of the
-    /// state machine rules that all nodes support.
-    fn caller_for_log(&self, ctx: &RequestContext) -> Caller {
-        let mut caller = ctx.caller.clone();
-        if !self.inner.group.state().has(Feature::CallerDetails) {
-            // Some nodes may run an older binary that cannot decode the details.
-            caller.details = CallerDetails::default();
-        }
-        if self.enforcement() == Enforcement::AllAccounts {
-            caller.conditions.insert(ENFORCE_IAM.to_owned(), Vec::new());
-        }
-        caller
-    }
-
-    /// Proposes a command that has no caller, because the Region itself issues it.
-    async fn propose_as_region(&self, command: Command) -> Result<Vec<Event>, ServiceError> {
-        Ok(self.propose_for(None, command).await?.1)
-    }
-
-    /// Proposes a command. If it is rejected because its secrets are sealed under a retired domain key version, reseals
-    /// them and proposes it once more.
-    async fn propose_for(
-        &self,
-        caller: Option<Caller>,
-        command: Command,
-    ) -> Result<(LogIndex, Vec<Event>), ServiceError> {
-        let group = &self.inner.group;
-        let now = self.inner.world.clock.now();
-        // During a domain key rotation, a secret that was sealed a moment ago may be rejected. Keep a copy of the
-        // command for a retry if it contains secrets and the domain key has ever been rotated.
-        let state = group.state();
-        let has_rotated = state.domain_key_versions().next().is_some();
-        let may_need_resealing = has_rotated && command.sealed_secrets().next().is_some();
-        // A secret would be lost if this node's copy of the domain key differs from the one that the log records.
-        if may_need_resealing && let Some(version) = self.mismatched_active_version(&state) {
-            let active_version = state.active_domain_key_version();
-            return Err(Refusal::DomainKeyRetired {
-                version,
-                active_version,
-            }
-            .into());
-        }
-        drop(state);
-        let retry = may_need_resealing.then(|| (caller.clone(), command.clone()));
-        // Keep the command's policies, so that an error can point to a position in them.
-        let policies = PolicyTexts::of(&command);
-        let mut applied = group.propose(caller, now, command).await?;
-        if let (
-            Err(Refusal::DomainKeyRetired { active_version, .. }),
-            Some((caller, mut command)),
-        ) = (&applied.outcome, retry)
-        {
-            let account = caller.as_ref().map(|caller| caller.account);
-            if self
-                .reseal_command(&mut command, account, *active_version)
-                .await
-            {
-                applied = group.propose(caller, now, command).await?;
-            }
-        }
-        match applied.outcome {
-            Ok(events) => Ok((applied.index, events)),
-            Err(Refusal::OutcomeUnknown) => Err(ServiceError::OutcomeUnknown),
-            Err(refusal) => Err(ServiceError::Refused(policies.locate(refusal))),
-        }
     }
 
     fn resolve_key_id(
@@ -484,7 +372,7 @@ impl Service {
         use_key: impl FnOnce(&Key) -> Result<T, ServiceError>,
     ) -> Result<T, ServiceError> {
         let key = self.resolve_key_id(ctx, access.key_id, accounts)?;
-        let state = self.read(ctx).await?;
+        let state = self.log().read(ctx).await?;
         use_key(permit_key(&state, &ctx.caller, key, access.action, &access)?.key())
     }
 }

@@ -323,7 +323,7 @@ impl Service {
         if seeds.iter().any(|seed| !seed.replicas.is_empty()) {
             // Wait for the version of the state machine rules that distinguishes a family from an earlier, deleted one
             // with the same key ID.
-            self.wait_for_feature(Feature::FamilyIds).await;
+            self.log().wait_for_feature(Feature::FamilyIds).await;
         }
         let state = self.state_to_seed().await.map_err(seed_error(0))?;
         let now = self.inner.world.clock.now();
@@ -366,19 +366,20 @@ impl Service {
             let materials = if seed.materials.is_empty() && seed.origin == Origin::AwsKms {
                 // Generate one key at a time, because an RSA key that queues behind others would time out.
                 let _guard = generation_lock.lock().await;
-                let secret = self.generate_secret(seed.spec).await?;
-                vec![self.seal_material(seed.key, &secret)]
+                let secret = self.secrets().generate_secret(seed.spec).await?;
+                vec![self.secrets().seal_material(seed.key, &secret)]
             } else {
-                let seal = |secret| self.seal_material(seed.key, secret);
+                let seal = |secret| self.secrets().seal_material(seed.key, secret);
                 seed.materials.iter().map(seal).collect()
             };
             let now = state.region_time(self.inner.world.clock.now());
-            self.propose_as_region(seed.command(self.region(), materials, now))
+            self.log()
+                .propose_as_region(seed.command(self.region(), materials, now))
                 .await?;
         }
         let root = self.root_context(seed.key);
         for command in seed.missing_aliases(state) {
-            self.propose(&root, command).await?;
+            self.log().propose(&root, command).await?;
         }
         Ok(absent)
     }

@@ -293,7 +293,7 @@ impl Machine {
                     continue;
                 }
                 AdminAction::AdvanceClock { by_ms } => {
-                    let advanced = service.advance_clock(by_ms).await;
+                    let advanced = service.scheduler().advance_clock(by_ms).await;
                     advanced
                         .map(|result| format!("{result:?}"))
                         .map_err(|error| error.to_string())

@@ -192,7 +192,7 @@ impl NodeHost for InProcessHost {
             join_all(
                 services
                     .iter()
-                    .map(|(_, service)| service.wait_for_latest_feature_level()),
+                    .map(|(_, service)| service.scheduler().wait_for_latest_feature_level()),
             )
             .await;
             Ok(())

@@ -39,7 +39,7 @@ impl RuleFollower {
                 self.is_injected(&rule) && self.rules.has_state(rule.number, &self.node.region);
             if fault.captures_state() && !is_complete {
                 let state = self.state_at_injection(rule.number, service).await;
-                let capture = service.capture_for(&fault, Some(state)).await;
+                let capture = service.faults().capture_for(&fault, Some(state)).await;
                 self.inject(&rule, fault, capture);
             }
         }
@@ -97,7 +97,7 @@ impl RuleFollower {
         if let Some(saved) = self.world.blocking.run(load).await {
             return Arc::new(saved);
         }
-        let state = service.newest_state().await;
+        let state = service.faults().newest_state().await;
         let (rules, node, to_save) = (self.rules.clone(), self.node.clone(), state.clone());
         let save = move || rules.save_state(number, &node, &to_save);
         if let Err(error) = self.world.blocking.run(save).await {

@@ -130,7 +130,7 @@ impl VersionReport {
 
 /// Returns the versions of the domain key, and what each version is waiting for.
 pub(super) async fn status(service: &Service) -> Result<Value, AdminError> {
-    let status = service.domain_key_status().await?;
+    let status = service.domain_key().domain_key_status().await?;
     let versions = status.versions.into_iter().map(|version| VersionReport {
         version: version.version,
         fingerprint: version.fingerprint.to_string(),
@@ -161,17 +161,17 @@ pub(super) async fn change(
     action: DomainKeyAction,
 ) -> Result<Value, AdminError> {
     let version = match action {
-        DomainKeyAction::Rotate => service.rotate_domain_key().await?,
+        DomainKeyAction::Rotate => service.domain_key().rotate_domain_key().await?,
         DomainKeyAction::Abandon { version } => {
-            service.abandon_domain_key(version).await?;
+            service.domain_key().abandon_domain_key(version).await?;
             version
         }
         DomainKeyAction::Destroy { version } => {
-            service.destroy_domain_key(version).await?;
+            service.domain_key().destroy_domain_key(version).await?;
             version
         }
         DomainKeyAction::Keep => {
-            let problem = service.check_key_files().await;
+            let problem = service.secrets().check_key_files().await;
             return Ok(json!(KeyFilesCheck { problem }));
         }
         DomainKeyAction::HandOut { to } => return export_keys(service, &to),
@@ -181,7 +181,7 @@ pub(super) async fn change(
 
 /// Returns the node's in-memory keys, wrapped for the public key `to`.
 fn export_keys(service: &Service, to: &str) -> Result<Value, AdminError> {
-    let exported = service.export_keys(to);
+    let exported = service.secrets().export_keys(to);
     let exported = exported.map_err(|reason| AdminError(400, reason))?;
     let parts = exported.parts.iter().map(|part| STANDARD.encode(&part.0));
     Ok(json!(WrappedKeys {

@@ -46,7 +46,7 @@ pub(super) async fn inject(
     let faults = require_faults(faults)?;
     let request: NodeFaultRequest = parse_body(body)?;
     // Some faults, such as a lag, must capture the node's state at the moment of injection.
-    let capture = service.capture_for(&request.fault, None).await;
+    let capture = service.faults().capture_for(&request.fault, None).await;
     let number = faults
         .inject_with_capture(request, capture)
         .map_err(|error| {
@@ -87,7 +87,11 @@ pub(super) async fn clear(
     let cleared = faults.clear(number);
     // A test may take the home Region down next, after which this node could not learn that it has missed nothing.
     if cleared.iter().any(|active| active.fault == Fault::Outage) {
-        let _ = timeout(CATCH_UP_TIMEOUT, service.wait_for_missed_identities()).await;
+        let _ = timeout(
+            CATCH_UP_TIMEOUT,
+            service.identities().wait_for_missed_identities(),
+        )
+        .await;
     }
     Ok(faults_json(cleared))
 }

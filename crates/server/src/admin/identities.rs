@@ -356,7 +356,10 @@ pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<
         } => {
             let plan = identities.plan();
             let plan = plan.map_err(|error| AdminError(400, error.to_string()))?;
-            let report = service.apply_identities(&plan, replace).await?;
+            let report = service
+                .identities()
+                .apply_identities(&plan, replace)
+                .await?;
             let differing = report
                 .differing
                 .iter()
@@ -376,23 +379,26 @@ pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<
         }
         IdentityAction::Delete { name } => {
             let name = require_name(&name)?;
-            service.delete_identity(&name).await?;
+            service.identities().delete_identity(&name).await?;
             vec![name]
         }
         IdentityAction::CreateAccessKey { name } => {
             let name = require_name(&name)?;
-            let key = service.create_access_key(&name).await?;
+            let key = service.identities().create_access_key(&name).await?;
             response.access_key = Some(GeneratedAccessKey::from(&key));
             vec![name]
         }
         IdentityAction::SetAccessKey { id, active } => {
-            let owner = service.access_key_owner(&id).await?;
-            service.set_access_key_active(&id, active).await?;
+            let owner = service.identities().access_key_owner(&id).await?;
+            service
+                .identities()
+                .set_access_key_active(&id, active)
+                .await?;
             vec![owner]
         }
         IdentityAction::DeleteAccessKey { id } => {
-            let owner = service.access_key_owner(&id).await?;
-            service.delete_access_key(&id).await?;
+            let owner = service.identities().access_key_owner(&id).await?;
+            service.identities().delete_access_key(&id).await?;
             vec![owner]
         }
         IdentityAction::PutPolicy {
@@ -403,13 +409,17 @@ pub(super) async fn change(service: &Service, action: IdentityAction) -> Result<
             let name = require_name(&name)?;
             let document = Some(document.as_str());
             service
+                .identities()
                 .put_identity_policy(&name, &policy, document)
                 .await?;
             vec![name]
         }
         IdentityAction::DeletePolicy { name, policy } => {
             let name = require_name(&name)?;
-            service.put_identity_policy(&name, &policy, None).await?;
+            service
+                .identities()
+                .put_identity_policy(&name, &policy, None)
+                .await?;
             vec![name]
         }
     };
@@ -425,6 +435,7 @@ async fn wait_for_replication(
 ) -> Option<ReplicationStatus> {
     let deadline = Instant::now() + PROPAGATION_TIMEOUT;
     let replication = service
+        .identities()
         .wait_for_identity_replication(changed, deadline)
         .await;
     replication.ok().map(|replication| ReplicationStatus {
@@ -439,8 +450,8 @@ fn to_strings(items: impl IntoIterator<Item: ToString>) -> Vec<String> {
 
 /// Returns all identities, without their secrets.
 pub(super) async fn list(service: &Service) -> Result<Value, AdminError> {
-    let home = service.identity_home();
-    let state = service.latest_identities().await?;
+    let home = service.identities().identity_home();
+    let state = service.log().latest_identities().await?;
     Ok(json!(IdentityList::new(&home, &state)))
 }
 

@@ -88,9 +88,13 @@ pub(super) async fn respond(service: &Service, body: &Value) -> Result<Value, Ad
                 .inspect_state(move |state| recovery_body(&state.key_views(&query)))
                 .await
         }
-        RecoveryRequest::Step(step) => service.recover(step).await.map(|_| recovery_body(&()))?,
+        RecoveryRequest::Step(step) => service
+            .replication()
+            .recover(step)
+            .await
+            .map(|_| recovery_body(&()))?,
         RecoveryRequest::IdentityVersions => {
-            let is_joining = !service.is_admitted();
+            let is_joining = !service.identities().is_admitted();
             let versions = service
                 .inspect_state(|state| state.identity_versions())
                 .await;
@@ -100,26 +104,28 @@ pub(super) async fn respond(service: &Service, body: &Value) -> Result<Value, Ad
             })
         }
         RecoveryRequest::ExportIdentities(to, names) => {
-            let exported = service.export_identities(&to, &names).await;
+            let exported = service.replication().export_identities(&to, &names).await;
             recovery_body(&exported.map_err(|error| unavailable(&error))?)
         }
         RecoveryRequest::MergeIdentities(from, exported) => {
-            let merged = service.merge_identities(from, exported).await;
+            let merged = service.replication().merge_identities(from, exported).await;
             recovery_body(&merged.map_err(|error| unavailable(&error))?)
         }
         RecoveryRequest::PinLog => recovery_body(
             &service
+                .replication()
                 .pin_log()
                 .await
                 .map_err(|error| unavailable(&error))?,
         ),
         RecoveryRequest::PauseDeliveries(is_paused) => {
-            service.pause_deliveries(is_paused);
+            service.replication().pause_deliveries(is_paused);
             recovery_body(&())
         }
-        RecoveryRequest::Pin => recovery_body(&service.pin_state().await?),
+        RecoveryRequest::Pin => recovery_body(&service.replication().pin_state().await?),
         RecoveryRequest::Chunk(handle) => {
             let chunk = service
+                .replication()
                 .next_chunk(handle)
                 .await
                 .map_err(|error| unavailable(&error))?;

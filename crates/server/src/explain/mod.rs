@@ -218,12 +218,17 @@ fn resolve_principal(
     // about its session names the role in this condition key.
     let undeclared_role = question.conditions.get(UNDECLARED_ROLE);
     let mut caller = service
+        .identities()
         .caller_for_identity(state, &name, session)
         .or_else(|| {
             let IdentityName::Role(account, _) = name else {
                 return None;
             };
-            service.undeclared_caller(account, undeclared_role?.as_slice().first()?, session)
+            service.identities().undeclared_caller(
+                account,
+                undeclared_role?.as_slice().first()?,
+                session,
+            )
         });
     // Time-based conditions are evaluated as if the request had just arrived.
     if let Some(caller) = &mut caller {

@@ -56,7 +56,10 @@ impl CredentialSource for Service {
         confirm_unknown: bool,
     ) -> BoxFuture<'a, Result<ResolvedAccessKey, CredentialError>> {
         // This node can almost always decide from its own state, without waiting.
-        if let Some(lookup) = self.local_credentials(access_key, session_token, confirm_unknown) {
+        if let Some(lookup) =
+            self.identities()
+                .local_credentials(access_key, session_token, confirm_unknown)
+        {
             return Box::pin(ready(
                 lookup
                     .map(ResolvedAccessKey::from)
@@ -64,7 +67,10 @@ impl CredentialSource for Service {
             ));
         }
         Box::pin(async move {
-            let lookup = self.latest_credentials(access_key, session_token).await;
+            let lookup = self
+                .identities()
+                .latest_credentials(access_key, session_token)
+                .await;
             lookup
                 .map(ResolvedAccessKey::from)
                 .map_err(CredentialError::from)
@@ -72,7 +78,7 @@ impl CredentialSource for Service {
     }
 
     fn undeclared_session(&self, access_key: &str, token: &str) -> Result<Caller, CredentialError> {
-        Ok(Self::undeclared_session(self, access_key, token)?)
+        Ok(self.identities().undeclared_session(access_key, token)?)
     }
 }
 
@@ -176,12 +182,13 @@ impl Backend for Service {
     }
 
     fn check_iam_writable(&self) -> Result<(), ApiError> {
-        self.check_no_outage()
+        self.identities()
+            .check_no_outage()
             .map_err(|error| ApiError::unavailable(&error.to_string()))
     }
 
     fn is_lagging(&self) -> bool {
-        Self::is_lagging(self)
+        self.faults().is_lagging()
     }
 
     fn has_custom_tags(&self) -> bool {
@@ -206,8 +213,13 @@ impl Backend for Service {
                 "The Region is not ready: {error}. Nothing was changed."
             ))
         };
-        let wait = async move { self.wait_until_admitted().await.map_err(not_ready) };
-        (!self.is_admitted()).then(|| Box::pin(wait) as _)
+        let wait = async move {
+            self.identities()
+                .wait_until_admitted()
+                .await
+                .map_err(not_ready)
+        };
+        (!self.identities().is_admitted()).then(|| Box::pin(wait) as _)
     }
 
     fn is_running(&self) -> bool {
@@ -222,10 +234,11 @@ impl Backend for Service {
     ) -> BoxFuture<'a, Result<Vec<u8>, ApiError>> {
         Box::pin(async move {
             let name = operation.name;
-            let checked = self.check_caller(context).await;
+            let checked = self.identities().check_caller(context).await;
             checked.map_err(|error| api_error(self, context, name, error))?;
             // Count the request against its request quota.
-            self.charge_operation(context, operation.id)
+            self.quotas()
+                .charge_operation(context, operation.id)
                 .map_err(|error| api_error(self, context, name, error))?;
             let result = dispatch(self, operation.id, context, &mut input).await;
             result.map_err(|error| api_error(self, context, name, error))
@@ -238,11 +251,11 @@ impl Backend for Service {
         texts: &[&str],
         ciphertext: Option<&[u8]>,
     ) -> Vec<String> {
-        Self::key_names(self, context, texts, ciphertext)
+        self.log().key_names(context, texts, ciphertext)
     }
 
     fn resolve_key(&self, context: &RequestContext, text: &str) -> Option<KeyRef> {
-        Self::resolve_key_for_audit(self, context, text)
+        self.log().resolve_key_for_audit(context, text)
     }
 
     fn explain(
@@ -269,7 +282,7 @@ impl Backend for Service {
         context: &'a RequestContext,
     ) -> BoxFuture<'a, Result<CallerIdentity, ApiError>> {
         Box::pin(async move {
-            let identity = self.get_caller_identity(context).await;
+            let identity = self.identities().get_caller_identity(context).await;
             let identity =
                 identity.map_err(|error| api_error(self, context, "GetCallerIdentity", error))?;
             Ok(CallerIdentity {

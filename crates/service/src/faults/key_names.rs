@@ -4,9 +4,10 @@ use keyrum_crypto::parse_ciphertext;
 use keyrum_state::KeyRef;
 use keyrum_types::{alias_arn, key_arn};
 
-use crate::{RequestContext, Service};
+use crate::RequestContext;
+use crate::log::LogClient;
 
-impl Service {
+impl LogClient {
     /// Returns the IDs, ARNs, alias names and alias ARNs of the keys that `key_ids` or a ciphertext name. The result
     /// includes `key_ids` themselves.
     ///
@@ -17,8 +18,8 @@ impl Service {
         key_ids: &[&str],
         ciphertext: Option<&[u8]>,
     ) -> Vec<String> {
-        let region = self.region();
-        let state = self.group().state();
+        let region = self.group.region();
+        let state = self.group.state();
         let ciphertext_key = ciphertext.and_then(|blob| {
             let name = parse_ciphertext(blob).ok()?.name();
             Some(KeyRef {

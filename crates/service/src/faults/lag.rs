@@ -15,17 +15,18 @@ use keyrum_peers::faults::{Capture, CapturedFault, Fault};
 use keyrum_state::{Caller, Command, GrantPrincipal, Refusal, State, command, decide};
 use tokio::time::timeout;
 
+use crate::faults::FaultEffects;
 use crate::faults::hold::HoldCapture;
 use crate::request::policy_errors::PolicyTexts;
-use crate::{RequestContext, Service, ServiceError};
+use crate::{RequestContext, ServiceError};
 
 /// How long to wait for the Region's latest state. A node without a quorum then uses its own.
 const CAPTURE_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Service {
+impl FaultEffects {
     /// Returns the Region's latest state, or this node's own if there is no quorum. A `lag` or `hold` fault captures it.
     pub async fn newest_state(&self) -> Arc<State> {
-        let group = &self.inner.group;
+        let group = &self.group;
         let latest = timeout(CAPTURE_TIMEOUT, group.read(ReadMode::Linearizable)).await;
         let state = latest.ok().and_then(Result::ok);
         state.unwrap_or_else(|| group.state())
@@ -53,7 +54,7 @@ impl Service {
     }
 
     fn oldest_lag(&self) -> Option<CapturedFault> {
-        let faults = self.inner.settings.faults.as_ref()?;
+        let faults = self.injected.as_ref()?;
         let lags = faults.captured_faults(|fault| *fault == Fault::Lag);
         lags.into_iter().next()
     }
@@ -75,7 +76,7 @@ impl Service {
         }
         match self.oldest_lag() {
             Some(lag) => lag.capture.downcast().ok(),
-            None => self.inner.group.delayed_state(),
+            None => self.group.delayed_state(),
         }
     }
 
@@ -95,7 +96,7 @@ impl Service {
     ) -> Result<(), ServiceError> {
         if self.is_lagging() {
             self.count_hidden_write();
-            match decide(stale, Some(caller), self.inner.world.clock.now(), command) {
+            match decide(stale, Some(caller), self.world.clock.now(), command) {
                 // Ignore these refusals. They come from an outdated domain key version or feature level in the old
                 // state, and not from a write that the caller made.
                 Ok(_)
@@ -111,7 +112,7 @@ impl Service {
         let newest = self.newest_state().await;
         let is_hidden = |arn: &String| {
             let id = newest.principal_id(arn);
-            id.is_some_and(|id| !stale.principal_exists(&id, self.enforcement()))
+            id.is_some_and(|id| !stale.principal_exists(&id, self.enforcement))
         };
         match (named.into_iter().find(is_hidden), command) {
             (None, _) => Ok(()),

@@ -11,7 +11,8 @@ use keyrum_state::{KeyStoreConnection, Message, State};
 use keyrum_types::Region;
 use serde::{Deserialize, Serialize};
 
-use crate::{Service, ServiceError};
+use crate::ServiceError;
+use crate::faults::FaultEffects;
 
 /// A query for a Region's progress, with actions that the node performs before it reports.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -60,17 +61,17 @@ pub struct NextMessage {
     pub is_held: bool,
 }
 
-impl Service {
+impl FaultEffects {
     /// Applies the query and returns the Region's progress. Afterwards this node has applied every acknowledged write.
     pub async fn propagation(&self, query: &PropagationQuery) -> Result<Propagation, ServiceError> {
-        let group = &self.inner.group;
+        let group = &self.group;
         let state = group.read(ReadMode::Linearizable).await?;
         if let Some((to, last_number)) = &query.release {
             self.release(to, *last_number);
         }
-        if query.reveal && self.inner.settings.test_clock {
+        if query.reveal && self.test_clock {
             group.end_propagation_delay();
-            let settled_at = &self.inner.hold.settled_at_ms;
+            let settled_at = &self.hold.settled_at_ms;
             settled_at.fetch_max(state.clock().0, Ordering::Relaxed);
         }
         let channel = |peer: &Region| {

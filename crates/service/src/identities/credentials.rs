@@ -29,7 +29,8 @@ use zeroize::Zeroizing;
 use super::ids::is_generated_access_key_id;
 use super::session::{Session, SessionPrincipal};
 use super::{unseal_failed, unusable_secret};
-use crate::{Service, ServiceError};
+use crate::ServiceError;
+use crate::identities::IdentityManager;
 
 /// The maximum number of linearizable reads per second that a node makes for unknown access keys.
 const LOOKUPS_PER_SECOND: u32 = 20;
@@ -103,7 +104,7 @@ impl LookupLimiter {
     }
 }
 
-impl Service {
+impl IdentityManager {
     /// Looks up a permanent access key, or a temporary one with its session token.
     ///
     /// An unknown key is also looked up in the latest state if `always_recheck` is set, if it has a token, or if its ID
@@ -132,7 +133,7 @@ impl Service {
         token: Option<&str>,
         always_recheck: bool,
     ) -> Option<Result<Credentials, CredentialError>> {
-        let state = self.inner.group.state();
+        let state = self.group.state();
         let found = self.credentials_in(&state, access_key, token);
         let may_be_new = match found {
             Err(CredentialError::Unknown | CredentialError::NotIssuedHere) => true,
@@ -145,7 +146,7 @@ impl Service {
                 CredentialError::Inactive | CredentialError::Expired | CredentialError::Service(_),
             ) => false,
         };
-        let must_recheck = may_be_new && self.inner.access_key_lookups.try_acquire();
+        let must_recheck = may_be_new && self.access_key_lookups.try_acquire();
         (!must_recheck).then_some(found)
     }
 
@@ -155,7 +156,7 @@ impl Service {
         access_key: &str,
         token: Option<&str>,
     ) -> Result<Credentials, CredentialError> {
-        let latest = self.inner.group.read(ReadMode::Linearizable).await;
+        let latest = self.group.read(ReadMode::Linearizable).await;
         let latest = latest.map_err(ServiceError::from)?;
         self.credentials_in(&latest, access_key, token)
     }
@@ -210,12 +211,12 @@ impl Service {
         account: AccountId,
         key: &AccessKey,
     ) -> Result<Secret, ServiceError> {
-        let unsealed = self.inner.access_keys.get(
+        let unsealed = self.access_keys.get(
             &key.secret,
             |cached| cached.account == account && *cached.id == *key.id,
             || {
                 let name = access_key_secret_name(account, &key.id);
-                let secret = self.inner.keyring.unseal_identity(&name, &key.secret);
+                let secret = self.secrets.keyring().unseal_identity(&name, &key.secret);
                 Ok::<_, ServiceError>(UnsealedAccessKey {
                     account,
                     id: key.id.as_str().into(),
@@ -242,7 +243,7 @@ impl Service {
             session.access_key == access_key && session.options.is_supported_in(state)
         });
         let session = session.ok_or(CredentialError::Unknown)?;
-        if self.inner.world.clock.now() >= session.expires {
+        if self.world.clock.now() >= session.expires {
             return Err(CredentialError::Expired);
         }
         let caller = caller_of_session(state, &session).ok_or(CredentialError::Unknown)?;
@@ -259,12 +260,12 @@ impl Service {
         let Some(key) = state.session_key(version) else {
             return Ok(None);
         };
-        let unsealed = self.inner.session_keys.get(
+        let unsealed = self.session_keys.get(
             &key.secret,
             |cached| cached.version() == version,
             || {
                 let name = session_key_secret_name(version);
-                let secret = self.inner.keyring.unseal_identity(&name, &key.secret);
+                let secret = self.secrets.keyring().unseal_identity(&name, &key.secret);
                 let secret = secret.map_err(|error| unseal_failed(&name, error))?;
                 let key = SessionTokenKey::new(version, &secret);
                 key.ok_or_else(|| {

@@ -14,7 +14,8 @@ use keyrum_state::{ClaimedName, Enforcement, NoFallback, Refusal, State};
 use keyrum_types::AccountId;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::{RequestContext, Service, ServiceError};
+use crate::identities::IdentityManager;
+use crate::{RequestContext, ServiceError};
 
 /// How long a request waits for the identities that its Region has missed. A node that has just started waits half as
 /// long for the home Region to respond.
@@ -50,16 +51,10 @@ pub(crate) fn explain_unknown_role(name: &str, reason: NoFallback) -> String {
     format!("because the role {name} {cause}. {remedy}.")
 }
 
-impl Service {
+impl IdentityManager {
     /// Returns the accounts that this node enforces.
     pub fn enforcement(&self) -> Enforcement {
-        self.inner.settings.enforcement
-    }
-
-    /// Returns whether an `outage` fault is active in this Region.
-    pub fn has_outage(&self) -> bool {
-        let faults = self.inner.settings.faults.as_ref();
-        faults.is_some_and(|faults| faults.has_outage())
+        self.enforcement
     }
 
     /// Rejects a caller whose identity the request cannot see yet, and the session of an undeclared role that does not
@@ -76,7 +71,7 @@ impl Service {
             why: explain_unknown_role(name, reason),
         })?;
         if !ctx.dry_run {
-            warn_about_fallback(&self.inner.group.state(), caller.account, arn);
+            warn_about_fallback(&self.group.state(), caller.account, arn);
         }
         Ok(())
     }
@@ -84,10 +79,10 @@ impl Service {
     /// Rejects a declared caller whose credentials are hidden by a lag or by the propagation delay.
     pub(crate) fn check_caller_is_visible(&self, ctx: &RequestContext) -> Result<(), ServiceError> {
         if ctx.caller.is_declared()
-            && let Some(stale) = self.stale_state(ctx.mode)
+            && let Some(stale) = self.faults.stale_state(ctx.mode)
             && !stale.credentials_are_valid(&ctx.caller)
         {
-            self.count_hidden_write();
+            self.faults.count_hidden_write();
             return Err(Refusal::CredentialsInvalid.into());
         }
         Ok(())
@@ -102,41 +97,40 @@ impl Service {
     ) -> Result<Result<(), NoFallback>, ServiceError> {
         let rule =
             |state: &State| state.fallback(ClaimedName::Role(account, name), self.enforcement());
-        let state = self.inner.group.state();
+        let state = self.group.state();
         if let Err(reason) = rule(&state) {
             return Ok(Err(reason));
         }
         if state.awaits_reconciliation() {
-            let region = self.region();
+            let region = self.group.region();
             let why = format!(
                 "{region} may have lost roles with its log. Run `keyrum cluster reconcile {region}`"
             );
             return Err(ServiceError::Unavailable { why });
         }
-        if self.wait_for_missed_identities().await? || self.stale_state(ctx.mode).is_some() {
-            return Ok(rule(&*self.newest_state().await));
+        if self.wait_for_missed_identities().await? || self.faults.stale_state(ctx.mode).is_some() {
+            return Ok(rule(&*self.faults.newest_state().await));
         }
         Ok(Ok(()))
     }
 
     /// Returns the number of this node's latest absence.
     fn latest_absence(&self) -> u64 {
-        let faults = self.inner.settings.faults.as_ref();
-        FIRST_ABSENCE + faults.map_or(0, |faults| faults.outage_count())
+        FIRST_ABSENCE + self.faults.outage_count()
     }
 
     /// Waits briefly for the identities that this node has missed during an absence. Returns whether it had to wait.
     pub async fn wait_for_missed_identities(&self) -> Result<bool, ServiceError> {
         let is_caught_up = |absence: &u64| *absence >= self.latest_absence();
-        if is_caught_up(&self.inner.caught_up_after.borrow()) {
+        if is_caught_up(&self.caught_up_after.borrow()) {
             return Ok(false);
         }
-        let (region, home) = (self.region(), self.identity_home());
+        let (region, home) = (self.group.region(), self.identity_home());
         if home == *region {
             return Ok(false);
         }
-        let mut caught_up = self.inner.caught_up_after.subscribe();
-        if !self.has_outage()
+        let mut caught_up = self.caught_up_after.subscribe();
+        if !self.faults.has_outage()
             && timeout(CATCH_UP_WAIT, caught_up.wait_for(is_caught_up))
                 .await
                 .is_ok()
@@ -152,13 +146,12 @@ impl Service {
 
     /// Runs until it is dropped. After each absence, it records when this node has the identities that it missed.
     pub(crate) async fn catch_up_after_absences(&self) {
-        let faults = self.inner.settings.faults.as_ref();
-        let mut fault_changes = faults.map(|faults| faults.changes());
+        let mut fault_changes = self.faults.watch();
         loop {
             let absence = self.latest_absence();
-            if absence > *self.inner.caught_up_after.borrow() && !self.has_outage() {
+            if absence > *self.caught_up_after.borrow() && !self.faults.has_outage() {
                 self.receive_missed_identities(absence).await;
-                self.inner.caught_up_after.send_replace(absence);
+                self.caught_up_after.send_replace(absence);
             }
             let Some(changes) = &mut fault_changes else {
                 return;
@@ -178,7 +171,7 @@ impl Service {
         let mut pause = PAUSE_MIN;
         loop {
             let home = self.identity_home();
-            if home == *self.region() {
+            if home == *self.group.region() {
                 return;
             }
             let query = self.query_progress(&home);
@@ -190,7 +183,7 @@ impl Service {
             match progress {
                 Some(IdentityProgress::NoneDeclared) => return,
                 Some(IdentityProgress::SentThrough(last)) => {
-                    let (group, mut applied) = (&self.inner.group, self.inner.group.applied());
+                    let (group, mut applied) = (&self.group, self.group.applied());
                     let has_arrived = |_: &_| {
                         group.state().channel(&home).cursor >= last || self.identity_home() != home
                     };

@@ -13,6 +13,7 @@
 //! Trade-off: a partitioned Region keeps accepting the revoked credentials. The command that revokes an identity waits
 //! up to 10 seconds, and then lists the Regions that have not yet applied the revocation.
 
+mod admission;
 mod credentials;
 pub(crate) mod fallback;
 mod ids;
@@ -24,19 +25,24 @@ pub(crate) mod undeclared;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
-use keyrum_consensus::ReadMode;
+use keyrum_consensus::Group;
 use keyrum_crypto::{SessionTokenKey, UnsealError};
+use keyrum_runtime::World;
 use keyrum_state::{
-    AccessKey, Command, Feature, Identity, IdentityName, Refusal, SessionKey, State, StoredPolicy,
-    access_key_secret_name, command, session_key_secret_name,
+    AccessKey, Command, Enforcement, Feature, Identity, IdentityName, Refusal, SessionKey,
+    StoredPolicy, access_key_secret_name, command, session_key_secret_name,
 };
 use keyrum_types::{AccountId, Entropy, Region, UnixMillis};
-use tokio::time::{Instant, timeout, timeout_at};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use tokio::time::{Instant, timeout_at};
 use zeroize::Zeroizing;
 
-use crate::{Service, ServiceError};
+use crate::faults::FaultEffects;
+use crate::log::LogClient;
+use crate::multi_region::Replication;
+use crate::secrets::Secrets;
+use crate::{ServiceError, Settings};
 
 pub use credentials::{CredentialError, Credentials, Secret};
 pub(crate) use credentials::{
@@ -54,10 +60,6 @@ const ATTEMPTS_MAX: usize = 8;
 
 /// The revision that a change is based on if the identity does not exist yet.
 const ABSENT_REVISION: u64 = 0;
-
-/// How long to wait for a feature level (a version of the state machine rules). A new cluster needs a few seconds to
-/// learn that all of its nodes support it.
-const FEATURE_LEVEL_WAIT: Duration = Duration::from_secs(30);
 
 /// The reason why a change to identities failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -130,29 +132,77 @@ pub struct NewAccessKey {
     pub secret: Zeroizing<String>,
 }
 
-impl Service {
+/// Changes identities, and authenticates callers against them.
+pub struct IdentityManager {
+    pub(crate) group: Group,
+    pub(crate) world: World,
+    pub(crate) faults: Arc<FaultEffects>,
+    pub(crate) secrets: Arc<Secrets>,
+    pub(crate) log: Arc<LogClient>,
+    pub(crate) replication: Arc<Replication>,
+    enforcement: Enforcement,
+    identity_home: Option<Region>,
+    is_added_region: bool,
+    has_identity_file: bool,
+    /// Whether the Region has the identities that it needs to authorize requests; see `admission`.
+    is_admitted: AtomicBool,
+    /// The last absence after which this node has received the identities that it missed; see `fallback`.
+    caught_up_after: tokio::sync::watch::Sender<u64>,
+    access_key_lookups: LookupLimiter,
+    /// Held while an IAM request is repeated after a conflict.
+    iam_retry_lock: tokio::sync::Mutex<()>,
+    /// How many identities of the latest identity plan this node has processed.
+    applied_identities: AtomicUsize,
+    access_keys: SecretCache<UnsealedAccessKey>,
+    session_keys: SecretCache<SessionTokenKey>,
+}
+
+impl IdentityManager {
+    pub(crate) fn new(
+        group: &Group,
+        world: &World,
+        settings: &Settings,
+        log: &Arc<LogClient>,
+        replication: &Arc<Replication>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            group: group.clone(),
+            world: world.clone(),
+            faults: log.faults.clone(),
+            secrets: log.secrets.clone(),
+            log: log.clone(),
+            replication: replication.clone(),
+            enforcement: settings.enforcement,
+            identity_home: settings.identity_home.clone(),
+            is_added_region: settings.is_added_region,
+            has_identity_file: settings.has_identity_file,
+            is_admitted: AtomicBool::new(true),
+            caught_up_after: tokio::sync::watch::Sender::new(fallback::FIRST_ABSENCE),
+            access_key_lookups: LookupLimiter::default(),
+            iam_retry_lock: tokio::sync::Mutex::default(),
+            applied_identities: AtomicUsize::new(0),
+            access_keys: SecretCache::default(),
+            session_keys: SecretCache::default(),
+        })
+    }
+
     /// Returns the home Region, through whose log all identity changes go: the Region that the state names, or else the
     /// configured one, or else this Region.
     pub fn identity_home(&self) -> Region {
-        let state = self.inner.group.state();
+        let state = self.group.state();
         if let Some(replication) = state.identity_replication() {
             return replication.home.clone();
         }
-        match &self.inner.settings.identity_home {
+        match &self.identity_home {
             // If the configured Region has been removed from the cluster, this is its successor.
             Some(configured) => state.first_region_since(configured).clone(),
-            None => self.region().clone(),
+            None => self.group.region().clone(),
         }
-    }
-
-    /// Returns this Region's latest state, for reading its identities.
-    pub async fn latest_identities(&self) -> Result<Arc<State>, ServiceError> {
-        Ok(self.inner.group.read(ReadMode::Linearizable).await?)
     }
 
     fn check_home(&self) -> Result<(), IdentityError> {
         let home = self.identity_home();
-        if home == *self.region() {
+        if home == *self.group.region() {
             Ok(())
         } else {
             Err(IdentityError::NotHomeRegion { home })
@@ -162,33 +212,8 @@ impl Service {
     /// Checks that this Region is the identities' home, and waits until all of its nodes support identities.
     async fn wait_until_identities_writable(&self) -> Result<(), IdentityError> {
         self.check_home()?;
-        self.wait_for_feature(Feature::Authorization).await;
+        self.log.wait_for_feature(Feature::Authorization).await;
         Ok(())
-    }
-
-    /// Waits a limited time for a feature level, which the leader raises soon after startup. If the level is still too
-    /// low, the state machine rejects the commands that need it.
-    pub(crate) async fn wait_for_feature(&self, feature: Feature) {
-        let mut applied = self.inner.group.applied();
-        let reached = async {
-            loop {
-                applied.borrow_and_update();
-                if self.inner.group.state().has(feature) || applied.changed().await.is_err() {
-                    return;
-                }
-            }
-        };
-        let _ = timeout_at(Instant::now() + FEATURE_LEVEL_WAIT, reached).await;
-    }
-
-    /// Waits briefly until all nodes of the Region support a feature level, which is not the case during an upgrade. A
-    /// Region that has just started needs a moment to find out.
-    pub(crate) async fn require_feature(&self, feature: Feature) -> Result<(), ServiceError> {
-        let needed = feature.level();
-        let reached = timeout(Duration::from_secs(3), self.wait_for_feature(feature));
-        reached
-            .await
-            .map_err(|_| Refusal::FeatureLevelTooLow { needed }.into())
     }
 
     /// Updates one identity with optimistic concurrency control, and returns whether anything changed.
@@ -201,7 +226,7 @@ impl Service {
     ) -> Result<bool, IdentityError> {
         self.wait_until_identities_writable().await?;
         for _ in 0..ATTEMPTS_MAX {
-            let state = self.latest_identities().await?;
+            let state = self.log.latest_identities().await?;
             let current = state.identity(name);
             let expected = Some(current.map_or(ABSENT_REVISION, |record| record.revision));
             let Some(identity) = change(current.map(|record| &record.identity))? else {
@@ -210,7 +235,7 @@ impl Service {
             drop(state);
             self.ensure_session_key().await?;
             let put = Command::PutIdentity(command::PutIdentity { identity, expected });
-            match self.propose_as_region(put).await {
+            match self.log.propose_as_region(put).await {
                 Ok(events) => return Ok(!events.is_empty()),
                 Err(ServiceError::Refused(Refusal::IdentityChanged { .. })) => {}
                 Err(ServiceError::Refused(refusal)) => return Err(refusal.into()),
@@ -222,12 +247,12 @@ impl Service {
 
     /// Creates the first key for encrypting session tokens, unless one exists.
     async fn ensure_session_key(&self) -> Result<(), IdentityError> {
-        if self.inner.group.state().newest_session_key().is_some() {
+        if self.group.state().newest_session_key().is_some() {
             return Ok(());
         }
-        let entropy = &*self.inner.world.entropy;
+        let entropy = &*self.world.entropy;
         let secret = SessionTokenKey::generate(entropy);
-        let (version, keyring) = (1, &self.inner.keyring);
+        let (version, keyring) = (1, self.secrets.keyring());
         let name = session_key_secret_name(version);
         let identity = Identity::SessionKey(SessionKey {
             version,
@@ -237,6 +262,7 @@ impl Service {
         // `IdentityChanged` means that a concurrent request created the key first.
         let expected = Some(ABSENT_REVISION);
         match self
+            .log
             .propose_as_region(Command::PutIdentity(command::PutIdentity {
                 identity,
                 expected,
@@ -258,7 +284,7 @@ impl Service {
             name: name.clone(),
             expected: None,
         });
-        match self.propose_as_region(delete).await {
+        match self.log.propose_as_region(delete).await {
             Ok(_) => Ok(()),
             Err(ServiceError::Refused(refusal)) => Err(refusal.into()),
             Err(error) => Err(error.into()),
@@ -318,7 +344,7 @@ impl Service {
 
     /// Returns the identity that owns an access key.
     pub async fn access_key_owner(&self, id: &str) -> Result<IdentityName, IdentityError> {
-        let state = self.latest_identities().await?;
+        let state = self.log.latest_identities().await?;
         match state.access_key(id) {
             Some((_, owner, _)) => Ok(owner.name()),
             None => Err(IdentityError::NoSuchAccessKey { id: id.to_owned() }),
@@ -367,10 +393,10 @@ impl Service {
         names: &[IdentityName],
         deadline: Instant,
     ) -> Result<IdentityReplication, ServiceError> {
-        let mut applied = self.inner.group.applied();
-        self.look_up_remote_regions().await;
+        let mut applied = self.group.applied();
+        self.replication.look_up_remote_regions().await;
         // The change may be committed but not yet applied on this node.
-        self.latest_identities().await?;
+        self.log.latest_identities().await?;
         loop {
             applied.borrow_and_update();
             let replication = self.identity_replication(names);
@@ -387,15 +413,14 @@ impl Service {
     /// Returns which Regions have the latest changes to these identities. A Region has them if it subscribes to the
     /// identities and no message about them is still queued for it.
     fn identity_replication(&self, names: &[IdentityName]) -> IdentityReplication {
-        let state = self.inner.group.state();
+        let state = self.group.state();
         let subscribers = state
             .identity_replication()
             .map(|record| &record.subscribers);
         let mut replication = IdentityReplication::default();
-        replication.applied.insert(self.region().clone());
+        replication.applied.insert(self.group.region().clone());
         // The other Regions are those that this node knows, and those that subscribe.
-        let mut other_regions: BTreeSet<Region> =
-            self.inner.group.remote_regions().into_iter().collect();
+        let mut other_regions: BTreeSet<Region> = self.group.remote_regions().into_iter().collect();
         other_regions.extend(subscribers.into_iter().flatten().cloned());
         for region in other_regions {
             let is_subscribed = subscribers.is_some_and(|regions| regions.contains(&region));
@@ -409,38 +434,8 @@ impl Service {
         replication
     }
 
-    /// Starts replicating the identities to Regions that have newly joined. Returns `false` if that failed and must be
-    /// retried.
-    pub(crate) async fn share_identities_with_new_regions(&self) -> bool {
-        let group = &self.inner.group;
-        let new_regions: Vec<Region> = {
-            let state = group.state();
-            match state.identity_replication() {
-                Some(replication) if replication.home == *group.region() => {
-                    let known = group.remote_regions().into_iter();
-                    known
-                        .filter(|region| !replication.subscribers.contains(region))
-                        .collect()
-                }
-                Some(_) | None => return true,
-            }
-        };
-        for region in new_regions {
-            if let Err(error) = self
-                .propose_as_region(Command::ShareIdentities(command::ShareIdentities {
-                    with: region,
-                }))
-                .await
-            {
-                tracing::debug!(%error, "cannot replicate identities (accounts, users and roles) to another Region");
-                return false;
-            }
-        }
-        true
-    }
-
     fn new_access_key(&self) -> NewAccessKey {
-        let entropy = &*self.inner.world.entropy;
+        let entropy = &*self.world.entropy;
         let id = generate_access_key_id("AKIA", entropy);
         let secret = new_secret(entropy);
         NewAccessKey { id, secret }
@@ -454,17 +449,17 @@ impl Service {
         active: bool,
     ) -> AccessKey {
         let name = access_key_secret_name(account, id);
-        let entropy = &*self.inner.world.entropy;
+        let entropy = &*self.world.entropy;
         AccessKey {
             id: id.to_owned(),
-            secret: self.inner.keyring.seal_identity(&name, secret, entropy),
+            secret: self.secrets.keyring().seal_identity(&name, secret, entropy),
             active,
             created: UnixMillis(0),
         }
     }
 
     fn new_unique_id(&self, prefix: &str) -> String {
-        ids::generate_unique_id(prefix, &*self.inner.world.entropy)
+        ids::generate_unique_id(prefix, &*self.world.entropy)
     }
 }
 

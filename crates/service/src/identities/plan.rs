@@ -17,8 +17,8 @@ use keyrum_types::{AccountId, SealedMaterial, UnixMillis};
 use zeroize::Zeroizing;
 
 use super::{IdentityError, NewAccessKey};
-use crate::Service;
 use crate::bulk_load::{PROPOSAL_BATCH_SIZE, empty_state};
+use crate::identities::IdentityManager;
 use crate::request::policy_errors::PolicyTexts;
 
 /// The desired state of an account, with its users and roles.
@@ -303,7 +303,7 @@ impl IdentityReport {
     }
 }
 
-impl Service {
+impl IdentityManager {
     /// Creates the identities of a plan that are absent. Identities that differ or were deleted are left alone, unless
     /// `replace` is set. Identities that the plan does not mention are always kept.
     ///
@@ -320,10 +320,10 @@ impl Service {
         }
         self.wait_until_identities_writable().await?;
         if plan.iter().any(|account| account.organization.is_some()) {
-            self.wait_for_feature(Feature::Organizations).await;
+            self.log.wait_for_feature(Feature::Organizations).await;
         }
         let all = in_creation_order(plan);
-        let state = self.latest_identities().await?;
+        let state = self.log.latest_identities().await?;
         match try_plan(&state, &all, replace).map_err(|rejection| rejection.1) {
             Ok(()) => {}
             // The cluster must start, or it could never be reconciled.
@@ -331,13 +331,13 @@ impl Service {
                 tracing::warn!(
                     "the identity file has new identities, which the next start creates: {refusal}"
                 );
-                self.recover(RecoveryStep::CompleteJoin).await?;
+                self.replication.recover(RecoveryStep::CompleteJoin).await?;
                 return Ok(IdentityReport::default());
             }
             Err(refusal) => return Err(IdentityError::PlanRejected(refusal)),
         }
         drop(state);
-        self.inner.applied_identities.store(0, Ordering::Relaxed);
+        self.applied_identities.store(0, Ordering::Relaxed);
         let mut report = IdentityReport::default();
         let (accounts, users_and_roles) = all.split_at(plan.len());
         // A batch is applied concurrently, so finish the accounts before starting on their users and roles.
@@ -348,9 +348,7 @@ impl Service {
                     .map(|planned| self.apply_identity(planned, replace));
                 for (planned, applied) in batch.iter().zip(join_all(applying).await) {
                     report.add(planned.name(), applied?);
-                    self.inner
-                        .applied_identities
-                        .fetch_add(1, Ordering::Relaxed);
+                    self.applied_identities.fetch_add(1, Ordering::Relaxed);
                 }
             }
         }
@@ -365,8 +363,8 @@ impl Service {
                 .collect::<Result<(), _>>()?;
         }
         // A new Region waits for its identities before it serves requests. Record that it has them.
-        if self.inner.group.state().is_new_region() {
-            self.recover(RecoveryStep::CompleteJoin).await?;
+        if self.group.state().is_new_region() {
+            self.replication.recover(RecoveryStep::CompleteJoin).await?;
         }
         Ok(report)
     }
@@ -377,7 +375,7 @@ impl Service {
             let Some(Identity::Role(role)) = existing else {
                 return Ok(None);
             };
-            let trust = StoredPolicy::new(self.inner.group.state().bind_policy(role.trust.text()));
+            let trust = StoredPolicy::new(self.group.state().bind_policy(role.trust.text()));
             let role = (trust != role.trust).then(|| Role {
                 trust,
                 ..role.clone()
@@ -389,7 +387,7 @@ impl Service {
 
     /// Returns how many identities of the latest plan have been processed, whether or not they changed.
     pub fn applied_identities(&self) -> usize {
-        self.inner.applied_identities.load(Ordering::Relaxed)
+        self.applied_identities.load(Ordering::Relaxed)
     }
 
     /// Creates one planned identity if it is absent. An identity that differs or was deleted is only reported, unless
@@ -400,7 +398,7 @@ impl Service {
         replace: bool,
     ) -> Result<ApplyOutcome, IdentityError> {
         let name = planned.name();
-        let state = self.latest_identities().await?;
+        let state = self.log.latest_identities().await?;
         let existing = state.identity(&name).map(|record| &record.identity);
         if !replace {
             if was_deleted(&state, &name) {
@@ -471,7 +469,7 @@ impl Service {
         let secret = match &plan.secret {
             Some(secret) => secret.clone(),
             None => {
-                let secret = super::new_secret(&*self.inner.world.entropy);
+                let secret = super::new_secret(&*self.world.entropy);
                 generated.push(NewAccessKey {
                     id: plan.id.clone(),
                     secret: secret.clone(),
@@ -493,7 +491,10 @@ impl Service {
             return Ok(true);
         };
         let name = access_key_secret_name(account, &actual.id);
-        let unsealed = self.inner.keyring.unseal_identity(&name, &actual.secret);
+        let unsealed = self
+            .secrets
+            .keyring()
+            .unseal_identity(&name, &actual.secret);
         let unsealed = unsealed.map_err(|error| super::unseal_failed(&name, error))?;
         Ok(*unsealed == secret.as_bytes())
     }
@@ -529,7 +530,7 @@ impl Service {
                 compare("name", plan.name == actual.name);
                 compare("path", plan.path == actual.path);
                 compare("tags", plan.tags == actual.tags);
-                let state = self.inner.group.state();
+                let state = self.group.state();
                 compare(
                     "trust",
                     equals_ignoring_line_endings(&plan.trust, &actual.trust)

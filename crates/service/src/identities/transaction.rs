@@ -20,7 +20,8 @@ use keyrum_types::{Region, UnixMillis};
 use tokio::time::Instant;
 
 use super::{ABSENT_REVISION, IdentityError, NewAccessKey};
-use crate::{RequestContext, Service, ServiceError};
+use crate::identities::IdentityManager;
+use crate::{RequestContext, ServiceError};
 
 /// How many times a request runs if it conflicts with concurrent changes.
 const ATTEMPTS_MAX: usize = 32;
@@ -39,7 +40,7 @@ pub struct IamTransaction<'a> {
     pub delete: Option<IdentityName>,
     /// The identity to store when the request succeeds.
     pub put: Option<Identity>,
-    service: &'a Service,
+    manager: &'a IdentityManager,
     based_on: Vec<(IdentityName, u64)>,
 }
 
@@ -99,7 +100,7 @@ impl<'a> IamTransaction<'a> {
         // The entity is the same in every partition, so signing for another one must not evade a Deny.
         let in_own_partition = resource.replacen(
             state.region().partition(),
-            self.service.region().partition(),
+            self.manager.group.region().partition(),
             1,
         );
         if in_own_partition != resource
@@ -118,22 +119,22 @@ impl<'a> IamTransaction<'a> {
 
     /// Returns the accounts that the node enforces.
     pub fn enforcement(&self) -> Enforcement {
-        self.service.enforcement()
+        self.manager.enforcement()
     }
 
     /// Returns the time by the Region's clock.
     pub fn now(&self) -> UnixMillis {
-        self.state.region_time(self.service.inner.world.clock.now())
+        self.state.region_time(self.manager.world.clock.now())
     }
 
     /// Generates the unique ID of a user, role or policy.
     pub fn new_unique_id(&self, prefix: &str) -> String {
-        self.service.new_unique_id(prefix)
+        self.manager.new_unique_id(prefix)
     }
 
     /// Generates an access key.
     pub fn new_access_key(&self) -> NewAccessKey {
-        self.service.new_access_key()
+        self.manager.new_access_key()
     }
 
     /// Returns an active access key of the caller's account in its stored form, with the secret encrypted.
@@ -142,7 +143,7 @@ impl<'a> IamTransaction<'a> {
         AccessKey {
             created: self.now(),
             ..self
-                .service
+                .manager
                 .seal_access_key(account, &key.id, key.secret.as_bytes(), active)
         }
     }
@@ -161,13 +162,13 @@ impl ConditionContext for IamConditions<'_> {
     }
 }
 
-impl Service {
+impl IdentityManager {
     /// Rejects an IAM write during an outage of this Region, because no other Region could learn of it.
     pub fn check_no_outage(&self) -> Result<(), ServiceError> {
-        if self.has_outage() {
+        if self.faults.has_outage() {
             let why = format!(
                 "{}, which commits IAM writes, has an outage; `keyrum fault heal` ends it",
-                self.region()
+                self.group.region()
             );
             return Err(ServiceError::Unavailable { why });
         }
@@ -187,8 +188,8 @@ impl Service {
         let deadline = Instant::now() + WAIT_MAX;
         self.check_caller(ctx).await?;
         let (own, region) = (
-            self.region(),
-            signed_for.unwrap_or(self.region()).iam_region(),
+            self.group.region(),
+            signed_for.unwrap_or(self.group.region()).iam_region(),
         );
         let caller = Caller {
             arn: (ctx.caller.arn).replacen(own.partition(), region.partition(), 1),
@@ -204,14 +205,14 @@ impl Service {
         }
         let mut retry_guard = None;
         for _ in 0..ATTEMPTS_MAX {
-            let state = self.read_with_mode(ctx, ReadMode::Linearizable).await?;
+            let state = self.log.read_with_mode(ctx, ReadMode::Linearizable).await?;
             let state = state.seen_from(region.clone());
             let mut transaction = IamTransaction {
                 state: &state,
                 caller: &caller,
                 delete: None,
                 put: None,
-                service: self,
+                manager: self,
                 based_on: Vec::new(),
             };
             let result = run(&mut transaction);
@@ -231,9 +232,10 @@ impl Service {
             }
             self.check_home()?;
             self.check_no_outage()?;
-            self.require_feature(Feature::IamApi).await?;
+            self.log.require_feature(Feature::IamApi).await?;
             self.ensure_session_key().await?;
             match self
+                .log
                 .propose_as_region(Command::ChangeIdentities(command::ChangeIdentities {
                     based_on,
                     delete,
@@ -251,7 +253,7 @@ impl Service {
                 // Conflicting requests take turns, so that they do not keep conflicting with each other.
                 Err(ServiceError::Refused(Refusal::IdentityChanged { .. })) => {
                     if retry_guard.is_none() {
-                        retry_guard = Some(self.inner.iam_retry_lock.lock().await);
+                        retry_guard = Some(self.iam_retry_lock.lock().await);
                     }
                 }
                 Err(ServiceError::Refused(refusal)) => return Err(refusal.into()),

@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 use super::credentials::{CredentialError, caller_of_role, with_session};
 use super::ids::base32_chars;
 use super::session::{Session, SessionPrincipal};
-use crate::Service;
+use crate::identities::IdentityManager;
 
 /// The prefix of every undeclared role's token. A declared identity's token instead starts with `AQ`, its format byte
 /// in base64.
@@ -91,7 +91,7 @@ pub(crate) fn caller(state: &State, session: &Session) -> Option<Caller> {
     Some(with_session(state, caller, session))
 }
 
-impl Service {
+impl IdentityManager {
     /// Returns the caller behind the token of an undeclared role's session.
     pub fn undeclared_session(
         &self,
@@ -100,7 +100,7 @@ impl Service {
     ) -> Result<Caller, CredentialError> {
         // Below this feature level, some nodes may run an older binary, which would evaluate such a caller's commands
         // differently.
-        let state = self.inner.group.state();
+        let state = self.group.state();
         if !state.has(Feature::UndeclaredRoles) {
             return Err(CredentialError::Unknown);
         }
@@ -108,7 +108,7 @@ impl Service {
             session.access_key == access_key && session.options.is_supported_in(&state)
         });
         let session = session.ok_or(CredentialError::Unknown)?;
-        if self.inner.world.clock.now() >= session.expires {
+        if self.world.clock.now() >= session.expires {
             return Err(CredentialError::Expired);
         }
         caller(&state, &session).ok_or(CredentialError::Unknown)

@@ -46,20 +46,21 @@ mod reseal;
 mod unused_channels;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use keyrum_consensus::{Delivery, NodeStatus, Receipt};
-use keyrum_crypto::{KeyName, RegionKey, RegionPublicKey};
+use keyrum_crypto::RegionPublicKey;
 use keyrum_runtime::lock;
 use keyrum_state::{Channel, Command, KeyRef, command};
 use keyrum_types::{LogIndex, NodeId, Region};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::ServiceError;
+use crate::multi_region::Replication;
 use crate::multi_region::divergence::DeliveryError;
-use crate::multi_region::remote_regions::{RemoteRegionConfig, RemoteRegionLookup};
-use crate::{Service, ServiceError};
+use crate::multi_region::remote_regions::RemoteRegionLookup;
 
 use batch::first_batch;
 pub(crate) use receive::DeliveryReceiver;
@@ -95,7 +96,6 @@ const QUEUE_TIMES_MAX: usize = 1024;
 
 /// The data that all couriers of a node share.
 pub(crate) struct Couriers {
-    region_key: Option<RegionKey>,
     /// Finds the addresses and public keys of the remote Regions.
     pub(crate) lookup: Option<RemoteRegionLookup>,
     /// Held during a lookup, so that couriers that fail together do not occupy a thread each.
@@ -171,28 +171,17 @@ impl Route {
 }
 
 impl Couriers {
-    pub(crate) fn new(remote_regions: Option<RemoteRegionConfig>) -> Self {
-        let (region_key, lookup, pinned) = match remote_regions {
-            Some(config) => (
-                Some(config.region_key),
-                Some(config.lookup),
-                config.pinned_keys,
-            ),
-            None => (None, None, BTreeMap::new()),
-        };
+    pub(crate) fn new(
+        lookup: Option<RemoteRegionLookup>,
+        pinned: BTreeMap<Region, RegionPublicKey>,
+    ) -> Self {
         Self {
-            region_key,
             lookup,
             lookup_lock: tokio::sync::Mutex::default(),
             check_permits: Semaphore::new(unused_channels::CHECKS_AT_ONCE),
             pinned_keys: watch::Sender::new(pinned),
             statuses: Mutex::default(),
         }
-    }
-
-    /// Returns this Region's key pair, which unwraps the secrets that other Regions send.
-    pub(crate) fn region_key(&self) -> Option<&RegionKey> {
-        self.region_key.as_ref()
     }
 
     fn statuses(&self) -> MutexGuard<'_, BTreeMap<Region, CourierStatus>> {
@@ -228,12 +217,12 @@ impl Couriers {
     }
 }
 
-impl Service {
+impl Replication {
     /// Runs the courier to one Region until the Raft group stops. It delivers messages only while this node leads.
-    pub(crate) async fn deliver_forever(&self, mut route: Route) {
-        let group = &self.inner.group;
+    pub(crate) async fn deliver_forever(self: &Arc<Self>, mut route: Route) {
+        let group = &self.group;
         let (mut outbox, mut leader) = (group.outbox_changed(), group.leader());
-        let mut faults = self.fault_changes();
+        let mut faults = self.faults.fault_changes();
         let mut pause = BACKOFF_MIN;
         loop {
             outbox.borrow_and_update();
@@ -245,12 +234,12 @@ impl Service {
                         pause = BACKOFF_MIN;
                         continue;
                     }
-                    Ok(false) => self.inner.couriers.clear_status(&route.to),
+                    Ok(false) => self.couriers.clear_status(&route.to),
                     Err(error) => {
                         tracing::debug!(to = %route.to, %error, "cannot deliver replication messages to another \
                             Region");
                         (route.is_verified, route.acknowledged) = (false, None);
-                        self.inner.couriers.record_failure(&route.to, error);
+                        self.couriers.record_failure(&route.to, error);
                         // New messages do not end the backoff, because they go to the same failing Region.
                         tokio::select! {
                             biased;
@@ -263,7 +252,7 @@ impl Service {
                 }
             } else {
                 (route.is_verified, route.acknowledged) = (false, None);
-                self.inner.couriers.clear_status(&route.to);
+                self.couriers.clear_status(&route.to);
             }
             // Sleep until a trim is due, or until the outbox, the leader or the injected faults change.
             let trim_due = async {
@@ -292,20 +281,20 @@ impl Service {
 
     /// Takes the courier's next step: checks for divergence if that is due, and then trims the outbox or delivers one
     /// batch. Returns `true` if it should be called again immediately, and `false` if no message can be sent now.
-    async fn deliver_batch(&self, route: &mut Route) -> Result<bool, DeliveryError> {
+    async fn deliver_batch(self: &Arc<Self>, route: &mut Route) -> Result<bool, DeliveryError> {
         let to = route.to.clone();
         if !route.is_verified {
             match self.check_divergence(route).await {
                 Ok(()) => route.is_verified = true,
                 Err(divergence @ DeliveryError::Diverged(_)) => return Err(divergence),
                 // With nothing to send and no log loss to resolve, do not keep retrying an unreachable Region.
-                Err(error) => match self.inner.group.state().outbox(&to).next() {
+                Err(error) => match self.group.state().outbox(&to).next() {
                     Some((oldest, _)) => {
-                        let channel = self.inner.group.state().channel(&to);
-                        self.inner.couriers.record_waiting(&to, oldest, channel);
+                        let channel = self.group.state().channel(&to);
+                        self.couriers.record_waiting(&to, oldest, channel);
                         return Err(error);
                     }
-                    None if self.inner.group.state().sent_before_loss(&to).is_some() => {
+                    None if self.group.state().sent_before_loss(&to).is_some() => {
                         return Err(error);
                     }
                     None => return Ok(false),
@@ -315,13 +304,13 @@ impl Service {
         // Select the messages after number `after`, the last one that the other Region has, up to the first one that a
         // `hold` fault holds back. Do not hold a view of the state during network calls.
         let (channel, after, batch, held) = {
-            let state = self.inner.group.state();
+            let state = self.group.state();
             let channel = state.channel(&to);
             let acknowledged = route
                 .acknowledged
                 .map_or(0, |acknowledged| acknowledged.last_number);
             let after = acknowledged.max(channel.delivered);
-            let held = self.held_messages(&state, &to, after);
+            let held = self.faults.held_messages(&state, &to, after);
             let waiting = state.outbox_after(&to, after);
             let batch = first_batch(waiting.take_while(|(number, _)| held.first() != Some(number)));
             (channel, after, batch, held)
@@ -333,7 +322,7 @@ impl Service {
             if has_many_untrimmed || Instant::now() >= acknowledged.trim_at {
                 let through = acknowledged.last_number;
                 let trim = Command::Delivered(command::Delivered { to, through });
-                let trimmed = self.propose_as_region(trim).await;
+                let trimmed = self.log.propose_as_region(trim).await;
                 trimmed.map_err(|error| error.to_string())?;
                 route.acknowledged = None;
                 return Ok(true);
@@ -343,7 +332,7 @@ impl Service {
             // The held messages move together, so that `step` delivers them in their original order.
             return self.defer_if_blocking(&to, held, &[]).await;
         };
-        self.inner.couriers.record_waiting(&to, *oldest, channel);
+        self.couriers.record_waiting(&to, *oldest, channel);
         if let Some(until) = route.batching.until(Instant::now()) {
             sleep_until(until).await;
             // Rebuild the batch, because more messages may have been queued.
@@ -353,18 +342,16 @@ impl Service {
         let batching = &mut route.batching;
         batching.begin(Instant::now(), batch.len(), empties_queue);
         // Wrap the batch's secrets for the other Region, and send it.
-        let inner = self.inner.clone();
-        let wrap = move || inner.wrap_batch(&to, &batch);
+        let replication = self.clone();
+        let wrap = move || replication.wrap_batch(&to, &batch);
         let delivery = Delivery {
             after,
-            messages: self.inner.world.blocking.run(wrap).await?,
+            messages: self.world.blocking.run(wrap).await?,
         };
         // `through` is the number of the last message that the other Region has committed.
         let through = match self.send_delivery(route, &delivery).await? {
             // The other Region acknowledges messages that were never sent, so check for divergence.
-            Receipt::Committed(through)
-                if through > self.inner.group.state().channel(&route.to).sent =>
-            {
+            Receipt::Committed(through) if through > self.group.state().channel(&route.to).sent => {
                 route.is_verified = false;
                 return Ok(true);
             }
@@ -391,11 +378,11 @@ impl Service {
 
     /// Sends a delivery to each node of the Region in turn, until one accepts it.
     pub(crate) async fn send_delivery(
-        &self,
+        self: &Arc<Self>,
         route: &mut Route,
         delivery: &Delivery,
     ) -> Result<Receipt, String> {
-        let group = &self.inner.group;
+        let group = &self.group;
         let mut failure = "the Region has no nodes".to_owned();
         let mut nodes = group.nodes_of(&route.to);
         // `false` sorts first, which moves the preferred node to the front.
@@ -417,17 +404,17 @@ impl Service {
     /// Waits until another Region has committed every message that this Region queued up to log entry `index`, except
     /// those that the `hold` fault blocks.
     pub(crate) async fn wait_until_received(
-        &self,
+        self: &Arc<Self>,
         region: &Region,
         index: LogIndex,
     ) -> Result<(), ServiceError> {
-        self.wait_until_applied(index).await?;
-        let sent = self.inner.group.state().channel(region).sent;
+        self.log.wait_until_applied(index).await?;
+        let sent = self.group.state().channel(region).sent;
         let mut route = Route::new(region.clone());
         let mut pause = RECEIPT_POLL_MIN;
         loop {
             let receipt = self.send_delivery(&mut route, &empty_delivery()).await;
-            let sent = sent.min(self.deliverable_through(&self.inner.group.state(), region));
+            let sent = sent.min(self.faults.deliverable_through(&self.group.state(), region));
             if matches!(receipt, Ok(Receipt::Committed(through)) if through >= sent) {
                 return Ok(());
             }
@@ -437,9 +424,9 @@ impl Service {
     }
 
     /// Returns this node's status. On the leader, it includes the couriers' delays and errors.
-    pub fn status(&self) -> NodeStatus {
-        let mut status = self.inner.group.status();
-        let statuses = self.inner.couriers.statuses();
+    pub(crate) fn status(&self) -> NodeStatus {
+        let mut status = self.group.status();
+        let statuses = self.couriers.statuses();
         for channel in &mut status.channels {
             let Some(courier_status) = statuses.get(&channel.to) else {
                 continue;
@@ -452,7 +439,7 @@ impl Service {
             channel.last_error.clone_from(&courier_status.last_error);
             channel.broken.clone_from(&courier_status.divergence);
         }
-        status.keys_trouble = self.domain_key_problem();
+        status.keys_trouble = self.secrets.domain_key_problem();
         status
     }
 }
@@ -462,14 +449,6 @@ fn empty_delivery() -> Delivery {
     Delivery {
         after: 0,
         messages: Vec::new(),
-    }
-}
-
-/// Returns the name to which `keyrum-crypto` binds the key's sealed material.
-pub(crate) fn key_name(key: KeyRef) -> KeyName {
-    KeyName {
-        account: key.account,
-        key: key.id,
     }
 }
 

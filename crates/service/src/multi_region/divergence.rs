@@ -32,10 +32,12 @@ use keyrum_consensus::{Delivery, ReadMode, Receipt};
 use keyrum_state::recovery::RecoveryStep;
 use keyrum_state::{Channel, Command, Feature, State, command};
 use keyrum_types::Region;
+use std::sync::Arc;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::ServiceError;
+use crate::multi_region::Replication;
 use crate::multi_region::courier::{BACKOFF_MIN, Route};
-use crate::{Service, ServiceError};
 
 /// How long another Region may take to confirm that it has a quorum. With two seconds, one of 300 concurrent requests
 /// failed over a link with 2% packet loss.
@@ -72,10 +74,10 @@ pub(crate) struct Divergence {
     newer: Region,
 }
 
-impl Service {
+impl Replication {
     /// Checks that another Region is reachable, has a quorum and has not diverged from this one. Returns by `deadline`.
     pub(crate) async fn check_region_reachable(
-        &self,
+        self: &Arc<Self>,
         region: &Region,
         deadline: Instant,
     ) -> Result<(), ServiceError> {
@@ -101,7 +103,7 @@ impl Service {
     /// Probes all nodes of another Region, and checks the first response for divergence. Returns `None` if the check
     /// could not be completed.
     async fn probe_any_node(&self, region: &Region) -> Option<Result<(), Divergence>> {
-        let group = &self.inner.group;
+        let group = &self.group;
         let (channel, probe) = self.build_probe(region);
         let send_probe = |node| Box::pin(group.deliver(region, node, &probe, PROBE_TIMEOUT));
         let probes: Vec<_> = group.nodes_of(region).into_iter().map(send_probe).collect();
@@ -116,12 +118,15 @@ impl Service {
 
     /// Checks that another Region has not diverged from this one. Also records a newly detected log loss of this
     /// Region, or clears a recorded loss that turns out not to affect the other Region.
-    pub(crate) async fn check_divergence(&self, route: &mut Route) -> Result<(), DeliveryError> {
+    pub(crate) async fn check_divergence(
+        self: &Arc<Self>,
+        route: &mut Route,
+    ) -> Result<(), DeliveryError> {
         let region = route.to.clone();
         let (channel, probe) = self.build_probe(&region);
         let receipt = self.send_delivery(route, &probe).await?;
         // Read the latest state, because a new leader may not have applied the entry that records a log loss yet.
-        let state = self.inner.group.read(ReadMode::Linearizable).await;
+        let state = self.group.read(ReadMode::Linearizable).await;
         let state = state.map_err(|error| error.to_string())?;
         let (is_loss_recorded, feature_level) = (
             state.sent_before_loss(&region).is_some(),
@@ -133,7 +138,7 @@ impl Service {
             .await?;
         // A restart forgets what `step` has released, but a message that has arrived must not be held again.
         if let (Ok(()), Receipt::Committed(received)) = (&comparison, receipt) {
-            self.release(&region, received);
+            self.faults.release(&region, received);
         }
         let command = match &comparison {
             // This Region lost log entries, but no message that the peer knows of. `ResumeChannel` clears the recorded
@@ -158,7 +163,8 @@ impl Service {
             Ok(()) | Err(_) => None,
         };
         if let Some(command) = command {
-            self.propose_as_region(command)
+            self.log
+                .propose_as_region(command)
                 .await
                 .map_err(|error| error.to_string())?;
         }
@@ -168,7 +174,7 @@ impl Service {
     /// Returns this Region's sequence numbers for another Region, and an empty delivery that probes that Region's
     /// numbers.
     pub(crate) fn build_probe(&self, region: &Region) -> (Channel, Delivery) {
-        let channel = self.inner.group.state().channel(region);
+        let channel = self.group.state().channel(region);
         // In a probe, `after` carries `cursor` plus one, because 0 means "do not compare".
         let probe = Delivery {
             after: channel.cursor + 1,
@@ -187,7 +193,7 @@ impl Service {
         before_probe: Channel,
         receipt: Receipt,
     ) -> Result<Result<(), Divergence>, String> {
-        let own = self.region();
+        let own = self.group.region();
         let diverged = |older: &Region, newer: &Region| {
             let (older, newer) = (older.clone(), newer.clone());
             Err(Divergence { older, newer })
@@ -195,14 +201,11 @@ impl Service {
         if is_peer_behind(before_probe, &receipt) {
             return Ok(diverged(region, own));
         }
-        if !is_peer_ahead(
-            channel_before_loss(&self.inner.group.state(), region),
-            &receipt,
-        ) {
+        if !is_peer_ahead(channel_before_loss(&self.group.state(), region), &receipt) {
             return Ok(Ok(()));
         }
         // This node may merely be behind the rest of its Region.
-        let latest = self.inner.group.read(ReadMode::Linearizable).await;
+        let latest = self.group.read(ReadMode::Linearizable).await;
         let latest = latest.map_err(|error| error.to_string())?;
         Ok(
             if is_peer_ahead(channel_before_loss(&latest, region), &receipt) {

@@ -2,18 +2,18 @@
 //!
 //! An operator starts this with `keyrum cluster reconcile`, which commits commands to the Regions' logs in three steps:
 //!
-//! 1. [`Service::export_identities`] and [`Service::merge_identities`]: The *home* Region, which manages the identities
+//! 1. `Replication::export_identities` and `Replication::merge_identities`: The *home* Region, which manages the identities
 //!    (accounts, users and roles), merges the other Regions' copies of them. The CLI carries the copies, with their
 //!    secrets encrypted for the home Region. This comes first, because step 2 overwrites those copies.
-//! 2. [`Service::resume_channel`]: Each of the two Regions adopts the other's message sequence numbers, and renumbers its
+//! 2. `Replication::resume_channel`: Each of the two Regions adopts the other's message sequence numbers, and renumbers its
 //!    undelivered messages to continue from there. All identities, and their deletions, are resent. This step happens
 //!    automatically if the lost log entries held no message that the other Region had received.
-//! 3. [`Service::recover`]: The Regions reconcile each multi-Region key whose primary and replicas disagree or are
+//! 3. `Replication::recover`: The Regions reconcile each multi-Region key whose primary and replicas disagree or are
 //!    stuck. This cannot recover data that no Region has. See "Recovery from data loss" in
 //!    `docs/concepts/multi-region-protocol.md`.
 //!
 //! Step 3 needs feature level 10 (a version of the state machine rules). Below that level,
-//! [`Service::resend_shared_keys`] replaces it: the Region that did not lose data resends the shared properties and key
+//! `Replication::resend_shared_keys` replaces it: the Region that did not lose data resends the shared properties and key
 //! material of every multi-Region key that the two Regions share. Resending recreates lost replica and primary keys,
 //! but does not merge material or resolve an UpdatePrimaryRegion that was in progress.
 
@@ -26,13 +26,14 @@ use keyrum_state::{
 };
 use keyrum_types::Region;
 
+use crate::ServiceError;
+use crate::multi_region::Replication;
 use crate::multi_region::courier::Route;
-use crate::{Service, ServiceError};
 
-impl Service {
+impl Replication {
     /// Adopts another Region's message sequence numbers, so that messages can flow between the two Regions again.
-    pub async fn resume_channel(&self, peer: &Region) -> Result<(), ServiceError> {
-        let state = self.inner.group.read(ReadMode::Linearizable).await?;
+    pub async fn resume_channel(self: &Arc<Self>, peer: &Region) -> Result<(), ServiceError> {
+        let state = self.group.read(ReadMode::Linearizable).await?;
         state.require(Feature::ChannelResumption)?;
         let last_received = state.channel(peer).cursor;
         drop(state);
@@ -54,30 +55,32 @@ impl Service {
             received: peer_received,
             acknowledged: peer_delivered,
         });
-        self.propose_as_region(resume_channel).await.map(drop)
+        self.log.propose_as_region(resume_channel).await.map(drop)
     }
 
     /// Commits one step of a recovery procedure, and returns its events.
     pub async fn recover(&self, step: RecoveryStep) -> Result<Vec<Event>, ServiceError> {
         // A node with an older binary could not decode the command.
         let needed = step.level();
-        if self.inner.group.state().feature_level() < needed {
+        if self.group.state().feature_level() < needed {
             return Err(Refusal::FeatureLevelTooLow { needed }.into());
         }
-        self.propose_as_region(Command::Recover(command::Recover { step }))
+        self.log
+            .propose_as_region(Command::Recover(command::Recover { step }))
             .await
     }
 
     /// Returns this Region's versions of some identities, with their secrets wrapped for the Region `to`. They have the
     /// form of messages with sequence number 0, because they bypass the outbox.
     pub async fn export_identities(
-        &self,
+        self: &Arc<Self>,
         to: &Region,
         names: &[IdentityName],
     ) -> Result<Vec<(u64, Message)>, String> {
         // This looks up the Region's public key if the Region is unknown.
         self.is_known_region(to).await;
         let state = self
+            .log
             .latest_identities()
             .await
             .map_err(|error| error.to_string())?;
@@ -85,26 +88,24 @@ impl Service {
         let messages: Vec<_> = versions
             .map(|update| (0, Arc::new(Message::Identity(update.into()))))
             .collect();
-        let (inner, to) = (self.inner.clone(), to.clone());
-        self.inner
-            .world
+        let (replication, to) = (self.clone(), to.clone());
+        self.world
             .blocking
-            .run(move || inner.wrap_batch(&to, &messages))
+            .run(move || replication.wrap_batch(&to, &messages))
             .await
     }
 
     /// Merges the identities that the Region `from` has exported, and returns the names of those that were stored.
     pub async fn merge_identities(
-        &self,
+        self: &Arc<Self>,
         from: Region,
         exported: Vec<(u64, Message)>,
     ) -> Result<Vec<IdentityName>, String> {
-        let (inner, sender) = (self.inner.clone(), from.clone());
+        let (replication, sender) = (self.clone(), from.clone());
         let messages = self
-            .inner
             .world
             .blocking
-            .run(move || inner.unwrap_batch(&sender, &exported))
+            .run(move || replication.unwrap_batch(&sender, &exported))
             .await?;
         let versions = messages
             .into_iter()
@@ -130,7 +131,7 @@ impl Service {
     /// the last one. Otherwise it is `Committed`, with the number of the last message that it has received from this
     /// Region.
     async fn probe_sequence_numbers(
-        &self,
+        self: &Arc<Self>,
         region: &Region,
         last_received: Option<u64>,
     ) -> Result<Receipt, ServiceError> {
@@ -149,12 +150,13 @@ impl Service {
 
     /// Resends all multi-Region keys that this Region shares with another, and returns their number.
     pub async fn resend_shared_keys(&self, to: &Region) -> Result<usize, ServiceError> {
-        let state = self.inner.group.read(ReadMode::Linearizable).await?;
+        let state = self.group.read(ReadMode::Linearizable).await?;
         let keys: Vec<KeyRef> = state.shared_with(to).collect();
         drop(state);
         for keys in keys.chunks(RESEND_KEYS_MAX) {
             let (to, keys) = (to.clone(), keys.to_vec());
-            self.propose_as_region(Command::ResendKeys(command::ResendKeys { to, keys }))
+            self.log
+                .propose_as_region(Command::ResendKeys(command::ResendKeys { to, keys }))
                 .await?;
         }
         Ok(keys.len())

@@ -14,10 +14,12 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use keyrum_crypto::{RegionKey, RegionPublicKey};
 use keyrum_runtime::spawn;
+use keyrum_state::{Command, command};
 use keyrum_types::{NodeId, Region};
+use std::sync::Arc;
 use tokio::time::sleep;
 
-use crate::Service;
+use crate::multi_region::Replication;
 use crate::multi_region::courier::Route;
 
 /// How long to wait before retrying to replicate the identities (accounts, users and roles) to Regions that have
@@ -49,16 +51,47 @@ pub struct DiscoveredRegions {
     pub pinned_keys: BTreeMap<Region, RegionPublicKey>,
 }
 
-impl Service {
+impl Replication {
+    /// Starts replicating the identities to Regions that have newly joined. Returns `false` if that failed and must be
+    /// retried.
+    pub(crate) async fn share_identities_with_new_regions(&self) -> bool {
+        let group = &self.group;
+        let new_regions: Vec<Region> = {
+            let state = group.state();
+            match state.identity_replication() {
+                Some(replication) if replication.home == *group.region() => {
+                    let known = group.remote_regions().into_iter();
+                    known
+                        .filter(|region| !replication.subscribers.contains(region))
+                        .collect()
+                }
+                Some(_) | None => return true,
+            }
+        };
+        for region in new_regions {
+            if let Err(error) = self
+                .log
+                .propose_as_region(Command::ShareIdentities(command::ShareIdentities {
+                    with: region,
+                }))
+                .await
+            {
+                tracing::debug!(%error, "cannot replicate identities (accounts, users and roles) to another Region");
+                return false;
+            }
+        }
+        true
+    }
+
     /// Refreshes the other Regions' addresses and discovers new Regions. Returns all known other Regions.
-    pub async fn look_up_remote_regions(&self) -> Vec<Region> {
-        let (inner, lookup_inner) = (self.inner.clone(), self.inner.clone());
-        let look_up = move || lookup_inner.couriers.lookup.as_ref()?();
+    pub async fn look_up_remote_regions(self: &Arc<Self>) -> Vec<Region> {
+        let (replication, lookup_replication) = (self.clone(), self.clone());
+        let look_up = move || lookup_replication.couriers.lookup.as_ref()?();
         // Hold the lock in a separate task, to avoid a deadlock: `supervise_couriers` calls this too, and while it
         // waits for the lock, it does not poll the couriers, one of which may hold the lock.
         let discovered = spawn(async move {
-            let _one_at_a_time = inner.couriers.lookup_lock.lock().await;
-            inner.world.blocking.run(look_up).await
+            let _one_at_a_time = replication.couriers.lookup_lock.lock().await;
+            replication.world.blocking.run(look_up).await
         });
         let discovered = discovered.await.ok().flatten();
         if let Some(DiscoveredRegions {
@@ -66,8 +99,8 @@ impl Service {
             pinned_keys: pinned,
         }) = discovered
         {
-            self.inner.group.set_remote_regions(&addresses);
-            self.inner.couriers.pinned_keys.send_if_modified(|known| {
+            self.group.set_remote_regions(&addresses);
+            self.couriers.pinned_keys.send_if_modified(|known| {
                 let before = known.len();
                 for (region, key) in pinned {
                     known.entry(region).or_insert(key);
@@ -75,32 +108,32 @@ impl Service {
                 known.len() > before
             });
         }
-        self.inner.group.remote_regions()
+        self.group.remote_regions()
     }
 
     /// Returns whether a Region belongs to this cluster. An unknown Region triggers a lookup, because it may have just
     /// joined.
-    pub(crate) async fn is_known_region(&self, region: &Region) -> bool {
-        region == self.region()
-            || self.inner.group.remote_regions().contains(region)
+    pub(crate) async fn is_known_region(self: &Arc<Self>, region: &Region) -> bool {
+        region == self.group.region()
+            || self.group.remote_regions().contains(region)
             || self.look_up_remote_regions().await.contains(region)
     }
 
     /// Runs a courier to every other Region, including those that join later, until this node stops. The couriers
     /// deliver only while this node leads.
-    pub async fn run_couriers(&self) {
+    pub async fn run_couriers(self: &Arc<Self>) {
         tokio::select! {
-            _ = self.inner.group.stopped() => {}
+            _ = self.group.stopped() => {}
             () = self.supervise_couriers() => {}
         }
     }
 
     /// Polls all couriers, and starts one for each Region that appears. On the leader, it also starts replicating the
     /// identities to new Regions.
-    async fn supervise_couriers(&self) {
-        let group = &self.inner.group;
+    async fn supervise_couriers(self: &Arc<Self>) {
+        let group = &self.group;
         // A newly pinned key signals a new Region.
-        let mut pinned_keys = self.inner.couriers.pinned_keys.subscribe();
+        let mut pinned_keys = self.couriers.pinned_keys.subscribe();
         let (mut outbox, mut leader) = (group.outbox_changed(), group.leader());
         let mut regions_with_courier = BTreeSet::new();
         let mut couriers = FuturesUnordered::new();
@@ -148,7 +181,7 @@ impl Service {
     /// Returns whether a message waits for a Region that has no courier. Other nodes may have learned of that Region
     /// before this one.
     fn has_messages_without_courier(&self, regions_with_courier: &BTreeSet<Region>) -> bool {
-        let state = self.inner.group.state();
+        let state = self.group.state();
         let mut regions = state.peer_regions();
         regions.any(|to| !regions_with_courier.contains(to) && state.outbox(to).next().is_some())
     }

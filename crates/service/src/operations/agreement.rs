@@ -98,7 +98,9 @@ impl Service {
         ctx: &RequestContext,
         input: DeriveSharedSecretInput,
     ) -> Result<DeriveSharedSecretOutput, ServiceError> {
-        let recipient = self.verify_recipient(ctx, input.recipient.as_ref())?;
+        let recipient = self
+            .recipients()
+            .verify_recipient(ctx, input.recipient.as_ref())?;
         let key_use = KeyUseRequest {
             operation: CryptographicOperation::DeriveSharedSecret,
             key_id: &input.key_id,
@@ -110,6 +112,7 @@ impl Service {
             usage: KeyUsage::KeyAgreement,
         };
         let state = self
+            .log()
             .read_with_grant_tokens(ctx, &input.grant_tokens)
             .await?;
         let (key, material) = key_use.check(&state, &ctx.caller)?;
@@ -125,8 +128,10 @@ impl Service {
         if input.dry_run {
             return Err(ServiceError::DryRun);
         }
-        let shared_secret = self.secret_output(shared_secret, recipient.as_ref())?;
-        self.record_use(ctx, &state, key, key_use.operation);
+        let shared_secret = self
+            .recipients()
+            .secret_output(shared_secret, recipient.as_ref())?;
+        self.uses().record_use(ctx, &state, key, key_use.operation);
         Ok(DeriveSharedSecretOutput {
             key_arn: key_arn(state.region(), key.account, key.id),
             shared_secret,
@@ -149,6 +154,7 @@ impl Service {
             usage: KeyUsage::EncapsulateDecapsulate,
         };
         let state = self
+            .log()
             .read_with_grant_tokens(ctx, &input.grant_tokens)
             .await?;
         let (key, material) = key_use.check(&state, &ctx.caller)?;
@@ -162,7 +168,7 @@ impl Service {
             return Err(ServiceError::DryRun);
         }
         let secret = self.use_key(key, material, UsableKey::encapsulate)?;
-        self.record_use(ctx, &state, key, key_use.operation);
+        self.uses().record_use(ctx, &state, key, key_use.operation);
         Ok(EncapsulateOutput {
             key_arn: key_arn(state.region(), key.account, key.id),
             secret,
@@ -184,6 +190,7 @@ impl Service {
             usage: KeyUsage::EncapsulateDecapsulate,
         };
         let state = self
+            .log()
             .read_with_grant_tokens(ctx, &input.grant_tokens)
             .await?;
         let (key, material) = key_use.check(&state, &ctx.caller)?;
@@ -207,7 +214,7 @@ impl Service {
         if input.dry_run {
             return Err(ServiceError::DryRun);
         }
-        self.record_use(ctx, &state, key, key_use.operation);
+        self.uses().record_use(ctx, &state, key, key_use.operation);
         Ok(DecapsulateOutput {
             key_arn: key_arn(state.region(), key.account, key.id),
             shared_secret,

@@ -67,12 +67,13 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let alias = resolve::alias_name(&input.alias)?;
         let target = self.alias_target(ctx, &input.target_key_id)?;
-        self.propose(
-            ctx,
-            Command::CreateAlias(command::CreateAlias { alias, target }),
-        )
-        .await
-        .map(drop)
+        self.log()
+            .propose(
+                ctx,
+                Command::CreateAlias(command::CreateAlias { alias, target }),
+            )
+            .await
+            .map(drop)
     }
 
     /// Points an existing alias to another key.
@@ -83,12 +84,13 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let alias = resolve::alias_name(&input.alias)?;
         let target = self.alias_target(ctx, &input.target_key_id)?;
-        self.propose(
-            ctx,
-            Command::UpdateAlias(command::UpdateAlias { alias, target }),
-        )
-        .await
-        .map(drop)
+        self.log()
+            .propose(
+                ctx,
+                Command::UpdateAlias(command::UpdateAlias { alias, target }),
+            )
+            .await
+            .map(drop)
     }
 
     /// Deletes an alias.
@@ -98,7 +100,8 @@ impl Service {
         input: DeleteAliasInput,
     ) -> Result<(), ServiceError> {
         let alias = resolve::alias_name(&input.alias)?;
-        self.propose(ctx, Command::DeleteAlias(command::DeleteAlias { alias }))
+        self.log()
+            .propose(ctx, Command::DeleteAlias(command::DeleteAlias { alias }))
             .await
             .map(drop)
     }
@@ -110,9 +113,9 @@ impl Service {
         input: ListAliasesInput,
     ) -> Result<Page<AliasEntry>, ServiceError> {
         let limit = LIST_ALIASES.for_request(&input.page);
-        let state = self.read(ctx).await?;
+        let state = self.log().read(ctx).await?;
         let markers = Markers {
-            key: self.token_key(),
+            key: self.secrets().token_key(),
             operation: "ListAliases",
             account: ctx.caller.account,
             filter: String::new(),

@@ -2,7 +2,8 @@
 
 use keyrum_types::AccountId;
 
-use crate::{RequestContext, Service, ServiceError};
+use crate::identities::IdentityManager;
+use crate::{RequestContext, ServiceError};
 
 /// The response of GetCallerIdentity.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,7 +17,7 @@ pub struct GetCallerIdentityOutput {
     pub user_id: String,
 }
 
-impl Service {
+impl IdentityManager {
     /// Returns the caller's identity.
     ///
     /// For a declared caller (one whose identity an operator created), the response proves that the credentials are
@@ -28,7 +29,7 @@ impl Service {
         let caller = &ctx.caller;
         if caller.is_declared() {
             self.check_caller_is_visible(ctx)?;
-            self.read(ctx).await?;
+            self.log.read(ctx).await?;
         }
         // A session of a role that no operator has created has a unique ID too.
         let user_id = if caller.is_declared() || caller.undeclared_role().is_some() {

@@ -73,8 +73,11 @@ impl Service {
         input: GenerateDataKeyPairInput,
         operation: CryptographicOperation,
     ) -> Result<GenerateDataKeyPairOutput, ServiceError> {
-        let recipient = self.verify_recipient(ctx, input.recipient.as_ref())?;
+        let recipient = self
+            .recipients()
+            .verify_recipient(ctx, input.recipient.as_ref())?;
         let state = self
+            .log()
             .read_with_grant_tokens(ctx, &input.grant_tokens)
             .await?;
         let algorithm = EncryptionAlgorithm::SymmetricDefault;
@@ -112,11 +115,11 @@ impl Service {
                 error => error,
             })?;
         ctx.trace.record_key_use(kms_key, material);
-        self.charge_data_key_pair(ctx, input.spec)?;
+        self.quotas().charge_data_key_pair(ctx, input.spec)?;
         if input.dry_run {
             return Err(ServiceError::DryRun);
         }
-        let pair = UsableKey::new(spec, &self.generate_secret(spec).await?);
+        let pair = UsableKey::new(spec, &self.secrets().generate_secret(spec).await?);
         let pair = pair.map_err(|error| {
             tracing::error!(%error, "a newly generated data key pair is unusable");
             ServiceError::Internal
@@ -133,8 +136,10 @@ impl Service {
             &private_key,
             ciphertext_origin,
         )?;
-        let private_key = self.secret_output(private_key, recipient.as_ref())?;
-        self.record_use(ctx, &state, kms_key, operation);
+        let private_key = self
+            .recipients()
+            .secret_output(private_key, recipient.as_ref())?;
+        self.uses().record_use(ctx, &state, kms_key, operation);
         Ok(GenerateDataKeyPairOutput {
             private_key_ciphertext,
             private_key,

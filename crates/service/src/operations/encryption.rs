@@ -24,13 +24,13 @@ use keyrum_state::{Key, MaterialVersion, permit_account};
 use keyrum_types::{CryptographicOperation, EncryptionAlgorithm, KeySpec, MaterialId, key_arn};
 use zeroize::Zeroizing;
 
-use crate::material::cache::UsableMaterial;
 use crate::operations::key_store::BackendKey;
 use crate::operations::key_use_checks::{
     CheckedDecryption, DecryptionSource, EncryptionTarget, RawCiphertext, TypedCiphertext,
     check_re_encrypt, ciphertext_of, data_key_bytes, has_empty_entry, key_name,
 };
 use crate::request::resolve::{KeyAccessRequest, NO_CONDITION};
+use crate::secrets::cache::UsableMaterial;
 use crate::{DataKeySpec, RecipientInput, RequestContext, SecretOutput, Service, ServiceError};
 
 /// The parameters of Encrypt.
@@ -180,6 +180,45 @@ pub struct GenerateRandomInput {
     pub recipient: Option<RecipientInput>,
 }
 
+impl ReEncryptInput {
+    fn source<'i>(&'i self, blob: Option<RawCiphertext<'i>>) -> DecryptionSource<'i> {
+        DecryptionSource {
+            key_id: self.source_key_id.as_deref(),
+            access: KeyAccessRequest {
+                action: "ReEncryptFrom",
+                key_id: self.source_key_id.as_deref().unwrap_or_default(),
+                context: Some(&self.source_context),
+                conditions: [
+                    ("kms:encryptionalgorithm", self.source_algorithm.name()),
+                    NO_CONDITION,
+                ],
+                recipient: None,
+            },
+            algorithm: self.source_algorithm,
+            context: &self.source_context,
+            blob,
+        }
+    }
+
+    fn destination(&self) -> EncryptionTarget<'_> {
+        EncryptionTarget {
+            operation: "ReEncrypt",
+            access: KeyAccessRequest {
+                action: "ReEncryptTo",
+                key_id: &self.destination_key_id,
+                context: Some(&self.destination_context),
+                conditions: [
+                    ("kms:encryptionalgorithm", self.destination_algorithm.name()),
+                    NO_CONDITION,
+                ],
+                recipient: None,
+            },
+            algorithm: self.destination_algorithm,
+            context: &self.destination_context,
+        }
+    }
+}
+
 impl Service {
     /// Encrypts a small plaintext under a key.
     pub async fn encrypt(
@@ -188,6 +227,7 @@ impl Service {
         input: EncryptInput,
     ) -> Result<EncryptOutput, ServiceError> {
         let state = self
+            .log()
             .read_with_grant_tokens(ctx, &input.grant_tokens)
             .await?;
         let destination = EncryptionTarget {
@@ -225,7 +265,8 @@ impl Service {
                 CiphertextOrigin::Encrypt,
             )
             .await?;
-        self.record_use(ctx, &state, key, CryptographicOperation::Encrypt);
+        self.uses()
+            .record_use(ctx, &state, key, CryptographicOperation::Encrypt);
         let key_arn = key_arn(state.region(), key.account, key.id);
         Ok(EncryptOutput {
             ciphertext,
@@ -240,7 +281,9 @@ impl Service {
         ctx: &RequestContext,
         input: DecryptInput,
     ) -> Result<DecryptOutput, ServiceError> {
-        let recipient = self.verify_recipient(ctx, input.recipient.as_ref())?;
+        let recipient = self
+            .recipients()
+            .verify_recipient(ctx, input.recipient.as_ref())?;
         if input.key_id.is_none()
             && (input.ignore_ciphertext || input.algorithm != EncryptionAlgorithm::SymmetricDefault)
         {
@@ -264,12 +307,16 @@ impl Service {
             blob: blob.map(|bytes| self.parse_ciphertext(ctx, bytes)),
         };
         let mut state = self
+            .log()
             .read_with_grant_tokens(ctx, &input.grant_tokens)
             .await?;
         let mut checked = source.check(&state, &ctx.caller);
         // The ciphertext may use a key or material that this node has not applied yet, so recheck on the latest state.
         if ctx.mode != ReadMode::Linearizable && source.may_be_stale(&checked) {
-            state = self.read_with_mode(ctx, ReadMode::Linearizable).await?;
+            state = self
+                .log()
+                .read_with_mode(ctx, ReadMode::Linearizable)
+                .await?;
             checked = source.check(&state, &ctx.caller);
         }
         ctx.trace
@@ -281,8 +328,11 @@ impl Service {
         if input.dry_run {
             return Err(ServiceError::DryRun);
         }
-        let plaintext = self.secret_output(plaintext, recipient.as_ref())?;
-        self.record_use(ctx, &state, checked.key, CryptographicOperation::Decrypt);
+        let plaintext = self
+            .recipients()
+            .secret_output(plaintext, recipient.as_ref())?;
+        self.uses()
+            .record_use(ctx, &state, checked.key, CryptographicOperation::Decrypt);
         let material = reported_material_id(checked.key, checked.material);
         Ok(DecryptOutput {
             key_arn: key_arn(state.region(), checked.key.account, checked.key.id),
@@ -305,47 +355,19 @@ impl Service {
             return Err(ServiceError::SourceKeyIdRequired);
         }
         let blob = ciphertext_of(&input.ciphertext, input.dry_run, input.ignore_ciphertext)?;
-        let source = DecryptionSource {
-            key_id: input.source_key_id.as_deref(),
-            access: KeyAccessRequest {
-                action: "ReEncryptFrom",
-                key_id: input.source_key_id.as_deref().unwrap_or_default(),
-                context: Some(&input.source_context),
-                conditions: [
-                    ("kms:encryptionalgorithm", input.source_algorithm.name()),
-                    NO_CONDITION,
-                ],
-                recipient: None,
-            },
-            algorithm: input.source_algorithm,
-            context: &input.source_context,
-            blob: blob.map(|bytes| self.parse_ciphertext(ctx, bytes)),
-        };
-        let destination = EncryptionTarget {
-            operation: "ReEncrypt",
-            access: KeyAccessRequest {
-                action: "ReEncryptTo",
-                key_id: &input.destination_key_id,
-                context: Some(&input.destination_context),
-                conditions: [
-                    (
-                        "kms:encryptionalgorithm",
-                        input.destination_algorithm.name(),
-                    ),
-                    NO_CONDITION,
-                ],
-                recipient: None,
-            },
-            algorithm: input.destination_algorithm,
-            context: &input.destination_context,
-        };
+        let source = input.source(blob.map(|bytes| self.parse_ciphertext(ctx, bytes)));
+        let destination = input.destination();
         let mut state = self
+            .log()
             .read_with_grant_tokens(ctx, &input.grant_tokens)
             .await?;
         let mut checked = check_re_encrypt(&state, &ctx.caller, &source, &destination);
         // The ciphertext may use a key or material that this node has not applied yet, so recheck on the latest state.
         if ctx.mode != ReadMode::Linearizable && source.may_be_stale(&checked) {
-            state = self.read_with_mode(ctx, ReadMode::Linearizable).await?;
+            state = self
+                .log()
+                .read_with_mode(ctx, ReadMode::Linearizable)
+                .await?;
             checked = check_re_encrypt(&state, &ctx.caller, &source, &destination);
         }
         ctx.trace
@@ -355,7 +377,8 @@ impl Service {
             .record_key_use(checked_source.key, checked_source.material);
         ctx.trace
             .record_key_use(destination_key, destination_material);
-        self.charge_re_encrypt(ctx, checked_source.key, destination_key)?;
+        self.quotas()
+            .charge_re_encrypt(ctx, checked_source.key, destination_key)?;
         let source_store = self.backend_key(ctx, &state, checked_source.key, "ReEncrypt")?;
         let destination_store = self.backend_key(ctx, &state, destination_key, "ReEncrypt")?;
         let plaintext = self
@@ -378,7 +401,8 @@ impl Service {
             )
             .await?;
         for key in [checked_source.key, destination_key] {
-            self.record_use(ctx, &state, key, CryptographicOperation::ReEncrypt);
+            self.uses()
+                .record_use(ctx, &state, key, CryptographicOperation::ReEncrypt);
         }
         Ok(ReEncryptOutput {
             ciphertext,
@@ -424,8 +448,11 @@ impl Service {
         input: GenerateDataKeyInput,
         operation: CryptographicOperation,
     ) -> Result<GenerateDataKeyOutput, ServiceError> {
-        let recipient = self.verify_recipient(ctx, input.recipient.as_ref())?;
+        let recipient = self
+            .recipients()
+            .verify_recipient(ctx, input.recipient.as_ref())?;
         let state = self
+            .log()
             .read_with_grant_tokens(ctx, &input.grant_tokens)
             .await?;
         let algorithm = EncryptionAlgorithm::SymmetricDefault;
@@ -467,8 +494,10 @@ impl Service {
                 origin,
             )
             .await?;
-        let plaintext = self.secret_output(plaintext, recipient.as_ref())?;
-        self.record_use(ctx, &state, key, operation);
+        let plaintext = self
+            .recipients()
+            .secret_output(plaintext, recipient.as_ref())?;
+        self.uses().record_use(ctx, &state, key, operation);
         let key_arn = key_arn(state.region(), key.account, key.id);
         Ok(GenerateDataKeyOutput {
             ciphertext,
@@ -487,9 +516,11 @@ impl Service {
         ctx: &RequestContext,
         input: GenerateRandomInput,
     ) -> Result<SecretOutput, ServiceError> {
-        let recipient = self.verify_recipient(ctx, input.recipient.as_ref())?;
+        let recipient = self
+            .recipients()
+            .verify_recipient(ctx, input.recipient.as_ref())?;
         if !ctx.caller.is_root() || ctx.caller.is_declared() {
-            let state = self.read(ctx).await?;
+            let state = self.log().read(ctx).await?;
             let access = KeyAccessRequest {
                 recipient: recipient.as_ref(),
                 ..KeyAccessRequest::new("GenerateRandom", "")
@@ -499,7 +530,7 @@ impl Service {
         if ctx.dry_run {
             return Err(ServiceError::DryRun);
         }
-        self.charge_random(ctx)?;
+        self.quotas().charge_random(ctx)?;
         let bytes = input
             .number_of_bytes
             .ok_or(ServiceError::NumberOfBytesRequired)?;
@@ -507,7 +538,7 @@ impl Service {
             Some(store) => Box::pin(self.random_in_store(ctx, store, bytes)).await?,
             None => self.random_bytes(bytes),
         };
-        self.secret_output(random, recipient.as_ref())
+        self.recipients().secret_output(random, recipient.as_ref())
     }
 
     /// Parses a ciphertext in Keyrum's format or in that of local-kms, another KMS emulator.
@@ -525,7 +556,7 @@ impl Service {
         material: &MaterialVersion,
     ) -> Result<(), ServiceError> {
         ctx.trace.record_key_use(key, material);
-        self.charge_key_use(ctx, key)
+        self.quotas().charge_key_use(ctx, key)
     }
 
     fn random_bytes(&self, bytes: u32) -> Zeroizing<Vec<u8>> {
@@ -669,7 +700,7 @@ impl Service {
         key: &Key,
         material: &MaterialVersion,
     ) -> Result<Arc<UsableMaterial>, ServiceError> {
-        let materials = &self.inner.materials;
+        let materials = self.secrets().materials();
         materials.get(key.reference(), material.id, || {
             self.load_material(key, material)
         })
@@ -685,7 +716,7 @@ impl Service {
         let log_failure = |error: &dyn std::fmt::Display| {
             tracing::error!(key = %key.id, material = %material.id, %error, "cannot use the key material of a KMS key");
         };
-        let keyring = &self.inner.keyring;
+        let keyring = self.secrets().keyring();
         let secret = keyring.unseal(key_name(key), material.id, &material.sealed);
         let secret = secret.map_err(|error| {
             log_failure(&error);

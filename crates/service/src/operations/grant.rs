@@ -158,7 +158,7 @@ impl Service {
             return Err(self.dry_run_command(ctx, &state, &command));
         }
         for _ in 0..CREATE_ATTEMPTS_MAX {
-            let events = self.propose(ctx, command.clone()).await?;
+            let events = self.log().propose(ctx, command.clone()).await?;
             let created = events.into_iter().find_map(|event| match event {
                 Event::GrantCreated { grant } => Some(grant.id),
                 _ => None,
@@ -173,7 +173,12 @@ impl Service {
                 }
             };
             if let Some(id) = id {
-                let token = new_token(self.token_key(), &*self.inner.world.entropy, key, id);
+                let token = new_token(
+                    self.secrets().token_key(),
+                    &*self.inner.world.entropy,
+                    key,
+                    id,
+                );
                 return Ok(CreateGrantOutput { token, id });
             }
         }
@@ -191,11 +196,11 @@ impl Service {
             return Err(BOTH_GRANTEES_ERROR);
         }
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Any)?;
-        let state = self.read(ctx).await?;
+        let state = self.log().read(ctx).await?;
         permit_key(&state, &ctx.caller, key, "ListGrants", &NoConditions)?;
         list_grants(
             &state,
-            self.token_key(),
+            self.secrets().token_key(),
             ctx.caller.account,
             key,
             &input,
@@ -228,7 +233,7 @@ impl Service {
             }
         };
         let action = "ListRetirableGrants";
-        let state = self.read(ctx).await?;
+        let state = self.log().read(ctx).await?;
         if owner != account {
             return Err(
                 cross_account_denial(&state, &ctx.caller, owner, action, &NoConditions).into(),
@@ -241,7 +246,7 @@ impl Service {
         let _permit = permit_account(&state, &ctx.caller, action, resource, &NoConditions)?;
         check_principal_exists(&state, &principal)?;
         let markers = Markers {
-            key: self.token_key(),
+            key: self.secrets().token_key(),
             operation: "ListRetirableGrants",
             account,
             // A marker is valid only for the same filter text. The suffix "by id" names the sort order, so that a
@@ -270,9 +275,8 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let by_token = input.token.is_some();
         let (key, grant) = match (&input.token, &input.key_arn, &input.grant_id) {
-            (Some(token), None, None) => {
-                verify_token(self.token_key(), token).ok_or(ServiceError::InvalidGrantToken)?
-            }
+            (Some(token), None, None) => verify_token(self.secrets().token_key(), token)
+                .ok_or(ServiceError::InvalidGrantToken)?,
             (None, Some(text), Some(id)) => {
                 if !text.starts_with("arn:") && !text.starts_with("alias/") {
                     return Err(ServiceError::KeyArnRequired { text: text.clone() });
@@ -326,7 +330,7 @@ impl Service {
             let state = self.read_latest().await?;
             return Err(self.dry_run_command(ctx, &state, &command));
         }
-        self.propose(ctx, command).await.map(drop)
+        self.log().propose(ctx, command).await.map(drop)
     }
 
     /// Returns the result of a dry run of a command: its refusal, or [`ServiceError::DryRun`] if it would succeed.

@@ -119,7 +119,7 @@ impl Service {
         if ctx.dry_run {
             return Err(ServiceError::DryRun);
         }
-        let secret = self.generate_secret(spec.key_spec()).await?;
+        let secret = self.secrets().generate_secret(spec.key_spec()).await?;
         // Read the time only now, because generating an RSA key pair is slow.
         let now = self.inner.world.clock.now();
         let valid_to = self.inner.group.state().region_time(now);
@@ -129,7 +129,7 @@ impl Service {
         let entropy = &*self.inner.world.entropy;
         Ok(GetParametersForImportOutput {
             key_arn: key_arn(self.region(), key.account, key.id),
-            token: pair.to_token(&self.inner.keyring, key_name(key), entropy),
+            token: pair.to_token(self.secrets().keyring(), key_name(key), entropy),
             public_key: pair.public_key_der().map_err(|error| {
                 tracing::error!(%error, "a newly generated wrapping key pair for importing key material cannot be \
                     used");
@@ -146,7 +146,7 @@ impl Service {
         input: ImportKeyMaterialInput,
     ) -> Result<ImportedKeyMaterialOutput, ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        let state = self.read(ctx).await?;
+        let state = self.log().read(ctx).await?;
         // An error in the expiration is reported below, after the authorization and origin checks, which take
         // precedence.
         let expires = parse_expiration(input.model, input.valid_to);
@@ -164,20 +164,20 @@ impl Service {
         let spec = target.key().spec;
         // Do not hold a view of the state while waiting.
         drop(state);
-        let pair = ImportKeyPair::from_token(&self.inner.keyring, key_name(key), &input.token)
+        let pair = ImportKeyPair::from_token(self.secrets().keyring(), key_name(key), &input.token)
             .ok_or(ServiceError::InvalidImportToken)?;
         if pair.valid_until <= now {
             return Err(ServiceError::ExpiredImportToken);
         }
         let secret = self.unwrap_material(pair, input.wrapped, spec).await?;
-        let material = self.seal_material(key, &secret);
+        let material = self.secrets().seal_material(key, &secret);
         let id = material.id;
         let command = Command::ImportKeyMaterial(command::ImportKeyMaterial {
             key,
             material,
             terms,
         });
-        self.propose(ctx, command).await?;
+        self.log().propose(ctx, command).await?;
         Ok(ImportedKeyMaterialOutput {
             key_arn: key_arn(self.region(), key.account, key.id),
             material: (spec == KeySpec::SymmetricDefault).then_some(id),
@@ -212,8 +212,8 @@ impl Service {
             key,
             material,
         });
-        let events = self.propose(ctx, command).await?;
-        self.inner.materials.evict_key(key);
+        let events = self.log().propose(ctx, command).await?;
+        self.secrets().materials().evict_key(key);
         // Report the deleted version. If it was already deleted, report the requested one, or else the current one.
         let deleted = events.iter().find_map(|event| match event {
             Event::KeyMaterialDeleted { material, .. } => Some(*material),

@@ -5,10 +5,10 @@
 //! reports usage up to an hour late.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use keyrum_runtime::lock;
+use keyrum_runtime::{World, lock};
 use keyrum_state::{
     Command, KEY_USES_MAX, Key, KeyRef, KeyUse, LastUse, NoConditions, State, command, permit_key,
 };
@@ -16,6 +16,7 @@ use keyrum_types::{CryptographicOperation, UnixMillis};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
+use crate::log::LogClient;
 use crate::request::resolve::AccountScope;
 use crate::{KeyInput, RequestContext, Service, ServiceError};
 
@@ -93,7 +94,22 @@ impl PendingUses {
     }
 }
 
-impl Service {
+/// Collects the last uses of keys, and commits them in batches.
+pub struct UseRecorder {
+    pub(crate) world: World,
+    pub(crate) log: Arc<LogClient>,
+    pending_uses: PendingUses,
+}
+
+impl UseRecorder {
+    pub(crate) fn new(world: &World, log: &Arc<LogClient>) -> Arc<Self> {
+        Arc::new(Self {
+            world: world.clone(),
+            log: log.clone(),
+            pending_uses: PendingUses::default(),
+        })
+    }
+
     /// Records a successful use of a key in memory.
     pub(crate) fn record_use(
         &self,
@@ -103,19 +119,19 @@ impl Service {
         operation: CryptographicOperation,
     ) {
         let last = LastUse {
-            at: state.region_time(self.inner.world.clock.now()),
+            at: state.region_time(self.world.clock.now()),
             operation,
             request: ctx.request_id,
         };
-        self.inner.pending_uses.record(key.reference(), last);
+        self.pending_uses.record(key.reference(), last);
     }
 
     /// Periodically commits the pending uses, for as long as this node runs.
     pub(crate) async fn commit_uses_periodically(&self) {
         loop {
-            self.inner.pending_uses.has_pending.notified().await;
+            self.pending_uses.has_pending.notified().await;
             // Loop after a failure too, because the uses stay pending and no new notification comes.
-            while !self.inner.pending_uses.all().is_empty() {
+            while !self.pending_uses.all().is_empty() {
                 sleep(COMMIT_DELAY).await;
                 if let Err(error) = self.commit_uses().await {
                     tracing::debug!(%error, "cannot write the times at which keys were last used to the Raft log");
@@ -126,16 +142,18 @@ impl Service {
 
     /// Commits all pending uses. A node that shuts down calls this before its Raft group stops.
     pub async fn commit_uses(&self) -> Result<(), ServiceError> {
-        for uses in self.inner.pending_uses.all().chunks(KEY_USES_MAX) {
+        for uses in self.pending_uses.all().chunks(KEY_USES_MAX) {
             let command = Command::RecordKeyUses(command::RecordKeyUses {
                 uses: uses.to_vec(),
             });
-            self.propose_as_region(command).await?;
-            self.inner.pending_uses.remove_committed(uses);
+            self.log.propose_as_region(command).await?;
+            self.pending_uses.remove_committed(uses);
         }
         Ok(())
     }
+}
 
+impl Service {
     /// Returns when and how a key was last used successfully, according to the log and this node's pending uses.
     pub async fn get_key_last_usage(
         &self,
@@ -143,7 +161,7 @@ impl Service {
         input: KeyInput,
     ) -> Result<GetKeyLastUsageOutput, ServiceError> {
         let key_ref = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        let state = self.read(ctx).await?;
+        let state = self.log().read(ctx).await?;
         let target = permit_key(
             &state,
             &ctx.caller,
@@ -153,7 +171,7 @@ impl Service {
         )?;
         let created = target.key().created;
         // A pending use may belong to a deleted key that had the same ID.
-        let pending = self.inner.pending_uses.get(key_ref);
+        let pending = self.uses().pending_uses.get(key_ref);
         let pending = pending.filter(|last| last.at >= created);
         let known = [state.last_use(key_ref), pending];
         Ok(GetKeyLastUsageOutput {

@@ -143,7 +143,7 @@ impl Service {
         let account = ctx.caller.account;
         // In a test cluster, special tags can choose the key's ID and material.
         let mut custom = CustomKey::default();
-        if self.inner.settings.custom_tags {
+        if self.inner.custom_tags {
             let (tags, partition) = (&mut input.tags, self.region().partition());
             custom =
                 custom_tags::extract(tags, input.multi_region, kind.spec, kind.origin, partition)?;
@@ -190,11 +190,11 @@ impl Service {
                 if kind.spec.family() == KeyFamily::Rsa {
                     // Reject an invalid request before the slow RSA key generation, using placeholder material.
                     let key_ref = new_key_ref();
-                    let placeholder = self.new_symmetric_material(key_ref);
+                    let placeholder = self.secrets().new_symmetric_material(key_ref);
                     self.reject_early(ctx, &build_command(key_ref.id, Some(placeholder)))
                         .await?;
                 }
-                Some(self.generate_secret(kind.spec).await?)
+                Some(self.secrets().generate_secret(kind.spec).await?)
             }
         };
         // Propose the key, and retry with another ID if the random one is taken.
@@ -203,10 +203,10 @@ impl Service {
             let key_ref = new_key_ref();
             let key = key_ref.id;
             let material = secret.as_ref();
-            let material = material.map(|secret| self.seal_material(key_ref, secret));
+            let material = material.map(|secret| self.secrets().seal_material(key_ref, secret));
             let command = build_command(key, material);
             attempts += 1;
-            match self.propose(ctx, command).await {
+            match self.log().propose(ctx, command).await {
                 Err(ServiceError::Refused(Refusal::KeyExists { .. })) if custom.id.is_some() => {
                     let arn = key_arn(self.region(), account, key);
                     return Err(ServiceError::CustomIdTaken { arn });
@@ -230,9 +230,9 @@ impl Service {
         command: &Command,
     ) -> Result<(), ServiceError> {
         if ctx.dry_run {
-            return Err(self.dry_run_on_latest(ctx, command).await);
+            return Err(self.log().dry_run_on_latest(ctx, command).await);
         }
-        let (group, caller) = (&self.inner.group, self.caller_for_log(ctx));
+        let (group, caller) = (&self.inner.group, self.log().caller_for_log(ctx));
         let now = self.inner.world.clock.now();
         if decide(&group.state(), Some(&caller), now, command).is_ok() {
             return Ok(());
@@ -252,6 +252,7 @@ impl Service {
         input: DescribeKeyInput,
     ) -> Result<KeyMetadata, ServiceError> {
         let state = self
+            .log()
             .read_with_grant_tokens(ctx, &input.grant_tokens)
             .await?;
         let described = describe_key(&state, &ctx.caller, &input.key_id);
@@ -275,9 +276,9 @@ impl Service {
         input: ListKeysInput,
     ) -> Result<Page<KeyEntry>, ServiceError> {
         let limit = LIST_KEYS.for_request(&input.page);
-        let state = self.read(ctx).await?;
+        let state = self.log().read(ctx).await?;
         let markers = Markers {
-            key: self.token_key(),
+            key: self.secrets().token_key(),
             operation: "ListKeys",
             account: ctx.caller.account,
             filter: format!("{:?}", input.owners),
@@ -292,7 +293,8 @@ impl Service {
         input: KeyInput,
     ) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        self.propose(ctx, Command::EnableKey(command::EnableKey { key }))
+        self.log()
+            .propose(ctx, Command::EnableKey(command::EnableKey { key }))
             .await
             .map(drop)
     }
@@ -304,9 +306,10 @@ impl Service {
         input: KeyInput,
     ) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        self.propose(ctx, Command::DisableKey(command::DisableKey { key }))
+        self.log()
+            .propose(ctx, Command::DisableKey(command::DisableKey { key }))
             .await?;
-        self.inner.materials.evict_key(key);
+        self.secrets().materials().evict_key(key);
         Ok(())
     }
 
@@ -322,7 +325,7 @@ impl Service {
             Some(Ok(wait)) => wait,
             Some(Err(_)) => {
                 // An authorization error takes precedence over the invalid waiting period.
-                let state = self.read(ctx).await?;
+                let state = self.log().read(ctx).await?;
                 permit_key(
                     &state,
                     &ctx.caller,
@@ -339,12 +342,13 @@ impl Service {
             return Err(ServiceError::ClockJumpUnconfirmed);
         }
         let events = self
+            .log()
             .propose(
                 ctx,
                 Command::ScheduleKeyDeletion(command::ScheduleKeyDeletion { key, wait }),
             )
             .await?;
-        self.inner.materials.evict_key(key);
+        self.secrets().materials().evict_key(key);
         let scheduled = events.iter().find_map(|event| match event {
             Event::KeyDeletionScheduled {
                 key,
@@ -380,11 +384,12 @@ impl Service {
         input: KeyInput,
     ) -> Result<CancelKeyDeletionOutput, ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        self.propose(
-            ctx,
-            Command::CancelKeyDeletion(command::CancelKeyDeletion { key }),
-        )
-        .await?;
+        self.log()
+            .propose(
+                ctx,
+                Command::CancelKeyDeletion(command::CancelKeyDeletion { key }),
+            )
+            .await?;
         Ok(CancelKeyDeletionOutput {
             key_arn: key_arn(self.region(), key.account, key.id),
         })
@@ -401,7 +406,7 @@ impl Service {
             key,
             description: input.description,
         });
-        self.propose(ctx, command).await.map(drop)
+        self.log().propose(ctx, command).await.map(drop)
     }
 }
 

@@ -72,6 +72,7 @@ impl Service {
     ) -> Result<MacOutput, ServiceError> {
         let operation = CryptographicOperation::GenerateMac;
         let state = self
+            .log()
             .read_with_grant_tokens(ctx, &input.grant_tokens)
             .await?;
         let (key, material) = input.check(ctx, &state, operation)?;
@@ -82,7 +83,7 @@ impl Service {
         let mac = self.use_key(key, material, |usable| {
             usable.mac(input.algorithm, &input.message)
         })?;
-        self.record_use(ctx, &state, key, operation);
+        self.uses().record_use(ctx, &state, key, operation);
         Ok(MacOutput {
             key_arn: key_arn(state.region(), key.account, key.id),
             mac,
@@ -99,6 +100,7 @@ impl Service {
         let operation = CryptographicOperation::VerifyMac;
         let params = &input.message;
         let state = self
+            .log()
             .read_with_grant_tokens(ctx, &params.grant_tokens)
             .await?;
         let (key, material) = params.check(ctx, &state, operation)?;
@@ -112,7 +114,7 @@ impl Service {
         if params.dry_run {
             return Err(ServiceError::DryRun);
         }
-        self.record_use(ctx, &state, key, operation);
+        self.uses().record_use(ctx, &state, key, operation);
         Ok(MacOutput {
             key_arn: key_arn(state.region(), key.account, key.id),
             algorithm: params.algorithm,

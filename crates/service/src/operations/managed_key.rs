@@ -41,10 +41,12 @@ impl Service {
                 key,
                 description: service.description(),
                 policy: managed_key_policy(self.region(), account, alias, service),
-                material: self.new_symmetric_material(KeyRef { account, id: key }),
+                material: self
+                    .secrets()
+                    .new_symmetric_material(KeyRef { account, id: key }),
             });
             attempts += 1;
-            match self.propose(ctx, command).await {
+            match self.log().propose(ctx, command).await {
                 Err(ServiceError::Refused(Refusal::KeyExists { .. }))
                     if attempts < KEY_ID_ATTEMPTS_MAX => {}
                 Err(error) => return Err(error),

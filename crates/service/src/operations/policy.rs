@@ -69,7 +69,7 @@ impl Service {
             ..KeyAccessRequest::new("GetKeyPolicy", &input.key_id)
         };
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        let state = self.read(ctx).await?;
+        let state = self.log().read(ctx).await?;
         let permitted = permit_key(&state, &ctx.caller, key, access.action, &access)?;
         match input.policy_name.as_deref() {
             None | Some(POLICY_NAME) => Ok(GetKeyPolicyOutput {
@@ -95,7 +95,7 @@ impl Service {
         };
         if let Some(error) = name_error {
             // An authorization error takes precedence over the invalid name.
-            let state = self.read(ctx).await?;
+            let state = self.log().read(ctx).await?;
             permit_key(&state, &ctx.caller, key, "PutKeyPolicy", &NoConditions)?;
             return Err(error);
         }
@@ -109,7 +109,7 @@ impl Service {
             policy,
             bypass_lockout_check,
         });
-        self.propose(ctx, command).await.map(drop)
+        self.log().propose(ctx, command).await.map(drop)
     }
 
     /// Lists the names of a key's policies.
@@ -122,7 +122,7 @@ impl Service {
         let access = KeyAccessRequest::new("ListKeyPolicies", &input.key_id);
         self.with_key(ctx, AccountScope::Own, access, |key| {
             let markers = Markers {
-                key: self.token_key(),
+                key: self.secrets().token_key(),
                 operation: "ListKeyPolicies",
                 account: ctx.caller.account,
                 filter: key.id.to_string(),

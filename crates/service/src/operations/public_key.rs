@@ -4,8 +4,8 @@ use keyrum_state::{Key, Refusal, State};
 use keyrum_types::{KeySpec, KeyState, KeyUsage, key_arn};
 
 use super::key_use_checks::{check_state, current_material};
-use crate::material::cache::UsableMaterial;
 use crate::request::resolve::KeyAccessRequest;
+use crate::secrets::cache::UsableMaterial;
 use crate::{Algorithms, RequestContext, Service, ServiceError};
 
 /// The parameters of GetPublicKey.
@@ -40,6 +40,7 @@ impl Service {
         input: GetPublicKeyInput,
     ) -> Result<GetPublicKeyOutput, ServiceError> {
         let state = self
+            .log()
             .read_with_grant_tokens(ctx, &input.grant_tokens)
             .await?;
         let key = find_asymmetric_key(ctx, &state, &input)?;

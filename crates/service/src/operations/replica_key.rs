@@ -92,7 +92,8 @@ impl Service {
         let is_valid_target = match &region {
             // A cluster may have Regions in several partitions, but a key cannot span two.
             Some(region) => {
-                region.partition() == own_partition && self.is_known_region(region).await
+                region.partition() == own_partition
+                    && self.replication().is_known_region(region).await
             }
             None => false,
         };
@@ -121,18 +122,32 @@ impl Service {
         // Run all checks first, then commit the replica in this Region, and wait until the target Region has it.
         self.preview_family_command(ctx, command(to)).await?;
         check_tag_characters(&input.tags)?;
-        self.check_region_reachable(to, deadline).await?;
-        let proposed = timeout_at(deadline, self.propose_with_index(ctx, command(to)));
+        self.replication()
+            .check_region_reachable(to, deadline)
+            .await?;
+        let proposed = timeout_at(deadline, self.log().propose_with_index(ctx, command(to)));
         let (index, events) = proposed
             .await
             .unwrap_or(Err(ServiceError::OutcomeUnknown))?;
-        let arrived = timeout_at(deadline, self.wait_until_received(to, index)).await;
+        let arrived = timeout_at(deadline, self.replication().wait_until_received(to, index)).await;
         // The `hold_transient` setting delays messages to prolong the Creating state, possibly for longer than any
         // request would wait. With that setting, a timeout is not an error.
-        if self.inner.hold.duration.is_zero() {
+        if self.faults().hold().duration.is_zero() {
             arrived.unwrap_or(Err(ServiceError::OutcomeUnknown))?;
         }
-        // Build the response from the events and the primary key, because the replica is stored in the other Region.
+        self.describe_new_replica(key, to, &events, description, input.tags)
+    }
+
+    /// Builds the response to ReplicateKey from its events and the primary key, because the replica is stored in the
+    /// other Region.
+    fn describe_new_replica(
+        &self,
+        key: KeyRef,
+        to: &Region,
+        events: &[Event],
+        description: String,
+        tags: Vec<(String, String)>,
+    ) -> Result<ReplicateKeyOutput, ServiceError> {
         let added = events.iter().find_map(|event| match event {
             Event::FamilyChanged {
                 change: FamilyChange::ReplicaAdded { .. },
@@ -153,8 +168,8 @@ impl Service {
             .ok_or_else(|| missing_event("ReplicateKey"))?;
         let metadata = KeyMetadata {
             arn: key_arn(to, key.account, key.id),
-            // `FirstRecord` is the message that creates the replica. Below feature level 6 (a version of the state
-            // machine rules), it is not sent, and the replica sets its own creation date. Report the current time then.
+            // `FirstRecord` is the message that creates the replica. Before `Feature::ReplicaCreationDate`,
+            // it is not sent, and the replica sets its own creation date. Report the current time then.
             created: created.unwrap_or_else(|| state.region_time(self.inner.world.clock.now())),
             enabled: false,
             description,
@@ -172,7 +187,7 @@ impl Service {
         Ok(ReplicateKeyOutput {
             key: metadata.with_family(MultiRegionRole::Replica, family),
             policy: policy.unwrap_or_else(|| keyrum_authz::default_policy(to, key.account)),
-            tags: input.tags,
+            tags,
         })
     }
 
@@ -205,9 +220,11 @@ impl Service {
         if preview.is_empty() {
             return Ok(());
         }
-        self.check_region_reachable(to, deadline).await?;
+        self.replication()
+            .check_region_reachable(to, deadline)
+            .await?;
         let now = self.inner.world.clock.now();
-        let caller = self.caller_for_log(ctx);
+        let caller = self.log().caller_for_log(ctx);
         let has_audit_details = caller.details.audit.is_some();
         let proposed = self.inner.group.propose(Some(caller), now, command());
         let unknown = |_| ServiceError::OutcomeUnknown;
@@ -224,14 +241,6 @@ impl Service {
         result.map_err(unknown)?
     }
 
-    /// Waits until this node has applied the log up to `index`.
-    pub(crate) async fn wait_until_applied(&self, index: LogIndex) -> Result<(), ServiceError> {
-        let mut applied = self.inner.group.applied();
-        let reached = applied.wait_for(|applied| *applied >= index).await;
-        reached.map_err(|_| ServiceError::OutcomeUnknown)?;
-        Ok(())
-    }
-
     /// Waits for the result of the primary move that the log entry at `request_index` started.
     ///
     /// A key has only one move at a time, so the first result in the history (the stored events, by log index) after
@@ -246,7 +255,7 @@ impl Service {
         let group = &self.inner.group;
         let mut searched_through = request_index;
         let mut applied = group.applied();
-        self.wait_until_applied(request_index).await?;
+        self.log().wait_until_applied(request_index).await?;
         loop {
             let applied_index = *applied.borrow_and_update();
             // Once the move has ended, search the entries that were applied since the last search for its result.
@@ -288,11 +297,13 @@ impl Service {
         command: Command,
     ) -> Result<Vec<Event>, ServiceError> {
         if ctx.dry_run {
-            return Err(self.dry_run_on_latest(ctx, &command).await);
+            return Err(self.log().dry_run_on_latest(ctx, &command).await);
         }
-        let caller = self.caller_for_log(ctx);
-        if let Some(stale) = self.stale_state(ctx.mode) {
-            self.check_visible(&stale, &caller, &command).await?;
+        let caller = self.log().caller_for_log(ctx);
+        if let Some(stale) = self.faults().stale_state(ctx.mode) {
+            self.faults()
+                .check_visible(&stale, &caller, &command)
+                .await?;
         }
         let state = self.inner.group.read(ReadMode::Linearizable).await?;
         let now = self.inner.world.clock.now();

@@ -22,6 +22,7 @@ use keyrum_types::{
     KeySpec, KeyState, MaterialId, Origin, RotationDays, RotationKind, UnixMillis, key_arn,
 };
 
+use crate::clock::Scheduler;
 use crate::operations::metadata::Expiration;
 use crate::request::pagination::{LIST_KEY_ROTATIONS, Markers, Page, PageRequest};
 use crate::request::resolve::AccountScope;
@@ -130,12 +131,13 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
         let period = input.period;
-        self.propose(
-            ctx,
-            Command::EnableKeyRotation(command::EnableKeyRotation { key, period }),
-        )
-        .await
-        .map(drop)
+        self.log()
+            .propose(
+                ctx,
+                Command::EnableKeyRotation(command::EnableKeyRotation { key, period }),
+            )
+            .await
+            .map(drop)
     }
 
     /// Disables automatic rotation of a key's material.
@@ -145,12 +147,13 @@ impl Service {
         input: KeyInput,
     ) -> Result<(), ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        self.propose(
-            ctx,
-            Command::DisableKeyRotation(command::DisableKeyRotation { key }),
-        )
-        .await
-        .map(drop)
+        self.log()
+            .propose(
+                ctx,
+                Command::DisableKeyRotation(command::DisableKeyRotation { key }),
+            )
+            .await
+            .map(drop)
     }
 
     /// Rotates a key's material immediately.
@@ -160,12 +163,13 @@ impl Service {
         input: KeyInput,
     ) -> Result<RotateKeyOnDemandOutput, ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        let material = self.new_symmetric_material(key);
-        self.propose(
-            ctx,
-            Command::RotateKeyOnDemand(command::RotateKeyOnDemand { key, material }),
-        )
-        .await?;
+        let material = self.secrets().new_symmetric_material(key);
+        self.log()
+            .propose(
+                ctx,
+                Command::RotateKeyOnDemand(command::RotateKeyOnDemand { key, material }),
+            )
+            .await?;
         Ok(RotateKeyOnDemandOutput {
             key_arn: key_arn(self.region(), key.account, key.id),
         })
@@ -178,7 +182,7 @@ impl Service {
         input: KeyInput,
     ) -> Result<GetKeyRotationStatusOutput, ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Any)?;
-        let state = self.read(ctx).await?;
+        let state = self.log().read(ctx).await?;
         let permit = permit_key(
             &state,
             &ctx.caller,
@@ -187,7 +191,7 @@ impl Service {
             &NoConditions,
         )?;
         let now = state.region_time(self.inner.world.clock.now());
-        let mut status = rotation_status(&state, permit.key(), now, self.inner.hold.duration)?;
+        let mut status = rotation_status(&state, permit.key(), now, self.faults().hold().duration)?;
         let key = permit.key().reference();
         let Some(rotation) = state
             .rotation(key)
@@ -197,8 +201,9 @@ impl Service {
         };
         // No rotation is really in progress. Report a held one, or else a recent one that is later than the last
         // `settle`.
-        let settled_at = UnixMillis(self.inner.hold.settled_at_ms.load(Ordering::Relaxed));
+        let settled_at = UnixMillis(self.faults().hold().settled_at_ms.load(Ordering::Relaxed));
         let held = self
+            .faults()
             .rotations_before_hold(&state, key)
             .and_then(|count_before_hold| {
                 let mut since_hold = rotation.rotations.iter().skip(count_before_hold);
@@ -217,10 +222,10 @@ impl Service {
     ) -> Result<Page<RotationEntry>, ServiceError> {
         let limit = LIST_KEY_ROTATIONS.for_request(&input.page);
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        let state = self.read(ctx).await?;
+        let state = self.log().read(ctx).await?;
         let permit = permit_key(&state, &ctx.caller, key, "ListKeyRotations", &NoConditions)?;
         let markers = Markers {
-            key: self.token_key(),
+            key: self.secrets().token_key(),
             operation: "ListKeyRotations",
             account: ctx.caller.account,
             filter: format!(
@@ -232,9 +237,10 @@ impl Service {
         let mut page = list_key_rotations(&state, permit.key(), &input, limit, markers)?;
         let key = permit.key().reference();
         // A rotation that the `hold` fault reports as in progress is not listed as completed.
-        if let (Some(count_before_hold), Some(rotation)) =
-            (self.rotations_before_hold(&state, key), state.rotation(key))
-        {
+        if let (Some(count_before_hold), Some(rotation)) = (
+            self.faults().rotations_before_hold(&state, key),
+            state.rotation(key),
+        ) {
             let held = rotation.rotations.iter().skip(count_before_hold);
             let held: Vec<MaterialId> = held.map(|completed| completed.material).collect();
             let is_all = input.include == Some(IncludeKeyMaterial::All);
@@ -243,13 +249,15 @@ impl Service {
         }
         Ok(page)
     }
+}
 
+impl Scheduler {
     /// Generates the new material for rotations that are due.
     pub(crate) fn prepare_rotations(&self, due: Vec<(KeyRef, UnixMillis)>) -> Vec<DueRotation> {
         let rotation = |(key, due)| DueRotation {
             key,
             due,
-            material: self.new_symmetric_material(key),
+            material: self.secrets.new_symmetric_material(key),
         };
         due.into_iter().map(rotation).collect()
     }

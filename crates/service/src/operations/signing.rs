@@ -100,6 +100,7 @@ impl Service {
     ) -> Result<SignOutput, ServiceError> {
         let operation = CryptographicOperation::Sign;
         let state = self
+            .log()
             .read_with_grant_tokens(ctx, &input.grant_tokens)
             .await?;
         let (key, material, algorithm) = input.check(ctx, &state, operation)?;
@@ -113,7 +114,7 @@ impl Service {
                 usable.sign(algorithm, input.message_type, &input.message, entropy)
             })
             .await?;
-        self.record_use(ctx, &state, key, operation);
+        self.uses().record_use(ctx, &state, key, operation);
         Ok(SignOutput {
             key_arn: key_arn(state.region(), key.account, key.id),
             signature,
@@ -130,6 +131,7 @@ impl Service {
         let operation = CryptographicOperation::Verify;
         let signed = &input.signed;
         let state = self
+            .log()
             .read_with_grant_tokens(ctx, &signed.grant_tokens)
             .await?;
         let (key, material, algorithm) = signed.check(ctx, &state, operation)?;
@@ -144,7 +146,7 @@ impl Service {
         if signed.dry_run {
             return Err(ServiceError::DryRun);
         }
-        self.record_use(ctx, &state, key, operation);
+        self.uses().record_use(ctx, &state, key, operation);
         Ok(VerifyOutput {
             key_arn: key_arn(state.region(), key.account, key.id),
             algorithm,

@@ -187,81 +187,35 @@ fn role_chaining_limit_error() -> StsError {
     )
 }
 
-impl Service {
-    /// Issues temporary credentials with which the caller acts as a role.
-    pub async fn assume_role(
-        &self,
-        ctx: &RequestContext,
-        input: AssumeRoleInput,
-    ) -> Result<AssumeRoleOutput, StsError> {
-        // Validate the parameters. The ranges are the allowed lengths from the STS API Reference.
-        let role_arn = required("roleArn", input.role_arn.as_deref(), 20..=2048)?;
-        let session = required("roleSessionName", input.session_name.as_deref(), 2..=64)?;
-        check_name_characters("roleSessionName", session)?;
-        let seconds =
-            checked_duration(input.duration_seconds, ROLE_SECONDS_MAX)?.unwrap_or(HOUR_SECONDS);
-        let mut options = options::requested(&input)?;
-        if let Some(id) = &input.external_id {
-            check_length("externalId", id, 2..=1224)?;
-            if !id
-                .bytes()
-                .all(|byte| is_name_character(byte) || b":/".contains(&byte))
-            {
-                let constraint = r"satisfy regular expression pattern: [\w+=,.@:\/-]*";
-                return Err(constraint_violation(id, "externalId", constraint));
-            }
-        }
-        let token_bytes_min = self.checked_token_size(input.token_bytes_min).await?;
-        let partition = self.region().partition();
-        let (account, name) = parse_role_arn(role_arn, partition)
-            .ok_or_else(|| StsError::Validation(format!("{role_arn} is invalid")))?;
-        check_role_name(role_arn, name)?;
+/// A valid AssumeRole request.
+struct RoleRequest<'i> {
+    input: &'i AssumeRoleInput,
+    role_arn: &'i str,
+    account: AccountId,
+    /// The role's name.
+    name: &'i str,
+    /// The session's name.
+    session: &'i str,
+    seconds: u32,
+    options: SessionOptions,
+    token_bytes_min: usize,
+}
 
-        let caller = &ctx.caller;
-        if !input.by_web_identity {
-            self.check_caller(ctx).await?;
-            options::inherit(&mut options, caller)?;
-        }
-        if options.is_extended() && self.require_feature(Feature::SessionOptions).await.is_err() {
-            return Err(StsError::Validation(
-                "SourceIdentity, TransitiveTagKeys and PolicyArns require that every node of the Region is upgraded."
-                    .to_owned(),
-            ));
-        }
-        let source_identity = options.source_identity.clone();
-        let mut state = self.read_for_session(ctx).await?;
-        let fallback = self.role_fallback(ctx, account, name).await?;
-        // The role may have arrived while the node waited for the identities that it had missed.
-        if fallback == Err(NoFallback::Exists) && !state.role_is_declared(account, name) {
-            state = self.read(ctx).await?;
-        }
-        // Under `--enforce-iam`, a role that only the other emulator has still gets a session for that emulator's
-        // services. Its name does not fall back, so the session gives no access here.
-        let is_for_upstream =
-            input.is_known_upstream && fallback == Err(NoFallback::AllAccountsEnforced);
-        if !caller.is_declared() && (fallback.is_ok() || is_for_upstream) {
-            self.require_feature(Feature::UndeclaredRoles).await?;
-            if fallback.is_ok() {
-                warn_about_fallback(&state, account, role_arn);
-            }
-            if caller.undeclared_role().is_some() && seconds > HOUR_SECONDS {
-                return Err(role_chaining_limit_error());
-            }
-            options::check_policy_arns(&state, account, &options)?;
-            let packed_policy_percent = options::packed_percent(&options)?;
-            let principal = undeclared::session_principal(role_arn, session);
-            let mut session = self.new_session(account, principal, seconds, options);
-            session.access_key = input.access_key.unwrap_or(session.access_key);
-            let assumed = undeclared::caller(&state, &session).ok_or(ServiceError::Internal)?;
-            return Ok(AssumeRoleOutput {
-                credentials: TemporaryCredentials::new(session, token_bytes_min, undeclared::token),
-                arn: assumed.arn,
-                assumed_role_id: assumed.details.unique_id,
-                packed_policy_percent,
-                source_identity,
-            });
-        }
-        // In all other cases, the role must exist, and the policies must allow the caller to assume it.
+impl RoleRequest<'_> {
+    /// Returns the requested role, or explains why it is missing, given the result of falling back to the root user.
+    fn find_role<'s>(
+        &self,
+        state: &'s State,
+        caller: &Caller,
+        fallback: Result<(), NoFallback>,
+    ) -> Result<&'s Role, StsError> {
+        let Self {
+            role_arn,
+            account,
+            name,
+            ..
+        } = *self;
+        let partition = state.region().partition();
         let denied = || access_denied(caller, "AssumeRole", role_arn);
         let role = state.role(account, name);
         let Some(role) = role.filter(|role| role.arn(partition) == role_arn) else {
@@ -280,6 +234,21 @@ impl Service {
             };
             return Err(StsError::AccessDenied(format!("{} {why}", denied())));
         };
+        Ok(role)
+    }
+
+    /// Checks that the policies allow the caller to assume the role for the requested time.
+    fn authorize(&self, state: &State, caller: &Caller, role: &Role) -> Result<(), StsError> {
+        let Self {
+            input,
+            role_arn,
+            account,
+            session,
+            seconds,
+            ref options,
+            ..
+        } = *self;
+        let denied = || access_denied(caller, "AssumeRole", role_arn);
         if input.by_web_identity {
             return Err(StsError::NoIdentityProvider);
         }
@@ -293,13 +262,13 @@ impl Service {
                 "Roles may not be assumed by root accounts.".to_owned(),
             ));
         }
-        let context = AssumeRoleContext::of(&state, caller, role, &input, session);
+        let context = AssumeRoleContext::of(state, caller, role, input, session);
         let caller_policies = resolved.identity_policies();
         // Inherited tags and an inherited source identity need the same permissions as requested ones.
         for (action, is_needed) in [
             ("AssumeRole", true),
             ("TagSession", !options.tags.is_empty()),
-            ("SetSourceIdentity", source_identity.is_some()),
+            ("SetSourceIdentity", options.source_identity.is_some()),
         ] {
             if is_needed
                 && !is_allowed(
@@ -325,25 +294,163 @@ impl Service {
         if requester.kind == PrincipalKind::AssumedRole && seconds > HOUR_SECONDS {
             return Err(role_chaining_limit_error());
         }
-        options::check_policy_arns(&state, account, &options)?;
-        let packed_policy_percent = options::packed_percent(&options)?;
-        let assumed_role_id = format!("{}:{session}", role.id);
-        let arn = role.session_arn(partition, session);
-        let principal = SessionPrincipal::Role {
-            name: role.name.clone(),
-            id: role.id.clone(),
-            session: session.to_owned(),
-        };
-        let mut session = self.new_session(account, principal, seconds, options);
-        session.access_key = input.access_key.unwrap_or(session.access_key);
-        let credentials = self.issue_credentials(&state, session, token_bytes_min)?;
+        Ok(())
+    }
+
+    /// Checks the session's policies, and returns their packed size.
+    fn check_session_policies(&self, state: &State) -> Result<Option<u32>, StsError> {
+        options::check_policy_arns(state, self.account, &self.options)?;
+        options::packed_percent(&self.options)
+    }
+}
+
+impl Service {
+    /// Issues temporary credentials with which the caller acts as a role.
+    pub async fn assume_role(
+        &self,
+        ctx: &RequestContext,
+        input: AssumeRoleInput,
+    ) -> Result<AssumeRoleOutput, StsError> {
+        let mut request = self.validate_assume_role(&input).await?;
+        let RoleRequest { account, name, .. } = request;
+        let caller = &ctx.caller;
+        if !input.by_web_identity {
+            self.identities().check_caller(ctx).await?;
+            options::inherit(&mut request.options, caller)?;
+        }
+        if request.options.is_extended()
+            && self
+                .log()
+                .require_feature(Feature::SessionOptions)
+                .await
+                .is_err()
+        {
+            return Err(StsError::Validation(
+                "SourceIdentity, TransitiveTagKeys and PolicyArns require that every node of the Region is upgraded."
+                    .to_owned(),
+            ));
+        }
+        let mut state = self.read_for_session(ctx).await?;
+        let fallback = self.identities().role_fallback(ctx, account, name).await?;
+        // The role may have arrived while the node waited for the identities that it had missed.
+        if fallback == Err(NoFallback::Exists) && !state.role_is_declared(account, name) {
+            state = self.log().read(ctx).await?;
+        }
+        // Under `--enforce-iam`, a role that only the other emulator has still gets a session for that emulator's
+        // services. Its name does not fall back, so the session gives no access here.
+        let is_for_upstream =
+            input.is_known_upstream && fallback == Err(NoFallback::AllAccountsEnforced);
+        if !caller.is_declared() && (fallback.is_ok() || is_for_upstream) {
+            self.log().require_feature(Feature::UndeclaredRoles).await?;
+            if fallback.is_ok() {
+                warn_about_fallback(&state, account, request.role_arn);
+            }
+            return self.assume_undeclared_role(&state, caller, request);
+        }
+        // In all other cases, the role must exist, and the policies must allow the caller to assume it.
+        let role = request.find_role(&state, caller, fallback)?;
+        request.authorize(&state, caller, role)?;
+        self.assume_declared_role(&state, role, request)
+    }
+
+    /// Validates the parameters of AssumeRole. The ranges are the allowed lengths from the STS API Reference.
+    async fn validate_assume_role<'i>(
+        &self,
+        input: &'i AssumeRoleInput,
+    ) -> Result<RoleRequest<'i>, StsError> {
+        let role_arn = required("roleArn", input.role_arn.as_deref(), 20..=2048)?;
+        let session = required("roleSessionName", input.session_name.as_deref(), 2..=64)?;
+        check_name_characters("roleSessionName", session)?;
+        let seconds =
+            checked_duration(input.duration_seconds, ROLE_SECONDS_MAX)?.unwrap_or(HOUR_SECONDS);
+        let options = options::requested(input)?;
+        if let Some(id) = &input.external_id {
+            check_length("externalId", id, 2..=1224)?;
+            if !id
+                .bytes()
+                .all(|byte| is_name_character(byte) || b":/".contains(&byte))
+            {
+                let constraint = r"satisfy regular expression pattern: [\w+=,.@:\/-]*";
+                return Err(constraint_violation(id, "externalId", constraint));
+            }
+        }
+        let token_bytes_min = self.checked_token_size(input.token_bytes_min).await?;
+        let partition = self.region().partition();
+        let (account, name) = parse_role_arn(role_arn, partition)
+            .ok_or_else(|| StsError::Validation(format!("{role_arn} is invalid")))?;
+        check_role_name(role_arn, name)?;
+        Ok(RoleRequest {
+            input,
+            role_arn,
+            account,
+            name,
+            session,
+            seconds,
+            options,
+            token_bytes_min,
+        })
+    }
+
+    fn assume_undeclared_role(
+        &self,
+        state: &State,
+        caller: &Caller,
+        request: RoleRequest<'_>,
+    ) -> Result<AssumeRoleOutput, StsError> {
+        if caller.undeclared_role().is_some() && request.seconds > HOUR_SECONDS {
+            return Err(role_chaining_limit_error());
+        }
+        let packed_policy_percent = request.check_session_policies(state)?;
+        let (source_identity, token_bytes_min) = (
+            request.options.source_identity.clone(),
+            request.token_bytes_min,
+        );
+        let principal = undeclared::session_principal(request.role_arn, request.session);
+        let session = self.new_role_session(principal, request);
+        let assumed = undeclared::caller(state, &session).ok_or(ServiceError::Internal)?;
         Ok(AssumeRoleOutput {
-            credentials,
-            arn,
-            assumed_role_id,
+            credentials: TemporaryCredentials::new(session, token_bytes_min, undeclared::token),
+            arn: assumed.arn,
+            assumed_role_id: assumed.details.unique_id,
             packed_policy_percent,
             source_identity,
         })
+    }
+
+    fn assume_declared_role(
+        &self,
+        state: &State,
+        role: &Role,
+        request: RoleRequest<'_>,
+    ) -> Result<AssumeRoleOutput, StsError> {
+        let packed_policy_percent = request.check_session_policies(state)?;
+        let (source_identity, token_bytes_min) = (
+            request.options.source_identity.clone(),
+            request.token_bytes_min,
+        );
+        let name = request.session;
+        let principal = SessionPrincipal::Role {
+            name: role.name.clone(),
+            id: role.id.clone(),
+            session: name.to_owned(),
+        };
+        let session = self.new_role_session(principal, request);
+        Ok(AssumeRoleOutput {
+            credentials: self.issue_credentials(state, session, token_bytes_min)?,
+            arn: role.session_arn(self.region().partition(), name),
+            assumed_role_id: format!("{}:{name}", role.id),
+            packed_policy_percent,
+            source_identity,
+        })
+    }
+
+    fn new_role_session(&self, principal: SessionPrincipal, request: RoleRequest<'_>) -> Session {
+        let mut session =
+            self.new_session(request.account, principal, request.seconds, request.options);
+        if let Some(access_key) = &request.input.access_key {
+            session.access_key.clone_from(access_key);
+        }
+        session
     }
 
     /// Issues temporary credentials with the caller's own permissions, for a user or for the root user of a declared
@@ -355,7 +462,7 @@ impl Service {
     ) -> Result<TemporaryCredentials, StsError> {
         let requested = checked_duration(input.duration_seconds, USER_SECONDS_MAX)?;
         let token_bytes_min = self.checked_token_size(input.token_bytes_min).await?;
-        self.check_caller(ctx).await?;
+        self.identities().check_caller(ctx).await?;
         let caller = &ctx.caller;
         // An access key ID that starts with `ASIA` belongs to temporary credentials. The error is the same as in AWS.
         if caller.details.access_key.starts_with("ASIA") {
@@ -398,9 +505,11 @@ impl Service {
     async fn read_for_session(&self, ctx: &RequestContext) -> Result<Arc<State>, ServiceError> {
         // Read modes are ordered from strongest to weakest, and those after `Lease` allow stale reads.
         if ctx.mode > ReadMode::Lease {
-            self.read_with_mode(ctx, ReadMode::Linearizable).await?;
+            self.log()
+                .read_with_mode(ctx, ReadMode::Linearizable)
+                .await?;
         }
-        self.read(ctx).await
+        self.log().read(ctx).await
     }
 
     /// Validates `MinimumSessionTokenSize`, and returns it, or 0 if the request lacks it.
@@ -418,7 +527,7 @@ impl Service {
             )
         })?;
         if bytes > 0 {
-            self.require_feature(Feature::TokenPadding).await?;
+            self.log().require_feature(Feature::TokenPadding).await?;
         }
         Ok(bytes)
     }
@@ -431,7 +540,7 @@ impl Service {
     ) -> Result<TemporaryCredentials, StsError> {
         let newest = state.newest_session_key();
         let newest = newest.ok_or(StsError::NoSessionKey)?.version;
-        let key = self.session_key(state, newest)?;
+        let key = self.identities().session_key(state, newest)?;
         let key = key.ok_or(StsError::NoSessionKey)?;
         let seal = |session: &Session| key.seal(&session.to_bytes(), &*self.inner.world.entropy);
         Ok(TemporaryCredentials::new(session, token_bytes_min, seal))

@@ -52,7 +52,7 @@ impl Service {
             self.reject_early(ctx, &command).await?;
             return validation;
         }
-        self.propose(ctx, command).await.map(drop)
+        self.log().propose(ctx, command).await.map(drop)
     }
 
     /// Removes tags.
@@ -66,7 +66,7 @@ impl Service {
             key,
             tag_keys: input.tag_keys,
         });
-        self.propose(ctx, command).await.map(drop)
+        self.log().propose(ctx, command).await.map(drop)
     }
 
     /// Lists a key's tags, sorted by tag key.
@@ -79,7 +79,7 @@ impl Service {
         let access = KeyAccessRequest::new("ListResourceTags", &input.key_id);
         self.with_key(ctx, AccountScope::Own, access, |key| {
             let markers = Markers {
-                key: self.token_key(),
+                key: self.secrets().token_key(),
                 operation: "ListResourceTags",
                 account: ctx.caller.account,
                 filter: key.id.to_string(),

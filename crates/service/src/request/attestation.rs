@@ -4,11 +4,13 @@
 //! The receiving node verifies the attestation document before it processes the rest of the request. The verification
 //! uses the host's system clock and needs no state, so an untrusted document causes no further work.
 
-use keyrum_crypto::VerifiedAttestation;
+use keyrum_crypto::{AttestationRoots, VerifiedAttestation};
+use keyrum_runtime::World;
+use std::sync::Arc;
 use zeroize::Zeroizing;
 
 use crate::operations::encryption::map_use_error;
-use crate::{RequestContext, Service, ServiceError};
+use crate::{RequestContext, ServiceError, Settings};
 
 /// The recipient for which the secret in a response is encrypted.
 ///
@@ -39,7 +41,20 @@ impl SecretOutput {
     }
 }
 
-impl Service {
+/// Verifies attestation documents, and encrypts secrets for their enclaves.
+pub(crate) struct Recipients {
+    pub(crate) world: World,
+    attestation_roots: Arc<AttestationRoots>,
+}
+
+impl Recipients {
+    pub(crate) fn new(world: &World, settings: &Settings) -> Arc<Self> {
+        Arc::new(Self {
+            world: world.clone(),
+            attestation_roots: settings.attestation_roots.clone(),
+        })
+    }
+
     /// Verifies the request's recipient, if it has one.
     pub(crate) fn verify_recipient(
         &self,
@@ -56,8 +71,8 @@ impl Service {
                 return Err(ServiceError::RecipientIncomplete { document_given });
             }
         };
-        let now = self.inner.world.clock.now();
-        let roots = &self.inner.settings.attestation_roots;
+        let now = self.world.clock.now();
+        let roots = &self.attestation_roots;
         let recipient = roots.verify(document, now)?;
         ctx.trace.record_recipient(&recipient);
         Ok(Some(recipient))
@@ -72,7 +87,7 @@ impl Service {
         let Some(recipient) = recipient else {
             return Ok(SecretOutput::Plain(secret));
         };
-        let enveloped = recipient.encrypt_for_recipient(&secret, &*self.inner.world.entropy);
+        let enveloped = recipient.encrypt_for_recipient(&secret, &*self.world.entropy);
         enveloped
             .map(SecretOutput::ForRecipient)
             .map_err(map_use_error)

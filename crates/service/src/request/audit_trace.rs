@@ -11,9 +11,10 @@ use keyrum_runtime::lock;
 use keyrum_state::{Key, KeyRef, MaterialVersion};
 use keyrum_types::{LogIndex, MaterialId};
 
+use crate::log::LogClient;
 use crate::operations::encryption::reported_material_id;
 use crate::request::resolve;
-use crate::{KeyStoreMetadata, RequestContext, Service};
+use crate::{KeyStoreMetadata, RequestContext};
 
 /// The collector of a request's audit details. The default value collects nothing. Clones share the same data.
 #[derive(Debug, Clone, Default)]
@@ -125,14 +126,14 @@ impl AuditTrace {
     }
 }
 
-impl Service {
+impl LogClient {
     /// Returns the key that an identifier names in this Region, for the audit record. This reads the node's possibly
     /// stale state, so it must not be used for authorization.
     ///
     /// For another account's key, the result reveals only what the identifier itself says.
     pub fn resolve_key_for_audit(&self, ctx: &RequestContext, key_id: &str) -> Option<KeyRef> {
         let account = ctx.caller.account;
-        let state = self.inner.group.state();
+        let state = self.group.state();
         let key = resolve::resolve_unauthorized(&state, account, key_id)?;
         let is_own = key.account == account;
         (!is_own || state.key(key).is_some()).then_some(key)

@@ -13,9 +13,11 @@ use keyrum_types::AccountId;
 use zeroize::Zeroizing;
 
 use crate::identities::{
-    Session, SessionPrincipal, caller_of_root, caller_of_session, caller_of_user, undeclared,
+    IdentityManager, Session, SessionPrincipal, caller_of_root, caller_of_session, caller_of_user,
+    undeclared,
 };
-use crate::{RequestContext, Service, ServiceError};
+use crate::log::LogClient;
+use crate::{RequestContext, ServiceError};
 
 /// Awaits a future, and also returns the evidence behind the authorization decisions that it made.
 pub async fn with_evidence<T>(future: impl Future<Output = T>) -> (T, Vec<Evidence>) {
@@ -25,7 +27,7 @@ pub async fn with_evidence<T>(future: impl Future<Output = T>) -> (T, Vec<Eviden
     (output, evidence)
 }
 
-impl Service {
+impl LogClient {
     /// Returns the result of a dry run of a command on the latest state: its refusal, or [`ServiceError::DryRun`] if it
     /// would succeed.
     pub(crate) async fn dry_run_on_latest(
@@ -33,17 +35,19 @@ impl Service {
         ctx: &RequestContext,
         command: &Command,
     ) -> ServiceError {
-        let state = match self.inner.group.read(ReadMode::Linearizable).await {
+        let state = match self.group.read(ReadMode::Linearizable).await {
             Ok(state) => state,
             Err(error) => return error.into(),
         };
-        let (caller, now) = (self.caller_for_log(ctx), self.inner.world.clock.now());
+        let (caller, now) = (self.caller_for_log(ctx), self.world.clock.now());
         match decide(&state, Some(&caller), now, command) {
             Ok(_) => ServiceError::DryRun,
             Err(refusal) => refusal.into(),
         }
     }
+}
 
+impl IdentityManager {
     /// Returns the caller for an identity, without any details of a request. A role acts through a session of the given
     /// name.
     ///
@@ -85,14 +89,14 @@ impl Service {
         session: &str,
     ) -> Option<Caller> {
         undeclared::caller(
-            &self.inner.group.state(),
+            &self.group.state(),
             &self.bare_session(account, undeclared::session_principal(role_arn, session)),
         )
     }
 
     /// Returns a session without credentials, policies or tags.
     fn bare_session(&self, account: AccountId, principal: SessionPrincipal) -> Session {
-        let now = self.inner.world.clock.now();
+        let now = self.world.clock.now();
         Session {
             access_key: String::new(),
             secret: Zeroizing::default(),

@@ -1,7 +1,6 @@
-//! The steps that many operations share: admission, quotas, key resolution, attestation, pagination, dry runs and audit
+//! The steps that many operations share: quotas, key resolution, attestation, pagination, dry runs and audit
 //! details.
 
-mod admission;
 pub(crate) mod attestation;
 pub(crate) mod audit_trace;
 pub(crate) mod dry_run;

@@ -19,11 +19,11 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use keyrum_runtime::lock;
+use keyrum_runtime::{World, lock};
 use keyrum_state::{Event, FamilyChange, Key, KeyStoreRef};
 use keyrum_types::{AccountId, DataKeyPairSpec, KeyFamily, Operation, Rate, Region, UnixMillis};
 
-use crate::{RequestContext, Service, ServiceError};
+use crate::{RequestContext, ServiceError, Settings};
 
 /// The maximum number of accounts, and also of custom key stores, that have counters. At this limit, those without
 /// requests in the current second are dropped.
@@ -248,7 +248,20 @@ fn second(now: UnixMillis) -> u64 {
     (now.0 / 1000) & (u64::MAX >> COUNT_BITS)
 }
 
-impl Service {
+/// Counts a node's requests against their quotas, if it has any.
+pub struct Quotas {
+    pub(crate) world: World,
+    request_quotas: Option<Arc<RequestQuotas>>,
+}
+
+impl Quotas {
+    pub(crate) fn new(world: &World, settings: &Settings) -> Arc<Self> {
+        Arc::new(Self {
+            world: world.clone(),
+            request_quotas: settings.request_quotas.clone(),
+        })
+    }
+
     /// Counts a request against its operation's own quota, if it has one.
     ///
     /// A cryptographic operation is counted later, once its key is known, so it does not count if it is rejected before
@@ -261,14 +274,12 @@ impl Service {
         ctx: &RequestContext,
         operation: Operation,
     ) -> Result<(), ServiceError> {
-        let quotas = self.inner.settings.request_quotas.as_ref();
+        let quotas = self.request_quotas.as_ref();
         let Some(quotas) = quotas.filter(|_| !ctx.dry_run) else {
             return Ok(());
         };
         match Bucket::for_operation(operation) {
-            Some(bucket) => {
-                quotas.consume(ctx.caller.account, bucket, self.inner.world.clock.now())
-            }
+            Some(bucket) => quotas.consume(ctx.caller.account, bucket, self.world.clock.now()),
             None => Ok(()),
         }
     }
@@ -302,8 +313,8 @@ impl Service {
 
     /// Counts a use of a custom key store's keys.
     pub(crate) fn charge_key_store(&self, store: KeyStoreRef) -> Result<(), ServiceError> {
-        match &self.inner.settings.request_quotas {
-            Some(quotas) => quotas.consume_for_store(store, self.inner.world.clock.now()),
+        match &self.request_quotas {
+            Some(quotas) => quotas.consume_for_store(store, self.world.clock.now()),
             None => Ok(()),
         }
     }
@@ -327,22 +338,22 @@ impl Service {
         ctx: &RequestContext,
         bucket: impl FnOnce() -> Option<Bucket>,
     ) -> Result<(), ServiceError> {
-        let quotas = self.inner.settings.request_quotas.as_ref();
+        let quotas = self.request_quotas.as_ref();
         let Some(quotas) = quotas.filter(|_| !ctx.dry_run) else {
             return Ok(());
         };
         let account = ctx.caller.account;
-        let now = self.inner.world.clock.now();
+        let now = self.world.clock.now();
         bucket().map_or(Ok(()), |bucket| quotas.consume(account, bucket, now))
     }
 
     /// Counts the requests of other Regions that also use this Region's quotas: two CreateKey for a new replica, and
     /// one UpdatePrimaryRegion for a move to this Region. They are already committed, so they are never throttled.
     pub(crate) fn charge_remote_requests(&self, events: &[Event]) {
-        let Some(quotas) = &self.inner.settings.request_quotas else {
+        let Some(quotas) = &self.request_quotas else {
             return;
         };
-        let now = self.inner.world.clock.now();
+        let now = self.world.clock.now();
         for event in events {
             let (account, operation, requests) = match event {
                 Event::KeyReplicated { key, .. } => (key.account, Operation::CreateKey, 2),

@@ -97,14 +97,17 @@ async fn material_sealed_under_a_just_retired_version_is_resealed() {
     assert_eq!(sealed_under(&group.state(), first_key), Some(1));
 
     // An announced version is not used for sealing yet, and it blocks a second rotation.
-    assert_eq!(node.rotate_domain_key().await.unwrap(), 2);
+    assert_eq!(node.domain_key().rotate_domain_key().await.unwrap(), 2);
     let key_after_announcement = create_key(&node).await.unwrap();
     assert_eq!(
         sealed_under(&group.state(), key_after_announcement),
         Some(1)
     );
     assert_eq!(
-        node.rotate_domain_key().await.map_err(rejected_stage),
+        node.domain_key()
+            .rotate_domain_key()
+            .await
+            .map_err(rejected_stage),
         Err(None)
     );
     // Activate version 2 in the log before the service has noticed it.
@@ -176,9 +179,9 @@ async fn material_sealed_under_a_just_retired_version_is_resealed() {
     );
     drop(state);
     let task_service = node.clone();
-    let domain_key_task = spawn(async move { task_service.run_domain_key().await });
+    let domain_key_task = spawn(async move { task_service.domain_key().run_domain_key().await });
     wait_until(&group, |state| state.count_sealed_under(1) == 0).await;
-    let status = node.domain_key_status().await.unwrap();
+    let status = node.domain_key().domain_key_status().await.unwrap();
     let stages: Vec<_> = status.versions.iter().map(|v| v.stage.name()).collect();
     assert_eq!(
         (status.active_version, &stages[..]),
@@ -186,11 +189,19 @@ async fn material_sealed_under_a_just_retired_version_is_resealed() {
     );
 
     // The active version can be neither abandoned nor destroyed.
-    assert_eq!(node.rotate_domain_key().await.unwrap(), 3);
+    assert_eq!(node.domain_key().rotate_domain_key().await.unwrap(), 3);
     wait_until(&group, |state| state.active_domain_key_version() == 3).await;
-    let rejected = node.abandon_domain_key(3).await.map_err(rejected_stage);
+    let rejected = node
+        .domain_key()
+        .abandon_domain_key(3)
+        .await
+        .map_err(rejected_stage);
     assert_eq!(rejected, Err(Some(DomainKeyStage::Active)));
-    let rejected = node.destroy_domain_key(3).await.map_err(rejected_stage);
+    let rejected = node
+        .domain_key()
+        .destroy_domain_key(3)
+        .await
+        .map_err(rejected_stage);
     assert_eq!(rejected, Err(Some(DomainKeyStage::Active)));
     domain_key_task.abort();
     group.shutdown().await;

@@ -117,7 +117,7 @@ async fn key_uses_are_committed_in_one_batch() {
     assert_eq!(last_usage(&new_service(), &key).await.last, None);
     // The clock task commits the uses to the log.
     let task_service = service.clone();
-    let clock_task = spawn(async move { task_service.run_clock().await });
+    let clock_task = spawn(async move { task_service.scheduler().run_clock().await });
     let mut applied = group.applied();
     let committed = applied.wait_for(|index| *index > index_before_commit);
     let committed = timeout(Duration::from_secs(90), committed).await;

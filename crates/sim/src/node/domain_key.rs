@@ -7,18 +7,22 @@ use keyrum_state::DomainKeyStage;
 /// Destroys the oldest retired version if that is possible, and otherwise rotates the key. Returns a text for the
 /// trace.
 pub(crate) async fn destroy_or_rotate(service: &Service) -> Result<String, String> {
-    let status = service.domain_key_status().await;
+    let status = service.domain_key().domain_key_status().await;
     let status = status.map_err(|error| error.to_string())?;
     let is_retired = |stage| matches!(stage, DomainKeyStage::Retired { .. });
     if let Some(old) = status
         .versions
         .iter()
         .find(|status| is_retired(status.stage))
-        && service.destroy_domain_key(old.version).await.is_ok()
+        && service
+            .domain_key()
+            .destroy_domain_key(old.version)
+            .await
+            .is_ok()
     {
         return Ok(format!("version {} is withdrawn", old.version));
     }
-    let rotated = service.rotate_domain_key().await;
+    let rotated = service.domain_key().rotate_domain_key().await;
     rotated
         .map(|version| format!("version {version} is made"))
         .map_err(|error| error.to_string())

@@ -21,7 +21,7 @@ use keyrum_state::{Feature, KeyRef, Message, State};
 use keyrum_types::Region;
 use tokio::sync::watch;
 
-use crate::Service;
+use crate::faults::FaultEffects;
 
 /// What a node records while the `hold` fault is active.
 pub(crate) struct HoldCapture {
@@ -85,10 +85,10 @@ impl FaultChanges {
     }
 }
 
-impl Service {
+impl FaultEffects {
     /// Returns the data and the handle of each active `hold` fault, oldest first.
     fn active_holds(&self) -> Vec<(Arc<HoldCapture>, CapturedFault)> {
-        let faults = self.inner.settings.faults.iter();
+        let faults = self.injected.iter();
         faults
             .flat_map(|faults| faults.captured_faults(|fault| matches!(fault, Fault::Hold { .. })))
             .filter_map(|hold| Some((hold.capture.clone().downcast().ok()?, hold)))
@@ -101,7 +101,7 @@ impl Service {
     }
 
     pub(crate) fn fault_changes(&self) -> FaultChanges {
-        let faults = self.inner.settings.faults.as_ref();
+        let faults = self.injected.as_ref();
         FaultChanges(faults.map(|faults| faults.changes()))
     }
 
@@ -163,7 +163,7 @@ impl Service {
             let number = released.entry(to.clone()).or_default();
             *number = last_number.max(*number);
         }
-        if let Some(faults) = &self.inner.settings.faults {
+        if let Some(faults) = &self.injected {
             faults.notify_changed();
         }
     }

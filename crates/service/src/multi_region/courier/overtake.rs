@@ -13,13 +13,13 @@ use tokio::time::sleep;
 
 use super::Route;
 use super::batch::MESSAGES_MAX;
-use crate::Service;
+use crate::multi_region::Replication;
 use crate::multi_region::divergence::DeliveryError;
 
 /// How long to wait before resending a message that the other Region postpones.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-impl Service {
+impl Replication {
     /// Handles the messages of a delivery that follow number `through`, which the other Region has postponed because of
     /// its `hold_transient` setting. Defers them if they block others, and otherwise waits before the next attempt.
     pub(super) async fn overtake_postponed(
@@ -45,11 +45,14 @@ impl Service {
             None => route.postponed_keys.contains(&key),
         };
         let (postponed, held) = {
-            let state = self.inner.group.state();
+            let state = self.group.state();
             let postponed = state.deferrable(&route.to, through, |_, message| {
                 message.key().is_some_and(moves)
             });
-            (postponed, self.held_messages(&state, &route.to, through))
+            (
+                postponed,
+                self.faults.held_messages(&state, &route.to, through),
+            )
         };
         let is_deferred = postponed.first() == Some(first_number)
             && self.defer_if_blocking(&route.to, postponed, &held).await?;
@@ -68,7 +71,7 @@ impl Service {
         held: &[u64],
     ) -> Result<bool, DeliveryError> {
         let is_blocking = numbers.first().is_some_and(|first| {
-            let state = self.inner.group.state();
+            let state = self.group.state();
             let is_ready = |number| {
                 numbers.binary_search(&number).is_err() && held.binary_search(&number).is_err()
             };
@@ -78,10 +81,12 @@ impl Service {
         if is_blocking {
             numbers.truncate(MESSAGES_MAX);
             let to = to.clone();
-            let deferred = self.propose_as_region(Command::DeferMessages(command::DeferMessages {
-                to,
-                numbers,
-            }));
+            let deferred =
+                self.log
+                    .propose_as_region(Command::DeferMessages(command::DeferMessages {
+                        to,
+                        numbers,
+                    }));
             deferred.await.map_err(|error| error.to_string())?;
         }
         Ok(is_blocking)

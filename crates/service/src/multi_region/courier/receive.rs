@@ -11,7 +11,8 @@ use keyrum_runtime::BoxFuture;
 use keyrum_state::{Channel, Command, Message, Refusal, command, decide};
 use keyrum_types::{Region, SealedMaterial};
 
-use crate::{Inner, Service, ServiceError};
+use crate::multi_region::Replication;
+use crate::{Inner, ServiceError};
 
 /// Handles the RPCs that the Raft group passes to the service, such as deliveries from other Regions.
 ///
@@ -26,10 +27,10 @@ impl Receiver for DeliveryReceiver {
     ) -> BoxFuture<'static, Result<Receipt, String>> {
         Box::pin(async move {
             let inner = self.0.upgrade().ok_or("the node has shut down")?;
-            let service = Service { inner };
+            let replication = &inner.replication;
             // Look up the sender if it is unknown, because the replies to its messages must reach it.
-            service.is_known_region(&from).await;
-            service.accept_delivery(from, delivery).await
+            replication.is_known_region(&from).await;
+            replication.accept_delivery(from, delivery).await
         })
     }
 
@@ -39,20 +40,24 @@ impl Receiver for DeliveryReceiver {
     ) -> BoxFuture<'static, Result<IdentityProgress, String>> {
         Box::pin(async move {
             let inner = self.0.upgrade().ok_or("the node has shut down")?;
-            Service { inner }.identity_progress(&to).await
+            inner.identities.identity_progress(&to).await
         })
     }
 
     fn domain_key(&self, version: u32) -> Option<SealedMaterial> {
-        self.0.upgrade()?.wrap_version_for_peer(version)
+        self.0.upgrade()?.secrets.wrap_version_for_peer(version)
     }
 }
 
-impl Service {
+impl Replication {
     /// Commits a delivery from another Region to this Region's log. Returns `Committed` with the number of the last
     /// message that this Region has, or `Missing` if there is a gap before the delivery.
-    async fn accept_delivery(&self, from: Region, delivery: Delivery) -> Result<Receipt, String> {
-        let group = &self.inner.group;
+    async fn accept_delivery(
+        self: &Arc<Self>,
+        from: Region,
+        delivery: Delivery,
+    ) -> Result<Receipt, String> {
+        let group = &self.group;
         let Delivery {
             after,
             mut messages,
@@ -60,7 +65,7 @@ impl Service {
         if group.state().is_removed(&from) {
             return Err(Refusal::RegionRemoved { region: from }.to_string());
         }
-        if !messages.is_empty() && self.inner.backups.are_deliveries_paused() {
+        if !messages.is_empty() && self.backups.are_deliveries_paused() {
             return Err("deliveries are paused for a moment, while a backup begins".to_owned());
         }
         if messages.is_empty() {
@@ -76,7 +81,7 @@ impl Service {
             }
         }
         messages.retain(|(number, _)| *number > cursor);
-        let cursor = if self.inner.hold.duration.is_zero() || messages.is_empty() {
+        let cursor = if self.faults.hold().duration.is_zero() || messages.is_empty() {
             cursor
         } else {
             self.hold_back(&from, after, &mut messages).await?
@@ -91,23 +96,23 @@ impl Service {
         if messages.iter().any(|(_, message)| message.level() > level) {
             return Err(format!(
                 "replication messages are held until every node of {} is upgraded to a version that can read them",
-                self.region()
+                self.group.region()
             ));
         }
         // Re-encrypt the messages' secrets under this Region's domain key, and commit the messages.
-        let inner = self.inner.clone();
+        let replication = self.clone();
         let sender = from.clone();
-        let unwrap = move || inner.unwrap_batch(&sender, &messages);
-        let messages = self.inner.world.blocking.run(unwrap).await?;
+        let unwrap = move || replication.unwrap_batch(&sender, &messages);
+        let messages = self.world.blocking.run(unwrap).await?;
         let deliver = Command::Deliver(command::Deliver {
             from,
             after,
             messages,
         });
-        match self.propose_as_region(deliver).await {
+        match self.log.propose_as_region(deliver).await {
             Ok(events) => {
                 // Requests from the other Region count towards this Region's request quotas.
-                self.charge_remote_requests(&events);
+                self.quotas.charge_remote_requests(&events);
                 Ok(Receipt::Committed(last_number))
             }
             Err(ServiceError::Refused(Refusal::MessagesMissing { cursor, .. })) => {
@@ -133,7 +138,7 @@ impl Service {
 
     /// Returns this Region's message sequence numbers for another Region, from a linearizable read.
     pub(crate) async fn latest_channel(&self, peer: &Region) -> Result<Channel, String> {
-        let state = self.inner.group.read(ReadMode::Linearizable).await;
+        let state = self.group.read(ReadMode::Linearizable).await;
         let state = state.map_err(|error| error.to_string())?;
         Ok(state.channel(peer))
     }
@@ -147,7 +152,7 @@ impl Service {
         messages: &mut Vec<(u64, Message)>,
     ) -> Result<u64, String> {
         // Read the latest state, because the sender would mistake a stale cursor for a log loss.
-        let state = self.inner.group.read(ReadMode::Linearizable).await;
+        let state = self.group.read(ReadMode::Linearizable).await;
         let state = state.map_err(|error| error.to_string())?;
         let deliver = Command::Deliver(command::Deliver {
             from: from.clone(),
@@ -155,9 +160,9 @@ impl Service {
             messages: messages.clone(),
         });
         // Hold nothing back from a delivery that would be rejected, so that the state machine rejects it.
-        let now = self.inner.world.clock.now();
+        let now = self.world.clock.now();
         let events = decide(&state, None, now, &deliver).unwrap_or_default();
-        if let Some(held) = self.inner.hold.first_held(&state, &events) {
+        if let Some(held) = self.faults.hold().first_held(&state, &events) {
             messages.retain(|(number, _)| *number < held);
         }
         Ok(state.channel(from).cursor)

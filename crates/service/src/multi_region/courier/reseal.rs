@@ -9,8 +9,8 @@ use keyrum_crypto::{RegionPublicKey, RegionRoute, SecretUnwrapper, SecretWrapper
 use keyrum_state::{KeyRef, Message, SecretBinding};
 use keyrum_types::{MaterialId, Region, SealedMaterial};
 
-use super::key_name;
-use crate::Inner;
+use crate::multi_region::Replication;
+use crate::secrets::{Secrets, key_name};
 
 /// Decrypts a secret with one key and encrypts it with another.
 pub(super) trait Reseal {
@@ -32,7 +32,7 @@ pub(super) trait Reseal {
 
 /// Re-encrypts secrets from this Region's domain key to another Region's public key.
 pub(super) struct Wrapper<'i> {
-    inner: &'i Inner,
+    secrets: &'i Secrets,
     route: RegionRoute<'i>,
     recipient_key: RegionPublicKey,
     /// Created lazily, when the first secret is wrapped.
@@ -42,7 +42,7 @@ pub(super) struct Wrapper<'i> {
 impl Wrapper<'_> {
     fn secret_wrapper(&mut self) -> Result<&SecretWrapper, String> {
         if self.secret_wrapper.is_none() {
-            let entropy = &*self.inner.world.entropy;
+            let entropy = &*self.secrets.world.entropy;
             let created = self.recipient_key.wrapper(self.route, entropy);
             self.secret_wrapper = Some(created.map_err(|error| error.to_string())?);
         }
@@ -60,11 +60,11 @@ impl Reseal for Wrapper<'_> {
         id: MaterialId,
         sealed: &SealedMaterial,
     ) -> Result<SealedMaterial, String> {
-        let (inner, name) = (self.inner, key_name(key));
-        let secret = inner.keyring.unseal(name, id, sealed);
+        let (secrets, name) = (self.secrets, key_name(key));
+        let secret = secrets.keyring().unseal(name, id, sealed);
         let secret = secret.map_err(|error| format!("key material of {}: {error}", key.id))?;
         let wrapping = self.secret_wrapper()?;
-        Ok(wrapping.wrap(name, id, &secret, &*inner.world.entropy))
+        Ok(wrapping.wrap(name, id, &secret, &*secrets.world.entropy))
     }
 
     fn reseal_identity_secret(
@@ -72,17 +72,17 @@ impl Reseal for Wrapper<'_> {
         name: &str,
         sealed: &SealedMaterial,
     ) -> Result<SealedMaterial, String> {
-        let inner = self.inner;
-        let secret = inner.keyring.unseal_identity(name, sealed);
+        let secrets = self.secrets;
+        let secret = secrets.keyring().unseal_identity(name, sealed);
         let secret = secret.map_err(|error| format!("{name}: {error}"))?;
         let wrapping = self.secret_wrapper()?;
-        Ok(wrapping.wrap_identity(name, &secret, &*inner.world.entropy))
+        Ok(wrapping.wrap_identity(name, &secret, &*secrets.world.entropy))
     }
 }
 
 /// Re-encrypts secrets from this Region's key pair to its domain key.
 pub(super) struct Unwrapper<'i> {
-    inner: &'i Inner,
+    secrets: &'i Secrets,
     secret_unwrapper: SecretUnwrapper<'i>,
 }
 
@@ -93,11 +93,11 @@ impl Reseal for Unwrapper<'_> {
         id: MaterialId,
         sealed: &SealedMaterial,
     ) -> Result<SealedMaterial, String> {
-        let (inner, name) = (self.inner, key_name(key));
+        let (secrets, name) = (self.secrets, key_name(key));
         let secret = self.secret_unwrapper.unwrap_material(name, id, sealed);
         let secret = secret.map_err(|error| format!("key material of {}: {error}", key.id))?;
-        let entropy = &*inner.world.entropy;
-        Ok(inner.keyring.seal(name, id, &secret, entropy))
+        let entropy = &*secrets.world.entropy;
+        Ok(secrets.keyring().seal(name, id, &secret, entropy))
     }
 
     fn reseal_identity_secret(
@@ -107,8 +107,8 @@ impl Reseal for Unwrapper<'_> {
     ) -> Result<SealedMaterial, String> {
         let secret = self.secret_unwrapper.unwrap_identity(name, sealed);
         let secret = secret.map_err(|error| format!("{name}: {error}"))?;
-        let entropy = &*self.inner.world.entropy;
-        Ok(self.inner.keyring.seal_identity(name, &secret, entropy))
+        let entropy = &*self.secrets.world.entropy;
+        Ok(self.secrets.keyring().seal_identity(name, &secret, entropy))
     }
 }
 
@@ -126,7 +126,7 @@ pub(super) fn resealed(message: &Message, reseal: &mut dyn Reseal) -> Result<Mes
     Ok(message)
 }
 
-impl Inner {
+impl Replication {
     /// Returns the batch with its secrets wrapped for the Region `to`.
     pub(crate) fn wrap_batch(
         &self,
@@ -143,7 +143,7 @@ impl Inner {
             )
         })?;
         let mut wrapper = Wrapper {
-            inner: self,
+            secrets: &self.secrets,
             route,
             recipient_key: pinned,
             secret_wrapper: None,
@@ -164,14 +164,14 @@ impl Inner {
     ) -> Result<Vec<(u64, Message)>, String> {
         let to = self.group.region();
         let route = RegionRoute { from, to };
-        let region_key = self.couriers.region_key.as_ref();
+        let region_key = self.secrets.region_key();
         let region_key = region_key.ok_or_else(|| {
             "this node has no Region key (the key pair that protects key material sent \
              between Regions)"
                 .to_owned()
         })?;
         let mut unwrapper = Unwrapper {
-            inner: self,
+            secrets: &self.secrets,
             secret_unwrapper: region_key.unwrapper(route),
         };
         let mut unwrapped = Vec::with_capacity(messages.len());

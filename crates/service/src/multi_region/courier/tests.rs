@@ -71,7 +71,7 @@ fn batches_are_bounded() {
 /// Catches a reported age that restarts with every new message, or keeps growing after the oldest message is delivered.
 #[tokio::test(start_paused = true)]
 async fn the_reported_age_is_that_of_the_oldest_message() {
-    let couriers = Couriers::new(None);
+    let couriers = Couriers::new(None, BTreeMap::new());
     let to: Region = "eu-west-1".parse().unwrap();
     let age = || {
         let statuses = couriers.statuses();

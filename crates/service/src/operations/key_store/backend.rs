@@ -22,7 +22,8 @@ use keyrum_xks::{
 use zeroize::Zeroizing;
 
 use super::failure_log::FailureLog;
-use crate::{RequestContext, Service, ServiceError};
+use crate::operations::key_store::KeyStoreClients;
+use crate::{RequestContext, ServiceError};
 
 /// The timeout of a call to a CloudHSM cluster, whose helper process may have to start first.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -217,7 +218,7 @@ impl BackendError {
     }
 }
 
-impl Service {
+impl KeyStoreClients {
     /// Decrypts a custom key store's password or proxy secret with the Region's domain key.
     pub(super) fn unseal_store_secret(
         &self,
@@ -225,7 +226,7 @@ impl Service {
         sealed: &SealedMaterial,
     ) -> Result<Zeroizing<Vec<u8>>, ServiceError> {
         let name = key_store_secret_name(store);
-        let unsealed = self.inner.keyring.unseal_identity(&name, sealed);
+        let unsealed = self.secrets.keyring().unseal_identity(&name, sealed);
         unsealed.map_err(|error| match error {
             UnsealError::MissingDomainKeyVersion { version } => ServiceError::DomainKeyMissing { version },
             error => {
@@ -238,20 +239,20 @@ impl Service {
 
     /// Returns the client for a store's backend, and creates it on first use.
     pub(super) fn backend_client(&self, store: &KeyStore) -> Result<Client, BackendError> {
-        let (inner, store_ref) = (&self.inner, store.reference());
+        let store_ref = store.reference();
         // Hold the lock until the end: concurrent first requests must share one client, and with it one helper process
         // for the PKCS#11 module.
-        let mut clients = lock(&inner.backend_clients.clients);
+        let mut clients = lock(&self.backend_clients.clients);
         if let Some(cached) = clients.get(&store_ref)
             && can_reuse_client(&cached.backend, &store.backend)
         {
             return Ok(cached.client.clone());
         }
-        let backends = &*inner.settings.key_stores;
+        let backends = &*self.backends;
         let client = match &store.backend {
             KeyStoreBackend::Proxy(proxy) => {
                 let secret = self.unseal_store_secret(store_ref, &proxy.secret)?;
-                client_of_proxy(backends, &inner.world, inner.group.region(), proxy, secret)?
+                client_of_proxy(backends, &self.world, self.group.region(), proxy, secret)?
             }
             KeyStoreBackend::Cluster(cluster) => self.client_of_cluster(backends, cluster)?,
         };
@@ -277,7 +278,7 @@ impl Service {
             let error = ProxyError::ClusterNotFound;
             return Err(CallError::Rejected { error, message });
         };
-        Ok(Client::for_hsm(&self.inner.world, config.hsm.clone()))
+        Ok(Client::for_hsm(&self.world, config.hsm.clone()))
     }
 
     /// Calls a store's backend. If a cluster reports that this node is not logged in, logs in and retries once.
@@ -320,7 +321,7 @@ impl Service {
         failure: &BackendError,
     ) {
         if let BackendError::Remote(error) = failure {
-            let failures = &self.inner.backend_clients.failures;
+            let failures = &self.backend_clients.failures;
             failures.log_call_error(store, &call_context.metadata(None), error);
         }
     }
@@ -339,8 +340,7 @@ impl Service {
         if !health.is_available() {
             let cause = "the XKS proxy reports that all of its external key managers are down: every healthStatus \
                 in ekmFleetDetails is UNAVAILABLE";
-            self.inner
-                .backend_clients
+            self.backend_clients
                 .failures
                 .log_unusable_response(store, &call, cause);
         }

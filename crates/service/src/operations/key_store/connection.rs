@@ -19,7 +19,7 @@ use keyrum_types::{ConnectionError, key_arn};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::backend::{BackendCall, BackendError};
-use crate::Service;
+use crate::operations::key_store::KeyStoreClients;
 
 /// The minimum time between two checks of the state, so that a busy Region is not slowed down.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -53,11 +53,11 @@ struct NextCheck {
     due: Instant,
 }
 
-impl Service {
+impl KeyStoreClients {
     /// Connects, disconnects and monitors custom key stores, until this node stops.
     pub async fn run_key_stores(&self) {
         tokio::select! {
-            _ = self.inner.group.stopped() => {}
+            _ = self.group.stopped() => {}
             () = self.manage_key_stores() => {}
         }
     }
@@ -65,7 +65,7 @@ impl Service {
     /// Starts each `StoreTask` that the state calls for, unless it is already running, and drops the clients of unused
     /// stores. Repeats whenever the state or the leader changes, a task ends, or a health check is due.
     async fn manage_key_stores(&self) {
-        let group = &self.inner.group;
+        let group = &self.group;
         let (mut applied, mut leader) = (group.applied(), group.leader());
         let mut running: FuturesUnordered<BoxFuture<'_, StoreTask>> = FuturesUnordered::new();
         let mut active_tasks = BTreeSet::new();
@@ -122,9 +122,7 @@ impl Service {
             };
             let used = stores.iter().filter(|store| is_used(store));
             let used: BTreeSet<_> = used.map(|store| store.reference()).collect();
-            self.inner
-                .backend_clients
-                .retain(|store| used.contains(&store));
+            self.backend_clients.retain(|store| used.contains(&store));
             next_checks.retain(|store, _| used.contains(store));
             let next_check = next_checks.values().map(|check| check.due).min();
             drop(stores);
@@ -186,14 +184,14 @@ impl Service {
                 }
             }
         }
-        sleep_until(started + self.inner.settings.hold_transient).await;
-        self.wait_until_hold_cleared().await;
+        sleep_until(started + self.hold_transient).await;
+        self.faults.wait_until_hold_cleared().await;
         let command = Command::FinishKeyStoreAttempt(command::FinishKeyStoreAttempt {
             store: store.reference(),
             attempt: store.attempt,
             failure,
         });
-        if let Err(error) = self.propose_as_region(command).await {
+        if let Err(error) = self.log.propose_as_region(command).await {
             tracing::debug!(store = %store.id, %error, "cannot write the connection state of a custom key store to \
                 the Raft log");
             sleep(RETRY_INTERVAL).await;
@@ -207,7 +205,7 @@ impl Service {
         operation: &str,
     ) -> Result<(), ConnectionError> {
         let mut request_id = [0; 16];
-        self.inner.world.entropy.fill(&mut request_id);
+        self.world.entropy.fill(&mut request_id);
         let call_context = BackendCall::for_node(request_id, operation, store);
         let health_check = async {
             if let (KeyStoreBackend::Cluster(cluster), KeyStoreConnection::Connecting) =
@@ -237,7 +235,7 @@ impl Service {
     /// Destroys the HSM keys whose KMS keys were deleted. A key that cannot be destroyed now is left in its cluster.
     async fn destroy_orphaned_keys(&self) {
         let orphaned: Vec<_> = {
-            let state = self.inner.group.state();
+            let state = self.group.state();
             let keys = state.backing_keys_to_destroy().take(BACKING_KEYS_MAX);
             keys.map(|(key, _)| (key, state.key_store_of(key).cloned()))
                 .collect()
@@ -254,6 +252,7 @@ impl Service {
             ended.push((key, destroyed));
         }
         if let Err(error) = self
+            .log
             .propose_as_region(Command::FinishBackingKeyCleanup(
                 command::FinishBackingKeyCleanup { ended },
             ))
@@ -267,9 +266,9 @@ impl Service {
     /// Destroys a deleted KMS key's HSM key, and returns whether that succeeded.
     async fn destroy_hsm_key(&self, store: &KeyStore, key: KeyRef) -> bool {
         let mut request_id = [0; 16];
-        self.inner.world.entropy.fill(&mut request_id);
+        self.world.entropy.fill(&mut request_id);
         let call_context = BackendCall::for_node(request_id, "DeleteKey", store);
-        let arn = &key_arn(self.region(), key.account, key.id);
+        let arn = &key_arn(self.group.region(), key.account, key.id);
         let call = call_context.metadata(Some(arn));
         let destroyed = self.call_backend(store, &call_context, |client| async move {
             client.destroy_key(arn, &call).await

@@ -74,7 +74,8 @@ impl Service {
             .record_key_store(|| KeyMetadata::from_state(key, state).key_store);
         let backend_key = BackendKey::of(state, key, operation);
         if let Some(backend_key) = &backend_key {
-            self.charge_key_store(backend_key.store.reference())?;
+            self.quotas()
+                .charge_key_store(backend_key.store.reference())?;
         }
         Ok(backend_key)
     }
@@ -91,11 +92,13 @@ impl Service {
         let additional_data = &blob.additional_data(context);
         let call_context = BackendCall::for_caller(ctx, backend_key.operation, backend_key.store);
         let call = call_context.metadata(Some(&backend_key.arn));
-        let outer = self.call_backend(backend_key.store, &call_context, |client| async move {
-            client
-                .encrypt(&backend_key.name, inner, additional_data, &call)
-                .await
-        });
+        let outer =
+            self.key_stores()
+                .call_backend(backend_key.store, &call_context, |client| async move {
+                    client
+                        .encrypt(&backend_key.name, inner, additional_data, &call)
+                        .await
+                });
         let outer = outer
             .await
             .map_err(|failure| failure.into_use_error(backend_key.store))?;
@@ -127,16 +130,18 @@ impl Service {
         let additional_data = &parsed.additional_data(context);
         let call_context = BackendCall::for_caller(ctx, backend_key.operation, backend_key.store);
         let call = call_context.metadata(Some(&backend_key.arn));
-        let decrypted = self.call_backend(backend_key.store, &call_context, |client| async move {
-            client
-                .decrypt(
-                    &backend_key.name,
-                    external_ciphertext,
-                    additional_data,
-                    &call,
-                )
-                .await
-        });
+        let decrypted =
+            self.key_stores()
+                .call_backend(backend_key.store, &call_context, |client| async move {
+                    client
+                        .decrypt(
+                            &backend_key.name,
+                            external_ciphertext,
+                            additional_data,
+                            &call,
+                        )
+                        .await
+                });
         decrypted
             .await
             .map_err(|failure| match (failure, &backend_key.store.backend) {
@@ -162,7 +167,7 @@ impl Service {
             .parse()
             .map_err(|_| ServiceError::KeyStoreNotFound)?;
         let account = ctx.caller.account;
-        let state = self.read(ctx).await?;
+        let state = self.log().read(ctx).await?;
         let store = state.key_store(KeyStoreRef { account, id }).cloned();
         drop(state);
         let store = store.ok_or(ServiceError::KeyStoreNotFound)?;
@@ -172,9 +177,11 @@ impl Service {
         check_connected(&store)?;
         let call_context = BackendCall::for_caller(ctx, "GenerateRandom", &store);
         let call = call_context.metadata(None);
-        let random = self.call_backend(&store, &call_context, |client| async move {
-            client.random(bytes as usize, &call).await
-        });
+        let random = self
+            .key_stores()
+            .call_backend(&store, &call_context, |client| async move {
+                client.random(bytes as usize, &call).await
+            });
         random
             .await
             .map_err(|failure| store_state_error(failure, &store))
@@ -207,7 +214,7 @@ impl Service {
                 policy: input.policy.clone(),
                 bypass_lockout_check: input.bypass_lockout_check,
                 tags: input.tags.clone(),
-                material: self.new_symmetric_material(key_ref),
+                material: self.secrets().new_symmetric_material(key_ref),
                 store: store_ref.id,
                 external: input.xks_key_id.clone(),
             });
@@ -218,7 +225,7 @@ impl Service {
             let arn = key_arn(self.region(), key_ref.account, key);
             self.prepare_backend_key(ctx, &key_store, &arn, input.xks_key_id.as_deref())
                 .await?;
-            match self.propose(ctx, command).await {
+            match self.log().propose(ctx, command).await {
                 Ok(events) => {
                     let created = KeyMetadata::from_events(&events, self.region());
                     return created.ok_or_else(|| missing_event("CreateKey"));
@@ -247,9 +254,11 @@ impl Service {
         match (&store.backend, external_key_id) {
             (KeyStoreBackend::Proxy(_), Some(external_key_id)) => {
                 let call = call_context.metadata(None);
-                let metadata = self.call_backend(store, &call_context, |client| async move {
-                    client.key_metadata(external_key_id, &call).await
-                });
+                let metadata =
+                    self.key_stores()
+                        .call_backend(store, &call_context, |client| async move {
+                            client.key_metadata(external_key_id, &call).await
+                        });
                 let metadata = metadata.await.map_err(|failure| {
                     failure.into_service_error(store, |text, error| {
                         ServiceError::ExternalKeyFailed {
@@ -261,7 +270,7 @@ impl Service {
                 let Some(defect) = metadata.defect() else {
                     return Ok(());
                 };
-                self.inner
+                self.key_stores()
                     .backend_clients
                     .failures
                     .log_unusable_response(store, &call, defect);
@@ -273,12 +282,14 @@ impl Service {
             (KeyStoreBackend::Cluster(_), None) => {
                 let call = call_context.metadata(Some(arn));
                 // The result is `false` if the cluster has too few HSMs to create a key.
-                let created = self.call_backend(store, &call_context, |client| async move {
-                    if client.health(&call).await?.lacks_hsms() {
-                        return Ok(false);
-                    }
-                    client.create_key(arn, &call).await.map(|()| true)
-                });
+                let created =
+                    self.key_stores()
+                        .call_backend(store, &call_context, |client| async move {
+                            if client.health(&call).await?.lacks_hsms() {
+                                return Ok(false);
+                            }
+                            client.create_key(arn, &call).await.map(|()| true)
+                        });
                 if created
                     .await
                     .map_err(|failure| store_state_error(failure, store))?
@@ -310,9 +321,11 @@ impl Service {
         }
         let call_context = BackendCall::for_caller(ctx, "CreateKey", store);
         let call = call_context.metadata(Some(arn));
-        let destroyed = self.call_backend(store, &call_context, |client| async move {
-            client.destroy_key(arn, &call).await
-        });
+        let destroyed = self
+            .key_stores()
+            .call_backend(store, &call_context, |client| async move {
+                client.destroy_key(arn, &call).await
+            });
         if destroyed.await.is_err() {
             tracing::warn!(%arn, "CreateKey failed, and the unused key that it created in the CloudHSM cluster could not be deleted");
         }

@@ -13,7 +13,8 @@ mod failure_log;
 mod keys;
 mod preflight;
 
-use keyrum_consensus::ReadMode;
+use keyrum_consensus::{Group, ReadMode};
+use keyrum_runtime::World;
 use keyrum_state::{
     CloudHsmBackend, Command, Event, KeyStore, KeyStoreBackend, KeyStoreChanges, KeyStoreRef,
     NoConditions, Refusal, VpcService, XksProxyBackend, command, decide, key_store_secret_name,
@@ -23,13 +24,18 @@ use keyrum_types::{
     ConnectionError, ConnectionState, KeyStoreId, KeyStoreType, SealedMaterial, UnixMillis,
     XksProxyConnectivity,
 };
+use std::sync::Arc;
+use std::time::Duration;
 use zeroize::Zeroizing;
 
 pub(crate) use self::backend::BackendClients;
 pub use self::backend::{HsmClusterConfig, KeyStoreBackends, XksProxyConfig};
 pub(crate) use self::keys::BackendKey;
+use crate::faults::FaultEffects;
+use crate::log::LogClient;
 use crate::request::pagination::{DESCRIBE_CUSTOM_KEY_STORES, Markers, Page, PageRequest};
-use crate::{RequestContext, Service, ServiceError};
+use crate::secrets::Secrets;
+use crate::{RequestContext, Service, ServiceError, Settings};
 
 /// The credential for an XKS proxy, as a request supplies it.
 pub struct ProxyCredential {
@@ -110,6 +116,38 @@ impl KeyStoreEntry {
     }
 }
 
+/// Connects to the HSM clusters and XKS proxies that back custom key stores.
+pub struct KeyStoreClients {
+    pub(crate) group: Group,
+    pub(crate) world: World,
+    pub(crate) faults: Arc<FaultEffects>,
+    pub(crate) secrets: Arc<Secrets>,
+    pub(crate) log: Arc<LogClient>,
+    backends: Arc<KeyStoreBackends>,
+    hold_transient: Duration,
+    backend_clients: BackendClients,
+}
+
+impl KeyStoreClients {
+    pub(crate) fn new(
+        group: &Group,
+        world: &World,
+        settings: &Settings,
+        log: &Arc<LogClient>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            group: group.clone(),
+            world: world.clone(),
+            faults: log.faults.clone(),
+            secrets: log.secrets.clone(),
+            log: log.clone(),
+            backends: settings.key_stores.clone(),
+            hold_transient: settings.hold_transient,
+            backend_clients: BackendClients::default(),
+        })
+    }
+}
+
 impl Service {
     /// Creates a disconnected custom key store, and returns its ID. If an identical store exists, returns that store's
     /// ID.
@@ -141,10 +179,11 @@ impl Service {
                 .iter()
                 .find_map(store_in_event)
             {
-                self.preflight_backend(ctx, "CreateCustomKeyStore", store)
+                self.key_stores()
+                    .preflight_backend(ctx, "CreateCustomKeyStore", store)
                     .await?;
             }
-            self.propose(ctx, command).await
+            self.log().propose(ctx, command).await
         };
         match creating.await {
             Ok(_) => Ok(id),
@@ -208,10 +247,11 @@ impl Service {
         if let Some(store) = events.iter().find_map(store_in_event)
             && changes_backend
         {
-            self.preflight_backend(ctx, "UpdateCustomKeyStore", store)
+            self.key_stores()
+                .preflight_backend(ctx, "UpdateCustomKeyStore", store)
                 .await?;
         }
-        self.propose(ctx, command).await.map(drop)
+        self.log().propose(ctx, command).await.map(drop)
     }
 
     /// Starts to connect a custom key store, and returns before it is connected.
@@ -237,7 +277,7 @@ impl Service {
             next_password,
         });
         self.preview_command(ctx, &command).await?;
-        self.propose(ctx, command).await.map(drop)
+        self.log().propose(ctx, command).await.map(drop)
     }
 
     /// Starts to disconnect a custom key store. Its keys become Unavailable.
@@ -253,7 +293,7 @@ impl Service {
             store: store.id,
         });
         self.preview_command(ctx, &command).await?;
-        self.propose(ctx, command).await.map(drop)
+        self.log().propose(ctx, command).await.map(drop)
     }
 
     /// Deletes a custom key store that has no keys.
@@ -268,7 +308,7 @@ impl Service {
         let command =
             Command::DeleteCustomKeyStore(command::DeleteCustomKeyStore { store: store.id });
         self.preview_command(ctx, &command).await?;
-        self.propose(ctx, command).await.map(drop)
+        self.log().propose(ctx, command).await.map(drop)
     }
 
     /// Lists the custom key stores of the caller's account, or returns one of them.
@@ -278,12 +318,12 @@ impl Service {
         input: DescribeCustomKeyStoresInput,
     ) -> Result<Page<KeyStoreEntry>, ServiceError> {
         let limit = DESCRIBE_CUSTOM_KEY_STORES.for_request(&input.page);
-        let state = self.read(ctx).await?;
+        let state = self.log().read(ctx).await?;
         let action = "DescribeCustomKeyStores";
         let _permit = permit_account(&state, &ctx.caller, action, "*", &NoConditions)?;
         let account = ctx.caller.account;
         let markers = Markers {
-            key: self.token_key(),
+            key: self.secrets().token_key(),
             operation: action,
             account,
             filter: String::new(),
@@ -334,7 +374,7 @@ impl Service {
         if let Ok(id) = store_id.parse() {
             return Ok(KeyStoreRef { account, id });
         }
-        let state = self.read(ctx).await?;
+        let state = self.log().read(ctx).await?;
         let _permit = permit_account(&state, &ctx.caller, action, "*", &NoConditions)?;
         Err(ServiceError::KeyStoreNotFound)
     }
@@ -346,11 +386,11 @@ impl Service {
         command: &Command,
     ) -> Result<Vec<Event>, ServiceError> {
         if ctx.dry_run {
-            return Err(self.dry_run_on_latest(ctx, command).await);
+            return Err(self.log().dry_run_on_latest(ctx, command).await);
         }
-        let (group, caller) = (&self.inner.group, self.caller_for_log(ctx));
+        let (group, caller) = (&self.inner.group, self.log().caller_for_log(ctx));
         // Wait until all nodes are known to support the newest commands, because an older binary could not decode them.
-        self.wait_for_latest_feature_level().await;
+        self.scheduler().wait_for_latest_feature_level().await;
         let state = group.read(ReadMode::Linearizable).await?;
         let now = self.inner.world.clock.now();
         match decide(&state, Some(&caller), now, command) {
@@ -365,7 +405,9 @@ impl Service {
     pub(crate) fn seal_secret(&self, store: KeyStoreRef, secret: &[u8]) -> SealedMaterial {
         let entropy = &*self.inner.world.entropy;
         let name = key_store_secret_name(store);
-        self.inner.keyring.seal_identity(&name, secret, entropy)
+        self.secrets()
+            .keyring()
+            .seal_identity(&name, secret, entropy)
     }
 
     /// Builds the backend of a new store. The request must have all parameters of the store's type, and none of the
@@ -438,7 +480,9 @@ impl Service {
             return false;
         }
         let unseals_to = |sealed: &SealedMaterial, secret: &[u8]| {
-            let unsealed = self.unseal_store_secret(store.reference(), sealed);
+            let unsealed = self
+                .key_stores()
+                .unseal_store_secret(store.reference(), sealed);
             unsealed.is_ok_and(|unsealed| *unsealed == secret)
         };
         match (&store.backend, self.build_backend(store.reference(), input)) {

@@ -5,13 +5,14 @@ use keyrum_types::XksProxyConnectivity;
 use keyrum_xks::{CallError, FaultyResponse, Health, ProxyError, TrustAnchor};
 
 use super::backend::{BackendCall, BackendError, host_of};
-use crate::{RequestContext, Service, ServiceError};
+use crate::operations::key_store::KeyStoreClients;
+use crate::{RequestContext, ServiceError};
 
 /// The lines of an empty certificate, which is also accepted for a cluster that has no configured trust anchor. Some
 /// applications send it, because an earlier version of Keyrum's guide used it.
 const EMPTY_CERTIFICATE: [&str; 2] = ["-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"];
 
-impl Service {
+impl KeyStoreClients {
     /// Fails if a store's backend is unreachable or unsuitable.
     pub(super) async fn preflight_backend(
         &self,
@@ -32,8 +33,7 @@ impl Service {
             }
         };
         // Drop the client, because the store may never be created.
-        self.inner
-            .backend_clients
+        self.backend_clients
             .retain(|other| other != store.reference());
         result
     }
@@ -70,7 +70,7 @@ impl Service {
     /// A proxy behind such a service is not called until the store is connected. Keyrum has no VPCs, so the only
     /// possible errors are the injected faults of a mock proxy.
     fn preflight_vpc_service(&self, proxy: &XksProxyBackend) -> Result<(), ServiceError> {
-        let proxies = &self.inner.settings.key_stores.proxies;
+        let proxies = &self.backends.proxies;
         let config = proxies.get(&host_of(&proxy.endpoint));
         let faults = config.and_then(|config| config.mock.as_ref()?.faults().ok());
         match faults.and_then(|faults| faults.faulty_response) {
@@ -93,7 +93,7 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let text = &cluster.trust_anchor;
         let given = TrustAnchor::from_pem(text.as_bytes());
-        let config = self.inner.settings.key_stores.clusters.get(&cluster.id);
+        let config = self.backends.clusters.get(&cluster.id);
         let configured = config.and_then(|config| config.trust_anchor.as_ref());
         let is_valid = match configured {
             Some(_) => given.as_ref() == configured,

@@ -19,9 +19,10 @@ use keyrum_consensus::{IdentityProgress, ReadMode};
 use keyrum_state::recovery::RecoveryStep;
 use keyrum_state::{Feature, Message};
 use keyrum_types::Region;
+use std::sync::Arc;
 use tokio::time::{sleep, timeout};
 
-use crate::Service;
+use crate::identities::IdentityManager;
 
 /// How long a request waits for its Region to become ready.
 const REQUEST_WAIT: Duration = Duration::from_secs(3);
@@ -33,33 +34,33 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
-impl Service {
+impl IdentityManager {
     /// Makes this node reject requests, and returns the task that admits the node once its Region can authorize them.
     /// The task then keeps track of the identities that the node misses.
-    pub fn start_admission(&self) -> impl Future<Output = ()> + use<> {
-        self.inner.is_admitted.store(false, Ordering::Relaxed);
-        self.inner.caught_up_after.send_replace(0);
+    pub fn start_admission(self: &Arc<Self>) -> impl Future<Output = ()> + use<> {
+        self.is_admitted.store(false, Ordering::Relaxed);
+        self.caught_up_after.send_replace(0);
         self.update_admission();
-        let service = self.clone();
+        let manager = self.clone();
         async move {
-            let mut applied = service.inner.group.applied();
+            let mut applied = manager.group.applied();
             tokio::select! {
                 biased;
-                _ = applied.wait_for(|_| service.update_admission()) => {}
-                () = service.complete_join() => {}
+                _ = applied.wait_for(|_| manager.update_admission()) => {}
+                () = manager.complete_join() => {}
             }
-            service.catch_up_after_absences().await;
+            manager.catch_up_after_absences().await;
         }
     }
 
     /// Returns whether this node accepts requests.
     pub fn is_admitted(&self) -> bool {
-        self.inner.is_admitted.load(Ordering::Relaxed)
+        self.is_admitted.load(Ordering::Relaxed)
     }
 
     /// Waits briefly until this node accepts requests, or returns why it does not.
     pub async fn wait_until_admitted(&self) -> Result<(), String> {
-        let group = &self.inner.group;
+        let group = &self.group;
         if self.not_ready_reason().is_some() {
             // The Region may be ready, and this node merely behind.
             group
@@ -79,17 +80,15 @@ impl Service {
     /// Updates this node's readiness, and returns whether it accepts requests.
     fn update_admission(&self) -> bool {
         let reason = self.not_ready_reason();
-        self.inner
-            .is_admitted
-            .store(reason.is_none(), Ordering::Relaxed);
-        self.inner.group.report_not_ready(Cause::Joining, reason);
+        self.is_admitted.store(reason.is_none(), Ordering::Relaxed);
+        self.group.report_not_ready(Cause::Joining, reason);
         self.is_admitted()
     }
 
     /// Returns why this node cannot authorize requests yet.
     fn not_ready_reason(&self) -> Option<String> {
-        if !self.inner.group.state().has(Feature::Authorization) {
-            let region = self.region();
+        if !self.group.state().has(Feature::Authorization) {
+            let region = self.group.region();
             return Some(format!(
                 "{region} does not enforce key policies yet, which requires that all of its nodes have been online \
                  together; start the missing nodes"
@@ -99,14 +98,12 @@ impl Service {
     }
 
     fn is_joining(&self) -> bool {
-        let settings = &self.inner.settings;
-        (settings.is_added_region || settings.has_identity_file)
-            && self.inner.group.state().is_new_region()
+        (self.is_added_region || self.has_identity_file) && self.group.state().is_new_region()
     }
 
     fn missing_identities_reason(&self) -> String {
         match self.identity_home() {
-            home if home == *self.region() => {
+            home if home == *self.group.region() => {
                 "the identity file has not been applied yet; if this persists, run `keyrum identity apply FILE`"
                     .to_owned()
             }
@@ -118,15 +115,12 @@ impl Service {
 
     /// Runs until it is dropped. While this node leads a joining Region, it commits the arrival of the identities.
     async fn complete_join(&self) {
-        let (mut pause, mut applied) = (PAUSE_MIN, self.inner.group.applied());
+        let (mut pause, mut applied) = (PAUSE_MIN, self.group.applied());
         loop {
             applied.borrow_and_update();
-            if self.is_joining()
-                && self.inner.group.is_leader()
-                && self.has_received_identities().await
-            {
+            if self.is_joining() && self.group.is_leader() && self.has_received_identities().await {
                 // If this fails, the next iteration retries it.
-                let _ = self.recover(RecoveryStep::CompleteJoin).await;
+                let _ = self.replication.recover(RecoveryStep::CompleteJoin).await;
             }
             tokio::select! {
                 biased;
@@ -142,7 +136,7 @@ impl Service {
     /// there. If there is no response and this Region knows of no identities, it asks the other Regions whether any
     /// exist.
     async fn has_received_identities(&self) -> bool {
-        let (group, home) = (&self.inner.group, self.identity_home());
+        let (group, home) = (&self.group, self.identity_home());
         match self.query_progress(&home).await {
             Some(IdentityProgress::NoneDeclared) => return true,
             Some(IdentityProgress::NotSent) => return false,
@@ -151,10 +145,10 @@ impl Service {
             }
             // There is no response if the home Region is down or not ready, or is this Region. With an identity file,
             // keep waiting: the home Region completes its own join when it has applied the file.
-            None if self.inner.settings.has_identity_file => return false,
+            None if self.has_identity_file => return false,
             // Identities exist, so only the home Region can be sure to have all of them.
             None if group.state().identity_replication().is_some() => {
-                return home == *self.region();
+                return home == *self.group.region();
             }
             None => {}
         }
@@ -165,13 +159,13 @@ impl Service {
         let responses = join_all(others.iter().map(|other| self.query_progress(other))).await;
         let mut responses = responses.into_iter().flatten().peekable();
         let has_response = responses.peek().is_some();
-        (has_response || home == *self.region())
+        (has_response || home == *self.group.region())
             && responses.all(|progress| progress == IdentityProgress::NoneDeclared)
     }
 
     /// Returns the first response from a node of another Region.
     pub(crate) async fn query_progress(&self, region: &Region) -> Option<IdentityProgress> {
-        let group = &self.inner.group;
+        let group = &self.group;
         let query = |node| Box::pin(group.identity_progress(region, node, QUERY_TIMEOUT));
         let queries: Vec<_> = group.nodes_of(region).into_iter().map(query).collect();
         if queries.is_empty() {
@@ -184,7 +178,6 @@ impl Service {
     /// Tells the new Region `to` which messages it must receive to have all identities.
     pub(crate) async fn identity_progress(&self, to: &Region) -> Result<IdentityProgress, String> {
         let state = self
-            .inner
             .group
             .read(ReadMode::Linearizable)
             .await
@@ -193,7 +186,7 @@ impl Service {
             return Err(reason);
         }
         // A Region that the others do not know must not hold keys, because a backup would omit it.
-        if !self.is_known_region(to).await {
+        if !self.replication.is_known_region(to).await {
             return Ok(IdentityProgress::NotSent);
         }
         Ok(match state.identity_replication() {

@@ -17,14 +17,15 @@ use keyrum_state::{KeyRef, MaterialVersion};
 use keyrum_types::{KeyFamily, KeySpec};
 use tokio::time::timeout;
 
-use crate::material::rsa_pool::GenerationError;
-use crate::{Service, ServiceError};
+use crate::ServiceError;
+use crate::secrets::Secrets;
+use crate::secrets::rsa_pool::GenerationError;
 
 /// How long a request waits for an RSA key pair. Together with the normal request deadline, this is less than the
 /// minute after which most clients give up.
 const GENERATION_TIMEOUT: Duration = Duration::from_secs(50);
 
-impl Service {
+impl Secrets {
     /// Generates material for a key spec.
     ///
     /// RSA key pairs come from the pool or from low-priority threads, because generating them would delay other
@@ -33,13 +34,13 @@ impl Service {
         &self,
         spec: KeySpec,
     ) -> Result<MaterialSecret, ServiceError> {
-        let world = &self.inner.world;
-        let (region, entropy) = (self.region().clone(), world.entropy.clone());
+        let world = &self.world;
+        let (region, entropy) = (self.group.region().clone(), world.entropy.clone());
         let generate = move || generate_material(spec, region.partition(), &*entropy);
         if spec.family() != KeyFamily::Rsa {
             return generate().map_err(generation_failed);
         }
-        let key_pair = self.inner.key_pairs.get(spec, world.blocking, generate);
+        let key_pair = self.key_pairs.get(spec, world.blocking, generate);
         match excluded_from_deadline(timeout(GENERATION_TIMEOUT, key_pair)).await {
             Ok(key_pair) => key_pair.map_err(|GenerationError(why)| generation_failed(why)),
             Err(_) => Err(ServiceError::GenerationTimeout {
@@ -55,15 +56,15 @@ impl Service {
             account: key.account,
             key: key.id,
         };
-        let entropy = &*self.inner.world.entropy;
-        let sealed = self.inner.keyring.seal(name, id, secret, entropy);
+        let entropy = &*self.world.entropy;
+        let sealed = self.keyring.seal(name, id, secret, entropy);
         MaterialVersion { id, sealed }
     }
 
     /// Generates and seals material for a symmetric encryption key.
     pub(crate) fn new_symmetric_material(&self, key: KeyRef) -> MaterialVersion {
-        let partition = self.region().partition();
-        let entropy = &*self.inner.world.entropy;
+        let partition = self.group.region().partition();
+        let entropy = &*self.world.entropy;
         let secret = generate_material(KeySpec::SymmetricDefault, partition, entropy)
             .expect("generating symmetric material needs only random bytes, so it cannot fail");
         self.seal_material(key, &secret)

@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use crate::{Service, ServiceError};
+use crate::ServiceError;
+use crate::multi_region::Replication;
 
 /// How long deliveries stay paused if the backup command dies. This is shorter than ReplicateKey waits for a delivery,
 /// so a pause does not make it fail.
@@ -53,31 +54,31 @@ pub struct PinnedState {
     pub channels: BTreeMap<Region, Channel>,
 }
 
-impl Service {
+impl Replication {
     /// Briefly stops accepting messages from other Regions, or resumes.
     pub fn pause_deliveries(&self, is_paused: bool) {
-        *lock(&self.inner.backups.paused_until) = is_paused.then(|| Instant::now() + PAUSE_MAX);
+        *lock(&self.backups.paused_until) = is_paused.then(|| Instant::now() + PAUSE_MAX);
     }
 
     /// Pins a state that has every write acknowledged so far.
-    pub async fn pin_state(&self) -> Result<PinnedState, ServiceError> {
-        let group = &self.inner.group;
+    pub async fn pin_state(self: &Arc<Self>) -> Result<PinnedState, ServiceError> {
+        let group = &self.group;
         let state = group.read(ReadMode::Linearizable).await?;
         Ok(self.pin(state, *group.applied().borrow()))
     }
 
     /// Replays this node's whole log and pins the resulting state. This needs no quorum, and may miss acknowledged
     /// writes.
-    pub async fn pin_log(&self) -> Result<PinnedState, String> {
-        let replayed = self.inner.group.replay_log().await;
+    pub async fn pin_log(self: &Arc<Self>) -> Result<PinnedState, String> {
+        let replayed = self.group.replay_log().await;
         let (state, index) = replayed.map_err(|error| error.to_string())?;
         Ok(self.pin(Arc::new(state), index))
     }
 
     /// Keeps `state` under a new random handle, and starts the task that streams it. The handle is removed when the
     /// stream ends or stays unread for `IDLE_MAX`.
-    fn pin(&self, state: Arc<State>, index: LogIndex) -> PinnedState {
-        let world = &self.inner.world;
+    fn pin(self: &Arc<Self>, state: Arc<State>, index: LogIndex) -> PinnedState {
+        let world = &self.world;
         let mut random = [0; 8];
         world.entropy.fill(&mut random);
         let pinned = PinnedState {
@@ -86,12 +87,12 @@ impl Service {
             channels: state.channels(),
         };
         let (sender, receiver) = mpsc::channel(1);
-        lock(&self.inner.backups.pinned).insert(pinned.handle, Arc::new(receiver.into()));
-        let (service, handle) = (Arc::downgrade(&self.inner), pinned.handle);
+        lock(&self.backups.pinned).insert(pinned.handle, Arc::new(receiver.into()));
+        let (replication, handle) = (Arc::downgrade(self), pinned.handle);
         world.tasks.spawn_background(async move {
             stream(&state, &sender).await;
-            if let Some(service) = service.upgrade() {
-                lock(&service.backups.pinned).remove(&handle);
+            if let Some(replication) = replication.upgrade() {
+                lock(&replication.backups.pinned).remove(&handle);
             }
         });
         pinned
@@ -100,7 +101,7 @@ impl Service {
     /// Returns the next chunk of a pinned state, or `None` after the last.
     pub async fn next_chunk(&self, handle: u64) -> Result<Option<Vec<u8>>, &'static str> {
         const GONE: &str = "the node no longer has the state of this backup, because it restarted or the command stalled";
-        let chunks = lock(&self.inner.backups.pinned)
+        let chunks = lock(&self.backups.pinned)
             .get(&handle)
             .cloned()
             .ok_or(GONE)?;

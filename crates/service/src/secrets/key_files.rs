@@ -15,7 +15,7 @@ use keyrum_state::{DomainKeyStage, FIRST_DOMAIN_KEY_VERSION};
 use keyrum_types::SealedMaterial;
 
 use super::RETRY_INTERVAL;
-use crate::Service;
+use crate::secrets::Secrets;
 
 /// The number of polls after which even unchanged files are read. This happens once a minute, and retries a write that
 /// failed.
@@ -29,13 +29,13 @@ pub struct ExportedKeys {
     pub parts: Vec<SealedMaterial>,
 }
 
-impl Service {
+impl Secrets {
     /// Polls the key files once per second, and repairs them. Never returns.
-    pub(super) async fn watch_key_files(&self) {
-        if !self.inner.domain_keys.needs_periodic_check() {
+    pub(crate) async fn watch_key_files(self: &Arc<Self>) {
+        if !self.domain_keys.needs_periodic_check() {
             return std::future::pending().await;
         }
-        let world = &self.inner.world;
+        let world = &self.world;
         // A poll reads only the files' metadata (`FileStamps`). The contents are checked if it has changed, if there is
         // a known problem, or once per cycle. Each such check also refreshes the list of files.
         let mut files: Arc<[PathBuf]> = Arc::new([]);
@@ -54,14 +54,14 @@ impl Service {
             // polls agree.
             (last_stamps, is_verified) = (stamps, is_unchanged);
             self.set_domain_key_problem(problem);
-            let keys = self.inner.domain_keys.clone();
+            let keys = self.domain_keys.clone();
             files = world.blocking.run(move || keys.files()).await.into();
         }
     }
 
     /// Checks and repairs the key files immediately, for example before a shutdown. Returns the problem if keys exist
     /// only in memory.
-    pub async fn check_key_files(&self) -> Option<DomainKeyProblem> {
+    pub async fn check_key_files(self: &Arc<Self>) -> Option<DomainKeyProblem> {
         let problem = self.repair_key_files().await;
         if problem.is_some() {
             self.set_domain_key_problem(problem.clone());
@@ -70,22 +70,22 @@ impl Service {
     }
 
     /// Writes any needed keys that the files lack from this node's memory. Returns the problem if that fails.
-    pub(super) async fn repair_key_files(&self) -> Option<DomainKeyProblem> {
-        let keys = self.inner.domain_keys.clone();
+    pub(crate) async fn repair_key_files(self: &Arc<Self>) -> Option<DomainKeyProblem> {
+        let keys = self.domain_keys.clone();
         if !keys.needs_periodic_check() {
             return None;
         }
         let (needed, active_version) = self.needed_versions();
-        let service = self.clone();
+        let secrets = self.clone();
         // Skip the write if this future was dropped. The node may have stopped, and its files may have been removed on
         // purpose.
         let alive = Arc::new(());
         let alive_weak = Arc::downgrade(&alive);
         let repair = move || match alive_weak.strong_count() {
             0 => Ok(false),
-            _ => keys.ensure_persisted(&service.inner.keyring, &needed, active_version),
+            _ => keys.ensure_persisted(&secrets.keyring, &needed, active_version),
         };
-        let repaired = self.inner.world.blocking.run(repair).await;
+        let repaired = self.world.blocking.run(repair).await;
         drop(alive);
         // The result states whether a file had to be rewritten.
         match repaired {
@@ -111,13 +111,13 @@ impl Service {
     /// Versions that the node has confirmed as unneeded are omitted, because other nodes may have removed them from a
     /// shared file.
     fn needed_versions(&self) -> (BTreeSet<u32>, u32) {
-        let (node, state) = (self.inner.group.node(), self.inner.group.state());
+        let (node, state) = (self.group.node(), self.group.state());
         if state.domain_key_versions().next().is_none() {
             let first = FIRST_DOMAIN_KEY_VERSION;
             return (BTreeSet::from([first]), first);
         }
         let needed = state.domain_key_versions().filter(|(version, record)| {
-            let in_memory = self.inner.keyring.version(*version);
+            let in_memory = self.keyring.version(*version);
             let is_unneeded = match record.stage {
                 DomainKeyStage::Withdrawn => record.confirmed.contains(&node),
                 stage => stage == DomainKeyStage::Destroyed,
@@ -131,7 +131,7 @@ impl Service {
 
     /// Records the key problem that the node's status reports, and logs a warning if keys have come to exist only in
     /// memory.
-    pub(super) fn set_domain_key_problem(&self, problem: Option<DomainKeyProblem>) {
+    pub(crate) fn set_domain_key_problem(&self, problem: Option<DomainKeyProblem>) {
         let mut current = self.lock_domain_key_problem();
         let new = problem
             .as_ref()
@@ -151,7 +151,7 @@ impl Service {
     }
 
     fn lock_domain_key_problem(&self) -> MutexGuard<'_, Option<DomainKeyProblem>> {
-        lock(&self.inner.domain_key_problem)
+        lock(&self.domain_key_problem)
     }
 
     /// Exports the domain key and the Region key from this node's memory, wrapped for the public key `to`. This backup
@@ -160,17 +160,17 @@ impl Service {
         let to: RegionPublicKey = to
             .parse()
             .map_err(|_| "the recipient key for the export is not a valid public key")?;
-        let region_key = self.inner.couriers.region_key();
+        let region_key = self.region_key();
         let region_key = region_key.ok_or(
             "this node has no Region key (the key pair that protects key material sent between \
             Regions)",
         )?;
-        let (keyring, entropy) = (&self.inner.keyring, &*self.inner.world.entropy);
-        let parts = Backup::export_wrapped(self.region(), keyring, region_key, &to, entropy);
+        let (keyring, entropy) = (&self.keyring, &*self.world.entropy);
+        let parts = Backup::export_wrapped(self.group.region(), keyring, region_key, &to, entropy);
         let parts = parts.map_err(|error| error.to_string())?;
         tracing::warn!("the domain key and Region key were exported to an operator");
         Ok(ExportedKeys {
-            active_version: self.inner.group.state().active_domain_key_version(),
+            active_version: self.group.state().active_domain_key_version(),
             parts,
         })
     }

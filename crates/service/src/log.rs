@@ -1,0 +1,251 @@
+//! Reads the Region's state and proposes commands, for callers and for the Region itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use keyrum_consensus::{Group, ReadMode};
+use keyrum_runtime::{Span, World};
+use keyrum_state::{
+    Caller, CallerDetails, Command, ENFORCE_IAM, Enforcement, Event, Feature, Refusal, State,
+    decide,
+};
+use keyrum_types::LogIndex;
+use keyrum_types::planted::{self, Bug};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::faults::FaultEffects;
+use crate::request::policy_errors::PolicyTexts;
+use crate::secrets::Secrets;
+use crate::{RequestContext, ServiceError, Settings};
+
+/// How long to wait for a feature level (a version of the state machine rules). A new cluster needs a few seconds to
+/// learn that all of its nodes support it.
+const FEATURE_LEVEL_WAIT: Duration = Duration::from_secs(30);
+
+/// Reads from and writes to the Region's Raft log.
+pub struct LogClient {
+    pub(crate) group: Group,
+    pub(crate) world: World,
+    pub(crate) faults: Arc<FaultEffects>,
+    pub(crate) secrets: Arc<Secrets>,
+    enforcement: Enforcement,
+}
+
+impl LogClient {
+    pub(crate) fn new(
+        group: &Group,
+        world: &World,
+        settings: &Settings,
+        faults: &Arc<FaultEffects>,
+        secrets: &Arc<Secrets>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            group: group.clone(),
+            world: world.clone(),
+            faults: faults.clone(),
+            secrets: secrets.clone(),
+            enforcement: settings.enforcement,
+        })
+    }
+
+    /// Returns a view of the state in the request's read mode.
+    pub(crate) async fn read(&self, ctx: &RequestContext) -> Result<Arc<State>, ServiceError> {
+        self.read_with_mode(ctx, ctx.mode).await
+    }
+
+    /// Returns a view of the state that is as recent as `mode` requires.
+    ///
+    /// The caller was authenticated against this node's applied state, which may be stale, so the credentials are
+    /// checked again against the view. That check is skipped for eventual reads and under the `lag` fault, where the
+    /// view is no newer and `IdentityManager::check_caller` has made it.
+    pub(crate) async fn read_with_mode(
+        &self,
+        ctx: &RequestContext,
+        mode: ReadMode,
+    ) -> Result<Arc<State>, ServiceError> {
+        if let Some(state) = self.faults.lagging_state(mode) {
+            return Ok(state);
+        }
+        let span = Span::begin("read");
+        let state = self.group.read(mode).await?;
+        drop(span);
+        if mode == ReadMode::Eventual || state.credentials_are_valid(&ctx.caller) {
+            Ok(state)
+        } else {
+            Err(Refusal::CredentialsInvalid.into())
+        }
+    }
+
+    /// Returns a view of the state for a request that may include grant tokens.
+    ///
+    /// A grant token refers to a grant that this node may not have applied yet, so any token makes the read
+    /// linearizable.
+    pub(crate) async fn read_with_grant_tokens(
+        &self,
+        ctx: &RequestContext,
+        grant_tokens: &[String],
+    ) -> Result<Arc<State>, ServiceError> {
+        let mode = if grant_tokens.is_empty() {
+            ctx.mode
+        } else {
+            ReadMode::Linearizable
+        };
+        self.read_with_mode(ctx, mode).await
+    }
+
+    /// Proposes a caller's command, and returns the events that it caused.
+    pub(crate) async fn propose(
+        &self,
+        ctx: &RequestContext,
+        command: Command,
+    ) -> Result<Vec<Event>, ServiceError> {
+        Ok(self.propose_with_index(ctx, command).await?.1)
+    }
+
+    /// Proposes a caller's command, and returns its log index and the events that it caused.
+    pub(crate) async fn propose_with_index(
+        &self,
+        ctx: &RequestContext,
+        command: Command,
+    ) -> Result<(LogIndex, Vec<Event>), ServiceError> {
+        if ctx.dry_run {
+            return Err(self.dry_run_on_latest(ctx, &command).await);
+        }
+        if self.enforcement == Enforcement::AllAccounts {
+            Box::pin(self.require_feature(Feature::Enforcement)).await?;
+        }
+        let caller = self.caller_for_log(ctx);
+        if let Some(stale) = self.faults.stale_state(ctx.mode) {
+            Box::pin(self.faults.check_visible(&stale, &caller, &command)).await?;
+        }
+        if planted::is(Bug::AuthorizeBeforeDecide) {
+            self.authorize_locally(&caller, &command)?;
+        }
+        let has_audit_details = caller.details.audit.is_some();
+        let (index, events) = self.propose_for(Some(caller), command).await?;
+        if has_audit_details && !events.is_empty() {
+            ctx.trace.record_log_index(index);
+        }
+        Ok((index, events))
+    }
+
+    /// Rejects a caller who is not authorized according to this node's possibly stale state. Only the planted bug
+    /// `AuthorizeBeforeDecide`, a deliberate defect that tests can enable, relies on this check.
+    fn authorize_locally(&self, caller: &Caller, command: &Command) -> Result<(), ServiceError> {
+        let (state, now) = (self.group.state(), self.world.clock.now());
+        match planted::without(|| decide(&state, Some(caller), now, command)) {
+            Err(refusal @ Refusal::NotAuthorized(_)) => Err(ServiceError::Refused(refusal)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the caller in the form that can be written to the log at the current feature level, the version of the
+    /// state machine rules that all nodes support.
+    pub(crate) fn caller_for_log(&self, ctx: &RequestContext) -> Caller {
+        let mut caller = ctx.caller.clone();
+        if !self.group.state().has(Feature::CallerDetails) {
+            // Some nodes may run an older binary that cannot decode the details.
+            caller.details = CallerDetails::default();
+        }
+        if self.enforcement == Enforcement::AllAccounts {
+            caller.conditions.insert(ENFORCE_IAM.to_owned(), Vec::new());
+        }
+        caller
+    }
+
+    /// Proposes a command that has no caller, because the Region itself issues it.
+    pub(crate) async fn propose_as_region(
+        &self,
+        command: Command,
+    ) -> Result<Vec<Event>, ServiceError> {
+        Ok(self.propose_for(None, command).await?.1)
+    }
+
+    /// Proposes a command. If it is rejected because its secrets are sealed under a retired domain key version, reseals
+    /// them and proposes it once more.
+    async fn propose_for(
+        &self,
+        caller: Option<Caller>,
+        command: Command,
+    ) -> Result<(LogIndex, Vec<Event>), ServiceError> {
+        let group = &self.group;
+        let now = self.world.clock.now();
+        // During a domain key rotation, a secret that was sealed a moment ago may be rejected. Keep a copy of the
+        // command for a retry if it contains secrets and the domain key has ever been rotated.
+        let state = group.state();
+        let has_rotated = state.domain_key_versions().next().is_some();
+        let may_need_resealing = has_rotated && command.sealed_secrets().next().is_some();
+        // A secret would be lost if this node's copy of the domain key differs from the one that the log records.
+        if may_need_resealing && let Some(version) = self.secrets.mismatched_active_version(&state)
+        {
+            let active_version = state.active_domain_key_version();
+            return Err(Refusal::DomainKeyRetired {
+                version,
+                active_version,
+            }
+            .into());
+        }
+        drop(state);
+        let retry = may_need_resealing.then(|| (caller.clone(), command.clone()));
+        // Keep the command's policies, so that an error can point to a position in them.
+        let policies = PolicyTexts::of(&command);
+        let mut applied = group.propose(caller, now, command).await?;
+        if let (
+            Err(Refusal::DomainKeyRetired { active_version, .. }),
+            Some((caller, mut command)),
+        ) = (&applied.outcome, retry)
+        {
+            let account = caller.as_ref().map(|caller| caller.account);
+            if self
+                .secrets
+                .reseal_command(&mut command, account, *active_version)
+                .await
+            {
+                applied = group.propose(caller, now, command).await?;
+            }
+        }
+        match applied.outcome {
+            Ok(events) => Ok((applied.index, events)),
+            Err(Refusal::OutcomeUnknown) => Err(ServiceError::OutcomeUnknown),
+            Err(refusal) => Err(ServiceError::Refused(policies.locate(refusal))),
+        }
+    }
+
+    /// Returns this Region's latest state, for reading its identities.
+    pub async fn latest_identities(&self) -> Result<Arc<State>, ServiceError> {
+        Ok(self.group.read(ReadMode::Linearizable).await?)
+    }
+
+    /// Waits a limited time for a feature level, which the leader raises soon after startup. If the level is still too
+    /// low, the state machine rejects the commands that need it.
+    pub(crate) async fn wait_for_feature(&self, feature: Feature) {
+        let mut applied = self.group.applied();
+        let reached = async {
+            loop {
+                applied.borrow_and_update();
+                if self.group.state().has(feature) || applied.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        let _ = timeout_at(Instant::now() + FEATURE_LEVEL_WAIT, reached).await;
+    }
+
+    /// Waits briefly until all nodes of the Region support a feature level, which is not the case during an upgrade. A
+    /// Region that has just started needs a moment to find out.
+    pub(crate) async fn require_feature(&self, feature: Feature) -> Result<(), ServiceError> {
+        let needed = feature.level();
+        let reached = timeout(Duration::from_secs(3), self.wait_for_feature(feature));
+        reached
+            .await
+            .map_err(|_| Refusal::FeatureLevelTooLow { needed }.into())
+    }
+
+    /// Waits until this node has applied the log up to `index`.
+    pub(crate) async fn wait_until_applied(&self, index: LogIndex) -> Result<(), ServiceError> {
+        let mut applied = self.group.applied();
+        let reached = applied.wait_for(|applied| *applied >= index).await;
+        reached.map_err(|_| ServiceError::OutcomeUnknown)?;
+        Ok(())
+    }
+}
