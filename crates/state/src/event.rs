@@ -5,8 +5,7 @@
 //!
 //! Terms used here:
 //! - A secret is *sealed* when it is encrypted under the *domain key*, the Region's versioned root key.
-//! - A *family* is a multi-Region primary key with its replicas, and each of these keys is a *member*. The primary
-//!   sends their shared properties to the replicas as a *record*, which includes the *roster*, the list of members.
+//! - [`Family`] explains *family*, *member*, *record* and *roster*.
 //! - A *reconciliation* repairs a family after a Region has lost part of its log or has been removed.
 //! - *Identities* are accounts, users, roles and session keys. Only their *home Region* changes them, and it numbers
 //!   each change with a *revision*.

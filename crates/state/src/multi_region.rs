@@ -4,14 +4,8 @@
 //! `receive` handles the messages from other Regions, `imports` coordinates imported key material, and `effects`
 //! applies the resulting events. `docs/concepts/multi-region-protocol.md` describes the whole protocol.
 //!
-//! Terms:
-//!
-//! - A *family* is a primary key together with its replicas, and each of these keys is a *member*.
-//! - The *family record* holds the members' shared properties. Its version number is its *stamp*.
-//! - The *roster* is the record's list of members. Each entry lists the key material that the member has *confirmed*
-//!   storing. The entry's *incarnation*, the stamp at which it was added, distinguishes the member from an earlier,
-//!   deleted one in the same Region.
-//! - To *reconcile* a family is to repair it after a Region has lost part of its log or has been removed.
+//! [`Family`](crate::Family) explains the terms *family*, *member*, *record*, *stamp* and *roster*. To *reconcile* a
+//! family is to repair it after a Region has lost part of its log or has been removed.
 //!
 //! The protocol keeps these rules:
 //!

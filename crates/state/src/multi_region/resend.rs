@@ -3,10 +3,7 @@
 //!
 //! Only ordinary protocol messages are sent, so the receiver ignores whatever it already has.
 //!
-//! A *family* is a primary key together with its replicas, and each of these keys is a *member*. Their shared
-//! properties form a *record*, whose version number is its *stamp*. The record's *roster* lists each member with the
-//! key material that it has *confirmed* storing, and a record is sent with all material that its receiver has not
-//! confirmed.
+//! A record is sent with all material that its receiver has not confirmed. [`Family`] explains these terms.
 
 use keyrum_types::{MultiRegionRole, Region};
 
