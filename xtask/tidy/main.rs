@@ -4,6 +4,7 @@
 mod conventions;
 mod dependencies;
 mod experiments;
+mod function_length;
 mod import_cycles;
 mod licenses;
 mod links;
