@@ -7,7 +7,6 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::time::Duration;
 
 use aws_sdk_kms::Client;
 use keyrum_tests::sdk::{self, FIRST_REGION};

@@ -5,12 +5,13 @@
 //! *hedged* when it is also sent to a second node because the first is slow.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use hyper::header::HeaderValue;
 use keyrum_http_fixtures::{Client, TestResponse, UNREACHABLE_ADDR, request, world};
-use keyrum_server::http::{Limits, Options, Server, build_response};
+use keyrum_runtime::World;
+use keyrum_server::http::{Limits, Options, ProxyToken, Server, build_response};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::*;
