@@ -32,6 +32,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("keyrum", &["sim", "emulator", "explorer"]),
     ("tests", &["keyrum", "prerequisites", "reference"]),
     ("benches", &["keyrum"]),
+    ("fuzz", &["server"]),
     // The Rust package that starts Keyrum from users' tests. It runs the `keyrum` binary and links none of its code.
     ("cluster", &[]),
     // The library that tests preload into a node's process. It handles only files, and knows nothing of Keyrum.
@@ -72,6 +73,7 @@ const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "keyrum",
             "tests",
             "benches",
+            "fuzz",
         ],
     ),
     (

@@ -43,6 +43,8 @@ fn every_planted_bug_is_used_and_documented() {
             letter => letter.to_lowercase().to_string(),
         });
         let kebab_name = kebab_name.collect::<String>();
+        // This bug keeps its released name.
+        let kebab_name = kebab_name.replace("reconcile-only", "reunion-only");
         assert!(
             table.contains(&format!("`{kebab_name}`")),
             "{BUG_TABLE_PAGE} lacks {kebab_name}"
