@@ -4,8 +4,8 @@
 use keyrum_tests::sdk::{self, FIRST_REGION};
 use keyrum_tests::{Cluster, ClusterSpec};
 
-/// Catches a Region that cannot continue with its surviving node, a forced quorum that creates a second Raft group although
-/// the other nodes were not lost, and a forced quorum that loses the survivor's data.
+/// Catches a Region that cannot continue with its surviving node, a forced quorum that creates a second Raft group
+/// although the other nodes were not lost, and a forced quorum that loses the survivor's data.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_quorum_is_forced_on_the_last_node() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(3)).await;
@@ -27,8 +27,8 @@ async fn a_quorum_is_forced_on_the_last_node() {
             "{part:?} is not in: {stderr}"
         );
     };
-    // A forced quorum is rejected while the cluster runs, while the lost nodes still have data, while a quorum remains, and
-    // for a node that is not a voter.
+    // A forced quorum is rejected while the cluster runs, while the lost nodes still have data, while a quorum remains,
+    // and for a node that is not a voter.
     let both = "us-east-1/1,us-east-1/2";
     assert_rejected(
         &cluster,
@@ -64,7 +64,8 @@ async fn a_quorum_is_forced_on_the_last_node() {
     assert_eq!(reports[1].field("voters"), &serde_json::json!([3, 4]));
 }
 
-/// Catches a forced quorum that rejects, or leaves in the cluster, a lost node that was added while the survivor was down.
+/// Catches a forced quorum that rejects, or leaves in the cluster, a lost node that was added while the survivor was
+/// down.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forced_quorum_removes_nodes_that_the_survivor_never_knew() {
     let mut cluster = Cluster::up(&ClusterSpec::one_region(3)).await;

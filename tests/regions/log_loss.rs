@@ -126,8 +126,8 @@ async fn a_region_restored_from_an_older_copy_is_reported_and_reconciled() {
     cluster.wait_until_settled().await;
 }
 
-/// Catches a reconciliation that leaves a replica and its primary with different material, discards material that was used for
-/// encryption, or stops at a Region that is down. Also catches a status that does not name the diverged key.
+/// Catches a reconciliation that leaves a replica and its primary with different material, discards material that was
+/// used for encryption, or stops at a Region that is down. Also catches a status that does not name the diverged key.
 #[tokio::test(flavor = "multi_thread")]
 async fn diverged_material_is_merged() {
     const DOWN: &str = "ap-south-1";

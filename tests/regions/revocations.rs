@@ -1,5 +1,5 @@
-//! Tests that revoked access stays revoked through a forced quorum, the removal of the first Region, and the addition of a
-//! Region.
+//! Tests that revoked access stays revoked through a forced quorum, the removal of the first Region, and the addition
+//! of a Region.
 //!
 //! A *forced quorum* rebuilds a Region from one node, and loses the writes that this node missed. A *reconciliation*
 //! (`cluster reconcile`) recovers them from the other Regions. The first Region manages the identities.
@@ -94,8 +94,8 @@ async fn lose_a_revocation(region: &'static str, revocation: &[&str]) -> Cluster
     cluster
 }
 
-/// Checks that the status demands a reconciliation, runs `cluster reconcile`, and checks that bob's key is then rejected
-/// everywhere. Returns the output of `cluster reconcile`.
+/// Checks that the status demands a reconciliation, runs `cluster reconcile`, and checks that bob's key is then
+/// rejected everywhere. Returns the output of `cluster reconcile`.
 async fn reconcile(cluster: &Cluster, region: &str) -> String {
     let status = cluster.try_command(&["status", "--check"]).await;
     let text = String::from_utf8_lossy(&status.stdout);
@@ -141,7 +141,8 @@ async fn a_deleted_user_stays_deleted_after_a_forced_quorum() {
     reconcile(&cluster, SECOND_REGION).await;
 }
 
-/// Catches a rebuilt first Region that accepts a change to identities before it is reconciled, or rejects it afterwards.
+/// Catches a rebuilt first Region that accepts a change to identities before it is reconciled, or rejects it
+/// afterwards.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forced_quorum_in_the_first_region_revives_no_access_key() {
     let cluster = lose_a_revocation(FIRST_REGION, &["delete-access-key", BOB]).await;

@@ -1,8 +1,8 @@
 //! Builds the `requestParameters` of an audit record.
 //!
-//! Only the parameters that an operation's descriptor lists are recorded, so a parameter that is added to the API stays out of the records
-//! until a developer has reviewed it. Secrets, and values that give access to secrets, are never recorded: plaintexts,
-//! messages, ciphertexts, signatures, MACs, tokens, passwords and attestation documents.
+//! Only the parameters that an operation's descriptor lists are recorded, so a parameter that is added to the API stays
+//! out of the records until a developer has reviewed it. Secrets, and values that give access to secrets, are never
+//! recorded: plaintexts, messages, ciphertexts, signatures, MACs, tokens, passwords and attestation documents.
 
 use std::sync::LazyLock;
 

@@ -169,6 +169,6 @@ impl Group {
 
     /// Returns the other Regions whose addresses this node has, including removed ones.
     fn known_regions(&self) -> Vec<Region> {
-        self.inner.remote_regions.names().into_iter().collect()
+        self.inner.remote_regions.names()
     }
 }

@@ -181,8 +181,8 @@ impl AdminClient {
             .map(|response: RegionsResponse| response.regions)
     }
 
-    /// Runs one step of resuming the channel between the node's Region and the Region `other`, which makes the two Regions accept each
-    /// other's messages again after either has lost part of its log.
+    /// Runs one step of resuming the channel between the node's Region and the Region `other`, which makes the two
+    /// Regions accept each other's messages again after either has lost part of its log.
     ///
     /// Without `resend`, the step renumbers the messages for that Region and returns 0. With `resend`, it resends the
     /// records of the multi-Region keys that both Regions have, and returns the number of those keys.

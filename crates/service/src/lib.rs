@@ -339,7 +339,7 @@ impl Service {
     /// Drops this handle, and returns a function that tells whether all other handles have been dropped too. From then
     /// on, no request or task of this service can use its Raft group.
     pub fn into_drop_check(self) -> impl Fn() -> bool + Send + Sync + 'static {
-        // Every part that a task can keep alive holds the secrets.
+        // Every part that can write to the log holds the secrets.
         let secrets = Arc::downgrade(&self.inner.secrets);
         move || secrets.strong_count() == 0
     }

@@ -1,10 +1,10 @@
 //! The state that a node's reads share, above all the queue of reads that share one request for a read index, called a
 //! *round*.
 //!
-//! Rounds avoid handoffs between async tasks, because the receiving task may have to wait for a CPU. A round runs in the
-//! task of the first waiting read, and a new task completes it if that read finishes early or is canceled. Likewise, a
-//! follower responds to the leadership check in the task that reads the connection. Trade-off: one request's task does
-//! work for other requests.
+//! Rounds avoid handoffs between async tasks, because the receiving task may have to wait for a CPU. A round runs in
+//! the task of the first waiting read, and a new task completes it if that read finishes early or is canceled.
+//! Likewise, a follower responds to the leadership check in the task that reads the connection. Trade-off: one
+//! request's task does work for other requests.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

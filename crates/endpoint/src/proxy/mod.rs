@@ -1,8 +1,8 @@
 //! The proxy that provides one endpoint for nodes in several processes, as under `keyrum cluster up`.
 //!
 //! The proxy reads the Region from a request's signature, and spreads the requests over that Region's ready nodes. It
-//! does not verify signatures, and does not modify anything that a signature may cover. [`targets`] orders the nodes, and
-//! [`retry`] has the rules for trying more than one.
+//! does not verify signatures, and does not modify anything that a signature may cover. [`targets`] orders the nodes,
+//! and [`retry`] has the rules for trying more than one.
 //!
 //! # Design decisions
 //!

@@ -72,7 +72,7 @@ async fn read_from_node(admin: &AdminClient, region: &str) -> Result<RegionLog, 
 fn parse_event(event: &Value, region: &str) -> Vec<LogEvent> {
     let mut steps = Vec::new();
     // Determine whether this Region's key is the primary after the event. `None` means that the event does not say.
-    // `MessageApplied` means that the Region applied a message from another Region.
+    // `MessageTaken` means that the Region applied a message from another Region.
     let primary = match event["event"].as_str() {
         Some("MessageTaken") => {
             steps.push(LogEvent::Applied {

@@ -1,8 +1,8 @@
 //! Converts KMS requests to the service's inputs, and the service's outputs to responses. Each group of operations has
 //! its own module, with the same name as in `service` and `state`.
 //!
-//! This module implements [`Backend`] for the service, which dispatches each request to its operation's function. It also
-//! has the helpers that the other modules share.
+//! This module implements [`Backend`] for the service, which dispatches each request to its operation's function. It
+//! also has the helpers that the other modules share.
 //!
 //! These modules check nothing. The validator has already checked the request against the service model, and the
 //! service checks the rest. The members of a response are written in the service model's order.

@@ -1,9 +1,9 @@
 //! Keeps a new Region from serving requests that it cannot authorize yet.
 //!
-//! Below the feature level (version of the state machine rules) [`Feature::Authorization`], key policies have no effect.
-//! Without the cluster's identities (the accounts, users and roles that operators have declared), a declared user would
-//! count as an account's root user. Once the Region has both, a node is *admitted*. Until then it is not ready, and its
-//! requests wait and then fail.
+//! Below the feature level (version of the state machine rules) [`Feature::Authorization`], key policies have no
+//! effect. Without the cluster's identities (the accounts, users and roles that operators have declared), a declared
+//! user would count as an account's root user. Once the Region has both, a node is *admitted*. Until then it is not
+//! ready, and its requests wait and then fail.
 //!
 //! Only a Region that was added to a cluster, or whose topology names an identity file, waits for the identities. Its
 //! leader asks the *home* Region, which manages the identities, for the number of the last queued identity message, and

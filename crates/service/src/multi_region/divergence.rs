@@ -149,8 +149,8 @@ impl Replication {
                 acknowledged: 0,
             })),
             // This Region is the one that lost messages. Record the loss, because new messages would soon raise `sent`
-            // to the peer's count and hide it. `Feature::IdentityMerge` is the first feature level (version of the state
-            // machine rules) that has this command.
+            // to the peer's count and hide it. `Feature::IdentityMerge` is the first feature level (version of the
+            // state machine rules) that has this command.
             Err(diverged)
                 if diverged.newer == region
                     && !is_loss_recorded

@@ -2,20 +2,20 @@
 //!
 //! An operator starts this with `keyrum cluster reconcile`, which commits commands to the Regions' logs in three steps:
 //!
-//! 1. `Replication::export_identities` and `Replication::merge_identities`: The *home* Region, which manages the identities
-//!    (accounts, users and roles), merges the other Regions' copies of them. The CLI carries the copies, with their
-//!    secrets encrypted for the home Region. This comes first, because step 2 overwrites those copies.
-//! 2. `Replication::resume_channel`: Each of the two Regions adopts the other's message sequence numbers, and renumbers its
-//!    undelivered messages to continue from there. All identities, and their deletions, are resent. This step happens
-//!    automatically if the lost log entries held no message that the other Region had received.
+//! 1. `Replication::export_identities` and `Replication::merge_identities`: The *home* Region, which manages the
+//!    identities (accounts, users and roles), merges the other Regions' copies of them. The CLI carries the copies,
+//!    with their secrets encrypted for the home Region. This comes first, because step 2 overwrites those copies.
+//! 2. `Replication::resume_channel`: Each of the two Regions adopts the other's message sequence numbers, and renumbers
+//!    its undelivered messages to continue from there. All identities, and their deletions, are resent. This step
+//!    happens automatically if the lost log entries held no message that the other Region had received.
 //! 3. `Replication::recover`: The Regions reconcile each multi-Region key whose primary and replicas disagree or are
 //!    stuck. This cannot recover data that no Region has. See "Recovery from data loss" in
 //!    `docs/concepts/multi-region-protocol.md`.
 //!
 //! Step 3 needs feature level 10 (a version of the state machine rules). Below that level,
-//! `Replication::resend_shared_keys` replaces it: the Region that did not lose data resends the shared properties and key
-//! material of every multi-Region key that the two Regions share. Resending recreates lost replica and primary keys,
-//! but does not merge material or resolve an UpdatePrimaryRegion that was in progress.
+//! `Replication::resend_shared_keys` replaces it: the Region that did not lose data resends the shared properties and
+//! key material of every multi-Region key that the two Regions share. Resending recreates lost replica and primary
+//! keys, but does not merge material or resolve an UpdatePrimaryRegion that was in progress.
 
 use std::sync::Arc;
 

@@ -9,7 +9,7 @@
 //! that is served from stale state is also authorized against that stale state. These modes exist so that tests can
 //! observe such staleness.
 //!
-//! The Region's *feature level* selects the version of the rules, so that old logs replay with their original results.
+//! `legacy::authorization` has the rules that apply before [`Feature::Authorization`].
 
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
 //! Binds the users and roles that policies and grants name to their unique IDs, so that a later user or role of the same
 //! name inherits nothing.
 //!
-//! From [`Feature::BoundPrincipals`] on, a write stores the unique ID in place of the ARN of a user, a role or a role's session.
-//! Readers see the ARN while the identity exists, and the ID afterwards. An ARN that names no stored identity stays as
-//! it is, and matches by name. Source: IAM User Guide, "AWS JSON policy elements: Principal".
+//! From [`Feature::BoundPrincipals`] on, a write stores the unique ID in place of the ARN of a user, a role or a role's
+//! session. Readers see the ARN while the identity exists, and the ID afterwards. An ARN that names no stored identity
+//! stays as it is, and matches by name. Source: IAM User Guide, "AWS JSON policy elements: Principal".
 
 use std::borrow::Cow;
 

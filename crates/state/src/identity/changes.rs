@@ -32,7 +32,8 @@ pub const ACCESS_KEYS_MAX: usize = 2;
 /// The maximum number of versions of the session key that exist at one time.
 pub const SESSION_KEYS_MAX: usize = 8;
 
-/// The maximum number of tombstones of deleted identities below [`Feature::PermanentTombstones`]. The oldest are discarded first.
+/// The maximum number of tombstones of deleted identities below [`Feature::PermanentTombstones`]. The oldest are
+/// discarded first.
 pub const DELETED_IDENTITIES_MAX: usize = 10_000;
 
 /// Rejects a change unless this Region is the identities' home, supports identities and has not been removed.

@@ -12,8 +12,9 @@
 //! Region.
 //!
 //! Deleting an identity leaves a tombstone with its name and revision, so that a restart does not recreate it from the
-//! identity file, and the name never falls back to a root user. From [`Feature::ReplicatedTombstones`] on, tombstones are replicated
-//! like identities, so that any Region can become the home. From [`Feature::PermanentTombstones`] on, none is ever discarded.
+//! identity file, and the name never falls back to a root user. From [`Feature::ReplicatedTombstones`] on, tombstones
+//! are replicated like identities, so that any Region can become the home. From [`Feature::PermanentTombstones`] on,
+//! none is ever discarded.
 
 use std::sync::Arc;
 
@@ -30,19 +31,21 @@ use crate::records::row::{Row, RowName};
 use crate::{Event, Feature, Message, State};
 
 /// The message that requests the home Region to resend everything. No real change has revision 0, so a Region below
-/// [`Feature::ReplicatedTombstones`] ignores it. A new kind of message would instead block the channel until that Region was
-/// upgraded.
+/// [`Feature::ReplicatedTombstones`] ignores it. A new kind of message would instead block the channel until that
+/// Region was upgraded.
 const RESEND_REQUEST: IdentityUpdate = IdentityUpdate::deletion(IdentityName::SessionKey(0), 0);
 
-/// Below [`Feature::ReplicatedTombstones`], a resend skips this many revisions, and so overwrites every other Region's versions.
+/// Below [`Feature::ReplicatedTombstones`], a resend skips this many revisions, and so overwrites every other Region's
+/// versions.
 const REVISIONS_SKIPPED: u64 = 1 << 32;
 
 fn replicates_tombstones(state: &State) -> bool {
     state.has(Feature::ReplicatedTombstones)
 }
 
-/// Returns the events that replicate the tombstones from before [`Feature::ReplicatedTombstones`], when a Region reaches that level.
-/// The home sends them, and every other Region requests them, so the order of the Regions' upgrades does not matter.
+/// Returns the events that replicate the tombstones from before [`Feature::ReplicatedTombstones`], when a Region
+/// reaches that level. The home sends them, and every other Region requests them, so the order of the Regions' upgrades
+/// does not matter.
 pub(crate) fn share_earlier_deletions(state: &State) -> Vec<Event> {
     let Some(replication) = state.identity_replication() else {
         return Vec::new();
@@ -126,8 +129,8 @@ pub(crate) fn evolve(state: &mut State, event: &Event) {
         }
         Event::IdentitiesShared { with: subscriber } => share(state, subscriber),
         Event::IdentityReplicated { from, update } => {
-            // Store an update that was received from the home Region. Below `Feature::ReplicatedTombstones`, a deletion leaves no
-            // tombstone here.
+            // Store an update that was received from the home Region. Below `Feature::ReplicatedTombstones`, a deletion
+            // leaves no tombstone here.
             match &update.identity {
                 _ if replicates_tombstones(state) => store(state, update),
                 Some(identity) => state.put(Row::Identity(Arc::new(IdentityRecord {
@@ -157,8 +160,8 @@ pub(crate) fn resend(state: &mut State, others: &[Region]) {
             .iter()
             .for_each(|subscriber| share(state, subscriber));
     }
-    // Below `Feature::ReplicatedTombstones`, every identity is published again under a much higher revision. Publishing reaches all
-    // subscribers.
+    // Below `Feature::ReplicatedTombstones`, every identity is published again under a much higher revision. Publishing
+    // reaches all subscribers.
     let Some(first_region) = others.first() else {
         return;
     };

@@ -68,8 +68,8 @@ impl Family {
 impl Message {
     /// Returns the message that reports a replica's deletion to its primary.
     ///
-    /// From [`Feature::DatedTombstones`] on, this is `Ended`, which includes the time, because the Regions' clocks can differ and the
-    /// primary's waiting period must not start before the deletion. The older `Tombstone` has no time.
+    /// From [`Feature::DatedTombstones`] on, this is `Ended`, which includes the time, because the Regions' clocks can
+    /// differ and the primary's waiting period must not start before the deletion. The older `Tombstone` has no time.
     pub(crate) fn replica_deleted(
         state: &State,
         key: KeyRef,

@@ -3,21 +3,21 @@
 //! `FinishKeyStoreAttempt` and `FinishBackingKeyCleanup`. All of them require feature level [`Feature::KeyStores`].
 //!
 //! The state machine never contacts an HSM or an external key store proxy. A node makes the connection instead, and the
-//! store stays in the Connecting state until that node reports the result in `FinishKeyStoreAttempt`. The command includes an
-//! attempt number, so a late result of an earlier attempt cannot complete a newer one.
+//! store stays in the Connecting state until that node reports the result in `FinishKeyStoreAttempt`. The command
+//! includes an attempt number, so a late result of an earlier attempt cannot complete a newer one.
 //!
 //! A key's stored state does not depend on whether its store is connected. Instead, [`State::effective_state`] reports
 //! the key as Unavailable while the store is not connected. Connecting a store therefore updates one row, even if the
 //! store has a hundred thousand keys.
 //!
 //! Each KMS key in a custom key store has a *backing key* in the HSM or the external key manager. Three events track
-//! the link between the two. Their names are part of the stored history:
+//! the link between the two:
 //!
 //! 1. `BackingKeyLinked`: the KMS key was created and linked to its backing key.
-//! 2. `BackingKeyCleanupQueued`: a KMS key in a CloudHSM key store is being deleted, and leaves its backing key behind in the
-//!    HSM. The link goes on a *cleanup list*.
-//! 3. `BackingKeyCleanupFinished`: a node has reported with `FinishBackingKeyCleanup` that it destroyed the backing key or failed to. The
-//!    link is removed.
+//! 2. `BackingKeyCleanupQueued`: a KMS key in a CloudHSM key store is being deleted, and leaves its backing key behind
+//!    in the HSM. The link goes on a *cleanup list*.
+//! 3. `BackingKeyCleanupFinished`: a node has reported with `FinishBackingKeyCleanup` that it destroyed the backing key
+//!    or failed to. The link is removed.
 //!
 //! Source: AWS KMS Developer Guide, "Key stores"; AWS KMS API Reference.
 
@@ -380,8 +380,8 @@ pub(crate) fn delete(call: Call<'_>, id: KeyStoreId) -> Outcome {
     }])
 }
 
-/// Decides `FinishKeyStoreAttempt`, which reports the result of an attempt to connect or disconnect. The result of an attempt
-/// that a newer one has superseded is ignored.
+/// Decides `FinishKeyStoreAttempt`, which reports the result of an attempt to connect or disconnect. The result of an
+/// attempt that a newer one has superseded is ignored.
 pub(crate) fn record_attempt_result(
     state: &State,
     store: KeyStoreRef,
@@ -475,8 +475,8 @@ pub(crate) fn create_key(call: Call<'_>, new: &CreateKeyInStore) -> Outcome {
     Ok(events)
 }
 
-/// Decides `FinishBackingKeyCleanup`, which removes HSM keys from the cleanup list. Each result is a deleted KMS key, with
-/// whether its HSM key was destroyed.
+/// Decides `FinishBackingKeyCleanup`, which removes HSM keys from the cleanup list. Each result is a deleted KMS key,
+/// with whether its HSM key was destroyed.
 pub(crate) fn finish_backing_key_cleanup(state: &State, results: &[(KeyRef, bool)]) -> Outcome {
     state.require(Feature::KeyStores)?;
     let event = |(key, destroyed): &(KeyRef, bool)| {

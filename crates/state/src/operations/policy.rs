@@ -50,7 +50,8 @@ pub(crate) fn accept_seeded(state: &State, key: KeyRef, text: &str) -> Result<St
     Ok(stored_text(state, text))
 }
 
-/// Returns a valid key policy as the state stores it: from [`Feature::BoundPrincipals`] on, normalized and bound to unique IDs.
+/// Returns a valid key policy as the state stores it: from [`Feature::BoundPrincipals`] on, normalized and bound to
+/// unique IDs.
 fn stored_text(state: &State, text: &str) -> String {
     if state.has(Feature::BoundPrincipals) {
         normalize_policy(&state.bind_policy(text), state.partition())

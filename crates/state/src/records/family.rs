@@ -104,9 +104,9 @@ pub struct ReplicaSettings {
 /// The members' shared properties form the *record*, which only the primary's Region writes. Each change increases the
 /// record's *stamp*. Its *roster* lists each member with the key material that the member has *confirmed* storing.
 ///
-/// For example, ReplicateKey in us-east-1 adds eu-west-1 to the roster, with no confirmed material, and sends the record
-/// together with the material. eu-west-1 creates the replica and sends a confirmation. us-east-1 enters that into the
-/// roster and sends the record again, which enables the replica.
+/// For example, ReplicateKey in us-east-1 adds eu-west-1 to the roster, with no confirmed material, and sends the
+/// record together with the material. eu-west-1 creates the replica and sends a confirmation. us-east-1 enters that
+/// into the roster and sends the record again, which enables the replica.
 ///
 /// A primary that never had a replica has no `Family`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,7 +7,8 @@
 /// A rule that applies from a certain feature level on. Never serialize it: logs and snapshots store the level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
-    /// Key policies, grants and identities are enforced. Before, every caller in the account that owns a key may use it.
+    /// Key policies, grants and identities are enforced. Before, every caller in the account that owns a key may use
+    /// it.
     Authorization,
     /// A proposal and its history row can carry the caller's details.
     CallerDetails,

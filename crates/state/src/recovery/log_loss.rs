@@ -1,5 +1,5 @@
-//! Tracks a log loss until this Region has been reconciled with every other Region, or the other Region has been removed.
-//! Two Regions are *reconciled* once they have compared their data and resumed their exchange of messages.
+//! Tracks a log loss until this Region has been reconciled with every other Region, or the other Region has been
+//! removed. Two Regions are *reconciled* once they have compared their data and resumed their exchange of messages.
 //!
 //! A Region loses the end of its log when an operator forces a quorum on one surviving node. Its message
 //! numbers and identity revisions (the numbers of changes to accounts, users and roles) would then repeat ones that

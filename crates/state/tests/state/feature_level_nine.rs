@@ -1,5 +1,6 @@
-//! Tests the rules that feature level 9 (`Feature::Organizations`) changes, and that logs from level 8 (`Feature::ChannelResumption`)
-//! still replay as before. The feature level is the replicated version number of the state machine's rules.
+//! Tests the rules that feature level 9 (`Feature::Organizations`) changes, and that logs from level 8
+//! (`Feature::ChannelResumption`) still replay as before. The feature level is the replicated version number of the
+//! state machine's rules.
 
 use keyrum_authz::MalformedPolicy;
 use keyrum_state::codec::{decode_proposal, encode_proposal};

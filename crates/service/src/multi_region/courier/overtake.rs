@@ -1,8 +1,8 @@
 //! Keeps keys independent while a test delays some of their messages.
 //!
 //! A Region applies messages in the order of their numbers, so a delayed message blocks the later ones. The courier
-//! then *defers* it: a `DeferMessages` command moves it to the end of the outbox. Below [`Feature::MessageDeferral`], the later
-//! messages wait instead.
+//! then *defers* it: a `DeferMessages` command moves it to the end of the outbox. Below [`Feature::MessageDeferral`],
+//! the later messages wait instead.
 
 use std::time::Duration;
 

@@ -6,8 +6,8 @@
 //! endpoint service if `vpc=NAME` is given, and otherwise through a public endpoint.
 //!
 //! Three commands are not named after API operations. `CreateKeyInStore` is CreateKey in a custom key store,
-//! `FinishKeyStoreAttempt` records the result of an attempt to connect or disconnect, and `FinishBackingKeyCleanup` records whether the
-//! HSM keys of deleted KMS keys were destroyed.
+//! `FinishKeyStoreAttempt` records the result of an attempt to connect or disconnect, and `FinishBackingKeyCleanup`
+//! records whether the HSM keys of deleted KMS keys were destroyed.
 
 use std::collections::BTreeMap;
 
