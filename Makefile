@@ -10,6 +10,8 @@ BUILT = KEYRUM_BIN=$(TARGET)/debug/keyrum \
   KEYRUM_POWERLOSS_LIBRARY=$(TARGET)/debug/libkeyrum_powerloss.so
 # Installs Python packages into a directory below the target directory.
 PIP = python3 -m pip install --quiet --disable-pip-version-check --upgrade --target $(TARGET)/$(1)
+# Runs targets in a make of their own without this one's job server, which would limit cargo to one job.
+LANE = env MAKEFLAGS= $(MAKE)
 # Parts and flags for `make bench`. BENCH_ARGS=encrypt runs one part, and only prints its results.
 BENCH_ARGS ?= --write
 # A command that succeeds if a browser that the tests support is installed.
@@ -21,7 +23,7 @@ REGIONS ?= 3
 # The scenario file that `make lab-night` runs.
 SCENARIO ?= cluster-config/experiments/all-faults.toml
 
-.PHONY: run dist test test-all test-long long-processes long-simulations long-packages test-forward model-drift verify verify-model fix bench lab lab-night bugs pages reference browser tools
+.PHONY: run dist test test-all test-long long-lane-processes long-lane-background long-processes long-simulations long-packages test-forward model-drift verify verify-model fix bench lab lab-night bugs pages reference browser tools
 
 # Builds Keyrum and starts two Regions of three nodes each in one process.
 run: tools
@@ -47,12 +49,15 @@ test-long: tools
 	$(CARGO) test --workspace --no-run --test e2e --test procedures --test sim
 	$(call PIP,boto3) boto3 cryptography
 	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored --nocapture lab::parity::
-	nice -n 19 $(MAKE) --keep-going long-packages long-simulations >$(TARGET)/test-long.txt 2>&1 & \
-	  $(MAKE) long-processes; processes=$$?; wait $$!; others=$$?; cat $(TARGET)/test-long.txt; \
-	  exit $$((processes || others))
+	$(MAKE) --jobs 2 --keep-going long-lane-processes long-lane-background
 	PYTHONPATH=$(TARGET)/boto3 python3 packages/try.py
 	packages/image/try.sh $(TARGET)/dist/keyrum-*-image-*.tar
 	packages/image/try.sh $(TARGET)/dist/keyrum-*-slim-*.tar
+
+long-lane-processes:
+	$(LANE) long-processes
+long-lane-background:
+	nice -n 19 $(LANE) --keep-going long-packages long-simulations SEEDS=$(SEEDS)
 
 # Long fault injection, shuffled test controls, forwarding, and every release's data 400 days later.
 long-processes:

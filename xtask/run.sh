@@ -62,10 +62,18 @@ run_with_cluster() (
 # Runs the tests of the client packages, which mostly wait, beside the long simulations, which only compute.
 simulations_and_clients() {
   local result=0 output=$target/client-tests.txt
+  # A background job ignores Ctrl-C, so it gets a process group of its own, to which the trap passes the signal.
+  set -m
   clients/test.sh </dev/null >"$output" 2>&1 &
-  local clients=$!
-  (renice -n 10 -p "$BASHPID" >/dev/null && run --tests -- extended_) || result=$?
+  clients=$!
+  set +m
+  trap 'kill -- "-$clients"; exit 130' INT TERM
+  (
+    renice -n 10 -p "$BASHPID" >/dev/null 2>&1 || true
+    run --tests -- extended_
+  ) || result=$?
   wait "$clients" || result=$?
+  trap - INT TERM
   cat "$output"
   return "$result"
 }

@@ -9,7 +9,6 @@ use crate::regions::clients::{REGIONS, RegionClients, family_of};
 /// Catches a request that hangs, or starts a change that it cannot complete, while the other Region is down. Also
 /// catches a message that is lost, or missing from the status, if that Region goes down afterwards.
 #[tokio::test]
-#[ignore = "part of make test-long; the scripts partitioned-courier and month-long-outage cover its rule"]
 async fn messages_wait_for_a_region_that_is_down() {
     let spec = ClusterSpec {
         regions: vec![(REGIONS[0], 3), (REGIONS[1], 3), (REGIONS[2], 1)],

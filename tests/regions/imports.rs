@@ -59,7 +59,7 @@ impl RegionClients {
 /// material when another member does, or cannot decrypt the primary's ciphertexts. Also catches a rotation to material
 /// that a member lacks.
 #[tokio::test]
-#[ignore = "part of make test-long; the script imported-rotation covers its rule"]
+#[ignore = "part of make test-long; the script imported-rotation and the transcript regions-import cover its rules"]
 async fn every_member_imports_the_same_bytes() {
     let dev = start_dev().await;
     let clients = RegionClients::new(&dev.ready.endpoint, "imports");
