@@ -60,7 +60,7 @@ impl<'de> Deserializer<'de> for &mut Sampler {
     type Error = Error;
 
     numbers!(deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128 deserialize_i64);
-    serde::forward_to_deserialize_any!(i8 i16 i32 f32 f64 char str string unit unit_struct identifier ignored_any);
+    serde::forward_to_deserialize_any!(i8 i16 i32 f32 f64 char str string unit identifier ignored_any);
 
     fn is_human_readable(&self) -> bool {
         false
@@ -85,6 +85,15 @@ impl<'de> Deserializer<'de> for &mut Sampler {
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         visitor.visit_some(self)
+    }
+
+    fn deserialize_unit_struct<V: Visitor<'de>>(
+        self,
+        _: &str,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        self.wants_fields = false;
+        visitor.visit_unit()
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(
