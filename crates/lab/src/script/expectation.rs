@@ -17,12 +17,16 @@ const COMMON_ERRORS: [&str; 6] = [
     "SerializationException",
 ];
 
+/// The name under which a script compares an error's message.
+const ERROR_MESSAGE: &str = "message";
+
 /// One acceptable outcome of a call.
 #[derive(Debug, PartialEq)]
 pub(super) enum OutcomePattern {
     /// The call succeeds, and its response satisfies all of these conditions.
     Success(Vec<Condition>),
-    Error(String),
+    /// The call fails with this error, and its message satisfies all of these conditions.
+    Error(String, Vec<Condition>),
     OutcomeClass(OutcomeClass),
 }
 
@@ -79,66 +83,47 @@ const COMPARISONS: [(&str, Comparison); 8] = [
 ];
 
 impl OutcomePattern {
-    /// Parses one of the alternatives that `or` separates: `ok`, an error's name, a class of outcomes, or conditions on
-    /// the response of `operation`. `scope` has the variables that the conditions may use.
+    /// Parses one of the alternatives that `or` separates: `ok`, a class of outcomes, an error's name with conditions on
+    /// its message, or conditions on the response of `operation`. `scope` has the variables that conditions may use.
     pub(super) fn parse(words: &[String], operation: &str, scope: &Scope) -> Result<Self, String> {
-        // A single word without a comparison sign names an error or a class. Anything else is a list of conditions.
-        let conditions = match words {
-            [] => {
-                return Err(
-                    "an expected result is missing; write ok, an error's name or Member=value"
-                        .to_owned(),
-                );
+        let of_response = |path: &str| Member::of_response(operation, path);
+        let errors = Model::get()
+            .operations()
+            .iter()
+            .flat_map(|operation| operation.error_names());
+        let errors: Vec<&str> = errors.chain(COMMON_ERRORS).collect();
+        match words {
+            [] => Err(
+                "an expected result is missing; write ok, an error's name or Member=value"
+                    .to_owned(),
+            ),
+            [ok, rest @ ..] if ok == "ok" => {
+                Condition::parse_all(rest, of_response, scope).map(Self::Success)
             }
-            [ok, conditions @ ..] if ok == "ok" => conditions,
+            [error, rest @ ..] if errors.contains(&error.as_str()) => {
+                let conditions = Condition::parse_all(rest, error_member, scope)?;
+                Ok(Self::Error(error.clone(), conditions))
+            }
             [word] if Comparison::split(word).is_none() => {
-                let errors = Model::get()
-                    .operations()
-                    .iter()
-                    .flat_map(|operation| operation.error_names());
-                let errors: Vec<&str> = errors.chain(COMMON_ERRORS).collect();
-                return match OUTCOME_CLASSES.iter().find(|(name, _)| name == word) {
-                    Some((_, class)) => Ok(Self::OutcomeClass(*class)),
-                    None if errors.contains(&word.as_str()) => Ok(Self::Error(word.clone())),
-                    None => {
+                let class = OUTCOME_CLASSES.iter().find(|(name, _)| name == word);
+                class
+                    .map(|(_, class)| Self::OutcomeClass(*class))
+                    .ok_or_else(|| {
                         let known = errors
                             .into_iter()
                             .chain(OUTCOME_CLASSES.map(|(name, _)| name))
                             .chain(["ok"]);
-                        Err(unknown_name_error("result or KMS error", word, known))
-                    }
-                };
+                        unknown_name_error("result or KMS error", word, known)
+                    })
             }
-            conditions => conditions,
-        };
-        let condition = |word: &String| {
-            let syntax_error = || {
-                format!(
-                    "expected Member=value without spaces, but found `{word}`; separate alternatives with `or`"
-                )
-            };
-            let (path, comparison, value) = Comparison::split(word)
-                .filter(|(path, ..)| !path.is_empty())
-                .ok_or_else(syntax_error)?;
-            let member = Member::of_response(operation, path)?;
-            let value = comparison.parse_operand(value, &member, scope)?;
-            Ok(Condition {
-                member,
-                comparison,
-                value,
-            })
-        };
-        conditions
-            .iter()
-            .map(condition)
-            .collect::<Result<_, String>>()
-            .map(Self::Success)
+            _ => Condition::parse_all(words, of_response, scope).map(Self::Success),
+        }
     }
 
-    /// Returns whether an outcome matches the pattern, ignoring the pattern's conditions on the response.
+    /// Returns whether an outcome matches the pattern, ignoring the pattern's conditions.
     pub(super) fn matches_outcome(&self, outcome: &Outcome) -> bool {
         match (self, outcome) {
-            (Self::Error(name), _) => outcome.error() == Some(name),
+            (Self::Error(name, _), _) => outcome.error() == Some(name),
             (Self::Success(_), Outcome::Done(_))
             | (Self::OutcomeClass(OutcomeClass::Any), _)
             | (Self::OutcomeClass(OutcomeClass::Rejected), Outcome::Refused { .. })
@@ -155,10 +140,59 @@ impl OutcomePattern {
     }
 
     pub(super) fn conditions(&self) -> &[Condition] {
-        if let Self::Success(conditions) = self {
-            conditions
-        } else {
-            &[]
+        match self {
+            Self::Success(conditions) | Self::Error(_, conditions) => conditions,
+            Self::OutcomeClass(_) => &[],
+        }
+    }
+}
+
+/// Returns the only member of an error, its message.
+fn error_member(path: &str) -> Result<Member, String> {
+    if path != ERROR_MESSAGE {
+        return Err(format!(
+            "an error has no member `{path}`; write {ERROR_MESSAGE}=\"TEXT\" or {ERROR_MESSAGE}~\"PART\""
+        ));
+    }
+    Ok(Member {
+        path: vec![path.to_owned()],
+        shape: None,
+    })
+}
+
+impl Condition {
+    /// Parses words of the form `Member=value`. `find_member` resolves the left side.
+    fn parse_all(
+        words: &[String],
+        find_member: impl Fn(&str) -> Result<Member, String>,
+        scope: &Scope,
+    ) -> Result<Vec<Self>, String> {
+        let parse = |word: &String| {
+            let parts = Comparison::split(word).filter(|(path, ..)| !path.is_empty());
+            let (path, comparison, value) = parts.ok_or_else(|| {
+                format!("expected Member=value without spaces, but found `{word}`; separate alternatives with `or`")
+            })?;
+            let member = find_member(path)?;
+            let value = comparison.parse_operand(value, &member, scope)?;
+            Ok(Self {
+                member,
+                comparison,
+                value,
+            })
+        };
+        words.iter().map(parse).collect()
+    }
+
+    /// Returns the value that the condition tests: a member of the response, or the error's message.
+    pub(super) fn actual(&self, outcome: &Outcome) -> Value {
+        match outcome {
+            Outcome::Done(response) => self.member.select(response),
+            Outcome::Refused { message, .. } => message.as_str().into(),
+            // The reason starts with the error's name.
+            Outcome::NotDone(reason) | Outcome::Unknown(reason) => reason
+                .split_once(": ")
+                .map_or("", |(_, message)| message)
+                .into(),
         }
     }
 }

@@ -133,9 +133,7 @@ impl ScriptClient<'_> {
         {
             let mut holds = true;
             for condition in pattern.conditions() {
-                let actual = condition
-                    .member
-                    .select(outcome.response().unwrap_or(&Value::Null));
+                let actual = condition.actual(outcome);
                 holds &= condition.comparison.holds(
                     &actual,
                     &self.evaluate(&condition.value, call.target.region)?,
@@ -153,6 +151,9 @@ impl ScriptClient<'_> {
         let actual = match (outcome, outcome.error().unwrap_or("no response")) {
             (Outcome::Done(_), _) if tested_fields.is_empty() => "ok".to_owned(),
             (Outcome::Done(_), _) => tested_fields.join(" "),
+            (_, error) if !tested_fields.is_empty() => {
+                format!("{error} {}", tested_fields.join(" "))
+            }
             (Outcome::Refused { .. }, error) => error.to_owned(),
             (Outcome::NotDone(_), error) => format!("{error} (not executed)"),
             (Outcome::Unknown(_), error) => format!("{error} (outcome unknown)"),

@@ -43,7 +43,7 @@ impl Parser<'_> {
         };
         // A line that expects a ValidationException may omit required parameters and use invalid enumeration values.
         let must_be_valid = !patterns.iter().any(
-            |pattern| matches!(pattern, OutcomePattern::Error(name) if name == "ValidationException"),
+            |pattern| matches!(pattern, OutcomePattern::Error(name, _) if name == "ValidationException"),
         );
         let mut call = Call {
             target,
