@@ -5,7 +5,8 @@ use keyrum_lab::experiment::CheckVerdict;
 use crate::lab::run::{lossy_text, run_scenario};
 
 /// The script moves one primary back and forth, and the run lasts until the script ends. The workload makes all other
-/// kinds of changes, on its own keys.
+/// kinds of changes, on its own keys. A move that is retried after an unknown outcome may find that its key is no
+/// longer the primary.
 const SCENARIO: &str = "
 title = 'families'
 minutes = 60
@@ -13,9 +14,9 @@ script = '''
 key = us-east-1 CreateKey MultiRegion=true
 us-east-1 ReplicateKey KeyId=$key ReplicaRegion=eu-west-1
 repeat 80
-  within 2m: us-east-1 UpdatePrimaryRegion KeyId=$key PrimaryRegion=eu-west-1 => ok or UnsupportedOperationException
+  within 2m: us-east-1 UpdatePrimaryRegion KeyId=$key PrimaryRegion=eu-west-1 => ok or KMSInvalidStateException message~primary
   within 2m: eu-west-1 DescribeKey KeyId=$key => MultiRegionKeyType=PRIMARY KeyState=Enabled
-  within 2m: eu-west-1 UpdatePrimaryRegion KeyId=$key PrimaryRegion=us-east-1 => ok or UnsupportedOperationException
+  within 2m: eu-west-1 UpdatePrimaryRegion KeyId=$key PrimaryRegion=us-east-1 => ok or KMSInvalidStateException message~primary
   within 2m: us-east-1 DescribeKey KeyId=$key => MultiRegionKeyType=PRIMARY KeyState=Enabled
   wait 2s
 end
