@@ -23,7 +23,8 @@ REGIONS ?= 3
 # The scenario file that `make lab-night` runs.
 SCENARIO ?= cluster-config/experiments/all-faults.toml
 
-.PHONY: run dist test test-all test-long long-lane-processes long-lane-background long-processes long-simulations long-packages test-forward model-drift verify verify-model fix bench lab lab-night bugs pages reference browser tools
+.PHONY: run dist test test-all test-long test-forward model-drift verify verify-model fix bench lab lab-night bugs pages reference browser tools
+.PHONY: long-lane-processes long-lane-background long-faults long-procedures long-clients long-releases long-simulations long-packages
 
 # Builds Keyrum and starts two Regions of three nodes each in one process.
 run: tools
@@ -55,17 +56,19 @@ test-long: tools
 	packages/image/try.sh $(TARGET)/dist/keyrum-*-slim-*.tar
 
 long-lane-processes:
-	$(LANE) long-processes
+	$(LANE) --keep-going long-faults long-procedures long-clients long-releases test-forward KEYRUM=$(TARGET)/debug/keyrum
 long-lane-background:
 	nice -n 19 $(LANE) --keep-going long-packages long-simulations SEEDS=$(SEEDS)
 
-# Long fault injection, shuffled test controls, forwarding, and every release's data 400 days later.
-long-processes:
+# Long fault injection, operator procedures, shuffled test controls, and every release's data 400 days later.
+long-faults:
 	$(BUILT) $(CARGO) test --workspace --test e2e -- --ignored \
 	  cluster:: power::nodes:: power::full_disk:: regions:: lab::families::
+long-procedures:
 	$(BUILT) $(CARGO) test --workspace --test procedures -- --ignored --nocapture
+long-clients:
 	$(BUILT) clients/test.sh 20
-	$(MAKE) test-forward KEYRUM=$(TARGET)/debug/keyrum
+long-releases:
 	$(BUILT) PYTHONPATH=$(TARGET)/boto3 tests/released/check.sh all
 
 # Fixed seeds, and then SEEDS new ones.
