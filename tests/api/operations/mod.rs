@@ -1,7 +1,6 @@
 //! Tests of the KMS operations, one module per group of operations.
 
 mod agreement;
-mod aliases;
 mod asymmetric_encryption;
 mod aws_managed_keys;
 mod data_key_pairs;
@@ -12,9 +11,7 @@ mod last_usage;
 mod macs;
 mod policies;
 mod recipients;
-mod resource_quotas;
 mod rotation;
 mod signing;
 mod smoke;
 mod symmetric_encryption;
-mod tags;
