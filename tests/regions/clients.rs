@@ -14,7 +14,6 @@ pub(crate) const REGIONS: [&str; 3] = ["us-east-1", "eu-west-1", "us-west-2"];
 /// One KMS client for each Region, all for the same account.
 pub(crate) struct RegionClients {
     clients: BTreeMap<&'static str, Client>,
-    account: String,
 }
 
 impl RegionClients {
@@ -24,16 +23,11 @@ impl RegionClients {
         let client = |region| (region, sdk::client(endpoint, region, &account));
         Self {
             clients: REGIONS.map(client).into(),
-            account,
         }
     }
 
     pub(crate) fn kms(&self, region: &str) -> &Client {
         &self.clients[region]
-    }
-
-    pub(crate) fn arn(&self, region: &str, key: &str) -> String {
-        format!("arn:aws:kms:{region}:{}:key/{key}", self.account)
     }
 
     /// Creates a multi-Region primary key in the first Region, and returns its key ID.

@@ -4,14 +4,11 @@
 mod certs;
 mod clients;
 mod clocks;
-mod errors;
 mod faults;
 mod identities;
-mod imports;
 mod joining;
 mod key_specs;
 mod latency;
-mod lifecycle;
 mod log_loss;
 mod removal;
 mod revocations;

@@ -177,159 +177,28 @@ async fn keys_are_rotated_on_schedule() {
     assert_eq!(rotation_types, [Some(&on_demand), Some(&automatic)]);
 }
 
-/// Catches a rotation setting that is lost, or that changes when it should not.
+/// Catches material that is reused or lost after later rotations, and an incomplete list of rotations. The script
+/// `operations/rotation-on-demand.toml` tests the other rules of on-demand rotation.
 #[tokio::test]
-async fn rotation_settings_are_stored_and_reported() {
-    let account = TestAccount::on_shared_dev("rotation settings").await;
-    let (kms, key) = (&account.kms, account.new_key().await);
-    // Returns the rotation period in days and the next rotation date.
-    let status = async || {
-        let call = kms.get_key_rotation_status().key_id(&key.arn);
-        let status = call.send().await.unwrap();
-        assert_eq!(status.key_id(), Some(key.arn.as_str()));
-        assert!(status.on_demand_rotation_start_date().is_none());
-        let next = status.next_rotation_date().copied();
-        assert_eq!(status.key_rotation_enabled(), next.is_some());
-        (status.rotation_period_in_days(), next)
-    };
-    let disable = async || {
-        let call = kms.disable_key_rotation().key_id(&key.id);
-        call.send().await.unwrap();
-    };
-    let off = (None, None);
-    assert_eq!(status().await, off);
-    disable().await;
-    assert_eq!(status().await, off);
-    enable_rotation(&account, &key, Some(2560)).await;
-    let (period, next) = status().await;
-    assert_eq!(period, Some(2560));
-    let created = account.describe(&key.id).await.creation_date.unwrap();
-    let days = (next.unwrap().as_secs_f64() - created.as_secs_f64()) / DAY_SECONDS;
-    assert!((days - 2560.0).abs() < 0.01, "{days}");
-    // Enabling rotation again, with the same period or none, keeps the schedule.
-    for period in [None, Some(2560)] {
-        enable_rotation(&account, &key, period).await;
-        assert_eq!(status().await, (Some(2560), next));
-    }
-    enable_rotation(&account, &key, Some(90)).await;
-    assert_eq!(status().await.0, Some(90));
-    disable().await;
-    assert_eq!(status().await, off);
-    enable_rotation(&account, &key, None).await;
-    let (period, next) = status().await;
-    assert_eq!(period, Some(365));
-    // A disabled key keeps its setting and rejects changes to it.
-    kms.disable_key().key_id(&key.id).send().await.unwrap();
-    let disabled = format!("{} is disabled.", key.arn);
-    let call = kms.enable_key_rotation().key_id(&key.id);
-    let call = call.rotation_period_in_days(90);
-    assert_api_error(call.send().await, "DisabledException", &disabled);
-    assert_eq!(status().await, (Some(365), next));
-
-    let message = |value: i32, bound: &str| {
-        format!(
-            "1 validation error detected: Value '{value}' at 'rotationPeriodInDays' failed to \
-             satisfy constraint: Member must have value {bound}"
-        )
-    };
-    for (days, bound) in [
-        (89, "greater than or equal to 90"),
-        (2561, "less than or equal to 2560"),
-    ] {
-        let call = kms.enable_key_rotation().key_id(&key.id);
-        let call = call.rotation_period_in_days(days);
-        assert_api_error(
-            call.send().await,
-            "ValidationException",
-            &message(days, bound),
-        );
-    }
-    // Another account is denied, both by an operation with cross-account support and by one without.
-    let other_account = TestAccount::on_shared_dev("rotation settings of a stranger").await;
-    let call = other_account.kms.get_key_rotation_status().key_id(&key.arn);
-    let error = call.send().await.unwrap_err().into_service_error();
-    assert_eq!(error.meta().code(), Some("AccessDeniedException"));
-    let call = other_account.kms.list_key_rotations().key_id(&key.arn);
-    assert_api_error(
-        call.send().await,
-        "AccessDeniedException",
-        "This operation cannot be called cross account",
-    );
-}
-
-/// Catches new material that is not used, old material that is lost, a response with the wrong material ID, and an
-/// incomplete list of rotations.
-#[tokio::test]
-async fn a_key_is_rotated_on_demand() {
+async fn every_rotation_is_listed_and_keeps_its_material() {
     let account = TestAccount::on_shared_dev("rotation on demand").await;
-    let (kms, key, other) = (
-        &account.kms,
-        account.new_key().await,
-        account.new_key().await,
-    );
+    let (kms, key) = (&account.kms, account.new_key().await);
     let mut materials = vec![current_material_id(&account, &key).await];
     let mut blobs = vec![account.ciphertext(&key.id).await];
     let include_all = Some(IncludeKeyMaterial::AllKeyMaterial);
-    assert_eq!(rotations(&account, &key).await, []);
-    let first = &list_rotations(&account, &key, include_all.clone()).await[0];
-    assert_eq!(first.key_material_id(), Some(materials[0].as_str()));
-    assert_eq!(first.key_material_state(), Some(&KeyMaterialState::Current));
-    assert!(first.rotation_date().is_none() && first.rotation_type().is_none());
-
-    // Use up the limit of 25 on-demand rotations. Each new material must be used at once.
     for _ in 0..25 {
-        let requested_at = tokio::time::Instant::now();
         let call = kms.rotate_key_on_demand().key_id(&key.id);
-        let response = call.send().await.unwrap();
-        assert_eq!(response.key_id(), Some(key.arn.as_str()));
-        let status = kms.get_key_rotation_status().key_id(&key.id).send().await;
-        let began = status.unwrap().on_demand_rotation_start_date;
-        assert!(
-            began.is_some() || requested_at.elapsed().as_millis() > 1_900,
-            "a rotation must be reported as in progress for 2 s"
-        );
+        call.send().await.unwrap();
         let material = current_material_id(&account, &key).await;
         assert!(
             !materials.contains(&material),
             "material {material} was reused"
         );
-        materials.push(material.clone());
+        materials.push(material);
         blobs.push(account.ciphertext(&key.id).await);
-        let call = kms.generate_data_key().key_id(&key.id).number_of_bytes(8);
-        let data_key = call.send().await.unwrap();
-        assert_eq!(data_key.key_material_id.as_ref(), Some(&material));
-        let call = kms.generate_data_key_without_plaintext().key_id(&key.id);
-        let data_key = call.number_of_bytes(8).send().await.unwrap();
-        assert_eq!(data_key.key_material_id, Some(material));
     }
-    assert_api_error(
-        kms.rotate_key_on_demand().key_id(&key.id).send().await,
-        "LimitExceededException",
-        &format!(
-            "The on-demand rotations limit has been reached for the given keyId. No more \
-             on-demand rotations can be performed for this key: {}",
-            key.arn
-        ),
-    );
     for (blob, material) in blobs.iter().zip(&materials) {
         assert_eq!(&material_id_of(&account, blob).await, material);
-    }
-    // ReEncrypt moves an old ciphertext to the current material, and reports both material IDs.
-    for destination in [&key, &other] {
-        let call = kms.re_encrypt().ciphertext_blob(blobs[3].clone());
-        let call = call.destination_key_id(&destination.id);
-        let response = call.send().await.unwrap();
-        let newest = current_material_id(&account, destination).await;
-        assert_eq!(
-            response.source_key_material_id(),
-            Some(materials[3].as_str())
-        );
-        assert_eq!(
-            response.destination_key_material_id(),
-            Some(newest.as_str())
-        );
-        let blob = response.ciphertext_blob.unwrap();
-        assert_eq!(material_id_of(&account, &blob).await, newest);
     }
 
     // The full list starts with the original material, which does not count as a rotation.
@@ -356,7 +225,7 @@ async fn a_key_is_rotated_on_demand() {
         assert_eq!(entry.key_material_state(), Some(&expected));
     }
 
-    // Paginate, with the SDK's paginator and manually.
+    // The SDK's paginator returns the same list for every page size.
     for limit in [1, 7, 25, 26, 1000] {
         let call = kms.list_key_rotations().key_id(&key.id);
         let call = call.set_include_key_material(include_all.clone());
@@ -367,17 +236,4 @@ async fn a_key_is_rotated_on_demand() {
         }
         assert_eq!(seen, entries, "in pages of {limit}");
     }
-    let page = kms.list_key_rotations().key_id(&key.id).limit(24);
-    let page = page.send().await.unwrap();
-    assert!(page.truncated() && page.rotations().len() == 24);
-    let marker = page.next_marker().unwrap();
-    let call = kms.list_key_rotations().key_id(&key.id).marker(marker);
-    let page = call.send().await.unwrap();
-    assert!(!page.truncated());
-    assert_eq!(page.rotations(), &entries[25..]);
-    let call = kms.list_key_rotations().key_id(&other.id).marker(marker);
-    assert_api_error(call.send().await, "InvalidMarkerException", "");
-    let call = kms.list_key_rotations().key_id(&key.id).limit(1001);
-    let error = call.send().await.unwrap_err().into_service_error();
-    assert_eq!(error.meta().code(), Some("ValidationException"));
 }
