@@ -13,21 +13,37 @@ use todc_utils::{Action, History, Specification, WGLChecker};
 /// A register whose initial value is unknown. Its first read may return any value.
 struct Register;
 
-/// Whether the operation is a write, and the value that it wrote or read.
-type Operation = (bool, Option<String>);
+/// What an operation did to the register.
+#[derive(Debug, Clone, Copy)]
+enum Kind {
+    Read,
+    Write,
+    /// A write whose outcome is unknown.
+    PossibleWrite,
+}
+
+/// An operation, and the value that it wrote or read.
+type Operation = (Kind, Option<String>);
 
 impl Specification for Register {
-    /// The register's value, or `None` while it is unknown.
-    type State = Option<Option<String>>;
+    /// The values that the register may have, or `None` while it may have any.
+    type State = Option<BTreeSet<Option<String>>>;
     type Operation = Operation;
 
     fn init() -> Self::State {
         None
     }
 
-    fn apply((is_write, value): &Operation, state: &Self::State) -> (bool, Self::State) {
-        let is_valid = *is_write || state.as_ref().is_none_or(|current| current == value);
-        (is_valid, Some(value.clone()))
+    fn apply((kind, value): &Operation, state: &Self::State) -> (bool, Self::State) {
+        let only_value = BTreeSet::from([value.clone()]);
+        match kind {
+            Kind::Read => (
+                state.as_ref().is_none_or(|values| values.contains(value)),
+                Some(only_value),
+            ),
+            Kind::Write => (true, Some(only_value)),
+            Kind::PossibleWrite => (true, state.as_ref().map(|values| values | &only_value)),
+        }
     }
 }
 
@@ -53,11 +69,23 @@ fn is_linearizable(lines: &[PorcupineOperation]) -> bool {
     // Each event is a time, whether it is a response, a process and an action. Every operation gets its own process.
     let mut events = Vec::new();
     for (process, line) in lines.iter().enumerate() {
-        let operation = (line.write, line.value.clone());
-        // At equal times, calls sort before responses. An operation without a response may take effect at any later
-        // time.
+        let (kind, end) = match line.returned {
+            Some(end) if line.write => (Kind::Write, end),
+            Some(end) => (Kind::Read, end),
+            // A write without a response may take effect at any later time, or never. That matters only until the last
+            // read of its value. Leaving such writes open for longer would double the search with each one.
+            None if line.write => {
+                let reads = lines
+                    .iter()
+                    .filter(|read| !read.write && read.value == line.value);
+                let ends = reads.filter_map(|read| read.returned);
+                (Kind::PossibleWrite, ends.fold(line.call, u64::max))
+            }
+            None => continue,
+        };
+        let operation = (kind, line.value.clone());
+        // At equal times, calls sort before responses.
         events.push((line.call, false, process, Action::Call(operation.clone())));
-        let end = line.returned.unwrap_or(u64::MAX);
         events.push((end, true, process, Action::Response(operation)));
     }
     events.sort_by_key(|(at, is_response, process, _)| (*at, *is_response, *process));
