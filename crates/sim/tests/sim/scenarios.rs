@@ -44,6 +44,12 @@ fn every_operation_succeeds() {
     }
 }
 
+/// Catches violations of the behavior that each file's title states, for the KMS operations without faults.
+#[test]
+fn operations() {
+    pass_all("operations");
+}
+
 /// Catches violations of the behavior that each file's title states, for one Region under faults.
 #[test]
 fn one_region() {

@@ -79,6 +79,10 @@ fn a_wrong_expectation_fails_with_its_line() {
             "expected ok, but got NotFoundException: Key",
         ),
         (
+            "eu-west-1 DescribeKey KeyId=$key => NotFoundException message~Alias",
+            "expected NotFoundException message~Alias, but got NotFoundException: Key",
+        ),
+        (
             "us-east-1 DisableKey KeyId=$key => unavailable or rejected",
             "but got ok",
         ),

@@ -151,9 +151,6 @@ impl ScriptClient<'_> {
         let actual = match (outcome, outcome.error().unwrap_or("no response")) {
             (Outcome::Done(_), _) if tested_fields.is_empty() => "ok".to_owned(),
             (Outcome::Done(_), _) => tested_fields.join(" "),
-            (_, error) if !tested_fields.is_empty() => {
-                format!("{error} {}", tested_fields.join(" "))
-            }
             (Outcome::Refused { .. }, error) => error.to_owned(),
             (Outcome::NotDone(_), error) => format!("{error} (not executed)"),
             (Outcome::Unknown(_), error) => format!("{error} (outcome unknown)"),
