@@ -91,13 +91,22 @@ pub enum Feature {
 /// The highest feature level that this build supports. A node stops if its Region's feature level is higher.
 pub const FEATURE_LEVEL_SUPPORTED: u32 = 14;
 
+/// Fails the build if a rule has a level that no Region could reach.
+const fn supported(level: u32) -> u32 {
+    assert!(
+        level <= FEATURE_LEVEL_SUPPORTED,
+        "raise FEATURE_LEVEL_SUPPORTED"
+    );
+    level
+}
+
 impl Feature {
     /// Returns the level from which this rule applies. Every log starts at level 1. Levels 2 and 3 change nothing, but
     /// the logs of the first builds may contain them.
     pub const fn level(self) -> u32 {
         match self {
-            Self::Authorization | Self::CallerDetails => 4,
-            Self::DomainKeyRotation => 5,
+            Self::Authorization | Self::CallerDetails => const { supported(4) },
+            Self::DomainKeyRotation => const { supported(5) },
             Self::CredentialRecheck
             | Self::CorrectedEvaluation
             | Self::ServiceConditionKeys
@@ -109,27 +118,29 @@ impl Feature {
             | Self::KeyStateErrorFirst
             | Self::LocalTimeConditions
             | Self::ExpiredMaterialDate
-            | Self::UseAfterCreation => 6,
-            Self::KeyStores => 7,
-            Self::ChannelResumption | Self::PrimaryRecreation => 8,
+            | Self::UseAfterCreation => const { supported(6) },
+            Self::KeyStores => const { supported(7) },
+            Self::ChannelResumption | Self::PrimaryRecreation => const { supported(8) },
             Self::Organizations
             | Self::UndeclaredRoles
             | Self::CreateWithImport
             | Self::KeyPolicyConditionCheck
-            | Self::IsoPartitions => 9,
-            Self::Reconciliation | Self::MaterialMerge => 10,
-            Self::ReplicatedTombstones | Self::IdentityMerge | Self::NewRegionWait => 11,
-            Self::MessageDeferral => 12,
+            | Self::IsoPartitions => const { supported(9) },
+            Self::Reconciliation | Self::MaterialMerge => const { supported(10) },
+            Self::ReplicatedTombstones | Self::IdentityMerge | Self::NewRegionWait => {
+                const { supported(11) }
+            }
+            Self::MessageDeferral => const { supported(12) },
             Self::IamApi
             | Self::BoundPrincipals
             | Self::StrictKeyPolicies
-            | Self::SessionOptions => 13,
+            | Self::SessionOptions => const { supported(13) },
             Self::Enforcement
             | Self::PermanentTombstones
             | Self::SingleIdentityHistory
             | Self::DenyingManagedPolicies
             | Self::BoundaryDefeatsNotPrincipal
-            | Self::TokenPadding => 14,
+            | Self::TokenPadding => const { supported(14) },
         }
     }
 

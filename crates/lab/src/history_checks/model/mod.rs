@@ -397,7 +397,57 @@ impl CallTranslator<'_> {
                 }
             }
             Some(Operation::RetireGrant) => self.add_grant_retirement(),
-            _ => {}
+            // These write nothing that the model has, apart from the state of their key.
+            None
+            | Some(
+                Operation::CancelKeyDeletion
+                | Operation::ConnectCustomKeyStore
+                | Operation::CreateCustomKeyStore
+                | Operation::CreateKey
+                | Operation::Decapsulate
+                | Operation::Decrypt
+                | Operation::DeleteAlias
+                | Operation::DeleteCustomKeyStore
+                | Operation::DeleteImportedKeyMaterial
+                | Operation::DeriveSharedSecret
+                | Operation::DescribeCustomKeyStores
+                | Operation::DescribeKey
+                | Operation::DisableKey
+                | Operation::DisableKeyRotation
+                | Operation::DisconnectCustomKeyStore
+                | Operation::EnableKey
+                | Operation::EnableKeyRotation
+                | Operation::Encapsulate
+                | Operation::Encrypt
+                | Operation::GenerateDataKey
+                | Operation::GenerateDataKeyPair
+                | Operation::GenerateDataKeyPairWithoutPlaintext
+                | Operation::GenerateDataKeyWithoutPlaintext
+                | Operation::GenerateMac
+                | Operation::GenerateRandom
+                | Operation::GetKeyLastUsage
+                | Operation::GetKeyPolicy
+                | Operation::GetKeyRotationStatus
+                | Operation::GetParametersForImport
+                | Operation::GetPublicKey
+                | Operation::ImportKeyMaterial
+                | Operation::ListAliases
+                | Operation::ListGrants
+                | Operation::ListKeyPolicies
+                | Operation::ListKeyRotations
+                | Operation::ListKeys
+                | Operation::ListResourceTags
+                | Operation::ListRetirableGrants
+                | Operation::ReEncrypt
+                | Operation::ReplicateKey
+                | Operation::RotateKeyOnDemand
+                | Operation::ScheduleKeyDeletion
+                | Operation::Sign
+                | Operation::UpdateCustomKeyStore
+                | Operation::UpdatePrimaryRegion
+                | Operation::Verify
+                | Operation::VerifyMac,
+            ) => {}
         }
     }
 
