@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use futures_util::StreamExt as _;
 use keyrum_tests::Dev;
 use keyrum_tests::sdk::{FIRST_REGION, HIDDEN_RESOURCE_REASON, SECOND_REGION};
+use keyrum_types::Operation;
 
 use crate::authorization::callers::{
     ApiResult, Caller, IdentityFile, OTHER_ACCOUNT, OWNER_ACCOUNT, RegionClient,
@@ -416,22 +417,14 @@ async fn every_operation_is_authorized_as_documented() {
 /// Catches an operation that the server implements but the matrix lacks.
 #[test]
 fn the_matrix_has_every_operation() {
-    // Take the operations' names from the string literals of the `match` that dispatches requests.
-    let source = include_str!("../../crates/server/src/operations/mod.rs");
-    let (_, dispatch) = source
-        .split_once("let result = match name {")
-        .expect("the server dispatches with this match");
-    let (dispatch, _) = dispatch
-        .split_once("_ => return")
-        .expect("the match ends with a default arm");
     // The custom key store operations have no key, and the `key_stores` module tests them.
-    let arms = dispatch.split('"').skip(1).step_by(2);
-    let arms = arms.filter(|name| !name.contains("CustomKeyStore"));
+    let names = Operation::ALL.iter().map(|operation| operation.name());
+    let names = names.filter(|name| !name.contains("CustomKeyStore"));
     let table = Table::parse(include_str!("matrix.tsv"));
     let in_matrix: BTreeSet<_> = table
         .rows
         .iter()
         .filter_map(|row| row[0].split(' ').next())
         .collect();
-    assert_eq!(arms.collect::<BTreeSet<_>>(), in_matrix);
+    assert_eq!(names.collect::<BTreeSet<_>>(), in_matrix);
 }
