@@ -39,6 +39,12 @@ install_python() {
     .venv/bin/pip install --quiet --disable-pip-version-check --editable '.[test]'
 }
 
+# Ignores the last day's releases: the AWS SDK's packages appear one by one, so the newest may lack a dependency.
+install_node() {
+  npm install --no-audit --no-fund --no-package-lock --loglevel error \
+    --before "$(node -p 'new Date(Date.now() - 24 * 3600 * 1000).toISOString()')"
+}
+
 # Runs a command in a package's copy once for each order, with the order's seed appended to its last argument.
 in_each_order() {
   local package=$1 seed
@@ -94,8 +100,7 @@ else
 fi
 if ! node -e 'process.exitCode = Number(parseInt(process.versions.node) < 20)' 2>/dev/null || ! command -v npm >/dev/null; then
   skip node npm 'install Node.js 20 or newer, with npm'
-elif ! prepare node package.json "$tools/node/node_modules" \
-  npm install --no-audit --no-fund --no-package-lock --loglevel error; then
+elif ! prepare node package.json "$tools/node/node_modules" install_node; then
   skip npm-packages npm 'check access to the npm registry'
 else
   [ -n "$orders" ] || test_node
