@@ -31,7 +31,7 @@ pub use metrics::{
     DiskMetrics, NodeMetrics, NodeMetricsSource, RequestMetrics, RequestTotals, SyncHistogram,
 };
 pub use operations::write_metadata as write_key_metadata;
-pub use protocol::error::ApiError;
+pub use protocol::error::{ApiError, kms_error_names};
 pub use request_feed::{FeedPage, FeedRecorder, RecentCall, RequestFeed};
 pub use sigv4::{AcceptedCredentials, ReceivedRequest, StandaloneVerifier};
 

@@ -7,16 +7,6 @@ use serde_json::Value;
 use super::values::{Member, Scope, Template, unknown_name_error};
 use crate::experiment::Outcome;
 
-/// The errors that any operation can return. Source: AWS KMS API Reference, "Common Errors".
-const COMMON_ERRORS: [&str; 6] = [
-    "AccessDeniedException",
-    "ServiceUnavailable",
-    "ThrottlingException",
-    "UnrecognizedClientException",
-    "ValidationException",
-    "SerializationException",
-];
-
 /// The name under which a script compares an error's message.
 const ERROR_MESSAGE: &str = "message";
 
@@ -87,11 +77,7 @@ impl OutcomePattern {
     /// its message, or conditions on the response of `operation`. `scope` has the variables that conditions may use.
     pub(super) fn parse(words: &[String], operation: &str, scope: &Scope) -> Result<Self, String> {
         let of_response = |path: &str| Member::of_response(operation, path);
-        let errors = Model::get()
-            .operations()
-            .iter()
-            .flat_map(|operation| operation.error_names());
-        let errors: Vec<&str> = errors.chain(COMMON_ERRORS).collect();
+        let errors: Vec<&str> = keyrum_server::kms_error_names().collect();
         match words {
             [] => Err(
                 "an expected result is missing; write ok, an error's name or Member=value"

@@ -3,6 +3,34 @@
 use std::borrow::Cow;
 
 use crate::protocol::json::ObjectWriter;
+use crate::protocol::model::Model;
+
+/// The errors that a KMS call can receive although the service model lists them for no operation.
+const ERRORS_OUTSIDE_MODEL: [&str; 15] = [
+    "AccessDeniedException",
+    "ExpiredTokenException",
+    "IncompleteSignatureException",
+    "InternalFailure",
+    "InvalidSignatureException",
+    "MissingAuthenticationTokenException",
+    "NotAuthorizedException",
+    "RequestEntityTooLargeException",
+    "RequestTimeoutException",
+    "SerializationException",
+    "ServiceUnavailable",
+    "ThrottlingException",
+    "UnknownOperationException",
+    "UnrecognizedClientException",
+    "ValidationException",
+];
+
+/// Returns the names of all errors that a KMS call can receive. A name may occur more than once.
+pub fn kms_error_names() -> impl Iterator<Item = &'static str> {
+    let operations = Model::get().operations().iter();
+    operations
+        .flat_map(|operation| operation.error_names())
+        .chain(ERRORS_OUTSIDE_MODEL)
+}
 
 /// An error response of the API.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,6 +141,28 @@ impl ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Catches an error that the server returns but [`kms_error_names`] lacks, so that a script cannot expect it.
+    #[test]
+    fn every_error_in_the_source_is_listed() {
+        let mut paths = vec![std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
+        let mut found = std::collections::BTreeSet::new();
+        while let Some(path) = paths.pop() {
+            if let Ok(entries) = path.read_dir() {
+                paths.extend(entries.map(|entry| entry.unwrap().path()));
+            } else if path.extension().is_some_and(|extension| extension == "rs") {
+                let source = std::fs::read_to_string(path).unwrap();
+                let names = source.split('"').filter(|text| {
+                    let stem = text.strip_suffix("Exception").unwrap_or_default();
+                    !stem.is_empty() && stem.chars().all(char::is_alphanumeric)
+                });
+                found.extend(names.map(str::to_owned));
+            }
+        }
+        assert!(found.contains("NotAuthorizedException"));
+        found.retain(|name| !kms_error_names().any(|known| known == name));
+        assert!(found.is_empty(), "add {found:?} to ERRORS_OUTSIDE_MODEL");
+    }
 
     /// Catches an error body that differs from that of AWS KMS.
     #[test]
