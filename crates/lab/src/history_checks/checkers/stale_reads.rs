@@ -4,11 +4,12 @@
 //! Each weak read is checked separately against the writes and the linearizable reads. The read is stale if it cannot
 //! be linearized with them. Its staleness is how much earlier it would have had to start.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::authorization_order::{StaleAuthorization, find_stale_authorizations};
 use super::linearizability::{call_numbers, real_time_entry};
-use crate::experiment::{CheckResult, Experiment};
+use crate::experiment::{Call, CheckResult, Experiment};
 use crate::history_checks::ResultBuilder;
 use crate::history_checks::model::{ObjectModel, ObjectOp};
 use crate::history_checks::search::{SearchEntry, SearchResult};
@@ -29,11 +30,21 @@ pub(crate) fn check(experiment: &Experiment) -> CheckResult {
 
 /// Returns the age of each stale read in microseconds: the time from the completion of the write that it missed to its
 /// own start. Returns `None` if some reads could not be classified.
+///
+/// A `lease` read is stale if clocks drift too far, so it is measured like a weak read.
 pub fn stale_read_ages(experiment: &Experiment) -> Option<Vec<u64>> {
+    let is_lease_read = |call: &Call| call.reads.as_deref() == Some("lease");
+    let mut experiment = Cow::Borrowed(experiment);
+    if experiment.calls.iter().any(is_lease_read) {
+        let calls = experiment.to_mut().calls.iter_mut();
+        for call in calls.filter(|call| is_lease_read(call)) {
+            call.reads = Some("local".into());
+        }
+    }
     let mut builder = ResultBuilder::new("stale-reads");
     builder.steps_left = MEASURING_STEPS_MAX;
     let shrunk_max = 0;
-    let ages = find_stale(&mut builder, experiment, shrunk_max);
+    let ages = find_stale(&mut builder, &experiment, shrunk_max);
     (builder.unknown.is_empty() && builder.undecided_objects.is_empty())
         .then(|| ages.into_values().collect())
 }

@@ -231,4 +231,7 @@ fn a_denied_role_is_reported_by_the_checker_of_its_read_mode() {
     // A local read counts as stale instead. Its age is the time from the end of PutKeyPolicy (20) to its start (50).
     let ages = |role| crate::history_checks::stale_read_ages(&history(role, "local"));
     assert_eq!([ages("app"), ages("other")], [Some(vec![30]), Some(vec![])]);
+    // The metrics count a stale lease read too.
+    let lease_ages = crate::history_checks::stale_read_ages(&history("app", "lease"));
+    assert_eq!(lease_ages, Some(vec![30]));
 }
