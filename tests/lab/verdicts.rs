@@ -108,3 +108,26 @@ fn a_scenario_loads_its_seed_file_and_identities() {
     assert_eq!(experiment.seeded_keys.len(), 1);
     assert_eq!(experiment.calls[2].account(), "111122223333");
 }
+
+/// Catches a partition that heals just before its node is killed, so that the isolated leader acknowledges writes.
+#[test]
+fn a_kill_does_not_heal_a_partition_first() {
+    let script = "key = us-east-1 CreateKey
+        repeat 4
+          wait for leader us-east-1
+          settle
+          old = node us-east-1/leader
+          fault cut $old
+          clients 4
+            write = $old attempts=1 UpdateKeyDescription KeyId=$key Description=$i-$client => any
+          end
+          wait 100ms
+          fault kill $old
+          join
+          fault heal
+        end
+        expect count write ok = 0";
+    let scenario = format!("title = 't'\nscript = '''\n{script}\n'''\n[topology]\nregions = 1\n");
+    let (output, ..) = run_scenario(&scenario, &[]);
+    assert!(output.status.success(), "{output:?}");
+}

@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyrum_control::faults::{self, FaultInjector, StoreFault, effect_count};
+use keyrum_control::faults::{self, FaultInjector, FaultsByNode, StoreFault, effect_count};
 use keyrum_control::supervisor::protocol::{Corruption, PowerLoss, Reply, Request};
 use keyrum_control::{Failure, clock, propagation};
 use keyrum_endpoint::api_faults::ApiFaults;
@@ -322,9 +322,17 @@ impl ScenarioInjector {
             .map(|node| node.id)
             .collect();
         let fault = fault.resolve_nodes(&members, self.observations.leader(region.as_str()))?;
-        self.end_faults_of_killed_nodes(&fault).await;
+        let ended_by_kill = self.faults_ended_by(&fault, &injector).await;
         let mut window = fault.window(self.recorder.now_us());
-        match self.apply(plan_index, &injector, &fault).await? {
+        let applied = self.apply(plan_index, &injector, &fault).await;
+        // These faults end only after the kill. Otherwise a partitioned leader could reach its quorum in between.
+        for (ended_index, effects) in ended_by_kill {
+            let window_index = self.active[&ended_index].0;
+            self.end_or_report(ended_index).await;
+            let recorded = &mut self.windows[window_index].effects;
+            *recorded = Some(effects).max(*recorded);
+        }
+        match applied? {
             Some(undo) => {
                 let stopped = match &undo {
                     Undo::Restart(nodes) => &nodes[..],
@@ -357,9 +365,13 @@ impl ScenarioInjector {
         Ok(())
     }
 
-    /// Ends the faults that exist only in processes that `kill` is about to stop. Otherwise these faults would vanish
-    /// together with their effect counts, while the history still showed them as active.
-    async fn end_faults_of_killed_nodes(&mut self, kill: &FaultPlan) {
+    /// Returns the plan index and the effect count of each fault that exists only in processes that `kill` is about to
+    /// stop, because the counts vanish with those processes. Notes the kill in the description of each affected fault.
+    async fn faults_ended_by(
+        &mut self,
+        kill: &FaultPlan,
+        injector: &FaultInjector,
+    ) -> Vec<(usize, u64)> {
         let kills_nodes = matches!(
             kill.kind,
             FaultKind::Crash
@@ -370,7 +382,7 @@ impl ScenarioInjector {
                 | FaultKind::TornWrites
         );
         if !kills_nodes {
-            return;
+            return Vec::new();
         }
         let is_killed = |node: &NodeName| {
             node.region == kill.region() && kill.node_id().is_none_or(|id| id == node.id)
@@ -395,15 +407,15 @@ impl ScenarioInjector {
                 *description += ", until a kill cleared it";
                 let is_fully_cleared =
                     targets.iter().all(is_killed) && !drops_packets && api_fault_number.is_none();
-                if !is_fully_cleared {
+                if is_fully_cleared {
+                    let effects = total_effects(&injector.list().await, node_fault_numbers);
+                    ended.push((*plan_index, effects));
+                } else {
                     *description += " on some nodes";
                 }
-                ended.extend(is_fully_cleared.then_some(*plan_index));
             }
         }
-        for plan_index in ended {
-            self.end_or_report(plan_index).await;
-        }
+        ended
     }
 
     /// Applies a fault to the cluster, and returns the action that ends it. Returns `None` for an instantaneous fault,
@@ -839,12 +851,18 @@ async fn clear_node_faults(injector: &FaultInjector, fault_numbers: &[u64]) -> u
     let mut effects_total = 0;
     for fault_number in fault_numbers {
         let cleared_by_node = injector.clear(Some(*fault_number)).await;
-        let effects = cleared_by_node.values().flatten().flatten();
-        effects_total += effects
-            .map(|fault| effect_count(&fault.effects))
-            .sum::<u64>();
+        effects_total += total_effects(&cleared_by_node, fault_numbers);
     }
     effects_total
+}
+
+/// Returns the total effect count of the faults with these numbers.
+fn total_effects(faults_by_node: &FaultsByNode, fault_numbers: &[u64]) -> u64 {
+    let faults = faults_by_node.values().flatten().flatten();
+    faults
+        .filter(|fault| fault_numbers.contains(&fault.number))
+        .map(|fault| effect_count(&fault.effects))
+        .sum()
 }
 
 /// Returns the name for a new node of a Region, whose ID follows the highest current ID.
