@@ -32,6 +32,9 @@ use values::Template;
 /// The name under which a script's verdict is reported among the checks of a run.
 pub const CHECK: &str = "script";
 
+/// The maximum number of clients that run at the same time, in addition to the main client.
+const CLIENTS_MAX: u64 = 1_000;
+
 /// A parsed script.
 #[derive(Debug, PartialEq)]
 pub struct Script {

@@ -18,7 +18,7 @@ use serde_json::json;
 use super::expectation::Comparison;
 use super::lexer::{self, Line};
 use super::values::{Scope, VariableType, next_variable, unknown_name_error};
-use super::{Action, Operand, RepeatLimit, Script, Statement};
+use super::{Action, CLIENTS_MAX, Operand, RepeatLimit, Script, Statement};
 use crate::measure::METRICS;
 use crate::scenario::{Event, ExecutionMode, FaultKind, Scenario};
 
@@ -30,7 +30,7 @@ const KEYWORDS: [&str; 14] = [
 
 /// The longest duration that a script may specify for a wait, a `within` or a `repeat for`.
 const WAIT_MAX: Duration = Duration::from_secs(3_600);
-const CLIENTS_MAX: u64 = 1_000;
+/// The highest count of a `repeat`, and the highest product of the counts of nested blocks.
 const REPEAT_MAX: u64 = 100_000;
 const NESTING_MAX: usize = 8;
 
@@ -215,6 +215,8 @@ impl Parser<'_> {
                 let counter = if is_repeat { "i" } else { "client" };
                 self.scope.insert(counter.to_owned(), VariableType::Number);
                 self.blocks.push(Block { counter, count });
+                self.check_nested_counts()
+                    .map_err(|message| (number, message))?;
                 *body = self.parse_block(Some(number))?;
                 self.blocks.pop();
                 // Variables that a `repeat` block defines stay in scope, except for its counter. Each concurrent client
@@ -232,6 +234,18 @@ impl Parser<'_> {
             Some(line) => Err((line, "this block has no `end`".to_owned())),
             None => Ok(statements),
         }
+    }
+
+    /// Checks that the open blocks together execute a line at most [`REPEAT_MAX`] times.
+    fn check_nested_counts(&self) -> Result<(), String> {
+        let executions: u64 = self.blocks.iter().filter_map(|block| block.count).product();
+        if executions > REPEAT_MAX {
+            return Err(format!(
+                "the nested blocks would execute a line {executions} times, but the limit is \
+                 {REPEAT_MAX}; lower their counts"
+            ));
+        }
+        Ok(())
     }
 
     /// Replaces each reference to a constant of `[values]` in a word with the constant's value.

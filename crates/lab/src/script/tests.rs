@@ -126,6 +126,9 @@ fn mistakes_are_rejected_with_their_line() {
         ("wait for vote-wun", 4, "`vote-won`"),
         ("repeat 3\nsettle", 4, "no `end`"),
         ("end", 4, "no `repeat`"),
+        ("repeat 1000\nrepeat 101", 5, "101000 times"),
+        ("repeat 1000\nclients 1000", 5, "1000000 times"),
+        ("clients 1000\nrepeat\nrepeat 1000", 6, "1000000 times"),
         ("repeat\nend", 4, "inside `clients`"),
         (
             "clients 2\nk = us-east-1 CreateKey\nend\nprint $k",

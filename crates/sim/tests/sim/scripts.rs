@@ -289,3 +289,18 @@ fn stale_decrypts_count_and_idle_time_does_not() {
         expect metric longest_outage_ms < 5000";
     with_script(script).pass();
 }
+
+/// Catches clients that exceed the limit because several blocks start them, and finished clients that still count.
+#[test]
+fn the_limit_on_clients_covers_all_blocks() {
+    let script = |after_block| {
+        format!("us-east-1 CreateKey\nrepeat 2\nclients 600\nwait 1s\nend\n{after_block}\nend")
+    };
+    with_script(&script("join")).pass();
+    let verdict = record(with_script(&script(""))).0;
+    assert_eq!(verdict.status, Status::Inconclusive, "{verdict}");
+    assert!(
+        verdict.to_string().contains("at most 1000 clients"),
+        "{verdict}"
+    );
+}

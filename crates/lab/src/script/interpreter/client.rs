@@ -16,7 +16,9 @@ use crate::formatting::compact_duration;
 use crate::scenario::{FaultKind, FaultPlan, NodeChoice};
 use crate::script::expectation::Comparison;
 use crate::script::values::{Template, Variables};
-use crate::script::{Action, ControlRequest, NodeRef, Operand, RepeatLimit, Statement, Target};
+use crate::script::{
+    Action, CLIENTS_MAX, ControlRequest, NodeRef, Operand, RepeatLimit, Statement, Target,
+};
 use crate::seeded_rng::SeededRng;
 use crate::workload::api::RecordingClient;
 use crate::workload::cluster_map::NodeLocation;
@@ -91,6 +93,17 @@ impl<'s> ScriptClient<'s> {
                         self.variables
                             .extend(outer_counter.map(|i| ("i".to_owned(), i)));
                     }
+                    // Only the run shows how many earlier clients have finished.
+                    Action::Clients(clients, _)
+                        if run.running_clients.get() + clients > CLIENTS_MAX =>
+                    {
+                        let message = format!(
+                            "at most {CLIENTS_MAX} clients can run at the same time; add `join` \
+                             before this line, or lower the counts"
+                        );
+                        let now_us = run.context.recorder.now_us();
+                        return self.stop(statement, now_us, LineError::Untested(message));
+                    }
                     Action::Clients(clients, body) => {
                         for number in 1..=*clients {
                             let mut client = ScriptClient::new(
@@ -127,13 +140,17 @@ impl<'s> ScriptClient<'s> {
                 run.record_step(statement, start_us, result, false);
                 Some(())
             }
-            Err(error) => {
-                let (LineError::Mismatch(message, _) | LineError::Untested(message)) = &error;
-                run.record_step(statement, start_us, format!("STOPPED: {message}"), true);
-                run.failure.replace(Some((statement.line, error)));
-                None
-            }
+            Err(error) => self.stop(statement, start_us, error),
         }
+    }
+
+    /// Records the error that stops the script at `statement`, and returns `None`.
+    fn stop(&self, statement: &Statement, start_us: u64, error: LineError) -> Option<()> {
+        let (LineError::Mismatch(message, _) | LineError::Untested(message)) = &error;
+        self.run
+            .record_step(statement, start_us, format!("STOPPED: {message}"), true);
+        self.run.failure.replace(Some((statement.line, error)));
+        None
     }
 
     /// Retries a statement after each mismatch, until it succeeds or `limit` has passed.
