@@ -426,6 +426,8 @@ impl<'a> Testbed<'a> {
             program_faults: ProgramFaults::default(),
             cluster,
             access: ClusterAccess {
+                is_inspected: !args.command.is_empty()
+                    || scenario.expected().contains_key(LEFT_BEHIND),
                 world,
                 cluster_map,
                 seeded_keys,
@@ -625,9 +627,11 @@ struct ActiveRun {
     cluster_access: ClusterAccess,
 }
 
-/// The access to the cluster that is needed to list the keys and grants that a program left behind.
+/// The access to the cluster that is needed to list the keys and grants that clients left behind.
 #[derive(Clone)]
 struct ClusterAccess {
+    /// Whether the run lists them: for a program, and for a scenario that expects a verdict of `left-behind`.
+    is_inspected: bool,
     world: World,
     cluster_map: Rc<ClusterMap>,
     seeded_keys: BTreeSet<String>,
@@ -693,8 +697,8 @@ impl ActiveRun {
             return Ok(outcome);
         }
         outcome.quiesced_at_us = Some(recorder.now_us());
-        // Make the final reads. For a program, these list the keys and grants that it may have left behind.
-        if self.program.is_some() {
+        // Make the final reads, which may include listing the keys and grants that clients left behind.
+        if self.cluster_access.is_inspected {
             left_behind::inspect(
                 &self.cluster_access.world,
                 &self.cluster_access.cluster_map,

@@ -1,4 +1,4 @@
-//! Finds the keys and grants that the user's application may have created without knowing it.
+//! Finds the keys and grants that a run's clients may have created without knowing it.
 //!
 //! A CreateKey or CreateGrant call with an unknown outcome may have been applied. After the run, this module lists the
 //! affected keys and grants, and records these reads in the run's history of calls. The `left-behind` checker then
@@ -15,10 +15,10 @@ use tokio::time::sleep;
 
 use crate::experiment::Outcome;
 use crate::history_checks::INSPECTOR_CLIENT;
-use crate::workload::ClientHost;
 use crate::workload::api::RecordingClient;
 use crate::workload::cluster_map::{ClusterMap, NodeLocation};
 use crate::workload::recorder::Recorder;
+use crate::workload::{ClientHost, ClientProgress, ClientTask, Phase, WorkloadContext};
 
 /// The number of attempts per node for each read.
 const ROUNDS: usize = 5;
@@ -65,8 +65,7 @@ pub async fn inspect(
         client.caller.account = account;
         let mut inspector = Inspector { client, region };
         match key {
-            // The response is not needed here, because the client records it in the history.
-            Some(key) => drop(inspector.read("ListGrants", &json!({ "KeyId": key })).await),
+            Some(key) => inspector.list_grants(&key).await,
             // The empty prefix selects all keys whose creation was acknowledged.
             None => {
                 inspector
@@ -75,6 +74,22 @@ pub async fn inspect(
             }
         }
     }
+}
+
+/// Returns a client that calls [`inspect`] in the phase of the final reads, and its progress.
+pub fn inspector_client(context: &WorkloadContext) -> (ClientTask, Rc<ClientProgress>) {
+    let progress = Rc::new(ClientProgress::default());
+    progress.is_idle.set(true);
+    let (context, own_progress) = (context.clone(), progress.clone());
+    let task = Box::pin(async move {
+        while context.phase.get() < Phase::FinalReads {
+            sleep(RETRY_INTERVAL).await;
+        }
+        let (host, seeded_keys) = (&context.hosts[0], BTreeSet::new());
+        inspect(&host.world, &host.cluster, &context.recorder, &seeded_keys).await;
+        own_progress.is_finished.set(true);
+    });
+    (task, progress)
 }
 
 /// A client that reads from the nodes of one Region.
@@ -112,6 +127,16 @@ impl Inspector {
             }
         }
         None
+    }
+
+    /// Lists all grants of a key. The client records the pages in the history.
+    async fn list_grants(&mut self, key: &str) {
+        let mut input = json!({ "KeyId": key });
+        while let Some(page) = self.read("ListGrants", &input).await
+            && page["Truncated"] == true
+        {
+            input["Marker"] = page["NextMarker"].clone();
+        }
     }
 
     /// Lists the Region's keys, and describes each key that is neither in `acknowledged` nor in `seeded_keys`.

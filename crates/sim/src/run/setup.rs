@@ -19,6 +19,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyrum_lab::formatting::millis;
+use keyrum_lab::history_checks::LEFT_BEHIND;
+use keyrum_lab::runner::left_behind;
 use keyrum_lab::scenario::{
     ExecutionMode, FaultKind, FaultPlan, Origin, RANDOM_FROM_MS, Scenario, standard_plan,
 };
@@ -372,6 +374,12 @@ impl RunSetup<'_> {
                 tasks_by_host.entry(host).or_default().push(task);
                 progress.push(client);
             }
+        }
+        let expected = self.scenario.map(Scenario::expected).unwrap_or_default();
+        if expected.contains_key(LEFT_BEHIND) {
+            let (task, client) = left_behind::inspector_client(&workload_context);
+            tasks_by_host.entry(0).or_default().push(task);
+            progress.push(client);
         }
         // The script runs on the first client machine.
         let script = self.start_script(

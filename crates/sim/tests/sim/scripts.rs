@@ -304,3 +304,18 @@ fn the_limit_on_clients_covers_all_blocks() {
         "{verdict}"
     );
 }
+
+/// Catches a script's leaked key that `left-behind` overlooks, and a false report after a retry that leaked nothing.
+#[test]
+fn a_key_that_a_retry_leaks_is_left_behind() {
+    for (after_change, verdict) in [(true, false), (false, true)] {
+        let script = format!(
+            "lost = fault answer us-east-1 answer=KMSInternalException after_change={after_change} times=1
+            key = us-east-1 CreateKey
+            fault heal $lost
+            us-east-1 Encrypt KeyId=$key Plaintext=hello"
+        );
+        let tables = format!("[[expect]]\nchecker = 'left-behind'\nverdict = '{verdict}'");
+        scripted(1, &script, &tables).pass();
+    }
+}

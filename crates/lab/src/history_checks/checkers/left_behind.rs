@@ -17,7 +17,7 @@ use crate::experiment::{Call, CheckResult, Experiment, Outcome};
 use crate::formatting::count;
 use crate::history_checks::ResultBuilder;
 use crate::history_checks::model::call_fields::{
-    array_field, is_seeded, key_of, metadata, string_field,
+    array_field, is_seeded, key_in, key_of, metadata, string_field,
 };
 
 /// The checker's name.
@@ -38,6 +38,11 @@ pub fn check(experiment: &Experiment) -> CheckResult {
         .position(|name| name == INSPECTOR_CLIENT);
     let mut application = Application::of(experiment, inspector);
     builder.checked(application.unknown_creations.len());
+    let inspections =
+        Vec::from_iter((experiment.calls.iter()).filter(|call| Some(call.client) == inspector));
+    if let Some(gap) = find_inspection_gap(experiment, &application, &inspections) {
+        builder.unknown(gap);
+    }
     // Look for keys and grants that the inspector found, but that the application does not know.
     let mut checked_labels = BTreeSet::new();
     let calls = experiment.calls.iter().enumerate();
@@ -86,6 +91,48 @@ pub fn check(experiment: &Experiment) -> CheckResult {
         count(builder.checked, "create call", "create calls")
     ));
     builder.finish()
+}
+
+/// Describes something that the inspector's calls do not cover, so that an orphan could go unnoticed.
+fn find_inspection_gap(
+    experiment: &Experiment,
+    application: &Application<'_>,
+    inspections: &[&Call],
+) -> Option<String> {
+    let is_inspected = |creator: &Call| {
+        inspections.iter().any(|call| {
+            let is_same_target = if creator.is(Operation::CreateGrant) {
+                call.is(Operation::ListGrants) && key_of(call) == key_of(creator)
+            } else {
+                !call.is(Operation::ListGrants)
+            };
+            is_same_target && call.region == creator.region && call.account() == creator.account()
+        })
+    };
+    let mut creations = application.unknown_creations.iter();
+    if let Some(number) = creations.find(|number| !is_inspected(&experiment.calls[**number])) {
+        return Some(format!(
+            "call #{number} has an unknown outcome, and the run did not list what it may have created"
+        ));
+    }
+    let described = BTreeSet::from_iter(inspections.iter().filter_map(|call| key_of(call)));
+    inspections.iter().find_map(|call| {
+        let Outcome::Done(response) = &call.outcome else {
+            return None;
+        };
+        let listed = array_field(response, "Keys").iter();
+        let key = listed
+            .filter_map(|key| key_in(key, "KeyId", call))
+            .find(|key| {
+                !described.contains(key)
+                    && !application.known_keys.contains(key)
+                    && !is_seeded(experiment, key)
+            })?;
+        Some(format!(
+            "key {key} in {} was listed but not inspected",
+            call.region
+        ))
+    })
 }
 
 /// The keys and grants that the application under test knows, and those that it may have created without knowing.

@@ -29,16 +29,6 @@ fn create_alias(span: (u64, u64), key: &str) -> Call {
     )
 }
 
-fn list_keys(span: (u64, u64), keys: &[&str]) -> Call {
-    let keys: Vec<Value> = keys.iter().map(|key| json!({ "KeyId": key })).collect();
-    succeeded(
-        span,
-        "ListKeys",
-        json!({}),
-        json!({ "Keys": keys, "Truncated": false }),
-    )
-}
-
 /// Catches aliases and listings that are shared between accounts, and an account that is not checked at all.
 #[test]
 fn accounts_have_their_own_aliases_and_keys() {

@@ -99,6 +99,17 @@ pub(super) fn create_key(span: (u64, u64), key: &str) -> Call {
     )
 }
 
+/// Returns a ListKeys call whose only page has these keys.
+pub(super) fn list_keys(span: (u64, u64), keys: &[&str]) -> Call {
+    let keys: Vec<Value> = keys.iter().map(|key| json!({ "KeyId": key })).collect();
+    succeeded(
+        span,
+        "ListKeys",
+        json!({}),
+        json!({ "Keys": keys, "Truncated": false }),
+    )
+}
+
 /// Returns a DescribeKey call whose response has this state, and the description that [`create_key`] sets.
 pub(super) fn describe_key(span: (u64, u64), key: &str, state: &str) -> Call {
     let metadata = json!({ "KeyId": key, "Arn": arn(key), "KeyState": state, "Description": key });

@@ -282,11 +282,15 @@ fn orphans_from_retries_are_reported() {
         check(after_retry(vec![adopting_call, inspect("k1", "Enabled")])).verdict,
         CheckVerdict::True
     );
+    // The verdict is unknown if the inspection failed, did not run, or skipped a key.
     let failed = unknown(inspect("k1", "Enabled"));
-    assert_eq!(
-        check(after_retry(vec![failed])).verdict,
-        CheckVerdict::Unknown
-    );
+    let only_listed = by_client(inspector, list_keys((90, 91), &["k1", "k2"]));
+    for inspection in [vec![failed], vec![], vec![only_listed]] {
+        assert_eq!(
+            check(after_retry(inspection)).verdict,
+            CheckVerdict::Unknown
+        );
+    }
 
     // A retried CreateGrant leaves an orphan in the same way.
     let operations = json!(["Encrypt"]);
