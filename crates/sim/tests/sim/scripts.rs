@@ -305,17 +305,17 @@ fn the_limit_on_clients_covers_all_blocks() {
     );
 }
 
-/// Catches a script's leaked key that `left-behind` overlooks, and a false report after a retry that leaked nothing.
+/// Catches a script's leaked key that `left-behind` overlooks, and a false report of a key that the script has found.
 #[test]
 fn a_key_that_a_retry_leaks_is_left_behind() {
-    for (after_change, verdict) in [(true, false), (false, true)] {
-        let script = format!(
-            "lost = fault answer us-east-1 answer=KMSInternalException after_change={after_change} times=1
-            key = us-east-1 CreateKey
-            fault heal $lost
-            us-east-1 Encrypt KeyId=$key Plaintext=hello"
-        );
+    let retry = "key = us-east-1 CreateKey
+        us-east-1 Encrypt KeyId=$key Plaintext=hello";
+    let search = "us-east-1 attempts=1 CreateKey => unknown
+        all = us-east-1 ListKeys
+        us-east-1 Encrypt KeyId=$all.Keys.0.KeyId Plaintext=hello";
+    for (lines, verdict) in [(retry, false), (search, true)] {
+        let fault = "fault answer us-east-1 answer=KMSInternalException after_change=true times=1";
         let tables = format!("[[expect]]\nchecker = 'left-behind'\nverdict = '{verdict}'");
-        scripted(1, &script, &tables).pass();
+        scripted(1, &format!("{fault}\n{lines}"), &tables).pass();
     }
 }
