@@ -292,6 +292,17 @@ fn orphans_from_retries_are_reported() {
         );
     }
 
+    // The replica of a known key needs no inspection.
+    let mut calls = vec![
+        create((1, 2), "k2"),
+        unknown(create((3, 4), "k1")),
+        by_client(inspector, list_keys((90, 91), &["k2"])),
+    ];
+    for call in &mut calls[1..] {
+        call.region = "ap-south-1".into();
+    }
+    assert_eq!(check(calls).verdict, CheckVerdict::True);
+
     // A retried CreateGrant leaves an orphan in the same way.
     let operations = json!(["Encrypt"]);
     let grant = |span, id: &str| {
