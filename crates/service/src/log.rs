@@ -53,6 +53,18 @@ impl LogClient {
         self.read_with_mode(ctx, ctx.mode).await
     }
 
+    /// Returns the state on which a write makes the checks that precede its command. Whatever the read mode is, only the
+    /// `lag` fault makes it stale.
+    pub(crate) async fn read_for_write(
+        &self,
+        ctx: &RequestContext,
+    ) -> Result<Arc<State>, ServiceError> {
+        match self.faults.lagging_state(ctx.mode) {
+            Some(state) => Ok(state),
+            None => self.read_with_mode(ctx, ReadMode::Linearizable).await,
+        }
+    }
+
     /// Returns a view of the state that is as recent as `mode` requires.
     ///
     /// The caller was authenticated against this node's applied state, which may be stale, so the credentials are

@@ -146,7 +146,7 @@ impl Service {
         input: ImportKeyMaterialInput,
     ) -> Result<ImportedKeyMaterialOutput, ServiceError> {
         let key = self.resolve_key_id(ctx, &input.key_id, AccountScope::Own)?;
-        let state = self.log().read(ctx).await?;
+        let state = self.log().read_for_write(ctx).await?;
         // An error in the expiration is reported below, after the authorization and origin checks, which take
         // precedence.
         let expires = parse_expiration(input.model, input.valid_to);

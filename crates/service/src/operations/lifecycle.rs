@@ -325,7 +325,7 @@ impl Service {
             Some(Ok(wait)) => wait,
             Some(Err(_)) => {
                 // An authorization error takes precedence over the invalid waiting period.
-                let state = self.log().read(ctx).await?;
+                let state = self.log().read_for_write(ctx).await?;
                 permit_key(
                     &state,
                     &ctx.caller,

@@ -95,7 +95,7 @@ impl Service {
         };
         if let Some(error) = name_error {
             // An authorization error takes precedence over the invalid name.
-            let state = self.log().read(ctx).await?;
+            let state = self.log().read_for_write(ctx).await?;
             permit_key(&state, &ctx.caller, key, "PutKeyPolicy", &NoConditions)?;
             return Err(error);
         }
