@@ -7,9 +7,10 @@
 //! Trade-off: the turmoil library offers both simulated machines and an in-memory TCP, but it gives each machine a
 //! runtime and visits every machine and link in each step, which took about 30% of a run.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use futures_util::future::LocalBoxFuture;
 use keyrum_lab::seeded_rng::SeededRng;
 use keyrum_runtime::TaskGroup;
 use tokio::runtime::{Builder, Runtime};
+use tokio::sync::Notify;
 use tokio::task::LocalSet;
 
 use crate::STEP_MS;
@@ -27,9 +29,19 @@ type MainTask = LocalBoxFuture<'static, ()>;
 /// All simulated machines, by host name, and the runtimes that run their tasks.
 pub(crate) struct Hosts {
     hosts: BTreeMap<String, Host>,
-    runtimes: Vec<(LocalSet, Runtime)>,
+    runtimes: Vec<PausedRuntime>,
     has_own_clocks: bool,
     rng: SeededRng,
+}
+
+/// A runtime whose monotonic clock moves only in steps.
+struct PausedRuntime {
+    local: LocalSet,
+    runtime: Runtime,
+    /// How far the clock moves in the next step.
+    next_step_ms: Cell<u64>,
+    /// Signals that no task is ready to run. Only a machine with its own clock needs it.
+    idle: Arc<Notify>,
 }
 
 /// One simulated machine. `runtime` is an index into `Hosts::runtimes`.
@@ -61,7 +73,8 @@ impl Hosts {
         software: impl FnMut() -> Option<MainTask> + 'static,
     ) {
         if self.has_own_clocks || self.runtimes.is_empty() {
-            self.runtimes.push(paused_runtime(self.rng.number()));
+            self.runtimes
+                .push(paused_runtime(self.rng.number(), self.has_own_clocks));
         }
         let host = Host {
             runtime: self.runtimes.len() - 1,
@@ -82,8 +95,7 @@ impl Hosts {
     /// Drops all tasks of a machine, which closes its sockets.
     pub(crate) fn kill(&self, name: &str) {
         let host = &self.hosts[name];
-        let (_, runtime) = &self.runtimes[host.runtime];
-        let _context = runtime.enter();
+        let _context = self.runtimes[host.runtime].runtime.enter();
         host.tasks.enter(|| drop(host.main.take()));
         host.tasks.kill();
     }
@@ -96,7 +108,7 @@ impl Hosts {
         // The spawned task polls the main task through a shared cell, so that `kill` can drop the main task
         // immediately.
         let (main, tasks) = (host.main.clone(), host.tasks.clone());
-        let (local, _) = &self.runtimes[host.runtime];
+        let local = &self.runtimes[host.runtime].local;
         local.spawn_local(std::future::poll_fn(move |cx| {
             match &mut *main.borrow_mut() {
                 Some(main) => tasks.enter(|| main.as_mut().poll(cx)),
@@ -105,17 +117,32 @@ impl Hosts {
         }));
     }
 
+    /// Calls a function that reads a machine's monotonic clock.
+    pub(crate) fn with_clock_of<T>(&self, name: &str, read: impl FnOnce() -> T) -> T {
+        let _context = self.runtimes[self.hosts[name].runtime].runtime.enter();
+        read()
+    }
+
+    /// Sets how far a machine's own monotonic clock moves in the next step.
+    pub(crate) fn set_next_step_ms(&self, name: &str, ms: u64) {
+        assert!(self.has_own_clocks, "the machines share one clock");
+        self.runtimes[self.hosts[name].runtime].next_step_ms.set(ms);
+    }
+
     /// Calls `deliver` to deliver the network's segments, and then runs every task that is due within one step. A
     /// task's panic propagates to the caller.
     pub(crate) fn step(&self, deliver: impl FnOnce()) {
         let mut deliver = Some(deliver);
-        for (local, runtime) in &self.runtimes {
-            local.block_on(runtime, async {
+        for paused in &self.runtimes {
+            paused.local.block_on(&paused.runtime, async {
                 // Deliver once, inside the first runtime: waking a task is cheapest from inside its runtime.
                 if let Some(deliver) = deliver.take() {
                     deliver();
                 }
-                tokio::time::sleep(Duration::from_millis(STEP_MS)).await;
+                match paused.next_step_ms.replace(STEP_MS) {
+                    0 => paused.idle.notified().await,
+                    ms => tokio::time::sleep(Duration::from_millis(ms)).await,
+                }
             });
         }
     }
@@ -135,7 +162,7 @@ impl Drop for Hosts {
 /// Returns a single-threaded runtime with a paused clock and a seeded scheduler. A panic in any task shuts the runtime
 /// down.
 #[cfg_attr(not(tokio_unstable), expect(unused_variables, unused_mut))]
-fn paused_runtime(seed: u64) -> (LocalSet, Runtime) {
+fn paused_runtime(seed: u64, signals_idle: bool) -> PausedRuntime {
     let (mut local, mut builder) = (LocalSet::new(), Builder::new_current_thread());
     #[cfg(tokio_unstable)]
     {
@@ -145,9 +172,17 @@ fn paused_runtime(seed: u64) -> (LocalSet, Runtime) {
             .unhandled_panic(ShutdownRuntime);
         local.unhandled_panic(ShutdownRuntime);
     }
+    let idle = Arc::new(Notify::new());
+    if signals_idle {
+        // A paused clock jumps to the next timer when its runtime parks, unless a task is woken first.
+        let idle = idle.clone();
+        builder.on_thread_park(move || idle.notify_waiters());
+    }
     let runtime = builder.enable_time().start_paused(true).build();
-    (
+    PausedRuntime {
         local,
-        runtime.expect("a runtime without I/O needs no resources"),
-    )
+        runtime: runtime.expect("a runtime without I/O needs no resources"),
+        next_step_ms: Cell::new(STEP_MS),
+        idle,
+    }
 }

@@ -13,7 +13,6 @@ mod raft_events;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use keyrum_audit::MemoryTrail;
 use keyrum_consensus::{Group, Timing};
@@ -27,16 +26,16 @@ use keyrum_service::Service;
 use keyrum_state::Command;
 use keyrum_store::SimDisk;
 use keyrum_types::{Clock as _, LogIndex, NodeId};
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 
 use crate::clock_and_entropy::{SeededEntropy, SimClock, SimTime};
+use crate::cluster;
 use crate::cluster::{NodeLocation, Roster};
 use crate::fault_effects::EffectCounts;
 use crate::key_stores::MockKeyStores;
 use crate::network::SharedNetwork;
 use crate::network::certificates::Certificates;
 use crate::trace::Trace;
-use crate::{STEP_MS, cluster};
 use blueprint::LastStart;
 use raft_events::RaftEvents;
 
@@ -53,10 +52,6 @@ pub(crate) struct Machine {
     pub(crate) has_run: Cell<bool>,
     /// Whether the node's process is dead while the machine stays on.
     pub(crate) is_killed: Cell<bool>,
-    /// The extra time by which the monotonic clock advances in the next step.
-    gain_ms: Cell<u64>,
-    /// The signal to apply `gain_ms`.
-    gain_pending: Notify,
     /// Whether the node is one of its Region's initial members.
     is_initial_member: bool,
     /// Whether the node may bootstrap its Region. An initial member may, until it loses its disk.
@@ -180,8 +175,6 @@ impl Machine {
             tasks: TaskGroup::default(),
             has_run: Cell::new(false),
             is_killed: Cell::new(false),
-            gain_ms: Cell::new(0),
-            gain_pending: Notify::new(),
             is_initial_member,
             may_bootstrap: Cell::new(is_initial_member),
             last_start: RefCell::default(),
@@ -203,20 +196,6 @@ impl Machine {
     pub(crate) fn is_running(&self) -> bool {
         let process = self.process.borrow();
         process.running.is_some() && process.exit.is_none()
-    }
-
-    /// Makes the next step longer by `ms` on the machine's monotonic clock.
-    pub(crate) fn gain_time(&self, ms: u64) {
-        self.gain_ms.set(self.gain_ms.get() + ms);
-        self.gain_pending.notify_one();
-    }
-
-    /// Applies the extra time from `gain_time`. The clock belongs to the host's runtime, so this must run there.
-    pub(crate) async fn apply_time_gains(&self) {
-        loop {
-            self.gain_pending.notified().await;
-            tokio::time::advance(Duration::from_millis(STEP_MS + self.gain_ms.take())).await;
-        }
     }
 
     /// Starts the node and runs it until it crashes or stops. A node that stops itself closes its listeners and stays

@@ -49,21 +49,13 @@ impl Run {
                     set_offset(self.roster.next_after(node), -drift_ms);
                 }
                 FaultKind::ClockRate => {
-                    // A simulated host's clock can only be made faster. Raft depends on relative rates, so a slow clock
-                    // is simulated by speeding up the Region's other nodes.
-                    let speed = fault.speed.unwrap_or(1.0);
-                    // Returns how far a fast clock is ahead after `ms`. The difference over one step is that step's
-                    // gain.
-                    let gained_ms = |ms: u64| (ms as f64 * (speed.max(1.0 / speed) - 1.0)) as u64;
-                    let gain_ms =
-                        gained_ms(elapsed_ms) - gained_ms(elapsed_ms.saturating_sub(STEP_MS));
-                    let is_fast = |location: NodeLocation| {
-                        location.region == node.region && (location == node) == (speed > 1.0)
-                    };
-                    for machine in self.machines.iter().filter(|machine| {
-                        gain_ms > 0 && is_fast(machine.location) && machine.is_running()
-                    }) {
-                        machine.gain_time(gain_ms);
+                    let on_node_ms = |ms: u64| (ms as f64 * fault.speed.unwrap_or(1.0)) as u64;
+                    let step_ms = on_node_ms(elapsed_ms + STEP_MS) - on_node_ms(elapsed_ms);
+                    let mut machines = self.machines.iter();
+                    if step_ms != STEP_MS
+                        && machines.any(|machine| machine.location == node && machine.is_running())
+                    {
+                        self.hosts.set_next_step_ms(&node.host(), step_ms);
                         self.effects.add(fault_number, 1);
                     }
                 }

@@ -27,11 +27,14 @@ impl Run {
         let (now_ms, is_stable) = (self.time.ms(), self.instability().is_none());
         for region in 0..self.monitors.len() {
             let statuses = self.statuses(region);
-            let logs = self.log_statuses(region, &statuses);
-            // A node whose timeouts run fast may keep deposing its leader.
+            let mut logs = self.log_statuses(region, &statuses);
+            // A node whose timeouts run fast may keep deposing its leader, and a slow one may purge its log late.
             let has_drift = self.active_faults().any(|(_, injected)| {
                 injected.fault.kind == FaultKind::ClockRate && injected.node.region == region
             });
+            if has_drift {
+                logs.clear();
+            }
             let progress = if is_stable && !has_drift && !self.is_changing_membership(region) {
                 self.node_progress(region, &statuses)
             } else {

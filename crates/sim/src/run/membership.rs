@@ -306,7 +306,7 @@ pub(crate) fn start_machine(hosts: &mut Hosts, machine: &Rc<Machine>) {
         Some(Box::pin(async move {
             // The machine stays on without a node until it is started again.
             if !machine.is_killed.get() {
-                tokio::join!(machine.clone().run_node(), machine.apply_time_gains());
+                machine.run_node().await;
             }
         }))
     });
