@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::animation::Animation;
+use crate::formatting::list;
 use crate::state_checks::Finding;
 
 /// The name of the checker that verifies that a run's faults took effect.
@@ -23,6 +24,9 @@ pub const EXERCISED: &str = "exercised";
 
 /// The account of callers whose access key does not select another one.
 pub const DEFAULT_ACCOUNT: &str = "000000000000";
+
+/// The prefix of the names of the clients that stand for the application under test.
+pub(crate) const PROGRAM_CLIENT_PREFIX: &str = "program-";
 
 /// Returns whether a KMS operation changes state.
 pub fn is_write(operation: &str) -> bool {
@@ -92,6 +96,13 @@ pub struct Experiment {
     /// The result of each check.
     #[serde(rename = "judgements")]
     pub check_results: Vec<CheckResult>,
+    /// The responses that the checkers could not check completely, by operation.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unchecked: BTreeMap<String, Unchecked>,
+    /// A time that no Region's clock passed, in milliseconds since 1970, if one is known. Nothing can have expired or
+    /// been deleted at a later date.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock_reached_ms: Option<u64>,
     /// The verdicts that the scenario expects, by checker name.
     #[serde(default)]
     pub expected: BTreeMap<String, CheckVerdict>,
@@ -108,6 +119,42 @@ pub struct Experiment {
     pub load_until_us: u64,
     /// When the run ended.
     pub ended_us: u64,
+}
+
+impl Experiment {
+    /// Returns whether the run tested an application.
+    pub fn has_application(&self) -> bool {
+        let mut clients = self.clients.iter();
+        clients.any(|client| client.starts_with(PROGRAM_CLIENT_PREFIX))
+    }
+
+    /// Returns whether the application under test made a call.
+    pub fn is_by_application(&self, call: &Call) -> bool {
+        let client = self.clients.get(call.client);
+        client.is_some_and(|client| client.starts_with(PROGRAM_CLIENT_PREFIX))
+    }
+}
+
+/// The responses of one operation that the checkers could not check completely.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unchecked {
+    /// The number of such responses.
+    pub responses: usize,
+    /// The members, errors and other parts that were not checked.
+    pub parts: BTreeSet<String>,
+}
+
+/// Describes the unchecked responses of a run in one line, or returns `None` if there are none.
+pub fn describe_unchecked(unchecked: &BTreeMap<String, Unchecked>) -> Option<String> {
+    let operations = unchecked.iter().map(|(operation, unchecked)| {
+        format!(
+            "{} {operation} ({})",
+            unchecked.responses,
+            list(&unchecked.parts)
+        )
+    });
+    let operations: Vec<String> = operations.collect();
+    (!operations.is_empty()).then(|| operations.join("; "))
 }
 
 /// All executions of one line of a script.
@@ -250,6 +297,10 @@ pub struct FaultWindow {
     pub region: Option<String>,
     /// The affected nodes of that Region, or empty for all of its nodes.
     pub nodes: Vec<NodeId>,
+    /// The links that the fault blocked, each as a sender and a receiver. An end is a node such as `us-east-1/2`, or a
+    /// Region for all of its nodes.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub cut_links: BTreeSet<(String, String)>,
     /// When the fault was injected.
     pub from_us: u64,
     /// When the fault was cleared, or `None` if it lasted until the end of the run.

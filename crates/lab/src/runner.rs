@@ -573,6 +573,9 @@ impl<'a> Testbed<'a> {
             healed_at_us: outcome
                 .quiesced_at_us
                 .map(|quiesced_at_us| healed_at_us.unwrap_or(quiesced_at_us)),
+            clock_reached_ms: outcome
+                .quiesced_at_us
+                .map(|_| observations.clock_bound_ms()),
             ended_us: recorder.now_us(),
             ..Experiment::default()
         };

@@ -147,6 +147,7 @@ fn run_and_check(mut options: SimOptions, records_messages: bool) -> (Verdict, E
         scenario,
     );
     verdict.simulated_ms = time.ms();
+    verdict.unchecked.clone_from(&experiment.unchecked);
     conclude(&mut verdict, &mut experiment, &trace);
     if options.measure {
         verdict.measurements = Some(Measurements::of(&experiment));
@@ -210,6 +211,7 @@ fn initial_verdict(options: &SimOptions) -> Verdict {
         plan: Vec::new(),
         faults: options.faults.clone(),
         findings: Vec::new(),
+        unchecked: BTreeMap::new(),
         figures: RunMetrics::default(),
         trace: (0, 0),
         healed_after_ms: None,

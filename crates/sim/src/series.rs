@@ -6,11 +6,12 @@ use std::fmt;
 use std::time::Duration;
 
 use keyrum_lab::conclusion::SeedTally;
+use keyrum_lab::experiment::Unchecked;
 use keyrum_lab::scenario::FaultKind;
 use keyrum_lab::state_checks::exercised::RunMetrics;
 use serde_json::{Value, json};
 
-use crate::verdict::{Verdict, write_metrics};
+use crate::verdict::{Verdict, write_metrics, write_unchecked};
 
 /// The combined results of runs that differ only in their seeds. `Display` prints the summary.
 #[derive(Debug, Clone, Default)]
@@ -20,6 +21,7 @@ pub struct Series {
     simulated_ms: u64,
     longest_healing_ms: u64,
     metrics: RunMetrics,
+    unchecked: BTreeMap<String, Unchecked>,
     /// The total wall-clock time of the runs.
     pub wall_time: Duration,
 }
@@ -33,6 +35,11 @@ impl Series {
         let healed = verdict.healed_after_ms.unwrap_or(0);
         self.longest_healing_ms = self.longest_healing_ms.max(healed);
         self.metrics = sum(&self.metrics, &verdict.figures);
+        for (operation, unchecked) in &verdict.unchecked {
+            let total = self.unchecked.entry(operation.clone()).or_default();
+            total.responses += unchecked.responses;
+            total.parts.extend(unchecked.parts.iter().cloned());
+        }
         self.tally.add(verdict.seed, Some(verdict.status));
         let (first, more) = verdict.findings.split_first()?;
         let more = match more.len() {
@@ -68,6 +75,7 @@ impl Series {
             "wall_ms": u64::try_from(self.wall_time.as_millis()).unwrap_or(u64::MAX),
             "longest_healing_ms": self.longest_healing_ms,
             "figures": self.metrics,
+            "unchecked": self.unchecked,
         })
     }
 
@@ -173,6 +181,7 @@ impl fmt::Display for Series {
             self.longest_healing_ms,
         )?;
         write_metrics(&self.metrics, self.regions, f)?;
+        write_unchecked(&self.unchecked, f)?;
         let digests = self.metrics.digests_compared;
         writeln!(f, "  replicas: {digests} digests compared")
     }
@@ -195,6 +204,7 @@ mod tests {
         metrics.took_effect.insert("isolate".into(), seed - 2);
         metrics.effects.insert("isolate".into(), 100);
         Verdict {
+            unchecked: Default::default(),
             disaster: None,
             seed,
             minutes: 0.5,

@@ -101,6 +101,7 @@ mod tests {
     /// Returns the verdict of a run with 40 planned faults. It fails if `check` names a check.
     fn verdict(faults: Option<BTreeSet<usize>>, check: Option<&'static str>) -> Verdict {
         Verdict {
+            unchecked: Default::default(),
             disaster: None,
             seed: 1,
             minutes: 1.0,

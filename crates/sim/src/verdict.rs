@@ -1,10 +1,10 @@
 //! The result of one run, and its text report.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use keyrum_lab::conclusion::Conclusion;
-use keyrum_lab::experiment::Status;
+use keyrum_lab::experiment::{Status, Unchecked, describe_unchecked};
 use keyrum_lab::formatting::shell_quote;
 use keyrum_lab::measure::{FaultImpact, Measurements, impact_table};
 use keyrum_lab::state_checks::Finding;
@@ -41,6 +41,9 @@ pub struct Verdict {
     pub status: Status,
     /// Why the run failed or is inconclusive. Empty if it passed.
     pub findings: Vec<Finding>,
+    /// The responses that the checkers could not check completely, by operation.
+    #[serde(default)]
+    pub unchecked: BTreeMap<String, Unchecked>,
     /// The run's metrics: counts of faults, requests and their effects.
     pub figures: RunMetrics,
     /// The measurements, if they were requested.
@@ -140,6 +143,7 @@ impl fmt::Display for Verdict {
             // The timeline already shows what the script did.
             write_fault_metrics(&self.figures, f)?;
         }
+        write_unchecked(&self.unchecked, f)?;
         let healed = match self.healed_after_ms {
             Some(ms) => format!("recovered after {ms} ms"),
             None => "not recovered".to_owned(),
@@ -209,6 +213,14 @@ pub(crate) fn write_metrics(
         "  domain keys: {} versions retired by rotation, {} of them destroyed",
         metrics.domain_keys_rotated, metrics.domain_keys_destroyed
     )
+}
+
+/// Writes the unchecked responses of one run or of several, if there are any.
+pub(crate) fn write_unchecked(
+    unchecked: &BTreeMap<String, Unchecked>,
+    f: &mut fmt::Formatter<'_>,
+) -> fmt::Result {
+    describe_unchecked(unchecked).map_or(Ok(()), |text| writeln!(f, "  not fully checked: {text}"))
 }
 
 fn write_fault_metrics(metrics: &RunMetrics, f: &mut fmt::Formatter<'_>) -> fmt::Result {

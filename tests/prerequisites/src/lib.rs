@@ -29,6 +29,8 @@ pub enum Prerequisite {
     NetworkTools,
     /// The `openssl` command, version 3.
     OpenSsl,
+    /// Go, with access to the module of the Porcupine checker.
+    Porcupine,
     /// Prometheus' `promtool`.
     Promtool,
     /// `python3`.
@@ -57,6 +59,10 @@ impl Prerequisite {
                 "apt-get install util-linux iproute2 nftables",
             ),
             Self::OpenSsl => ("openssl", "apt-get install openssl"),
+            Self::Porcupine => (
+                "porcupine",
+                "apt-get install golang, with access to Go modules",
+            ),
             Self::Promtool => ("promtool", "apt-get install prometheus"),
             Self::Python => ("python", "apt-get install python3"),
             Self::Released => (

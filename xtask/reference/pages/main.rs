@@ -6,6 +6,7 @@ mod config_files;
 mod control_api;
 mod environment;
 mod help;
+mod lab;
 mod markdown;
 mod metrics;
 mod operations;

@@ -1,85 +1,166 @@
-//! A conservative evaluator of key policies, which determines only what a policy certainly forbids. Anything that it
-//! cannot interpret counts as allowed.
+//! A conservative evaluator of key policies. It decides only what a policy certainly allows or forbids.
 
 use serde_json::Value;
 
-/// Returns whether a policy may allow an operation to callers from an account. If the result is false, the policy
-/// certainly does not allow it.
-pub(super) fn may_allow(policy: &str, account: &str, operation: &str) -> bool {
+use crate::experiment::{Call, Experiment};
+
+/// The principal that made a call, as far as the history shows it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Caller<'c> {
+    pub(super) account: &'c str,
+    identity: Identity<'c>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Identity<'c> {
+    Root,
+    /// A script's role, which can do whatever its account's root can.
+    Role(&'c str),
+    /// An application can call as any user or role.
+    Unknown,
+}
+
+/// What a key policy says about a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Decision {
+    Allows,
+    /// No statement allows the request, but a grant can.
+    DoesNotAllow,
+    Denies,
+    /// The policy is unknown, or has a statement that this module does not interpret.
+    Unknown,
+}
+
+/// Whether a statement, or a part of it, applies to a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Match {
+    No,
+    Maybe,
+    Yes,
+}
+
+impl<'c> Caller<'c> {
+    pub(super) fn of(experiment: &Experiment, call: &'c Call) -> Self {
+        let identity = match &call.role {
+            Some(role) => Identity::Role(role),
+            None if experiment.is_by_application(call) => Identity::Unknown,
+            None => Identity::Root,
+        };
+        let account = call.account();
+        Self { account, identity }
+    }
+
+    /// Returns the caller's ARN, if it is known.
+    pub(super) fn arn(self) -> Option<String> {
+        let account = self.account;
+        match self.identity {
+            Identity::Root => Some(format!("arn:aws:iam::{account}:root")),
+            Identity::Role(role) => Some(format!("arn:aws:iam::{account}:role/{role}")),
+            Identity::Unknown => None,
+        }
+    }
+
+    /// Matches one AWS principal of a statement.
+    fn matches(self, principal: &str) -> Match {
+        let (account, resource) = match principal.splitn(6, ':').collect::<Vec<_>>()[..] {
+            ["*"] => return Match::Yes,
+            [account] if account.bytes().all(|byte| byte.is_ascii_digit()) => (account, "root"),
+            ["arn", _, _, _, account, resource] => (account, resource),
+            _ => return Match::Maybe,
+        };
+        match self.identity {
+            _ if account != self.account => Match::No,
+            _ if resource == "root" => Match::Yes,
+            Identity::Role(role) if resource.strip_prefix("role/") == Some(role) => Match::Yes,
+            // The resource may be a session of the role, or the role with a path.
+            Identity::Role(role) if resource.split('/').any(|part| part == role) => Match::Maybe,
+            Identity::Root | Identity::Role(_) => Match::No,
+            Identity::Unknown => Match::Maybe,
+        }
+    }
+}
+
+/// Returns the policy of a key whose creation names none, as far as it concerns callers.
+pub(super) fn default_policy(account: &str) -> String {
+    let statement = serde_json::json!({
+        "Effect": "Allow", "Principal": { "AWS": account }, "Action": "kms:*", "Resource": "*",
+    });
+    serde_json::json!({ "Statement": statement }).to_string()
+}
+
+/// Returns false if a policy certainly has no `Deny` statement.
+pub(super) fn may_have_deny(policy: &str) -> bool {
     let Ok(policy) = serde_json::from_str::<Value>(policy) else {
         return true;
     };
-    let mut statements = one_or_many(&policy["Statement"]);
-    statements.any(|statement| {
-        statement["Effect"] != "Deny"
-            && may_match_account(statement, account)
-            && may_match_operation(statement, operation)
-    }) && !has_deny(&policy, None, operation)
+    one_or_many(&policy["Statement"]).any(|statement| statement["Effect"] != "Allow")
 }
 
-/// Returns whether a policy denies an operation to everybody, or to the role with this ARN.
-pub(super) fn denies(policy: &str, role: Option<&str>, operation: &str) -> bool {
-    let policy = serde_json::from_str::<Value>(policy);
-    policy.is_ok_and(|policy| has_deny(&policy, role, operation))
-}
-
-/// Returns whether a policy has an unconditional `Deny` statement for the operation, which applies to everybody or to
-/// the role.
-fn has_deny(policy: &Value, role: Option<&str>, operation: &str) -> bool {
-    let mut statements = one_or_many(&policy["Statement"]);
-    statements.any(|statement| {
-        let applies_to_caller = statement["Principal"] == "*"
-            || one_or_many(&statement["Principal"]["AWS"])
-                .any(|principal| principal == "*" || role.is_some_and(|role| principal == role));
-        let is_unconditional =
-            statement.get("Condition").is_none() && statement.get("NotAction").is_none();
-        let covers_all_resources =
-            one_or_many(&statement["Resource"]).any(|resource| resource == "*");
-        statement["Effect"] == "Deny"
-            && applies_to_caller
-            && is_unconditional
-            && covers_all_resources
-            && may_match_operation(statement, operation)
-    })
-}
-
-fn may_match_account(statement: &Value, account: &str) -> bool {
-    let principal = match statement.get("Principal") {
-        // The statement uses `NotPrincipal`, or another form that is not interpreted here.
-        None => return true,
-        Some(Value::String(name)) => return name == "*",
-        Some(principal) => &principal["AWS"],
+/// Evaluates a policy for an action, which is given without the prefix `kms:`.
+pub(super) fn decide(policy: &str, caller: Caller<'_>, action: &str) -> Decision {
+    let Ok(policy) = serde_json::from_str::<Value>(policy) else {
+        return Decision::Unknown;
     };
-    one_or_many(principal).any(|name| {
-        name.as_str()
-            .is_none_or(|name| name == "*" || name.contains(account))
-    })
-}
-
-fn may_match_operation(statement: &Value, operation: &str) -> bool {
-    if statement.get("Action").is_none() {
-        return true;
+    let action = format!("kms:{}", action.to_ascii_lowercase());
+    let best_match = |effect: &str| {
+        let statements = one_or_many(&policy["Statement"]);
+        let statements = statements.filter(|statement| statement["Effect"] == effect);
+        let matches = statements.map(|statement| match_statement(statement, caller, &action));
+        matches.max().unwrap_or(Match::No)
+    };
+    match (best_match("Deny"), best_match("Allow")) {
+        (Match::Yes, _) => Decision::Denies,
+        (_, Match::No) => Decision::DoesNotAllow,
+        (Match::No, Match::Yes) => Decision::Allows,
+        (Match::Maybe, _) | (_, Match::Maybe) => Decision::Unknown,
     }
-    one_or_many(&statement["Action"]).any(|action| {
-        let Some(action) = action.as_str() else {
-            return true;
-        };
-        let action = action.to_ascii_lowercase();
-        let requested = format!("kms:{}", operation.to_ascii_lowercase());
-        wildcard_matches(&action, &requested)
-    })
 }
 
-/// Returns whether a pattern with the wildcards `*` and `?` matches a text. Both must be ASCII.
-fn wildcard_matches(pattern: &str, text: &str) -> bool {
-    match pattern.as_bytes() {
-        [] => text.is_empty(),
-        [b'*', ..] => (0..=text.len()).any(|from| wildcard_matches(&pattern[1..], &text[from..])),
-        [b'?', ..] => !text.is_empty() && wildcard_matches(&pattern[1..], &text[1..]),
-        [literal, ..] => {
-            text.as_bytes().first() == Some(literal) && wildcard_matches(&pattern[1..], &text[1..])
+fn match_statement(statement: &Value, caller: Caller<'_>, action: &str) -> Match {
+    // An element that is absent stands for its `Not...` form, which is not interpreted here.
+    let best = |element: &Value, matches: &dyn Fn(&str) -> Match| {
+        let values = one_or_many(element).map(|value| value.as_str().map_or(Match::Maybe, matches));
+        values.max().unwrap_or(Match::Maybe)
+    };
+    let principal = match &statement["Principal"] {
+        Value::Object(kinds) if !kinds.contains_key("AWS") => Match::No,
+        Value::Object(kinds) => best(&kinds["AWS"], &|name| caller.matches(name)),
+        other => best(other, &|name| caller.matches(name)),
+    };
+    let action = best(&statement["Action"], &|pattern| {
+        if wildcard_matches(pattern.to_ascii_lowercase().as_bytes(), action.as_bytes()) {
+            Match::Yes
+        } else {
+            Match::No
         }
+    });
+    let is_unconditional = statement["Condition"].is_null()
+        && one_or_many(&statement["Resource"]).any(|resource| resource == "*");
+    let limit = if is_unconditional {
+        Match::Yes
+    } else {
+        Match::Maybe
+    };
+    principal.min(action).min(limit)
+}
+
+/// Returns whether a pattern with the wildcards `*` and `?` matches a text.
+fn wildcard_matches(pattern: &[u8], text: &[u8]) -> bool {
+    // Whether the pattern so far matches the prefix of each length.
+    let mut matched = vec![false; text.len() + 1];
+    matched[0] = true;
+    for symbol in pattern {
+        if *symbol == b'*' {
+            let shortest = matched.iter().position(|is_match| *is_match);
+            matched[shortest.unwrap_or(text.len() + 1)..].fill(true);
+            continue;
+        }
+        for (position, byte) in text.iter().enumerate().rev() {
+            matched[position + 1] = matched[position] && (*symbol == b'?' || symbol == byte);
+        }
+        matched[0] = false;
     }
+    matched[text.len()]
 }
 
 /// Iterates over a policy element that is either a single value or an array.
@@ -96,38 +177,47 @@ fn one_or_many(value: &Value) -> impl Iterator<Item = &Value> {
 mod tests {
     use serde_json::json;
 
+    use super::Decision::*;
     use super::*;
 
-    /// Catches a policy that is interpreted as forbidding what it allows, and a simple policy that is not interpreted
-    /// at all.
+    const OWNER: &str = "111122223333";
+    const GUEST: &str = "444455556666";
+
+    /// Catches a decision that a policy does not justify, and a simple policy that is not interpreted at all.
     #[test]
     fn simple_policies_are_interpreted() {
-        let policy = |statements: Value| json!({ "Statement": statements }).to_string();
-        let owner = json!({ "Effect": "Allow", "Principal": { "AWS": "arn:aws:iam::111122223333:root" },
-            "Action": "kms:*", "Resource": "*" });
-        let guest = json!({ "Effect": "Allow", "Principal": { "AWS": ["arn:aws:iam::444455556666:root"] },
-            "Action": ["kms:Enc*"], "Resource": "*" });
-        let owner_only = policy(json!([owner]));
-        let with_guest = policy(json!([owner, guest]));
-        let allows = |policy: &str, operation| may_allow(policy, "444455556666", operation);
-        assert!(!allows(&owner_only, "Encrypt"));
-        assert!(allows(&with_guest, "Encrypt") && !allows(&with_guest, "Decrypt"));
-        assert!(may_allow(&owner_only, "111122223333", "Encrypt"));
-        assert!(
-            allows("no policy", "Encrypt"),
-            "a policy that cannot be parsed must count as allowing the call"
-        );
-        let deny = json!({ "Effect": "Deny", "Principal": { "AWS": "*" }, "Action": "kms:Encrypt",
-            "Resource": "*" });
-        let denied = policy(json!([owner, guest, deny]));
-        assert!(denies(&denied, None, "Encrypt") && !denies(&denied, None, "Decrypt"));
-        assert!(!allows(&denied, "Encrypt"));
-        let mut conditional = deny;
+        let statement = |effect: &str, principal: &str, action: &str| json!({ "Effect": effect, "Principal": { "AWS": [principal] }, "Action": action, "Resource": "*" });
+        let decide = |statements: &[&Value], account, identity, action| {
+            let policy = json!({ "Statement": statements }).to_string();
+            decide(&policy, Caller { account, identity }, action)
+        };
+        let owner = statement("Allow", "arn:aws:iam::111122223333:root", "kms:*");
+        let guest = statement("Allow", GUEST, "kms:E?c*t");
+        let role = statement("Allow", "arn:aws:iam::111122223333:role/app", "kms:*");
+        let deny = statement("Deny", "*", "kms:Encrypt");
+        let mut conditional = deny.clone();
         conditional["Condition"] = json!({ "Bool": { "kms:GrantIsForAWSResource": "true" } });
-        assert!(!denies(
-            &policy(json!([owner, conditional])),
-            None,
-            "Encrypt"
-        ));
+        let (root, app) = (Identity::Root, Identity::Role("app"));
+        for (statements, account, identity, action, expected) in [
+            (&[&owner][..], OWNER, root, "Encrypt", Allows),
+            (&[&owner], OWNER, app, "Encrypt", Allows),
+            (&[&owner], GUEST, root, "Encrypt", DoesNotAllow),
+            (&[&owner, &guest], GUEST, root, "Encrypt", Allows),
+            (&[&owner, &guest], GUEST, root, "Decrypt", DoesNotAllow),
+            (&[&role], OWNER, app, "Encrypt", Allows),
+            (&[&role], OWNER, root, "Encrypt", DoesNotAllow),
+            (&[&role], OWNER, Identity::Unknown, "Encrypt", Unknown),
+            (&[&owner, &deny], OWNER, root, "Encrypt", Denies),
+            (&[&owner, &deny], OWNER, root, "Decrypt", Allows),
+            (&[&owner, &conditional], OWNER, root, "Encrypt", Unknown),
+        ] {
+            let decision = decide(statements, account, identity, action);
+            assert_eq!(decision, expected, "{statements:?} {identity:?} {action}");
+        }
+        let caller = Caller {
+            account: OWNER,
+            identity: root,
+        };
+        assert_eq!(super::decide("no policy", caller, "Encrypt"), Unknown);
     }
 }

@@ -311,9 +311,9 @@ pub(super) fn completed_listings(experiment: &Experiment) -> Vec<Listing> {
         listing.pages.push(number);
         listing.is_strong &= !super::model::is_weak(call);
         listing.is_filtered |= match &listing.list {
-            List::Keys(_) => false,
+            List::Keys(_) => !call.input["ResourceOwners"].is_null(),
             List::Aliases(_) => string_field(&call.input, "KeyId").is_some(),
-            List::Grants(_) => ["GrantId", "GranteePrincipal"]
+            List::Grants(_) => ["GrantId", "GranteePrincipal", "GranteeServicePrincipal"]
                 .iter()
                 .any(|filter| string_field(&call.input, filter).is_some()),
         };

@@ -9,10 +9,12 @@
 //!
 //! The consistency checkers work in three stages. `model` turns the calls into operations on independent objects,
 //! `search` looks for an order of each object's operations that its `spec` allows, and `shrink` reduces a violation to
-//! a minimal counterexample.
+//! a minimal counterexample. `coverage` counts the responses that no checker could check completely.
 
 mod checkers;
 mod consistent_cut;
+pub mod coverage;
+mod explanation;
 pub mod export;
 mod key_policy;
 mod listings;
@@ -24,16 +26,21 @@ mod shrink;
 mod spec;
 #[cfg(test)]
 mod tests;
+mod windows;
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Deref;
 
+use checkers::authorization_order::{self, Authorization};
 pub use checkers::exercised::{may_affect_call, untested_settings};
 pub use checkers::left_behind::check as left_behind;
 pub use checkers::left_behind::{INSPECTOR_CLIENT, LEFT_BEHIND};
 pub use checkers::stale_reads::stale_read_ages;
-use model::Object;
+use model::history_index::HistoryIndex;
+use model::{Object, ObjectModel};
 pub use run::run_checkers;
 use search::{SearchEntry, SearchResult};
 pub(crate) use self_contained::is_self_contained;
@@ -53,7 +60,44 @@ pub struct Checker {
     /// Whether Keyrum guarantees the property under all faults. The other checkers demonstrate anomalies, such as those
     /// of the weaker read modes.
     pub is_guaranteed: bool,
-    check_fn: fn(&Experiment) -> CheckResult,
+    check_fn: fn(&History<'_>) -> CheckResult,
+}
+
+/// An experiment with what several checkers derive from it.
+pub(crate) struct History<'e> {
+    experiment: &'e Experiment,
+    index: HistoryIndex<'e>,
+    model: OnceCell<ObjectModel>,
+    authorizations: OnceCell<BTreeMap<usize, Authorization>>,
+}
+
+impl<'e> History<'e> {
+    fn of(experiment: &'e Experiment) -> Self {
+        Self {
+            experiment,
+            index: HistoryIndex::of(experiment),
+            model: OnceCell::new(),
+            authorizations: OnceCell::new(),
+        }
+    }
+
+    fn model(&self) -> &ObjectModel {
+        self.model
+            .get_or_init(|| ObjectModel::of(self.experiment, &self.index))
+    }
+
+    fn authorizations(&self) -> &BTreeMap<usize, Authorization> {
+        self.authorizations
+            .get_or_init(|| authorization_order::judge_calls(self))
+    }
+}
+
+impl Deref for History<'_> {
+    type Target = Experiment;
+
+    fn deref(&self) -> &Experiment {
+        self.experiment
+    }
 }
 
 /// All checkers, in the order in which their results are reported.
@@ -190,14 +234,18 @@ pub static CHECKERS: [Checker; 21] = [
         name: LEFT_BEHIND,
         description: "no key or grant is orphaned: its creator always received its ID",
         is_guaranteed: false,
-        check_fn: checkers::left_behind::check,
+        check_fn: |history| left_behind(history),
     },
 ];
 
 /// Runs the checkers of all guaranteed properties, and omits the results of those that had nothing to check.
 pub fn check_guarantees(experiment: &Experiment) -> Vec<CheckResult> {
+    check_guarantees_of(&History::of(experiment))
+}
+
+fn check_guarantees_of(history: &History<'_>) -> Vec<CheckResult> {
     let guaranteed = CHECKERS.iter().filter(|checker| checker.is_guaranteed);
-    let results = guaranteed.map(|checker| checker.check(experiment));
+    let results = guaranteed.map(|checker| checker.check_history(history));
     results
         .filter(|result| !result.about.starts_with(NOTHING_TO_CHECK))
         .collect()
@@ -292,6 +340,22 @@ impl ResultBuilder {
         });
     }
 
+    /// Reports a call whose result contradicts the other calls. The message follows a sentence in plain words.
+    fn report_stale_call(
+        &mut self,
+        experiment: &Experiment,
+        message: impl fmt::Display,
+        calls: Vec<usize>,
+        offender: Option<usize>,
+    ) {
+        let sentence = offender.map(|offender| explanation::sentence(experiment, &calls, offender));
+        match sentence {
+            Some(sentence) => self.report_violation(format_args!("{sentence} ({message})"), calls),
+            None => self.report_violation(message, calls),
+        }
+        self.set_offender(offender);
+    }
+
     /// Sets the offending call of the latest violation, if that is not its last call.
     fn set_offender(&mut self, offender: Option<usize>) {
         if let Some(violation) = self.findings.last_mut() {
@@ -302,14 +366,26 @@ impl ResultBuilder {
     /// Searches for a valid order of one object's operations. If the search runs out of steps, the verdict becomes
     /// unknown.
     fn search(&mut self, spec: &Spec, entries: &[SearchEntry], object: &Object) -> SearchResult {
-        let budget = self.steps_left.min(search::STEPS_MAX);
+        self.search_at_least(0, spec, entries, object).0
+    }
+
+    /// Like [`Self::search`], but may take `steps_min` steps even if the checker has none left. Also returns how far
+    /// the search came.
+    fn search_at_least(
+        &mut self,
+        steps_min: u64,
+        spec: &Spec,
+        entries: &[SearchEntry],
+        object: &Object,
+    ) -> (SearchResult, u64) {
+        let budget = self.steps_left.min(search::STEPS_MAX).max(steps_min);
         let mut steps_left = budget;
-        let result = search::search(spec, entries, &mut steps_left);
-        self.steps_left -= budget - steps_left;
+        let (result, reached_us) = search::search_with_progress(spec, entries, &mut steps_left);
+        self.steps_left = self.steps_left.saturating_sub(budget - steps_left);
         if result == SearchResult::GaveUp {
             self.undecided_objects.insert(object.to_string());
         }
-        result
+        (result, reached_us)
     }
 
     /// Records a reason why the property cannot be decided. The verdict is then unknown, unless there is a violation.

@@ -5,13 +5,22 @@ use std::collections::BTreeMap;
 use keyrum_types::Operation;
 
 use super::checkers::left_behind::{INSPECTOR_CLIENT, LEFT_BEHIND};
-use super::{check_guarantees, checker_by_name};
+use super::{History, check_guarantees_of, checker_by_name, coverage};
 use crate::experiment::{Call, CheckResult, CheckVerdict, Experiment, Outcome};
+
+/// The checkers of local and eventual reads that do not need to know which node served them.
+const WEAK_READ_CHECKERS: [&str; 4] = [
+    "linearizable-all",
+    "stale-reads",
+    "read-your-writes",
+    "monotonic-reads-anywhere",
+];
 
 /// Runs the checkers of all guaranteed properties and the checkers named in `expected`, and adds their results to those
 /// that the experiment collected while it ran. [`Experiment::conclusion`] then returns the run's result.
 pub fn run_checkers(experiment: &mut Experiment, expected: BTreeMap<String, CheckVerdict>) {
-    let mut results = check_guarantees(experiment);
+    let history = History::of(experiment);
+    let mut results = check_guarantees_of(&history);
     // The inspector is the lab's own client, which lists what exists after the run. Its calls do not show that the
     // application did anything.
     let inspector = experiment
@@ -54,7 +63,7 @@ pub fn run_checkers(experiment: &mut Experiment, expected: BTreeMap<String, Chec
             continue;
         }
         results.push(match checker_by_name(name) {
-            Some(checker) => checker.check(experiment),
+            Some(checker) => checker.check_history(&history),
             // `unknown` accepts only a static name, so the name is set separately.
             None => CheckResult {
                 checker: name.to_owned().into(),
@@ -62,6 +71,9 @@ pub fn run_checkers(experiment: &mut Experiment, expected: BTreeMap<String, Chec
             },
         });
     }
+    let mut checkers = WEAK_READ_CHECKERS.iter();
+    let checks_weak_reads = checkers.any(|checker| expected.contains_key(*checker));
+    experiment.unchecked = coverage::count_unchecked(&history, checks_weak_reads);
     experiment.check_results.extend(results);
     experiment.expected = expected;
     experiment.status = Some(experiment.conclusion().status);

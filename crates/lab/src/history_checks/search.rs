@@ -1,5 +1,5 @@
 //! Searches for a sequential order of one object's operations that explains all observed results. The search uses the
-//! Wing and Gong algorithm with Lowe's memoization, and three optimizations:
+//! Wing and Gong algorithm with Lowe's memoization, and these optimizations:
 //!
 //! - Completed operations that certainly ran one after another form a *lane*. The progress of the search is then one
 //!   counter per lane, however long the history is.
@@ -8,6 +8,10 @@
 //!   is added to the order only when the next operation needs it.
 //! - A read that matches the current state is added to the order immediately, because that never rules out an order of
 //!   the other operations.
+//! - Of several concurrent operations with equal effects, the one that ends first goes first.
+//! - A register keeps a value that nothing can write again until all reads of that value are in the order. A write
+//!   whose reads can all follow it at once is added immediately. With unique values, these two rules decide any number
+//!   of concurrent clients without backtracking (Gibbons and Korach, *Testing shared memories*, section 4.1).
 //!
 //! The search is limited by steps instead of time, so its verdict is the same on every machine.
 //!
@@ -24,7 +28,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use super::spec::{Effect, ObjectState, Precondition, Spec};
+use super::spec::{EMPTY, Effect, ObjectState, Precondition, Spec, UNOBSERVED};
 
 /// An operation on one object, with the constraints on its position in the order.
 #[derive(Debug, Clone, PartialEq)]
@@ -64,7 +68,26 @@ pub(super) const STEPS_MAX: u64 = 1_000_000;
 /// Searches for an order in which `spec` allows every operation, and subtracts the steps that it takes from
 /// `steps_left`.
 pub(super) fn search(spec: &Spec, entries: &[SearchEntry], steps_left: &mut u64) -> SearchResult {
+    search_with_progress(spec, entries, steps_left).0
+}
+
+/// Like [`search`], and also returns the latest time up to which it found an order of the completed operations.
+pub(super) fn search_with_progress(
+    spec: &Spec,
+    entries: &[SearchEntry],
+    steps_left: &mut u64,
+) -> (SearchResult, u64) {
     Search::new(spec, entries).run(steps_left)
+}
+
+/// A lane, and the number of its operations up to and including one of them.
+type LanePosition = (usize, u32);
+
+/// Where the lanes write one value of a register, and where they read it. Each has the last such position per lane.
+#[derive(Default)]
+struct ValueUses {
+    writes: BTreeMap<usize, u32>,
+    reads: BTreeMap<usize, u32>,
 }
 
 /// The immutable input of a search. Lane numbers refer first to `lanes`, and then continue into `pending_groups`.
@@ -78,7 +101,12 @@ struct Search<'e> {
     /// Whether the effect of any pending write depends on the object's state.
     has_conditional_pending: bool,
     /// For each entry, the lanes that must have advanced before it, each with the required number of operations.
-    prerequisites: Vec<Vec<(usize, u32)>>,
+    prerequisites: Vec<Vec<LanePosition>>,
+    has_prerequisites: bool,
+    /// The uses of each value. Empty unless the object is a register that only writes of known values change.
+    values: BTreeMap<ObjectState, ValueUses>,
+    /// Whether the object is a register whose writes are unconditional, and whose reads each require one value.
+    is_plain_register: bool,
 }
 
 /// A prefix of a candidate order, reduced to what the rest of the search depends on.
@@ -117,41 +145,80 @@ impl<'e> Search<'e> {
         }
         let is_unconditional =
             |effect: &Effect| matches!(effect, Effect::Access(Precondition::Any, _));
-        Self {
+        let is_plain = |entry: &SearchEntry| {
+            is_unconditional(&entry.effect)
+                || matches!(entry.effect, Effect::Access(Precondition::Is(_), None))
+        };
+        let mut search = Self {
             spec,
             entries,
+            has_prerequisites: entries.iter().any(|entry| !entry.after.is_empty()),
+            values: BTreeMap::new(),
+            is_plain_register: entries.iter().all(is_plain)
+                && matches!(spec, Spec::Register { vanishing, .. } if vanishing.is_empty()),
             has_conditional_pending: !pending_groups.keys().all(|effect| is_unconditional(effect)),
             prerequisites: entries.iter().map(prerequisites_of).collect(),
             lanes,
             pending_groups: pending_groups.into_values().collect(),
+        };
+        search.values = search.value_uses().unwrap_or_default();
+        search
+    }
+
+    /// Returns `None` if the object can take a value that no write names.
+    fn value_uses(&self) -> Option<BTreeMap<ObjectState, ValueUses>> {
+        let mut values: BTreeMap<ObjectState, ValueUses> = BTreeMap::new();
+        for (lane, members) in self.lanes.iter().chain(&self.pending_groups).enumerate() {
+            for (nth, entry) in (1..).zip(members.iter().map(|index| &self.entries[*index])) {
+                let (required, written) = match entry.effect {
+                    Effect::Access(_, Some(UNOBSERVED))
+                    | Effect::Transition(_)
+                    | Effect::Increment => return None,
+                    Effect::Access(required, written) => (required, written),
+                };
+                if let Some(value) = written {
+                    values.entry(value).or_default().writes.insert(lane, nth);
+                }
+                if let (Precondition::Is(value), None) = (required, written)
+                    && entry.end.is_some()
+                    && !entry.is_optional
+                {
+                    values.entry(value).or_default().reads.insert(lane, nth);
+                }
+            }
         }
+        Some(values)
     }
 
     /// Searches depth-first, and never expands a position twice.
-    fn run(&self, steps_left: &mut u64) -> SearchResult {
+    fn run(&self, steps_left: &mut u64) -> (SearchResult, u64) {
         let mut visited = HashSet::new();
         let mut first = SearchPosition {
             progress: vec![0; self.lanes.len() + self.pending_groups.len()].into(),
             state: self.spec.initial(),
         };
+        // The time and memory of a step grow with the number of lanes.
+        let step_cost = 1 + first.progress.len() as u64 / 32;
         self.consume_reads(&mut first, steps_left);
-        let mut stack = vec![first];
+        let (mut stack, mut reached_us) = (vec![first], 0);
         while let Some(position) = stack.pop() {
+            let horizon = self.horizon(&position);
+            reached_us = reached_us.max(horizon);
             if self.is_done(&position) {
-                return SearchResult::OrderFound;
+                return (SearchResult::OrderFound, reached_us);
             }
-            for mut next in self.successors(&position) {
+            for mut next in self.successors(&position, horizon) {
                 if *steps_left == 0 {
-                    return SearchResult::GaveUp;
+                    return (SearchResult::GaveUp, reached_us);
                 }
-                *steps_left -= 1;
+                *steps_left = steps_left.saturating_sub(step_cost);
                 self.consume_reads(&mut next, steps_left);
                 if visited.insert(next.clone()) {
                     stack.push(next);
                 }
             }
         }
-        SearchResult::NoOrder
+        (SearchResult::NoOrder, reached_us)
     }
 
     /// Returns whether all completed operations are in the order. Pending writes may remain unused.
@@ -212,34 +279,98 @@ impl<'e> Search<'e> {
     }
 
     /// Returns the positions that can follow this one. The most promising is last, so that the stack yields it first.
-    fn successors(&self, position: &SearchPosition) -> Vec<SearchPosition> {
-        let horizon = self.horizon(position);
+    fn successors(&self, position: &SearchPosition, horizon: u64) -> Vec<SearchPosition> {
+        if let Some(next) = self.after_harmless_write(position, horizon) {
+            return vec![next];
+        }
+        let heads = self.candidates(position, horizon);
+        let must_keep_value = self.must_keep_value(position);
+        let mut next = Vec::new();
+        if !must_keep_value {
+            let path = &mut vec![position.state];
+            self.successors_after_pending(position, horizon, &heads, path, &mut next);
+        }
+        for (lane, entry) in heads {
+            let state = self.spec.step(position.state, &entry.effect);
+            // An optional operation can also be skipped, which can wait until it holds up another one.
+            let may_block = entry.end == Some(horizon) || !self.is_ordered_by_time(entry);
+            if entry.is_optional && may_block && state != Some(position.state) {
+                next.push(position.advance(lane, position.state));
+            }
+            if let Some(state) = state.filter(|state| !must_keep_value || *state == position.state)
+            {
+                next.push(position.advance(lane, state));
+            }
+        }
+        next
+    }
+
+    /// Returns whether only its start and end constrain an operation's place in the order.
+    fn is_ordered_by_time(&self, entry: &SearchEntry) -> bool {
+        entry.session.is_none() && !self.has_prerequisites
+    }
+
+    /// Returns the completed operations that are worth trying next, with their lanes. The one that ends first is last.
+    fn candidates(&self, position: &SearchPosition, horizon: u64) -> Vec<(usize, &SearchEntry)> {
         let heads = (0..self.lanes.len()).filter_map(|lane| {
             let index = self.head(position, lane)?;
             let is_eligible = self.may_be_next(position, index, horizon);
             is_eligible.then_some((lane, &self.entries[index]))
         });
         let mut heads: Vec<(usize, &SearchEntry)> = heads.collect();
-        heads.sort_by_key(|(_, entry)| std::cmp::Reverse(entry.end));
-        let mut next = Vec::new();
-        self.successors_after_pending(
-            position,
-            horizon,
-            &heads,
-            &mut vec![position.state],
-            &mut next,
-        );
-        for (lane, entry) in heads {
-            let state = self.spec.step(position.state, &entry.effect);
-            // An optional operation can also be skipped, which leaves the state unchanged.
-            if entry.is_optional && state != Some(position.state) {
-                next.push(position.advance(lane, position.state));
-            }
-            if let Some(state) = state {
-                next.push(position.advance(lane, state));
-            }
+        heads.sort_by_key(|(_, entry)| entry.end);
+        let mut effects = HashSet::new();
+        heads.retain(|(_, entry)| {
+            !self.is_ordered_by_time(entry) || effects.insert((&entry.effect, entry.is_optional))
+        });
+        heads.reverse();
+        heads
+    }
+
+    /// Returns whether a read that is not in the order yet requires the register's value, and no write can restore it.
+    fn must_keep_value(&self, position: &SearchPosition) -> bool {
+        let may_vanish =
+            matches!(self.spec, Spec::Register { vanishing, .. } if !vanishing.is_empty());
+        let uses = self.values.get(&position.state);
+        uses.is_some_and(|uses| position.lacks(&uses.reads) && !position.lacks(&uses.writes))
+            && !(position.state == EMPTY && may_vanish)
+    }
+
+    /// Returns the position after a write that cannot rule out any order: nothing needs the register's value any more,
+    /// and all reads of the new value can follow at once.
+    fn after_harmless_write(
+        &self,
+        position: &SearchPosition,
+        horizon: u64,
+    ) -> Option<SearchPosition> {
+        let is_needed = |uses: &ValueUses| position.lacks(&uses.reads);
+        if !self.is_plain_register
+            || position.state == UNOBSERVED
+            || self.values.get(&position.state).is_some_and(is_needed)
+        {
+            return None;
         }
-        next
+        (0..position.progress.len()).find_map(|lane| {
+            let index = self.head(position, lane)?;
+            let Effect::Access(_, Some(value)) = self.entries[index].effect else {
+                return None;
+            };
+            let uses = self.values.get(&value)?;
+            let read = Effect::Access(Precondition::Is(value), None);
+            let can_follow = |(lane, last): (&usize, &u32)| {
+                let remaining = self.lanes[*lane].iter().take(*last as usize);
+                remaining
+                    .skip(position.progress[*lane] as usize)
+                    .all(|index| {
+                        self.entries[*index].effect == read
+                            && self.may_be_next(position, *index, horizon)
+                    })
+            };
+            let is_harmless = self.may_be_next(position, index, horizon)
+                && (lane < self.lanes.len() || is_needed(uses))
+                && uses.reads.iter().all(can_follow);
+            is_harmless.then(|| position.advance(lane, value))
+        })
     }
 
     /// Adds to `next` the positions that follow after one or more pending writes and then one of the `heads`.
@@ -292,6 +423,12 @@ impl<'e> Search<'e> {
 }
 
 impl SearchPosition {
+    /// Returns whether the operation at any of these lane positions is not in the order yet.
+    fn lacks(&self, positions: &BTreeMap<usize, u32>) -> bool {
+        let mut positions = positions.iter();
+        positions.any(|(lane, nth)| self.progress[*lane] < *nth)
+    }
+
     /// Returns the position after the next operation of a lane, which results in `state`.
     fn advance(&self, lane: usize, state: ObjectState) -> Self {
         let mut progress = self.progress.clone();

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyrum_types::Operation;
 
 use super::model::call_fields::key_of;
-use super::{Checker, checker_by_name};
+use super::{Checker, History, checker_by_name};
 use crate::experiment::{CheckResult, CheckVerdict, Experiment, Outcome, Violation};
 
 /// Returns a copy of the experiment that has only these calls.
@@ -25,6 +25,7 @@ fn with_only_calls(experiment: &Experiment, calls: &[usize]) -> Experiment {
         // The session checkers need the faults, because a node's restart ends a session.
         faults: experiment.faults.clone(),
         seeded_keys: experiment.seeded_keys.clone(),
+        clock_reached_ms: experiment.clock_reached_ms,
         ..Experiment::default()
     }
 }
@@ -32,7 +33,11 @@ fn with_only_calls(experiment: &Experiment, calls: &[usize]) -> Experiment {
 impl Checker {
     /// Checks an experiment, and makes each counterexample self-contained where possible.
     pub fn check(&self, experiment: &Experiment) -> CheckResult {
-        let mut result = (self.check_fn)(experiment);
+        self.check_history(&History::of(experiment))
+    }
+
+    pub(super) fn check_history(&self, history: &History<'_>) -> CheckResult {
+        let (mut result, experiment) = ((self.check_fn)(history), history.experiment);
         let with_calls = |violation: &&mut Violation| !violation.calls.is_empty();
         let mut creations = None;
         for violation in result.findings.iter_mut().filter(with_calls) {
@@ -43,10 +48,8 @@ impl Checker {
             let creations = creations.get_or_insert_with(|| key_creations(experiment));
             let mut calls: BTreeSet<usize> = violation.calls.iter().copied().collect();
             let creation_calls = violation.calls.iter().filter_map(|number| {
-                let call = &experiment.calls[*number];
-                creations
-                    .get(&(call.region.as_str(), key_of(call)?))
-                    .copied()
+                let key = history.index.key_of(&experiment.calls[*number])?;
+                creations.get(&key).copied()
             });
             calls.extend(creation_calls);
             let calls: Vec<usize> = calls.into_iter().collect();
@@ -59,7 +62,8 @@ impl Checker {
 
     /// Returns whether these calls violate the property without any other calls.
     fn is_violated_by(&self, experiment: &Experiment, calls: &[usize]) -> bool {
-        (self.check_fn)(&with_only_calls(experiment, calls)).verdict == CheckVerdict::False
+        let subset = with_only_calls(experiment, calls);
+        (self.check_fn)(&History::of(&subset)).verdict == CheckVerdict::False
     }
 }
 
@@ -70,13 +74,13 @@ pub(crate) fn is_self_contained(experiment: &Experiment, violation: &Violation) 
     checker.is_none_or(|checker| checker.is_violated_by(experiment, &violation.calls))
 }
 
-/// Returns the numbers of the successful CreateKey calls, by Region and key ID.
-fn key_creations(experiment: &Experiment) -> BTreeMap<(&str, String), usize> {
+/// Returns the numbers of the successful CreateKey calls, by key ID.
+fn key_creations(experiment: &Experiment) -> BTreeMap<String, usize> {
     let calls = experiment.calls.iter().enumerate();
     let created = calls.filter(|(_, call)| {
         call.is(Operation::CreateKey) && matches!(call.outcome, Outcome::Done(_))
     });
     created
-        .filter_map(|(number, call)| Some(((call.region.as_str(), key_of(call)?), number)))
+        .filter_map(|(number, call)| Some((key_of(call)?, number)))
         .collect()
 }

@@ -143,7 +143,11 @@ impl Shrinker<'_> {
             is_optional: true,
             ..entry.clone()
         });
-        let all: Vec<SearchEntry> = subset.iter().cloned().chain(optional).collect();
+        let mut all: Vec<SearchEntry> = subset.iter().cloned().chain(optional).collect();
+        // An omitted write cannot be a prerequisite of the counterexample.
+        for entry in &mut all {
+            entry.after.retain(|call| included.contains(call));
+        }
         search(self.spec, &all, &mut self.steps_left) == SearchResult::NoOrder
     }
 

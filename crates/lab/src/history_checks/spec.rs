@@ -16,7 +16,10 @@ pub(super) const UNOBSERVED: ObjectState = ObjectState::MAX;
 pub(super) const EMPTY: ObjectState = 0;
 
 /// The maximum number of states of a state machine.
-pub(super) const STATES_MAX: usize = 10;
+pub(super) const STATES_MAX: usize = 9;
+
+/// The highest count of a register. It exceeds every quota that the model counts, and keeps the set of states finite.
+const COUNT_MAX: ObjectState = 100;
 
 /// For each state of a state machine, the bit set of states that can follow it.
 pub(super) type Transitions = [u16; STATES_MAX];
@@ -27,6 +30,8 @@ pub(super) enum Spec {
     /// A state machine with few states. The history may leave open which state it is in, so its [`ObjectState`] is a
     /// set of states.
     Machine {
+        /// The name of each state in exports, by bit position. `none` stands for an object that does not exist.
+        names: &'static [&'static str],
         /// The set of possible initial states.
         initial: u16,
         /// For each state, the set of states that are reachable without a call, including the state itself.
@@ -49,6 +54,8 @@ pub(super) enum Effect {
     Transition(Transitions),
     /// An operation on a register: the value that it requires, and the value that it writes, if any.
     Access(Precondition, Option<ObjectState>),
+    /// An operation that adds one to a register whose state is a count.
+    Increment,
 }
 
 /// The value that an operation requires a register to have.
@@ -63,22 +70,46 @@ pub(super) enum Precondition {
 }
 
 impl Effect {
+    /// A write of a value that the call does not reveal. The next read determines it.
+    pub(super) const UNKNOWN_WRITE: Self = Self::Access(Precondition::Any, Some(UNOBSERVED));
+
     /// Returns a read that observes a state machine in one of these states.
     pub(super) fn observe(states: u16) -> Self {
-        let mut transitions = Transitions::default();
-        for (state, to) in transitions.iter_mut().enumerate() {
-            *to = states & (1 << state);
-        }
-        Self::Transition(transitions)
+        Self::transitions(&[]).or_stay(states)
     }
 
     /// Returns a write that moves a state machine from one of the states `from` to one of the states `to`.
     pub(super) fn transition(from: u16, to: u16) -> Self {
-        let mut transitions = Transitions::default();
-        for (state, targets) in transitions.iter_mut().enumerate() {
-            *targets = if from & (1 << state) == 0 { 0 } else { to };
+        Self::transitions(&[(from, to)])
+    }
+
+    /// Like [`Self::transition`], for several pairs of source and target states.
+    pub(super) fn transitions(steps: &[(u16, u16)]) -> Self {
+        Self::Transition(std::array::from_fn(|state| {
+            let possible = steps.iter().filter(|(from, _)| from & (1 << state) != 0);
+            possible.fold(0, |all, (_, to)| all | to)
+        }))
+    }
+
+    /// Extends an operation on a state machine, so that it may also leave one of these states unchanged.
+    pub(super) fn or_stay(self, states: u16) -> Self {
+        let Self::Transition(transitions) = self else {
+            unreachable!("only a state machine has sets of states")
+        };
+        Self::Transition(std::array::from_fn(|state| {
+            transitions[state] | states & (1 << state)
+        }))
+    }
+
+    /// Returns a read that requires the same state as this operation.
+    pub(super) fn without_change(&self) -> Self {
+        match self {
+            Self::Transition(transitions) => Self::Transition(std::array::from_fn(|state| {
+                u16::from(transitions[state] != 0) << state
+            })),
+            Self::Access(precondition, _) => Self::Access(*precondition, None),
+            Self::Increment => Self::Access(Precondition::Any, None),
         }
-        Self::Transition(transitions)
     }
 
     /// Returns whether the operation never changes the state.
@@ -89,6 +120,7 @@ impl Effect {
                 steps.all(|(state, to)| to & !(1 << state) == 0)
             }
             Self::Access(_, written) => written.is_none(),
+            Self::Increment => false,
         }
     }
 }
@@ -96,11 +128,12 @@ impl Effect {
 impl Spec {
     /// Returns the specification of a state machine. `steps` are the changes that can happen without a call, as pairs
     /// of source and target state sets.
-    pub(super) fn machine(initial: u16, steps: &[(u16, u16)]) -> Self {
-        let mut spontaneous = Transitions::default();
-        for (state, to) in spontaneous.iter_mut().enumerate() {
-            *to = 1 << state;
-        }
+    pub(super) fn machine(
+        names: &'static [&'static str],
+        initial: u16,
+        steps: &[(u16, u16)],
+    ) -> Self {
+        let mut spontaneous: Transitions = std::array::from_fn(|state| 1 << state);
         // Compute the transitive closure, which needs at most one round per state.
         for _ in 0..STATES_MAX {
             for reached in &mut spontaneous {
@@ -112,6 +145,7 @@ impl Spec {
             }
         }
         Self::Machine {
+            names,
             initial,
             spontaneous,
         }
@@ -125,14 +159,14 @@ impl Spec {
         }
     }
 
-    /// Returns whether the object's state can change without a call.
-    pub(super) fn has_spontaneous_changes(&self) -> bool {
-        match self {
-            Self::Machine { spontaneous, .. } => {
-                spontaneous.iter().any(|reached| reached.count_ones() > 1)
-            }
-            Self::Register { vanishing, .. } => !vanishing.is_empty(),
+    /// Returns the same specification for an object that may start in any state.
+    pub(super) fn with_unknown_start(&self) -> Self {
+        let mut spec = self.clone();
+        match &mut spec {
+            Self::Machine { names, initial, .. } => *initial = (1 << names.len()) - 1,
+            Self::Register { initial, .. } => *initial = UNOBSERVED,
         }
+        spec
     }
 
     /// Returns the initial state.
@@ -141,6 +175,7 @@ impl Spec {
             Self::Machine {
                 initial,
                 spontaneous,
+                ..
             } => with_spontaneous_changes(*initial, spontaneous),
             Self::Register { initial, .. } => *initial,
         }
@@ -170,6 +205,8 @@ impl Spec {
                 };
                 Some(written.unwrap_or(observed))
             }
+            (Self::Register { .. }, Effect::Increment) if state == UNOBSERVED => Some(state),
+            (Self::Register { .. }, Effect::Increment) => (state < COUNT_MAX).then_some(state + 1),
             _ => unreachable!("state machines get only transitions, and registers only accesses"),
         }
     }

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::{Outputs, write_output};
 use crate::conclusion::Conclusion;
-use crate::experiment::{CheckResult, Experiment, Status};
+use crate::experiment::{CheckResult, Experiment, Status, describe_unchecked};
 use crate::formatting::count;
 use crate::history_checks::export;
 use crate::measure::{Measurements, impact_table, impacts};
@@ -38,7 +38,7 @@ pub fn print_and_write(
     }
     let json = json!({
         "seed": seed, "status": conclusion.status, "findings": conclusion.reasons, "checks": experiment.check_results,
-        "measurements": measurements, "replay": experiment.replay,
+        "unchecked": experiment.unchecked, "measurements": measurements, "replay": experiment.replay,
     });
     // Print before writing the files, so that a full disk cannot lose the verdicts.
     output::report_line(&text, &json.to_string())?;
@@ -81,6 +81,9 @@ fn format_verdicts(experiment: &Experiment, conclusion: &Conclusion) -> String {
         if findings.len() > VIOLATIONS_SHOWN_MAX {
             text += &format!("    and {} more\n", findings.len() - VIOLATIONS_SHOWN_MAX);
         }
+    }
+    if let Some(unchecked) = describe_unchecked(&experiment.unchecked) {
+        text += &format!("{:<29} {unchecked}\n", "not fully checked");
     }
     let Experiment { calls, faults, .. } = experiment;
     let seconds = experiment.ended_us / 1_000_000;

@@ -9,7 +9,9 @@ use super::text::{
 };
 use super::violation_diagram;
 use crate::conclusion::{Conclusion, REASONS_SHOWN_MAX};
-use crate::experiment::{CheckVerdict, EXERCISED, Experiment, FaultWindow, Outcome, Status};
+use crate::experiment::{
+    CheckVerdict, EXERCISED, Experiment, FaultWindow, Outcome, Status, describe_unchecked,
+};
 use crate::measure::{FaultImpact, METRICS, Measurements, format_rounded, impacts, percentile};
 
 /// The maximum number of characters of a reason in the summary.
@@ -200,7 +202,15 @@ pub(super) fn verdicts(experiment: &Experiment) -> String {
             Html(&result.checker),
         );
     }
-    html + "</tbody></table>"
+    html += "</tbody></table>";
+    if let Some(unchecked) = describe_unchecked(&experiment.unchecked) {
+        let _ = write!(
+            html,
+            "\n<p class=\"note\">Not fully checked: {}.</p>",
+            Html(&unchecked)
+        );
+    }
+    html
 }
 
 /// Returns the section with the violations, or an empty string if there are none.

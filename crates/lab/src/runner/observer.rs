@@ -4,7 +4,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -31,6 +31,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The timeout of one request to a node, which may be paused or partitioned from its clients.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Allows for the time between the last poll and the last call.
+const CLOCK_MARGIN_MS: u64 = 60_000;
+
 /// The observations of the nodes during a run. Clones share their state.
 #[derive(Clone, Default)]
 pub(super) struct Observations(Rc<RefCell<ObservedState>>);
@@ -44,6 +47,8 @@ struct ObservedState {
     /// The latest observation by key ID and Region.
     latest_key_observations: BTreeMap<(String, String), MemberObservation>,
     recovery: Recovery,
+    /// The latest time that any node has reported for its Region's clock.
+    clock_ms: u64,
 }
 
 impl ObservedState {
@@ -165,6 +170,11 @@ impl Observations {
         ahead
     }
 
+    /// Returns a time that no Region's clock has passed, if the nodes have responded to the latest polls.
+    pub(super) fn clock_bound_ms(&self) -> u64 {
+        self.0.borrow().clock_ms + CLOCK_MARGIN_MS
+    }
+
     /// Removes and returns the observations of leaders and multi-Region keys.
     pub(super) fn take(&self) -> (Vec<LeaderObservation>, Vec<MemberObservation>) {
         let mut state = self.0.borrow_mut();
@@ -187,6 +197,8 @@ impl Observations {
                 status.and_then(|status| status.leader),
             )
         };
+        let clock_ms = status.as_ref().map_or(0, |status| status.region_clock.0);
+        state.clock_ms = state.clock_ms.max(clock_ms);
         let previous_status = state.nodes.insert(name.clone(), status.clone());
         let (term, leader) = term_and_leader(&status);
         let previous = previous_status.as_ref().map(term_and_leader);
@@ -227,6 +239,13 @@ impl Observations {
             .insert(key_and_region, observation.clone());
         state.key_observations.push(observation);
     }
+}
+
+/// Returns a node's current status, or `None` if the node does not respond.
+pub(super) async fn node_status(data_dir: &Path, node: &NodeName) -> Option<NodeStatus> {
+    let injector = processes::injector(data_dir).ok()?;
+    let status = timeout(REQUEST_TIMEOUT, injector.nodes.get(node)?.status()).await;
+    status.ok()?.ok()
 }
 
 /// Polls the cluster's current nodes until the future is dropped. With `program_faults`, it also detects the faults

@@ -30,7 +30,7 @@ use tokio::time::{sleep, timeout};
 
 use super::processes::{self, Cluster};
 use super::program_output::OutputCapture;
-use super::recording_endpoint::{PROGRAM_CLIENT_PREFIX, RecordingEndpoint};
+use super::recording_endpoint::RecordingEndpoint;
 use super::{initial_state, namespace};
 use crate::experiment::{Call, CheckResult, Experiment, FaultWindow, OutputLine};
 use crate::state_checks::Finding;
@@ -242,8 +242,7 @@ impl ProgramResult {
                 humantime::format_duration(self.limit)
             )),
         }
-        let is_by_program =
-            |call: &&Call| experiment.clients[call.client].starts_with(PROGRAM_CLIENT_PREFIX);
+        let is_by_program = |call: &&Call| experiment.is_by_application(call);
         let calls: Vec<&Call> = experiment.calls.iter().filter(is_by_program).collect();
         if calls.is_empty() {
             problems.push(format!(

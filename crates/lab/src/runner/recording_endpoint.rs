@@ -14,12 +14,9 @@ use keyrum_runtime::{BoxFuture, lock};
 use keyrum_server::http::{Handler, IncomingRequest};
 use serde_json::Value;
 
-use crate::experiment::Outcome;
+use crate::experiment::{Outcome, PROGRAM_CLIENT_PREFIX};
 use crate::workload::api::outcome_of;
 use crate::workload::recorder::{CallStart, Recorder};
-
-/// The prefix of the client names under which a program's calls are recorded.
-pub(super) const PROGRAM_CLIENT_PREFIX: &str = "program-";
 
 /// An HTTP handler that records KMS calls, and forwards all requests to another handler.
 pub struct RecordingEndpoint {

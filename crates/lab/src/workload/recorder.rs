@@ -38,6 +38,9 @@ const FINGERPRINTED: [&str; 20] = [
     "Signature",
 ];
 
+/// The tag from which a test cluster takes a new key's material.
+pub(crate) const MATERIAL_TAG: &str = "_custom_key_material_";
+
 /// The length of a fingerprint in bytes.
 const FINGERPRINT_BYTES: usize = 8;
 
@@ -279,7 +282,9 @@ impl Inner {
         match value {
             Value::Object(members) => {
                 let member = |(name, value): (&String, &Value)| {
-                    let hidden = FINGERPRINTED.binary_search(&name.as_str()).is_ok();
+                    let hidden = FINGERPRINTED.binary_search(&name.as_str()).is_ok()
+                        || name == "TagValue"
+                            && members.get("TagKey").is_some_and(|tag| tag == MATERIAL_TAG);
                     let value = if hidden {
                         self.fingerprints(value)
                     } else {
@@ -346,7 +351,7 @@ mod tests {
         let client = recorder.register_client("c");
         let record = |text: &str| {
             let input = json!({ "KeyId": "k", "Plaintext": text, "GrantTokens": [text],
-                "Deep": [{ "Message": text }] });
+                "Deep": [{ "Message": text }], "Tags": [{ "TagKey": MATERIAL_TAG, "TagValue": text }] });
             let number = recorder.start_call(CallStart {
                 client,
                 region: "us-east-1",

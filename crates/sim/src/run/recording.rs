@@ -209,6 +209,8 @@ impl Run {
                 nodes: (1..=self.initial_nodes).collect(),
             })
             .collect();
+        let states = self.monitors.iter().filter_map(RegionMonitor::state);
+        experiment.clock_reached_ms = states.map(|state| state.clock().0).max();
         experiment.load_until_us = self.faults_until_ms.min(self.time.ms()) * 1_000;
         experiment.faults_until_us = self.recovery.cleared_us.unwrap_or(0);
         let recovered_us = self

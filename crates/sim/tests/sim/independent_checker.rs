@@ -1,13 +1,15 @@
-//! Compares the lab's linearizability checker with an independent one, from the `todc-utils` crate.
+//! Compares the lab's linearizability checker with independent ones: that of the `todc-utils` crate, and Porcupine.
 //!
-//! That checker models plain registers and knows nothing about Keyrum. It reads the history as any external tool would,
+//! They model plain registers and know nothing about Keyrum. They read the history as any external tool would,
 //! from the lines that `--history FILE.jsonl` writes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
 
 use keyrum_lab::experiment::{CheckVerdict, Experiment};
 use keyrum_lab::history_checks::export::PorcupineOperation;
 use keyrum_lab::history_checks::{CHECKERS, export};
+use keyrum_prerequisites::Prerequisite;
 use todc_utils::{Action, History, Specification, WGLChecker};
 
 /// A register whose initial value is unknown. Its first read may return any value.
@@ -129,5 +131,44 @@ pub(crate) fn assert_checkers_agree(name: &str, experiment: &Experiment, lineari
                 .any(|register| rejected_registers.contains(register)),
             "{name}: {rejected_registers:?}, {violation:#?}"
         );
+    }
+}
+
+/// Asserts that `examples/porcupine.go` reaches the expected result on the export of each named history.
+pub(crate) fn assert_porcupine_agrees(cases: impl Iterator<Item = (String, Experiment, bool)>) {
+    let directory = tempfile::tempdir().unwrap();
+    let file = |name: &str| directory.path().join(name);
+    std::fs::write(
+        file("main.go"),
+        include_str!("../../../../examples/porcupine.go"),
+    )
+    .unwrap();
+    let go = |arguments: &[&str]| {
+        let output = Command::new("go")
+            .args(arguments)
+            .current_dir(&directory)
+            .output();
+        output.is_ok_and(|output| output.status.success())
+    };
+    let has_module =
+        go(&["mod", "init", "judge"]) && go(&["get", "github.com/anishathalye/porcupine"]);
+    if !Prerequisite::Porcupine.check(has_module) {
+        return;
+    }
+    assert!(go(&["build"]), "the example does not compile");
+    for (name, history, is_linearizable) in cases {
+        let mut lines = Vec::new();
+        export::porcupine(&history, &mut lines).unwrap();
+        std::fs::write(file("history.jsonl"), lines).unwrap();
+        let output = Command::new(file("judge"))
+            .arg(file("history.jsonl"))
+            .output()
+            .unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(
+            text.contains("registers are linearizable"),
+            "{name}: {output:?}"
+        );
+        assert_eq!(output.status.success(), is_linearizable, "{name}: {text}");
     }
 }

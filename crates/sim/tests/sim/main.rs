@@ -9,6 +9,7 @@ mod planted;
 mod results;
 mod scenarios;
 mod scripts;
+mod stale_reads;
 mod triggers;
 mod workloads;
 

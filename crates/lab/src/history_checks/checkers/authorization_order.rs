@@ -1,30 +1,28 @@
-//! The `authorization-order` checker: no call succeeds with a permission that was revoked before the call started.
+//! The `authorization-order` checker: no call succeeds with a permission that was revoked before the call started, and
+//! none is denied although it had the permission throughout.
 //!
-//! Only key policies and grants give another account access to a key. A call from another account must therefore fail
-//! if, for its whole duration, no policy that may have been active and no grant that may have existed allows it. A call
-//! from the key's own account is checked only against policies that deny the operation to everybody or to the caller's
-//! role.
+//! A call must fail if, for its whole duration, no key policy that may have been active and no grant that may have
+//! existed allows it. It must not be denied by the key policy if every such policy allows it. The model of grants
+//! checks the denials that a grant should have prevented.
 //!
-//! The checker is conservative: if a policy is unknown or too complex to interpret, the call counts as allowed. Local
-//! and eventual reads are left to `stale-reads`.
+//! A call counts as unchecked if a policy that may have been active is unknown or too complex to interpret. Local and
+//! eventual reads are left to `stale-reads`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use keyrum_types::Operation;
+use keyrum_types::{GrantOperation, Operation};
 use serde_json::Value;
 
-use crate::experiment::{Call, CheckResult, Experiment, Outcome};
+use super::linearizability::{check_objects, real_time_entry};
+use crate::experiment::{Call, CheckResult, Outcome};
 use crate::formatting::count;
-use crate::history_checks::key_policy::may_allow;
+use crate::history_checks::key_policy::{self, Caller, Decision};
 use crate::history_checks::model::call_fields::{
-    account_of_arn, array_field, key_of, metadata, string_field,
+    account_of_name, array_field, is_dry_run, string_field,
 };
-use crate::history_checks::model::is_weak;
-use crate::history_checks::{ResultBuilder, key_policy};
-
-/// Stands for the default key policy, which allows the owning account everything. It needs no statement, because this
-/// checker looks only for access of other accounts and for denials.
-const DEFAULT_POLICY: &str = r#"{"Statement":[]}"#;
+use crate::history_checks::model::grants::is_denial;
+use crate::history_checks::model::{ObjectId, Property, is_weak};
+use crate::history_checks::{History, ResultBuilder};
 
 /// A PutKeyPolicy call that was or may have been applied.
 struct PolicyWrite<'e> {
@@ -34,10 +32,6 @@ struct PolicyWrite<'e> {
     end_us: Option<u64>,
     policy: &'e str,
 }
-
-/// A policy that may have been active during a call, with the number of the call that set it. The policy is `None` if
-/// it is unknown, and the key's initial policy has no call number.
-type ActivePolicy<'e> = (Option<&'e str>, Option<usize>);
 
 /// The calls on one grant: the start time and input of each CreateGrant, and the number and end time of each
 /// acknowledged revocation or retirement.
@@ -50,184 +44,253 @@ struct GrantHistory<'e> {
 /// Everything that the history shows about the policies and grants of one key in one Region.
 #[derive(Default)]
 struct KeyPermissions<'e> {
-    owner: Option<String>,
-    /// Whether the history contains the key's creation, and therefore all of its grants.
-    is_created_in_history: bool,
+    /// When the key's creation was acknowledged, if the history has it, and therefore all of the key's grants.
+    created_us: Option<u64>,
     /// Whether the key's deletion was scheduled.
     may_be_deleted: bool,
     /// The key's initial policy, if the history shows it.
-    initial_policy: Option<&'e str>,
+    initial_policy: Option<String>,
     policies: Vec<PolicyWrite<'e>>,
-    grants: BTreeMap<String, GrantHistory<'e>>,
+    grants: BTreeMap<&'e str, GrantHistory<'e>>,
     /// The start time and input of each CreateGrant with an unknown outcome. The IDs of these grants are unknown.
     unidentified_grants: Vec<(u64, &'e Value)>,
 }
 
-/// A call that was allowed or denied by a policy or grant that had already been replaced or revoked.
-pub(crate) struct StaleAuthorization {
-    pub(crate) call: usize,
-    pub(crate) message: String,
-    /// The numbers of the calls that replaced the policy or revoked the grant.
-    pub(crate) changes: Vec<usize>,
+/// What the key policies and grants say about one call.
+pub(crate) enum Authorization {
+    /// The outcome agrees with a policy that may have been active.
+    Valid {
+        /// Whether the call came from another account, or another policy of the key would have decided differently.
+        was_at_stake: bool,
+    },
+    /// The call was allowed or denied by a policy or grant that had already been replaced or revoked.
+    Stale {
+        message: String,
+        /// The numbers of the calls that replaced the policy or revoked the grant.
+        changes: Vec<usize>,
+    },
+    Unchecked,
 }
 
 /// Checks `authorization-order`.
-pub(crate) fn check(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check(history: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("authorization-order");
-    let weak_reads = false;
-    let (violations, succeeded) = find_stale_authorizations(&mut builder, experiment, weak_reads);
-    for StaleAuthorization {
-        call,
-        message,
-        mut changes,
-    } in violations
-    {
-        changes.push(call);
-        builder.report_violation(message, changes);
+    let calls = &history.calls;
+    for (number, authorization) in history.authorizations() {
+        match authorization {
+            _ if is_weak(&calls[*number]) => {}
+            Authorization::Valid { was_at_stake } => builder.checked(usize::from(*was_at_stake)),
+            Authorization::Stale { message, changes } => {
+                builder.checked(1);
+                let evidence = changes.iter().chain([number]).copied().collect();
+                builder.report_stale_call(history, message, evidence, Some(*number));
+            }
+            Authorization::Unchecked => {}
+        }
     }
-    builder.add_remark(match succeeded {
-        0 => "no call succeeded that a policy might have denied".to_owned(),
-        _ => format!(
-            "checked the authorization of {}",
-            count(succeeded, "successful call", "successful calls")
-        ),
+    let checked = count(builder.checked, "call", "calls");
+    check_objects(&mut builder, history, |object, ops| {
+        let strong = || ops.iter().filter(|op| !op.is_weak);
+        let has_denial = matches!(object.id, ObjectId::Key(_, Property::Grant(_)))
+            && strong().any(|op| is_denial(&calls[op.call]));
+        let relevant =
+            strong().filter(|op| !op.effect.is_read_only() || is_denial(&calls[op.call]));
+        let relevant = relevant.filter(|_| has_denial);
+        relevant.map(|op| real_time_entry(op, calls)).collect()
     });
+    builder.add_remark(format!("checked the authorization of {checked}"));
     builder.finish()
 }
 
-/// Returns the calls with an outdated authorization, and the number of successful calls that were checked. Checks only
-/// the local and eventual reads if `weak_reads` is set, and only the other calls if not.
-pub(crate) fn find_stale_authorizations(
-    builder: &mut ResultBuilder,
-    experiment: &Experiment,
-    weak_reads: bool,
-) -> (Vec<StaleAuthorization>, usize) {
-    let keys = collect_permissions(experiment);
-    let (mut violations, mut succeeded) = (Vec::new(), 0);
-    for (number, call) in experiment.calls.iter().enumerate() {
-        // Key policies are not enforced before `policies_from_us`, so earlier calls are skipped.
-        let key = key_of(call).and_then(|key| keys.get(&(call.region.as_str(), key)));
-        let Some(key) = key.filter(|_| {
-            is_weak(call) == weak_reads && call.start_us >= experiment.policies_from_us
-        }) else {
-            continue;
-        };
-        let foreign_account = Some(call.account())
-            .filter(|caller| key.owner.as_ref().is_some_and(|owner| owner != caller));
-        let role = role_arn(call);
-        // `denies` means an explicit Deny statement. `forbids` also covers a policy that does not allow another
-        // account.
-        let denies = |policy: &str| key_policy::denies(policy, role.as_deref(), &call.operation);
-        let forbids = |policy: &str| match foreign_account {
-            Some(account) => !may_allow(policy, account, &call.operation),
-            None => denies(policy),
-        };
-        let policies = possibly_active_policies(key, call);
-        violations.extend(stale_denial(number, call, &policies));
-        // Check for an outdated permission. A call from the key's own account matters only if a policy denies it.
-        let may_deny = |(policy, _): &ActivePolicy<'_>| policy.is_some_and(denies);
-        if foreign_account.is_none() && !policies.iter().any(may_deny) {
+/// Judges each call that a key's policy or grants decided, by call number.
+pub(crate) fn judge_calls(history: &History<'_>) -> BTreeMap<usize, Authorization> {
+    let keys = collect_permissions(history);
+    let mut decisions = BTreeMap::new();
+    let mut authorizations = BTreeMap::new();
+    for (number, call) in history.calls.iter().enumerate() {
+        let was_allowed = call.outcome.response().is_some()
+            || call.outcome.error() == Some("DryRunOperationException");
+        if !was_allowed && !is_denial(call) {
             continue;
         }
-        if !matches!(call.outcome, Outcome::Done(_) | Outcome::Refused { .. }) {
+        let id = history.index.key_of(call);
+        let key = (id.clone()).and_then(|id| keys.get(&(call.region.as_str(), id)));
+        // Key policies are not enforced before `policies_from_us`.
+        let key = key.filter(|_| call.start_us >= history.policies_from_us);
+        let (Some(id), Some(key), Some(action)) = (id, key, action_on_key(call)) else {
+            authorizations.extend((!was_allowed).then_some((number, Authorization::Unchecked)));
             continue;
-        }
-        builder.checked(1);
-        if !matches!(call.outcome, Outcome::Done(_)) {
-            continue;
-        }
-        succeeded += 1;
-        let all_policies = |predicate: &dyn Fn(&str) -> bool| {
-            let mut policies = policies.iter();
-            policies.all(|(policy, _)| policy.is_some_and(predicate))
         };
+        // An older key whose permissions no call changes has no stale ones.
+        if key.initial_policy.is_none() && key.policies.is_empty() && key.grants.is_empty() {
+            continue;
+        }
+        let caller = Caller::of(history, call);
+        let mut decide = |policy| {
+            let decision = decisions.entry((policy, caller, action));
+            *decision.or_insert_with(|| key_policy::decide(policy, caller, action))
+        };
+        let policies = key.possibly_active_policies(call).into_iter();
+        let policies = policies.map(|(policy, write)| ActivePolicy {
+            decision: policy.map_or(Decision::Unknown, &mut decide),
+            may_have_deny: !was_allowed && policy.is_none_or(key_policy::may_have_deny),
+            write,
+        });
+        let request = Request {
+            number,
+            call,
+            caller,
+            action,
+            is_foreign: caller.account != account_of_name(&id),
+            policies: policies.collect(),
+        };
+        let authorization = if was_allowed {
+            request.judge_success(key)
+        } else {
+            request.judge_denial(key)
+        };
+        authorizations.insert(number, authorization);
+    }
+    authorizations
+}
+
+/// Returns the action that the policy of a call's key must allow, or `None` if that policy does not decide the call.
+fn action_on_key(call: &Call) -> Option<&'static str> {
+    match call.kms_operation()? {
+        Operation::CreateKey | Operation::ListAliases | Operation::RetireGrant => None,
+        Operation::ReEncrypt => Some("ReEncryptTo"),
+        operation => Some(operation.name()),
+    }
+}
+
+/// A policy that may have been active during a call.
+struct ActivePolicy {
+    decision: Decision,
+    may_have_deny: bool,
+    /// The number of the call that set the policy, or `None` for the key's initial policy.
+    write: Option<usize>,
+}
+
+/// A call with what its authorization depends on.
+struct Request<'c> {
+    number: usize,
+    call: &'c Call,
+    caller: Caller<'c>,
+    action: &'static str,
+    is_foreign: bool,
+    policies: Vec<ActivePolicy>,
+}
+
+impl Request<'_> {
+    fn all_policies(&self, decisions: &[Decision]) -> bool {
+        let mut policies = self.policies.iter();
+        policies.all(|policy| decisions.contains(&policy.decision))
+    }
+
+    fn any_policy(&self, decision: Decision) -> bool {
+        let mut policies = self.policies.iter();
+        policies.any(|policy| policy.decision == decision)
+    }
+
+    fn policy_writes(&self) -> Vec<usize> {
+        let policies = self.policies.iter();
+        policies.filter_map(|policy| policy.write).collect()
+    }
+
+    fn judge_success(&self, key: &KeyPermissions<'_>) -> Authorization {
+        if self.any_policy(Decision::Allows) {
+            let was_at_stake = self.is_foreign || !self.all_policies(&[Decision::Allows]);
+            return Authorization::Valid { was_at_stake };
+        }
+        if self.any_policy(Decision::Unknown) {
+            return Authorization::Unchecked;
+        }
         // An explicit denial overrides any grant.
-        let is_violation =
-            all_policies(&denies) || all_policies(&forbids) && !key.may_be_granted(call);
-        if is_violation {
-            // The evidence consists of the policy writes and the last revocation that ended before the call.
-            let mut changes = policy_writes(&policies);
-            changes.extend(key.last_revocation_before(experiment, call));
-            let account = foreign_account.map(|account| format!("account {account}"));
-            let principal = role
-                .as_deref()
-                .or(account.as_deref())
-                .unwrap_or("any caller");
-            let message = format!(
-                "call #{number} {} succeeded after its permission was revoked: no policy or grant \
-                 still allowed it for {principal}",
-                call.operation
-            );
-            violations.push(StaleAuthorization {
-                call: number,
-                message,
-                changes,
-            });
+        if self.any_policy(Decision::DoesNotAllow) {
+            if key.may_be_granted(self) {
+                return Authorization::Valid { was_at_stake: true };
+            } else if key.created_us.is_none() {
+                return Authorization::Unchecked;
+            }
+        }
+        let mut changes = self.policy_writes();
+        changes.extend(key.last_revocation_before(self.call));
+        let account = || format!("account {}", self.caller.account);
+        let message = format!(
+            "call #{} {} succeeded after its permission was revoked: no policy or grant still allowed it for {}",
+            self.number,
+            self.call.operation,
+            self.caller.arn().unwrap_or_else(account)
+        );
+        Authorization::Stale { message, changes }
+    }
+
+    fn judge_denial(&self, key: &KeyPermissions<'_>) -> Authorization {
+        if self.any_policy(Decision::Denies) || self.any_policy(Decision::DoesNotAllow) {
+            if !self.blames_missing_deny() {
+                return Authorization::Valid { was_at_stake: true };
+            }
+        } else if !self.blames_missing_deny() && !self.had_permission(key) {
+            return Authorization::Unchecked;
+        }
+        let (number, operation) = (self.number, &self.call.operation);
+        Authorization::Stale {
+            message: format!(
+                "call #{number} {operation} was denied by a key policy that had already been replaced"
+            ),
+            changes: self.policy_writes(),
         }
     }
-    (violations, succeeded)
-}
 
-/// Returns the ARN of the role that made a call, if the caller was a role.
-fn role_arn(call: &Call) -> Option<String> {
-    let role = call.role.as_ref()?;
-    Some(format!("arn:aws:iam::{}:role/{role}", call.account()))
-}
+    /// Returns whether the policy of the call's key is the only key policy that can have denied it.
+    fn has_one_key(&self) -> bool {
+        !self.call.is(Operation::UpdatePrimaryRegion) && !self.call.is(Operation::ReEncrypt)
+    }
 
-/// Returns a violation if a call was explicitly denied, although no possibly active policy has a Deny statement.
-fn stale_denial(
-    number: usize,
-    call: &Call,
-    policies: &[ActivePolicy<'_>],
-) -> Option<StaleAuthorization> {
-    let lacks_deny =
-        |(policy, _): &ActivePolicy<'_>| policy.is_some_and(|policy| !policy.contains("Deny"));
-    let Outcome::Refused { message, .. } = &call.outcome else {
-        return None;
-    };
-    // The two excluded operations also depend on the policy of a second key.
-    let is_stale = message.contains("explicit deny in a resource-based policy")
-        && !call.is(Operation::UpdatePrimaryRegion)
-        && !call.is(Operation::ReEncrypt)
-        && policies.iter().all(lacks_deny);
-    is_stale.then(|| StaleAuthorization {
-        call: number,
-        message: format!(
-            "call #{number} {} was denied by a key policy that had already been replaced",
-            call.operation
-        ),
-        changes: policy_writes(policies),
-    })
-}
+    fn error_message(&self) -> &str {
+        match &self.call.outcome {
+            Outcome::Refused { message, .. } => message,
+            _ => "",
+        }
+    }
 
-/// Returns the numbers of the calls that set these policies.
-fn policy_writes(policies: &[ActivePolicy<'_>]) -> Vec<usize> {
-    policies.iter().filter_map(|(_, write)| *write).collect()
+    /// Returns whether the error names an explicit denial that no possibly active policy has.
+    fn blames_missing_deny(&self) -> bool {
+        (self.error_message()).contains("explicit deny in a resource-based policy")
+            && self.has_one_key()
+            && self.policies.iter().all(|policy| !policy.may_have_deny)
+    }
+
+    /// Returns whether the key existed and its policy allowed the call throughout, although the error says otherwise.
+    fn had_permission(&self, key: &KeyPermissions<'_>) -> bool {
+        let shown_us = key.policies.iter().filter_map(|write| write.end_us);
+        let mut shown_us = shown_us.chain(key.created_us);
+        let existed = !key.may_be_deleted && shown_us.any(|at_us| at_us < self.call.start_us);
+        // Another account can make the calls that a grant can allow, and few others.
+        let is_possible = !self.is_foreign || GrantOperation::from_name(self.action).is_some();
+        self.all_policies(&[Decision::Allows])
+            && self.error_message().contains("resource-based polic")
+            && self.caller.arn().is_some()
+            && self.has_one_key()
+            && is_possible
+            && existed
+    }
 }
 
 impl<'e> KeyPermissions<'e> {
-    /// Records what a call that may have been applied reveals about the key. `end_us` is when it was acknowledged.
-    fn record(&mut self, number: usize, call: &'e Call, response: &Value, end_us: Option<u64>) {
+    /// Records what a call that may have been applied reveals about the key.
+    fn record(&mut self, number: usize, call: &'e Call) {
+        let response = call.outcome.response().unwrap_or(&Value::Null);
+        let end_us = call.end_us.filter(|_| call.outcome.is_definite());
+        let policy = string_field(&call.input, "Policy");
         match call.kms_operation() {
             Some(Operation::CreateKey) => {
-                let arn =
-                    metadata(response).and_then(|key_metadata| string_field(key_metadata, "Arn"));
-                self.owner = arn.and_then(account_of_arn).map(str::to_owned);
-                self.is_created_in_history = true;
-                self.initial_policy =
-                    Some(string_field(&call.input, "Policy").unwrap_or(DEFAULT_POLICY));
-            }
-            Some(Operation::DescribeKey) => {
-                let arn =
-                    metadata(response).and_then(|key_metadata| string_field(key_metadata, "Arn"));
-                self.owner = arn
-                    .and_then(account_of_arn)
-                    .map(str::to_owned)
-                    .or(self.owner.take());
+                self.created_us = end_us;
+                let default = || key_policy::default_policy(call.account());
+                self.initial_policy = Some(policy.map_or_else(default, str::to_owned));
             }
             Some(Operation::ScheduleKeyDeletion) => self.may_be_deleted = true,
             Some(Operation::PutKeyPolicy) => {
-                let policy = string_field(&call.input, "Policy");
                 self.policies.extend(policy.map(|policy| PolicyWrite {
                     call: number,
                     start_us: call.start_us,
@@ -236,112 +299,87 @@ impl<'e> KeyPermissions<'e> {
                 }));
             }
             Some(Operation::CreateGrant) => {
-                let creation = (call.start_us, &call.input);
-                match string_field(response, "GrantId") {
-                    Some(grant) => self
-                        .grants
-                        .entry(grant.to_owned())
-                        .or_default()
-                        .creations
-                        .push(creation),
-                    None => self.unidentified_grants.push(creation),
-                }
-            }
-            Some(Operation::ListGrants) => {
-                let listed = array_field(response, "Grants").iter();
-                for grant in listed.filter_map(|grant| string_field(grant, "GrantId")) {
-                    self.grants.entry(grant.to_owned()).or_default();
-                }
-            }
-            Some(Operation::RevokeGrant | Operation::RetireGrant) => {
-                if let (Some(grant), Some(end)) = (string_field(&call.input, "GrantId"), end_us) {
-                    let grant = self.grants.entry(grant.to_owned()).or_default();
-                    grant.revocations.push((number, end));
-                }
+                let creations = match string_field(response, "GrantId") {
+                    Some(grant) => &mut self.grants.entry(grant).or_default().creations,
+                    None => &mut self.unidentified_grants,
+                };
+                creations.push((call.start_us, &call.input));
             }
             _ => {}
         }
     }
 
     /// Returns the number of the last revocation or retirement of a grant that ended before `call` started.
-    fn last_revocation_before(&self, experiment: &Experiment, call: &Call) -> Option<usize> {
-        let end_us = |revocation: &usize| experiment.calls[*revocation].end_us;
+    fn last_revocation_before(&self, call: &Call) -> Option<usize> {
         let revocations = self.grants.values().flat_map(|grant| &grant.revocations);
-        revocations
-            .map(|(revocation, _)| *revocation)
-            .filter(|revocation| end_us(revocation).is_some_and(|end_us| end_us < call.start_us))
-            .max_by_key(end_us)
+        let earlier = revocations.filter(|(_, end_us)| *end_us < call.start_us);
+        let (number, _) = earlier.max_by_key(|(_, end_us)| *end_us)?;
+        Some(*number)
     }
 
-    /// Returns whether a grant that allows a call may have existed during that call.
-    fn may_be_granted(&self, call: &Call) -> bool {
-        let end = call.end_us.unwrap_or(u64::MAX);
-        let allows = |(start, input): &(u64, &Value)| {
+    /// Returns whether a grant that the history created may have allowed a call.
+    fn may_be_granted(&self, request: &Request<'_>) -> bool {
+        let (call, account) = (request.call, request.caller.account);
+        let allows = |(start_us, input): &(u64, &Value)| {
             let mut operations = array_field(input, "Operations").iter();
-            let caller = call.account();
-            let grantee = string_field(input, "GranteePrincipal").unwrap_or(caller);
-            *start <= end
-                && operations.any(|operation| *operation == call.operation)
-                && (grantee.contains(caller) || grantee.contains('*'))
+            let grantee = string_field(input, "GranteePrincipal").unwrap_or(account);
+            Some(*start_us) <= call.end_us
+                && operations.any(|operation| operation == request.action)
+                && (grantee.contains(account) || grantee.contains('*'))
         };
-        !self.is_created_in_history
-            || self.unidentified_grants.iter().any(allows)
-            || self.grants.values().any(|grant| {
-                let is_revoked = grant
-                    .revocations
-                    .iter()
-                    .any(|(_, end)| *end < call.start_us);
-                !is_revoked && (grant.creations.iter().any(allows) || grant.creations.is_empty())
-            })
+        let may_exist = |grant: &GrantHistory<'_>| {
+            // A named grant can be created again after its revocation.
+            let is_recreated = grant.creations.len() > 1;
+            let mut revocations = grant.revocations.iter();
+            is_recreated || revocations.all(|(_, end_us)| *end_us >= call.start_us)
+        };
+        let mut grants = self.grants.values().filter(|grant| may_exist(grant));
+        self.unidentified_grants.iter().any(allows)
+            || grants.any(|grant| grant.creations.iter().any(allows))
     }
-}
 
-/// Returns the policies that may have been active during a call.
-fn possibly_active_policies<'e>(key: &KeyPermissions<'e>, call: &Call) -> Vec<ActivePolicy<'e>> {
-    let end = call.end_us.unwrap_or(u64::MAX);
-    // Whether another policy was certainly set after `end_us` and before the call.
-    let replaced = |end_us: Option<u64>| {
-        end_us.is_some_and(|end_us| {
-            key.policies.iter().any(|next| {
-                next.start_us > end_us && next.end_us.is_some_and(|end| end < call.start_us)
-            })
-        })
-    };
-    let active_writes = key
-        .policies
-        .iter()
-        .filter(|policy_write| policy_write.start_us <= end && !replaced(policy_write.end_us));
-    let mut policies: Vec<_> = active_writes
-        .map(|policy_write| (Some(policy_write.policy), Some(policy_write.call)))
-        .collect();
-    let is_acknowledged_before =
-        |policy_write: &PolicyWrite<'_>| policy_write.end_us.is_some_and(|end| end < call.start_us);
-    if !key.policies.iter().any(is_acknowledged_before) {
-        policies.push((key.initial_policy, None));
+    /// Returns the policies that may have been active during a call, each with the number of the call that set it. A
+    /// policy is `None` if it is unknown.
+    fn possibly_active_policies(&self, call: &Call) -> Vec<(Option<&str>, Option<usize>)> {
+        let is_earlier =
+            |write: &&PolicyWrite<'_>| write.end_us.is_some_and(|end| end < call.start_us);
+        // A policy was certainly replaced if its call ended before this time.
+        let earlier = self.policies.iter().filter(is_earlier);
+        let replaced_us = earlier.map(|write| write.start_us).max();
+        let active = self.policies.iter().filter(|write| {
+            Some(write.start_us) <= call.end_us
+                && (write.end_us.is_none() || write.end_us >= replaced_us)
+        });
+        let initial = (replaced_us.is_none()).then_some((self.initial_policy.as_deref(), None));
+        let active = active.map(|write| (Some(write.policy), Some(write.call)));
+        active.chain(initial).collect()
     }
-    policies
 }
 
 /// Collects the policies and grants of each key, by Region and key ID.
-fn collect_permissions(experiment: &Experiment) -> BTreeMap<(&str, String), KeyPermissions<'_>> {
+fn collect_permissions<'e>(
+    history: &History<'e>,
+) -> BTreeMap<(&'e str, String), KeyPermissions<'e>> {
     let mut keys: BTreeMap<(&str, String), KeyPermissions<'_>> = BTreeMap::new();
-    let mut replicas: BTreeSet<(&str, String)> = BTreeSet::new();
-    for (number, call) in experiment.calls.iter().enumerate() {
-        let (is_acknowledged, response) = match &call.outcome {
-            Outcome::Done(response) => (true, response),
-            Outcome::Unknown(_) => (false, &Value::Null),
-            Outcome::Refused { .. } | Outcome::NotDone(_) => continue,
-        };
-        let Some(id) = key_of(call) else { continue };
-        if call.is(Operation::ReplicateKey) {
-            let regions = experiment.regions.iter().map(|region| region.name.as_str());
-            let replica_region =
-                regions.filter(|region| string_field(&call.input, "ReplicaRegion") == Some(region));
-            replicas.extend(replica_region.map(|region| (region, id.clone())));
+    let mut replicas = Vec::new();
+    for (number, call) in history.experiment.calls.iter().enumerate() {
+        if !call.outcome.may_be_applied() || is_dry_run(call) {
+            continue;
         }
-        let key = keys.entry((&call.region, id)).or_default();
-        let end_us = call.end_us.filter(|_| is_acknowledged);
-        key.record(number, call, response, end_us);
+        if let Some((id, grant)) = history.index.removed_grant(call)
+            && let Some(end_us) = call.end_us.filter(|_| call.outcome.is_definite())
+        {
+            let key = keys.entry((&call.region, id)).or_default();
+            let grant = key.grants.entry(grant).or_default();
+            grant.revocations.push((number, end_us));
+        }
+        if let Some(id) = history.index.key_of(call) {
+            let replica_region = string_field(&call.input, "ReplicaRegion");
+            replicas.extend(replica_region.map(|region| (region, id.clone())));
+            keys.entry((&call.region, id))
+                .or_default()
+                .record(number, call);
+        }
     }
     // A replica may have been created again, with an unknown policy.
     for replica in replicas {

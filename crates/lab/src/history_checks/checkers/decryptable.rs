@@ -12,8 +12,8 @@ use serde_json::Value;
 
 use crate::experiment::{Call, CheckResult, Experiment, Outcome};
 use crate::formatting::count;
-use crate::history_checks::ResultBuilder;
 use crate::history_checks::model::call_fields::{key_in, key_of, string_field};
+use crate::history_checks::{History, ResultBuilder};
 
 /// A ciphertext that a call returned, with the parameters of its encryption.
 struct Ciphertext<'e> {
@@ -27,7 +27,7 @@ struct Ciphertext<'e> {
 }
 
 /// Checks `decryptable`.
-pub(crate) fn check(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("decryptable");
     let known_ciphertexts = ciphertexts(experiment);
     let deleted = [

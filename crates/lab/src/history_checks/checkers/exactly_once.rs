@@ -9,14 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyrum_types::Operation;
 
+use super::linearizability::{check_objects, real_time_entry};
 use crate::experiment::{Call, CheckResult, Experiment, Outcome};
 use crate::formatting::count;
-use crate::history_checks::ResultBuilder;
 use crate::history_checks::listings::completed_listings;
 use crate::history_checks::model::call_fields::{
-    array_field, is_complete_list, is_seeded, key_of, metadata, string_field,
+    array_field, is_seeded, key_of, metadata, string_field,
 };
-use crate::history_checks::model::is_weak;
+use crate::history_checks::model::{ObjectId, ObjectOp, Property};
+use crate::history_checks::{History, ResultBuilder};
 
 /// Identifies the requests that can have created a key or grant: the Region and description of a key, or the Region,
 /// key ID and name of a grant.
@@ -30,7 +31,7 @@ enum CreationLabel {
 type Requests = BTreeMap<CreationLabel, Vec<usize>>;
 
 /// Checks `exactly-once`.
-pub(crate) fn check(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("exactly-once");
     let requests = group_requests(experiment, &mut builder);
     check_creations(experiment, &requests, &mut builder);
@@ -161,74 +162,21 @@ fn check_listings(experiment: &Experiment, builder: &mut ResultBuilder) {
     }
 }
 
-/// Checks that a single-Region key lists each acknowledged on-demand rotation, and no rotation that was not requested.
-fn check_rotations(experiment: &Experiment, builder: &mut ResultBuilder) {
-    // The numbers of the RotateKeyOnDemand calls for each single-Region key that the run created.
-    let mut requests: BTreeMap<String, Vec<usize>> = BTreeMap::new();
-    for (number, call) in experiment
-        .calls
-        .iter()
-        .enumerate()
-        .filter(|(_, call)| call.outcome.may_be_applied())
-    {
-        match (call.kms_operation(), key_of(call)) {
-            (Some(Operation::CreateKey), Some(key)) if !key.starts_with("mrk-") => {
-                drop(requests.insert(key, Vec::new()))
-            }
-            (Some(Operation::RotateKeyOnDemand), Some(key)) => requests
-                .get_mut(&key)
-                .into_iter()
-                .for_each(|key_requests| key_requests.push(number)),
-            // The key behind an alias is not known, so no count can be trusted.
-            (Some(Operation::RotateKeyOnDemand), None) => return,
-            _ => {}
-        }
-    }
-    for (number, call) in experiment
-        .calls
-        .iter()
-        .enumerate()
-        .filter(|(_, call)| call.is(Operation::ListKeyRotations))
-    {
-        let response = call
-            .outcome
-            .response()
-            .filter(|response| is_complete_list(call, response) && !is_weak(call));
-        let (Some(response), Some((key, requests))) = (
-            response,
-            key_of(call).and_then(|key| requests.get_key_value(&key)),
-        ) else {
-            continue;
+/// Checks that a key lists each acknowledged on-demand rotation, and no rotation that was not requested.
+fn check_rotations(history: &History<'_>, builder: &mut ResultBuilder) {
+    check_objects(builder, history, |object, ops| {
+        let is_count = matches!(object.id, ObjectId::Key(_, Property::RotationCount));
+        // A slow clock can make a lease read stale although no rotation is lost.
+        let is_lease_read = |op: &ObjectOp| {
+            op.effect.is_read_only() && history.calls[op.call].reads.as_deref() == Some("lease")
         };
-        let listed = array_field(response, "Rotations")
+        let relevant = ops
             .iter()
-            .filter(|rotation| rotation["RotationType"] == "ON_DEMAND")
-            .count();
-        let calls = || requests.iter().map(|request| &experiment.calls[*request]);
-        // The list must include the rotations that were acknowledged before it started, and may include all that
-        // started before it ended.
-        let least = calls()
-            .filter(|write| write.outcome.is_definite() && write.end_us < Some(call.start_us))
-            .count();
-        let most = calls()
-            .filter(|write| Some(write.start_us) < call.end_us)
-            .count();
-        builder.checked(1);
-        if !(least..=most).contains(&listed) {
-            let message = format_args!(
-                "call #{number} lists {listed} on-demand rotations of key {key}, but the requests allow {least} to {most}"
-            );
-            builder.report_violation(
-                message,
-                requests
-                    .iter()
-                    .copied()
-                    .filter(|request| *request < number)
-                    .chain([number])
-                    .collect(),
-            );
-        }
-    }
+            .filter(|op| is_count && !op.is_weak && !is_lease_read(op));
+        relevant
+            .map(|op| real_time_entry(op, &history.calls))
+            .collect()
+    });
 }
 
 /// Returns the label of the key or grant that a call requests, if the request has a description or name.

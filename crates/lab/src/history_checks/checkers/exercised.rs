@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::experiment::{Call, CheckResult, EXERCISED, Experiment, FaultWindow};
-use crate::history_checks::ResultBuilder;
+use crate::history_checks::{History, ResultBuilder};
 use crate::scenario::{FaultKind, Scenario};
 
 /// Checks `exercised`: reports each fault that had no effect, and each of the experiment's `gaps`, which describe other
 /// things that the run was meant to exercise but did not.
-pub(crate) fn check(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new(EXERCISED);
     let mut effects_by_kind: BTreeMap<&str, Option<u64>> = BTreeMap::new();
     for fault in &experiment.faults {

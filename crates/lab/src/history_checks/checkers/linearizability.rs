@@ -8,21 +8,24 @@
 
 use crate::experiment::{Call, CheckResult, Experiment};
 use crate::formatting::count;
-use crate::history_checks::ResultBuilder;
-use crate::history_checks::model::{Object, ObjectHistory, ObjectModel, ObjectOp};
+use crate::history_checks::model::{Object, ObjectOp};
 use crate::history_checks::search::{SearchEntry, SearchResult};
 use crate::history_checks::shrink::minimal_counterexample;
+use crate::history_checks::{History, ResultBuilder, windows};
+
+/// The steps per operation that each object gets, even if harder objects have used up the checker's steps.
+const STEPS_PER_OPERATION_MIN: u64 = 20;
+
+/// The maximum number of steps of one checker for the calls after windows that it could not decide.
+const SUFFIX_STEPS_MAX: u64 = 10_000_000;
 
 /// Returns a search entry for an operation that must take effect between the start and the end of its call.
-pub(crate) fn real_time_entry(op: &ObjectOp, call: &Call) -> SearchEntry {
+pub(crate) fn real_time_entry(op: &ObjectOp, calls: &[Call]) -> SearchEntry {
+    let call = &calls[op.call];
     SearchEntry {
         call: op.call,
         start: call.start_us,
-        end: if op.is_outcome_unknown {
-            None
-        } else {
-            call.end_us
-        },
+        end: call.end_us.filter(|_| !op.is_pending),
         effect: op.effect.clone(),
         session: None,
         after: Vec::new(),
@@ -31,40 +34,42 @@ pub(crate) fn real_time_entry(op: &ObjectOp, call: &Call) -> SearchEntry {
 }
 
 /// Checks `linearizable`.
-pub(crate) fn check_linearizable(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check_linearizable(history: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("linearizable");
-    check_objects(&mut builder, experiment, |history, calls| {
-        let strong = history.ops.iter().filter(|op| !op.is_weak);
+    check_objects(&mut builder, history, |_, ops| {
+        let strong = ops.iter().filter(|op| !op.is_weak);
         strong
-            .map(|op| real_time_entry(op, &calls[op.call]))
+            .map(|op| real_time_entry(op, &history.calls))
             .collect()
     });
+    builder.add_remark(history.model().summary());
     builder.finish()
 }
 
 /// Checks `linearizable-all`.
-pub(crate) fn check_linearizable_all(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check_linearizable_all(history: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("linearizable-all");
-    check_objects(&mut builder, experiment, |history, calls| {
-        let all = history.ops.iter();
-        all.map(|op| real_time_entry(op, &calls[op.call])).collect()
+    check_objects(&mut builder, history, |_, ops| {
+        ops.iter()
+            .map(|op| real_time_entry(op, &history.calls))
+            .collect()
     });
+    builder.add_remark(history.model().summary());
     builder.finish()
 }
 
 /// Checks `durable`.
-pub(crate) fn check_durable(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check_durable(history: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("durable");
-    let mut never_read = 0;
-    check_objects(&mut builder, experiment, |history, calls| {
-        let writes = || history.ops.iter().filter(|op| !op.effect.is_read_only());
-        let acknowledged = writes().filter(|op| !op.is_outcome_unknown);
+    let (calls, mut never_read) = (&history.calls, 0);
+    check_objects(&mut builder, history, |_, ops| {
+        let writes = || ops.iter().filter(|op| !op.effect.is_read_only());
+        let acknowledged = writes().filter(|op| !op.is_pending);
         let Some(last_acknowledged_us) = acknowledged.filter_map(|op| calls[op.call].end_us).max()
         else {
             return Vec::new();
         };
-        let reads = history
-            .ops
+        let reads = ops
             .iter()
             .filter(|op| {
                 op.effect.is_read_only()
@@ -80,9 +85,10 @@ pub(crate) fn check_durable(experiment: &Experiment) -> CheckResult {
         }
         let writes_and_reads = writes().chain(reads);
         writes_and_reads
-            .map(|op| real_time_entry(op, &calls[op.call]))
+            .map(|op| real_time_entry(op, calls))
             .collect()
     });
+    builder.add_remark(history.model().summary());
     if never_read > 0 {
         builder.add_remark(format!(
             "{} not read after the last write",
@@ -96,23 +102,29 @@ pub(crate) fn check_durable(experiment: &Experiment) -> CheckResult {
 /// `entries` selects the operations of an object to check.
 pub(crate) fn check_objects(
     builder: &mut ResultBuilder,
-    experiment: &Experiment,
-    mut entries: impl FnMut(&ObjectHistory, &[Call]) -> Vec<SearchEntry>,
+    history: &History<'_>,
+    mut entries: impl FnMut(&Object, &[ObjectOp]) -> Vec<SearchEntry>,
 ) {
-    let model = ObjectModel::of(experiment);
-    for (object, history) in &model.objects {
-        let entries = entries(history, &experiment.calls);
+    let mut suffix_steps = SUFFIX_STEPS_MAX;
+    for (object, object_history) in &history.model().objects {
+        let (spec, entries) = (&object_history.spec, entries(object, &object_history.ops));
         builder.checked(entries.len());
-        if builder.search(&history.spec, &entries, object) == SearchResult::NoOrder {
-            let counterexample = minimal_counterexample(&history.spec, &entries);
-            builder.report_violation(
-                describe_violation(object, &counterexample.entries, experiment),
-                call_numbers(&counterexample.entries),
-            );
-            builder.set_offender(counterexample.offender);
-        }
+        let steps_min = STEPS_PER_OPERATION_MIN * entries.len() as u64;
+        let counterexample = match builder.search_at_least(steps_min, spec, &entries, object) {
+            (SearchResult::OrderFound, _) => continue,
+            (SearchResult::NoOrder, _) => minimal_counterexample(spec, &entries),
+            (SearchResult::GaveUp, stuck_us) => {
+                let spec = spec.with_unknown_start();
+                match windows::invalid_suffix(&spec, &entries, stuck_us, &mut suffix_steps) {
+                    Some(suffix) => minimal_counterexample(&spec, &suffix),
+                    None => continue,
+                }
+            }
+        };
+        let message = describe_violation(object, &counterexample.entries, history);
+        let calls = call_numbers(&counterexample.entries);
+        builder.report_stale_call(history, message, calls, counterexample.offender);
     }
-    builder.add_remark(model.summary());
 }
 
 /// Returns the distinct call numbers of these entries, in ascending order.

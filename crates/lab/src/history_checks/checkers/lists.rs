@@ -6,13 +6,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::experiment::{CheckResult, Experiment};
+use crate::experiment::CheckResult;
 use crate::formatting::count;
-use crate::history_checks::ResultBuilder;
 use crate::history_checks::listings::{Inventory, List, completed_listings};
+use crate::history_checks::{History, ResultBuilder};
 
 /// Checks `lists`.
-pub(crate) fn check(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
     let calls = &experiment.calls;
     let mut builder = ResultBuilder::new("lists");
     let inventory = Inventory::of(experiment);

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use keyrum_types::Operation;
 
-use crate::experiment::{CheckResult, Experiment, Outcome};
+use crate::experiment::{CheckResult, Outcome};
 use crate::formatting::count;
-use crate::history_checks::ResultBuilder;
+use crate::history_checks::{History, ResultBuilder};
 
 /// Checks `lost-updates`.
-pub(crate) fn check(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("lost-updates");
     // The highest acknowledged value and its call number, by client, Region, key and tag.
     let mut counters: BTreeMap<(usize, &str, &str, &str), (u64, usize)> = BTreeMap::new();

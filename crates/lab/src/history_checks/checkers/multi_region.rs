@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use crate::experiment::{Call, CheckResult, Experiment, LogEvent};
 use crate::formatting::count;
-use crate::history_checks::ResultBuilder;
 use crate::history_checks::model::call_fields::{array_field, key_of, string_field};
+use crate::history_checks::{History, ResultBuilder};
 
 /// Returns the calls of the given operations that may have been applied, with their numbers, grouped by multi-Region
 /// key.
@@ -42,7 +42,7 @@ fn end_us(call: &Call) -> u64 {
 
 /// Checks `moves-complete`: after an acknowledged UpdatePrimaryRegion, the named Region becomes the primary before the
 /// key is moved from any other Region, and at the latest when the cluster has recovered.
-pub(crate) fn check_moves_complete(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check_moves_complete(experiment: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("moves-complete");
     for (key, moves) in calls_by_key(experiment, &[Operation::UpdatePrimaryRegion]) {
         // The checkers append `@ACCOUNT` to some key IDs, but observations have the bare ID.
@@ -125,7 +125,7 @@ type FirstReads = BTreeMap<Option<Operation>, (usize, Value)>;
 
 /// Checks `families-agree`: in the final reads, a key's primary and replicas report the same shared properties, and
 /// these reflect the acknowledged writes.
-pub(crate) fn check_families_agree(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check_families_agree(experiment: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("families-agree");
     let from_us = experiment.final_reads_from_us.unwrap_or(u64::MAX);
     let setting_changes = calls_by_key(
@@ -267,7 +267,7 @@ fn shared_properties(response: &Value) -> Value {
 }
 
 /// Checks `channels` on real processes: each Region's log applies another Region's messages once and in order.
-pub(crate) fn check_channels(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check_channels(experiment: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("channels");
     for log in &experiment.logs {
         let mut last_applied: BTreeMap<&str, u64> = BTreeMap::new();

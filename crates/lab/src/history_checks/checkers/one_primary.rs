@@ -16,10 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::experiment::{CheckResult, Experiment};
 use crate::formatting::count;
-use crate::history_checks::{ResultBuilder, consistent_cut};
+use crate::history_checks::{History, ResultBuilder, consistent_cut};
 
 /// Checks `one-primary`.
-pub(crate) fn check(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("one-primary");
     if !experiment.logs.is_empty() {
         check_logs(&mut builder, experiment);

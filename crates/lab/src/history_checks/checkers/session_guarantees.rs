@@ -23,10 +23,10 @@ use keyrum_types::Operation;
 use super::linearizability::{call_numbers, real_time_entry};
 use crate::experiment::{Call, CheckResult, Experiment, FaultWindow};
 use crate::formatting::count;
-use crate::history_checks::ResultBuilder;
-use crate::history_checks::model::{ObjectHistory, ObjectModel, ObjectOp};
+use crate::history_checks::model::{ObjectHistory, ObjectOp};
 use crate::history_checks::search::{SearchEntry, SearchResult};
 use crate::history_checks::shrink::minimal_counterexample;
+use crate::history_checks::{History, ResultBuilder};
 
 /// The kinds of faults that never restart a node, in alphabetical order for binary search.
 const FAULTS_WITHOUT_RESTART: [&str; 27] = [
@@ -77,11 +77,11 @@ fn may_skip_ahead(call: &Call) -> bool {
 }
 
 /// Returns a search entry for an operation that may take effect at any time before its end, as a stale read does.
-fn stale_entry(op: &ObjectOp, call: &Call, session: Option<usize>) -> SearchEntry {
+fn stale_entry(op: &ObjectOp, calls: &[Call], session: Option<usize>) -> SearchEntry {
     SearchEntry {
         start: 0,
-        session: session.map(|session| (session, call.start_us)),
-        ..real_time_entry(op, call)
+        session: session.map(|session| (session, calls[op.call].start_us)),
+        ..real_time_entry(op, calls)
     }
 }
 
@@ -115,7 +115,7 @@ fn possible_restarts(faults: &[FaultWindow], call: &Call) -> usize {
 }
 
 /// Checks `monotonic-reads`.
-pub(crate) fn check_monotonic_reads(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check_monotonic_reads(experiment: &History<'_>) -> CheckResult {
     let faults = &experiment.faults;
     let mut builder = ResultBuilder::new("monotonic-reads");
     let mut reads_without_node = 0;
@@ -125,7 +125,7 @@ pub(crate) fn check_monotonic_reads(experiment: &Experiment) -> CheckResult {
         for op in &history.ops {
             let call = &calls[op.call];
             if changes_state(op) {
-                entries.push(real_time_entry(op, call));
+                entries.push(real_time_entry(op, calls));
             } else if is_weak_read(op) && !may_skip_ahead(call) {
                 let Some(node) = call.node else {
                     reads_without_node += 1;
@@ -137,7 +137,7 @@ pub(crate) fn check_monotonic_reads(experiment: &Experiment) -> CheckResult {
                     call.reads.clone(),
                     possible_restarts(faults, call),
                 ));
-                entries.push(stale_entry(op, call, Some(session)));
+                entries.push(stale_entry(op, calls, Some(session)));
             }
         }
         vec![entries]
@@ -150,14 +150,14 @@ pub(crate) fn check_monotonic_reads(experiment: &Experiment) -> CheckResult {
 }
 
 /// Checks `monotonic-reads-anywhere`.
-pub(crate) fn check_monotonic_reads_anywhere(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check_monotonic_reads_anywhere(experiment: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("monotonic-reads-anywhere");
     check_objects(&mut builder, experiment, |history, calls| {
         let entries = history.ops.iter().filter_map(|op| {
             let call = &calls[op.call];
             match () {
-                () if changes_state(op) => Some(real_time_entry(op, call)),
-                () if is_weak_read(op) => Some(stale_entry(op, call, Some(call.client))),
+                () if changes_state(op) => Some(real_time_entry(op, calls)),
+                () if is_weak_read(op) => Some(stale_entry(op, calls, Some(call.client))),
                 () => None,
             }
         });
@@ -167,7 +167,7 @@ pub(crate) fn check_monotonic_reads_anywhere(experiment: &Experiment) -> CheckRe
 }
 
 /// Checks `read-your-writes`.
-pub(crate) fn check_read_your_writes(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check_read_your_writes(experiment: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("read-your-writes");
     check_objects(&mut builder, experiment, |history, calls| {
         let entries = |reads_in_order: bool| -> Vec<SearchEntry> {
@@ -177,7 +177,7 @@ pub(crate) fn check_read_your_writes(experiment: &Experiment) -> CheckResult {
                 let call = &calls[op.call];
                 if changes_state(op) {
                     own_writes.entry(call.client).or_default().push(op.call);
-                    entries.push(real_time_entry(op, call));
+                    entries.push(real_time_entry(op, calls));
                 } else if is_weak_read(op) {
                     let session = reads_in_order.then_some(call.client);
                     let client_calls = own_writes.get(&call.client).into_iter().flatten().copied();
@@ -186,7 +186,7 @@ pub(crate) fn check_read_your_writes(experiment: &Experiment) -> CheckResult {
                     });
                     entries.push(SearchEntry {
                         after: acknowledged.collect(),
-                        ..stale_entry(op, call, session)
+                        ..stale_entry(op, calls, session)
                     });
                 }
             }
@@ -200,7 +200,7 @@ pub(crate) fn check_read_your_writes(experiment: &Experiment) -> CheckResult {
 }
 
 /// Checks `monotonic-writes`.
-pub(crate) fn check_monotonic_writes(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check_monotonic_writes(experiment: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("monotonic-writes");
     check_objects(&mut builder, experiment, |history, calls| {
         let mut sessions = Sessions::default();
@@ -212,7 +212,7 @@ pub(crate) fn check_monotonic_writes(experiment: &Experiment) -> CheckResult {
             } else {
                 Some((call.node, possible_restarts(&experiment.faults, call)))
             };
-            stale_entry(op, call, Some(sessions.number((call.client, node))))
+            stale_entry(op, calls, Some(sessions.number((call.client, node))))
         });
         vec![ops.collect()]
     });
@@ -220,7 +220,7 @@ pub(crate) fn check_monotonic_writes(experiment: &Experiment) -> CheckResult {
 }
 
 /// Checks `writes-follow-reads`.
-pub(crate) fn check_writes_follow_reads(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check_writes_follow_reads(experiment: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("writes-follow-reads");
     check_objects(&mut builder, experiment, |history, calls| {
         let mut sessions = Sessions::default();
@@ -234,13 +234,13 @@ pub(crate) fn check_writes_follow_reads(experiment: &Experiment) -> CheckResult 
                     .filter(|read| calls[*read].end_us.is_some_and(|end| end < call.start_us));
                 entries.push(SearchEntry {
                     after: before.collect(),
-                    ..stale_entry(op, call, None)
+                    ..stale_entry(op, calls, None)
                 });
             } else {
                 reads.entry(call.client).or_default().push(op.call);
                 let node = (call.node, possible_restarts(&experiment.faults, call));
                 let session = sessions.number((call.client, node));
-                entries.push(stale_entry(op, call, Some(session)));
+                entries.push(stale_entry(op, calls, Some(session)));
             }
         }
         vec![entries]
@@ -253,10 +253,10 @@ pub(crate) fn check_writes_follow_reads(experiment: &Experiment) -> CheckResult 
 /// are stricter versions that imply it.
 fn check_objects(
     builder: &mut ResultBuilder,
-    experiment: &Experiment,
+    experiment: &History<'_>,
     mut entries: impl FnMut(&ObjectHistory, &[Call]) -> Vec<Vec<SearchEntry>>,
 ) {
-    let model = ObjectModel::of(experiment);
+    let model = experiment.model();
     let mut objects_with_invalid_writes = 0;
     for (object, history) in &model.objects {
         let spec = &history.spec;
@@ -290,11 +290,8 @@ fn check_objects(
                 }
                 let counterexample = minimal_counterexample(spec, required);
                 let calls = call_numbers(&counterexample.entries);
-                builder.report_violation(
-                    format_args!("{object}: {}", describe_violation(&calls, experiment)),
-                    calls,
-                );
-                builder.set_offender(counterexample.offender);
+                let message = format!("{object}: {}", describe_violation(&calls, experiment));
+                builder.report_stale_call(experiment, message, calls, counterexample.offender);
             }
         }
     }

@@ -7,13 +7,13 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::authorization_order::{StaleAuthorization, find_stale_authorizations};
+use super::authorization_order::Authorization;
 use super::linearizability::{call_numbers, real_time_entry};
 use crate::experiment::{Call, CheckResult, Experiment};
-use crate::history_checks::ResultBuilder;
-use crate::history_checks::model::{ObjectModel, ObjectOp};
+use crate::history_checks::model::{ObjectOp, is_weak};
 use crate::history_checks::search::{SearchEntry, SearchResult};
 use crate::history_checks::shrink::minimal_counterexample;
+use crate::history_checks::{History, ResultBuilder};
 
 /// The maximum number of stale reads whose counterexample is minimized, per object (such as a key's state or a tag).
 const SHRUNK_MAX: usize = 3;
@@ -22,7 +22,7 @@ const SHRUNK_MAX: usize = 3;
 const MEASURING_STEPS_MAX: u64 = 200_000_000;
 
 /// Checks `stale-reads`.
-pub(crate) fn check(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("stale-reads");
     find_stale(&mut builder, experiment, SHRUNK_MAX);
     builder.finish()
@@ -44,7 +44,7 @@ pub fn stale_read_ages(experiment: &Experiment) -> Option<Vec<u64>> {
     let mut builder = ResultBuilder::new("stale-reads");
     builder.steps_left = MEASURING_STEPS_MAX;
     let shrunk_max = 0;
-    let ages = find_stale(&mut builder, &experiment, shrunk_max);
+    let ages = find_stale(&mut builder, &History::of(&experiment), shrunk_max);
     (builder.unknown.is_empty() && builder.undecided_objects.is_empty())
         .then(|| ages.into_values().collect())
 }
@@ -53,30 +53,31 @@ pub fn stale_read_ages(experiment: &Experiment) -> Option<Vec<u64>> {
 /// to `shrunk_max` reads per object.
 fn find_stale(
     builder: &mut ResultBuilder,
-    experiment: &Experiment,
+    experiment: &History<'_>,
     shrunk_max: usize,
 ) -> BTreeMap<usize, u64> {
     let calls = &experiment.calls;
     let (mut reads, mut stale_ages) = (BTreeSet::new(), BTreeMap::new());
     find_stale_values(builder, experiment, shrunk_max, &mut reads, &mut stale_ages);
     // A weak read is also stale if it was authorized by an outdated policy or grant.
-    let only_weak_reads = true;
-    let (stale_authorizations, _) = find_stale_authorizations(builder, experiment, only_weak_reads);
-    for StaleAuthorization {
-        call,
-        message,
-        mut changes,
-    } in stale_authorizations
-    {
+    let authorizations = experiment.authorizations().iter();
+    for (&call, authorization) in authorizations.filter(|(call, _)| is_weak(&calls[**call])) {
+        let (message, changes) = match authorization {
+            Authorization::Stale { message, changes } => (message, changes),
+            Authorization::Valid { was_at_stake } => {
+                builder.checked(usize::from(*was_at_stake));
+                continue;
+            }
+            Authorization::Unchecked => continue,
+        };
         let ends = changes.iter().filter_map(|change| calls[*change].end_us);
         let changed_us = ends.filter(|end| *end < calls[call].start_us).max();
         stale_ages
             .entry(call)
             .or_insert(changed_us.map_or(0, |us| calls[call].start_us - us));
         reads.insert(call);
-        changes.push(call);
-        builder.report_violation(message, changes);
-        builder.set_offender(Some(call));
+        let evidence = changes.iter().copied().chain([call]).collect();
+        builder.report_stale_call(experiment, message, evidence, Some(call));
     }
     if !reads.is_empty() {
         let longest = match stale_ages.values().copied().max().unwrap_or(0) {
@@ -96,15 +97,15 @@ fn find_stale(
 /// ages of the stale ones to `stale_ages`.
 fn find_stale_values(
     builder: &mut ResultBuilder,
-    experiment: &Experiment,
+    experiment: &History<'_>,
     shrunk_max: usize,
     reads: &mut BTreeSet<usize>,
     stale_ages: &mut BTreeMap<usize, u64>,
 ) {
     let calls = &experiment.calls;
-    for (object, history) in &ObjectModel::of(experiment).objects {
+    for (object, history) in &experiment.model().objects {
         let spec = &history.spec;
-        let entry = |op: &ObjectOp| real_time_entry(op, &calls[op.call]);
+        let entry = |op: &ObjectOp| real_time_entry(op, calls);
         let is_weak_read = |op: &ObjectOp| op.is_weak && op.effect.is_read_only();
         let weak_reads = history.ops.iter().filter(|op| is_weak_read(op));
         let weak_reads: Vec<SearchEntry> = weak_reads.map(entry).collect();
@@ -145,18 +146,15 @@ fn find_stale_values(
             let max_age_us: &mut u64 = stale_ages.entry(number).or_default();
             *max_age_us = age_us.max(*max_age_us);
             stale_count += 1;
-            let evidence = if stale_count <= shrunk_max {
+            let message = format!("{object}: #{number} {operation} {message}");
+            if stale_count <= shrunk_max {
                 let mut entries = strong.clone();
                 entries.push(read);
-                call_numbers(&minimal_counterexample(spec, &entries).entries)
+                let evidence = call_numbers(&minimal_counterexample(spec, &entries).entries);
+                builder.report_stale_call(experiment, message, evidence, Some(number));
             } else {
-                vec![number]
-            };
-            builder.report_violation(
-                format_args!("{object}: #{number} {operation} {message}"),
-                evidence,
-            );
-            builder.set_offender(Some(number));
+                builder.report_violation(message, vec![number]);
+            }
         }
     }
 }

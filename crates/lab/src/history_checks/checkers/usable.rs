@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use keyrum_types::Operation;
 
-use crate::experiment::{CheckResult, Experiment, Outcome};
+use crate::experiment::{CheckResult, Outcome};
 use crate::formatting::count;
-use crate::history_checks::ResultBuilder;
+use crate::history_checks::{History, ResultBuilder};
 
 /// The calls of a key's creator on that key: the numbers of the CreateKey call and of the last use, and the outcomes of
 /// the uses.
@@ -18,7 +18,7 @@ struct KeyUses {
 }
 
 /// Checks `usable`.
-pub(crate) fn check(experiment: &Experiment) -> CheckResult {
+pub(crate) fn check(experiment: &History<'_>) -> CheckResult {
     let mut builder = ResultBuilder::new("usable");
     // The uses of each new key, by its creator's client number, its Region and its ID.
     let mut created_keys: BTreeMap<(usize, &str, &str), KeyUses> = BTreeMap::new();

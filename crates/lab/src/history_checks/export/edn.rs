@@ -1,16 +1,15 @@
 //! Exports a history as EDN, with one event per line, for Jepsen's checkers Knossos and Elle.
 //!
-//! Both exports use the objects of the lab's own checkers: a key's state, description, policy and tags, an alias or a
-//! grant, each in one Region. An object is identified by a path such as `us-east-1/key/ID/state`. Values are strings,
+//! Both exports use the objects of the lab's own checkers: the properties of keys, aliases and custom key stores, each
+//! in one Region. An object is identified by a path such as `us-east-1/key/ID/state`. Values are strings,
 //! and `nil` means that the object does not exist. Each operation is an `:invoke` followed by an `:ok`, `:fail` or
 //! `:info` of the same `:process`:
 //!
 //! - A successful write is a `:write` of the new value, and a successful read is a `:read` of the returned value. Both
 //!   end with `:ok`.
 //! - A write that was not executed, because it reached no node, is a `:write` that ends with `:fail`.
-//! - A write that was rejected because of the object's state is a `:read` of that state. The tools cannot express "any
-//!   state but this one", so calls that do not identify a single state are omitted. If the result of a write is not a
-//!   single known value, the whole object is omitted.
+//! - A write that was rejected because of the object's state is a `:read` of that state. [`super::registers`]
+//!   explains the calls that fit several states.
 //! - A write with an unknown outcome ends with `:info`, and its process makes no further call. A read with an unknown
 //!   outcome is omitted, because it neither changes nor reveals anything.
 //! - Weak reads (`local` and `eventual`) are omitted unless the caller requests them.

@@ -1,14 +1,12 @@
 //! Exports the state changes that no call made: a replica arrives, a move of the primary completes, a waiting period
-//! ends, a key store disconnects.
+//! ends, a key store connects. The result of a write that its response does not show counts as such a change too.
 //!
 //! A plain register knows no such changes, and clients see them only through reads. Each one is therefore exported as a
-//! write that is concurrent with the first read that observed it. A write is added only where the key-state model
-//! allows the change, so a stale read of a state that needs a call remains a violation for the external checker.
+//! write that is concurrent with the first read that observed it. A write is added only where the lab's model allows
+//! the change, so a stale read remains a violation for the external checker.
 
 use std::collections::BTreeMap;
 
-use super::super::checkers::linearizability::real_time_entry;
-use super::super::model::ObjectHistory;
 use super::super::search::{SearchEntry, SearchResult, search};
 use super::super::shrink::truncate_at_first_violation;
 use super::super::spec::{Effect, ObjectState, Precondition, Spec, UNOBSERVED};
@@ -18,26 +16,18 @@ use crate::experiment::Call;
 /// The maximum number of search steps for one register.
 const STEPS_MAX: u64 = 200_000_000;
 
-/// Adds the missing writes to the operations of one register. `history` is the lab's own model of the same object.
+/// Adds the missing writes to the operations of one register. `violations_us` has the times at which the lab's own model
+/// is violated, without and with the weak reads. A write after that time would hide the violation.
 pub(super) fn add_spontaneous_writes(
     operations: &mut Vec<RegisterOperation>,
-    history: &ObjectHistory,
+    violations_us: [Option<u64>; 2],
     calls: &[Call],
 ) {
-    if !history.spec.has_spontaneous_changes() {
-        return;
-    }
     let mut steps = STEPS_MAX;
     let register = Spec::register(UNOBSERVED);
     // A write that only weak reads need is marked as weak, so that it is skipped with them.
-    for with_weak in [false, true] {
-        let modelled = history.ops.iter().filter(|op| with_weak || !op.is_weak);
-        let modelled: Vec<SearchEntry> = modelled
-            .map(|op| real_time_entry(op, &calls[op.call]))
-            .collect();
-        // From this time on, the lab's own model is violated too. Adding writes after it would hide a real violation.
-        let violation_us =
-            first_violation(&history.spec, &modelled, &mut steps).unwrap_or(u64::MAX);
+    for (with_weak, violation_us) in [false, true].into_iter().zip(violations_us) {
+        let violation_us = violation_us.unwrap_or(u64::MAX);
         // Repeatedly find the first read that the plain register cannot explain, and add a write of the value that it
         // returned.
         while let Some(at_us) = first_violation(
@@ -81,9 +71,9 @@ fn search_entries(
     calls: &[Call],
 ) -> Vec<SearchEntry> {
     let mut values: BTreeMap<&Option<String>, ObjectState> = BTreeMap::new();
-    let included = operations.iter().filter(|operation| {
-        operation.completion != Completion::Fail && (with_weak || !operation.is_weak)
-    });
+    let included = operations
+        .iter()
+        .filter(|operation| with_weak || !operation.is_weak);
     included
         .map(|operation| {
             let next = values.len() as ObjectState;

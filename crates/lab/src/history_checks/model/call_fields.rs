@@ -102,12 +102,27 @@ pub(in crate::history_checks) fn key_in(value: &Value, field: &str, call: &Call)
     }
 }
 
-/// Returns the alias in a call's `KeyId` parameter, if the call refers to its key by an alias.
-pub(in crate::history_checks) fn alias_used(call: &Call) -> Option<String> {
-    match parse_identifier(string_field(&call.input, "KeyId")?, Scope::of(call))? {
+/// Returns the alias in a parameter of a call, if that parameter refers to a key by an alias.
+pub(in crate::history_checks) fn alias_in(call: &Call, parameter: &str) -> Option<String> {
+    match parse_identifier(string_field(&call.input, parameter)?, Scope::of(call))? {
         KeyIdentifier::Alias(alias) => Some(alias),
         KeyIdentifier::Key(_) => None,
     }
+}
+
+/// Returns whether a call only asks whether it would succeed.
+pub(in crate::history_checks) fn is_dry_run(call: &Call) -> bool {
+    call.input["DryRun"] == true && call.outcome.response().is_none()
+}
+
+/// Returns a date of the API in milliseconds.
+pub(in crate::history_checks) fn time_ms(date: &Value) -> Option<u64> {
+    Some((date.as_f64()? * 1000.0).round() as u64)
+}
+
+/// Returns a number as text that does not depend on how the JSON wrote it.
+pub(in crate::history_checks) fn number_text(number: &Value) -> Option<String> {
+    number.as_f64().map(|number| number.to_string())
 }
 
 /// Returns the key metadata in a response of CreateKey or DescribeKey.

@@ -201,7 +201,9 @@ fn a_deny_for_everybody_applies_to_the_owner() {
 #[test]
 fn a_denied_role_is_reported_by_the_checker_of_its_read_mode() {
     let deny = json!({ "Effect": "Deny", "Principal": { "AWS": "arn:aws:iam::000000000000:role/app" }, "Action": "kms:*", "Resource": "*" });
-    let input = json!({ "KeyId": KEY, "Policy": json!({ "Statement": deny }).to_string() });
+    let allow = json!({ "Effect": "Allow", "Principal": "*", "Action": "kms:*", "Resource": "*" });
+    let input =
+        json!({ "KeyId": KEY, "Policy": json!({ "Statement": [allow, deny] }).to_string() });
     let history = |role: &str, read_mode: &'static str| Experiment {
         calls: vec![
             create_key((0, 1), KEY),
@@ -216,7 +218,9 @@ fn a_denied_role_is_reported_by_the_checker_of_its_read_mode() {
         ..Experiment::default()
     };
     let violations = |role, read_mode| {
-        crate::history_checks::checkers::authorization_order::check(&history(role, read_mode))
+        checker_by_name("authorization-order")
+            .unwrap()
+            .check(&history(role, read_mode))
             .findings
             .len()
     };

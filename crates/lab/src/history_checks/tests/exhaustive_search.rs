@@ -21,19 +21,28 @@ impl TestRng {
 /// Returns a plain register, a register whose value 1 can vanish, or a machine of three states (one bit each) that can
 /// go from the second to the third without a call.
 fn random_spec(rng: &mut TestRng) -> Spec {
-    match rng.below(3) {
+    match rng.below(4) {
         0 => Spec::register(UNOBSERVED),
+        3 => Spec::register(EMPTY),
         1 => Spec::Register {
             initial: EMPTY,
             vanishing: [1].into(),
         },
-        _ => Spec::machine(0b1, &[(0b10, 0b100)]),
+        _ => Spec::machine(&["a", "b", "c"], 0b1, &[(0b10, 0b100)]),
     }
 }
 
-/// Returns a random read or write of one of three states or register values.
+/// Returns a random read or write of one of a few states or register values.
 fn random_effect(rng: &mut TestRng, spec: &Spec) -> Effect {
     match spec {
+        // This register has only the operations for which the search has shortcuts.
+        _ if *spec == Spec::register(EMPTY) => {
+            match (rng.below(2), ObjectState::try_from(rng.below(4)).unwrap()) {
+                (0, value) => Effect::Access(Precondition::Is(value), None),
+                (_, value) => Effect::Access(Precondition::Any, Some(value)),
+            }
+        }
+        Spec::Register { .. } if rng.below(20) == 0 => Effect::UNKNOWN_WRITE,
         Spec::Machine { .. } => {
             let random_states = |rng: &mut TestRng| u16::try_from(1 + rng.below(7)).unwrap();
             let from = random_states(rng);
@@ -160,7 +169,7 @@ fn has_consistent_constraints(entries: &[SearchEntry]) -> bool {
 fn the_search_agrees_with_an_exhaustive_search() {
     // The numbers of histories without and with a valid order. Both cases must be frequent.
     let mut counts = [0, 0];
-    for seed in 1..60_000 {
+    for seed in 1..80_000 {
         let mut rng = TestRng::new(seed);
         let spec = random_spec(&mut rng);
         let entries = random_history(&mut rng, &spec);
@@ -222,19 +231,13 @@ fn a_search_stops_at_its_step_limit() {
         after: Vec::new(),
         is_optional: false,
     };
-    // Twelve concurrent writes of different values, and a read of a value that none of them wrote. The search must try
-    // every subset of the writes, which takes far more than 1,000 steps.
-    let mut entries: Vec<SearchEntry> = (0..12)
-        .map(|call| {
-            entry(
-                call,
-                Effect::Access(
-                    Precondition::Any,
-                    Some(ObjectState::try_from(call + 1).unwrap()),
-                ),
-            )
-        })
-        .collect();
+    // Twelve concurrent conditional writes of different values, and a read of a value that none of them wrote. The
+    // search must try every subset of the writes, which takes far more than 1,000 steps.
+    let write = |call: usize| {
+        let value = ObjectState::try_from(call + 1).unwrap();
+        entry(call, Effect::Access(Precondition::Not(99), Some(value)))
+    };
+    let mut entries: Vec<SearchEntry> = (0..12).map(write).collect();
     entries.push(entry(12, Effect::Access(Precondition::Is(99), None)));
     assert_eq!(search(&spec, &entries, &mut 1_000), SearchResult::GaveUp);
     assert_eq!(

@@ -267,3 +267,35 @@ fn ten_thousand_calls_are_checked_within_the_step_limit() {
     // Each of the 17 keys has three objects: its state, its description and its tag.
     assert!(result.about.ends_with(" on 51 objects"), "{}", result.about);
 }
+
+/// Catches a window that the search cannot decide, and that then hides a later violation of the same or another object.
+#[test]
+fn a_violation_after_an_undecided_window_is_found() {
+    let alias_call = |span, operation, key: u64| {
+        let input = json!({ "AliasName": "alias/a", "TargetKeyId": format!("k{key}") });
+        succeeded(span, operation, input, Value::Null)
+    };
+    // Forty concurrent conditional writes of different values have too many orders to rule out.
+    let mut calls = vec![alias_call((1, 2), "CreateAlias", 0)];
+    calls.extend((1..=40).map(|key| alias_call((10, 100), "UpdateAlias", key)));
+    calls.push(alias_call((200, 201), "UpdateAlias", 41));
+    let response = json!({ "KeyId": arn("k1") });
+    calls.push(succeeded(
+        (202, 203),
+        "Encrypt",
+        json!({ "KeyId": "alias/a" }),
+        response,
+    ));
+    calls.extend([
+        tag_key((204, 205), "k", "new"),
+        list_tags((206, 207), "k", None),
+    ]);
+    let result = run_checker("linearizable", calls);
+    let offenders = result.findings.iter().map(|violation| violation.offender);
+    assert_eq!(
+        Vec::from_iter(offenders),
+        [Some(44), Some(42)],
+        "{result:#?}"
+    );
+    assert!(result.about.contains("step limit"), "{}", result.about);
+}

@@ -311,9 +311,11 @@ fn a_primary_and_its_replica_have_independent_states() {
         ]
     };
     assert_holds("linearizable", calls(describe_replica((11, 12), "Enabled")));
-    assert_holds(
-        "linearizable",
-        calls(describe_replica((11, 12), "Updating")),
+    // Only a move of the primary makes a key `Updating`.
+    let updating = calls(describe_replica((11, 12), "Updating"));
+    assert_eq!(
+        run_checker("linearizable", updating).verdict,
+        CheckVerdict::False
     );
     assert_fails(
         "linearizable",
@@ -322,17 +324,128 @@ fn a_primary_and_its_replica_have_independent_states() {
     );
 }
 
-/// Catches calls of unmodeled operations that are ignored silently.
+/// Catches an unknown operation, member or error that passes as checked, and a checked response that is counted.
 #[test]
-fn unmodeled_calls_are_counted() {
-    let calls = vec![
+fn unchecked_responses_are_counted() {
+    let mut experiment = experiment(vec![
         create_key((1, 2), KEY),
-        succeeded((3, 4), "GenerateRandom", json!({}), Value::Null),
-    ];
-    let result = run_checker("linearizable", calls);
+        succeeded(
+            (3, 4),
+            "GenerateRandom",
+            json!({}),
+            json!({ "Plaintext": "#1" }),
+        ),
+        succeeded((5, 6), "GenerateRandom", json!({}), json!({ "Luck": 7 })),
+        succeeded((7, 8), "Teleport", json!({}), json!({})),
+        rejected(
+            key_call((9, 10), "RotateKeyOnDemand", KEY),
+            "ConflictException",
+            "",
+        ),
+        rejected(
+            key_call((11, 12), "RotateKeyOnDemand", KEY),
+            "NewException",
+            "",
+        ),
+        key_call((13, 14), "Encrypt", "alias/app"),
+    ]);
+    crate::history_checks::run_checkers(&mut experiment, Default::default());
     assert_eq!(
-        result.about,
-        "1 call on 1 object; ignored: 1 GenerateRandom"
+        crate::experiment::describe_unchecked(&experiment.unchecked).unwrap(),
+        "1 Encrypt (KeyId); 1 GenerateRandom (Luck); 2 RotateKeyOnDemand (ConflictException, NewException); \
+         1 Teleport (an unknown operation)"
+    );
+}
+
+/// Catches a violation that does not begin with its plain sentence, or that names the wrong write, time or fault.
+#[test]
+fn a_violation_begins_with_a_plain_sentence() {
+    let stale = Call {
+        node: Some(1),
+        ..key_call((4_100_000, 4_200_000), "Decrypt", KEY)
+    };
+    let disable = key_call((3_800_000, 3_900_000), "DisableKey", KEY);
+    let mut experiment = experiment(vec![create_key((1, 2), KEY), disable, stale]);
+    experiment.faults.push(crate::experiment::FaultWindow {
+        kind: "isolate".into(),
+        nodes: vec![1],
+        from_us: 3_000_000,
+        ..Default::default()
+    });
+    let result = checker_by_name("linearizable").unwrap().check(&experiment);
+    let (sentence, _) = result.findings[0].finding.message.split_once(" (").unwrap();
+    assert_eq!(
+        sentence,
+        "Node 1 decrypted at 4.2 s as if the key had not been disabled at 3.9 s; it had been cut off from its quorum \
+         since 3.0 s."
+    );
+}
+
+/// Catches a key that is deleted, or whose material expires, before the Region's clock has reached the date.
+#[test]
+fn nothing_happens_before_its_date() {
+    let response = json!({ "KeyState": "PendingDeletion", "DeletionDate": 2_000 });
+    let deletion = succeeded(
+        (3, 4),
+        "ScheduleKeyDeletion",
+        json!({ "KeyId": KEY }),
+        response,
+    );
+    let import = succeeded(
+        (3, 4),
+        "ImportKeyMaterial",
+        json!({ "KeyId": KEY, "ValidTo": 2_000 }),
+        json!({}),
+    );
+    for (write, read) in [
+        (deletion, list_keys((5, 6), &[])),
+        (import, describe_key((5, 6), KEY, "PendingImport")),
+    ] {
+        let mut experiment = experiment(vec![create_key((1, 2), KEY), write, read]);
+        let verdicts = [Some(1_999_999), Some(2_000_000), None].map(|clock_reached_ms| {
+            experiment.clock_reached_ms = clock_reached_ms;
+            checker_by_name("linearizable")
+                .unwrap()
+                .check(&experiment)
+                .verdict
+        });
+        assert_eq!(
+            verdicts,
+            [CheckVerdict::False, CheckVerdict::True, CheckVerdict::True]
+        );
+    }
+}
+
+/// Catches a response without a use that another node has shown to be in the log, and a checker that expects a use which
+/// only the serving node may know.
+#[test]
+fn a_committed_use_is_never_forgotten() {
+    let on_node = |node, call| Call {
+        node: Some(node),
+        ..call
+    };
+    let last_use = |span, node, usage: Value| {
+        let response = json!({ "KeyLastUsage": usage });
+        on_node(
+            node,
+            succeeded(span, "GetKeyLastUsage", json!({ "KeyId": KEY }), response),
+        )
+    };
+    let calls = |reporter| {
+        vec![
+            on_node(1, key_call((1, 2), "Encrypt", KEY)),
+            last_use(
+                (3, 4),
+                reporter,
+                json!({ "Operation": "Encrypt", "Timestamp": 1.5 }),
+            ),
+            last_use((5, 6), 3, json!({})),
+        ]
+    };
+    assert_holds("linearizable", calls(1));
+    assert_eq!(
+        run_checker("linearizable", calls(2)).verdict,
+        CheckVerdict::False
     );
 }
 

@@ -173,7 +173,7 @@ fn stale_reads_are_counted() {
         invented.findings[0]
             .finding
             .message
-            .ends_with("returned a value that never existed")
+            .contains("returned a value that never existed")
     );
     // The verdict is unknown if the linearizable calls themselves have no valid order.
     let mut broken = writes_then_reads(&[(1, "1")]);
