@@ -317,7 +317,7 @@ impl Inner {
     /// Returns whether this node leads under a lease, and has applied every entry that earlier leaders acknowledged.
     /// Its state is then as fresh as a linearizable read, provided that the clocks run at nearly the same rate.
     /// Returning false is always safe, because the read falls back to a quorum check.
-    fn holds_lease(&self) -> bool {
+    pub(crate) fn holds_lease(&self) -> bool {
         let metrics = self.metrics.borrow_watched();
         let Some(acked) = &metrics.last_quorum_acked else {
             return false;

@@ -12,6 +12,7 @@ mod expectation;
 pub mod interpreter;
 mod lexer;
 mod parser;
+mod raft_state;
 #[cfg(test)]
 mod tests;
 pub mod timeline;
@@ -21,12 +22,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use keyrum_consensus::ReadMode;
+use keyrum_peers::NodeName;
 use keyrum_types::{Region, WrappingAlgorithm};
+use serde_json::Value;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::scenario::{Event, FaultKind, FaultPlan, NodeChoice};
 use crate::workload::api::Caller;
 use expectation::{Comparison, OutcomePattern};
+pub use raft_state::RaftMember;
 use values::Template;
 
 /// The name under which a script's verdict is reported among the checks of a run.
@@ -84,14 +88,16 @@ pub enum ControlRequest {
     AwaitEvent(Event, Option<usize>),
     /// Calls the function that a Rust test has supplied under this name, which inspects the nodes' state.
     Inspect(String),
+    /// Replies with a member of a node's Raft state.
+    ReadRaft(NodeName, RaftMember),
 }
 
 /// The receiving end of a running script's control requests, each with the channel for its reply.
 pub type ControlRequests = mpsc::UnboundedReceiver<(ControlRequest, ControlReply)>;
 
-/// The channel for the result of a [`ControlRequest`]: an error message, the index of an injected fault, or 0 for any
-/// other request.
-pub type ControlReply = oneshot::Sender<Result<usize, String>>;
+/// The channel for the result of a [`ControlRequest`]: an error message, or a value that is null unless the request
+/// names one.
+pub type ControlReply = oneshot::Sender<Result<Value, String>>;
 
 /// One line of a script, or a block with the lines that it contains.
 #[derive(Debug, PartialEq)]
@@ -116,8 +122,8 @@ enum Action {
     /// Compares a metric of the whole run with a number, after the run has ended.
     ExpectMetric(&'static str, Comparison, f64),
     Print(Vec<Operand>),
-    /// Resolves a target, such as `us-east-1/leader`, to the node that it currently refers to.
-    Node(Target),
+    /// Evaluates a node, such as `us-east-1/leader`, or a member of its Raft state.
+    Evaluate(Operand),
     AwaitLeader(usize),
     /// Wraps key material with a public key, for ImportKeyMaterial.
     Wrap {
@@ -176,6 +182,9 @@ enum NodeRef {
 enum Operand {
     Value(Template),
     Node(Target),
+    Raft(Target, RaftMember),
+    /// A word that a member of a node's Raft state is compared with.
+    Word(String),
     /// The number of calls that were saved under this name and whose outcome matches the pattern.
     Count(String, OutcomePattern),
 }

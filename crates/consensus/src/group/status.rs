@@ -122,6 +122,9 @@ pub struct NodeStatus {
     /// Its election timeout, in milliseconds.
     #[serde(default)]
     pub election_timeout_ms: Option<u64>,
+    /// Whether it leads under a lease, so that it serves `lease` reads without contacting a quorum.
+    #[serde(default)]
+    pub holds_lease: bool,
     /// The Region's feature level.
     #[serde(default)]
     pub feature_level: Option<u32>,
@@ -236,6 +239,7 @@ impl Group {
             version: Some(env!("CARGO_PKG_VERSION").to_owned()),
             supported_feature_level: Some(keyrum_state::FEATURE_LEVEL_SUPPORTED),
             election_timeout_ms: Some(inner.config.timing.election_timeout().as_millis() as u64),
+            holds_lease: inner.holds_lease(),
             feature_level: Some(view.state.feature_level()),
             history: Some(self.history_status()),
             region: inner.config.region.to_string(),

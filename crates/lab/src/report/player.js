@@ -84,6 +84,7 @@ function player(page) {
         const by = here.length > 1 ? around : 0;
         spots.set(node.name, { x: x + by * Math.cos(angle), y: y + by * Math.sin(angle) });
       });
+      spots.set(region, { x, y });
       return { region, x, top: y - around - size - 28, bottom: y + around + size + 12 };
     });
     const familiesTop = middle + dip + around + size + 22;
@@ -137,6 +138,47 @@ function player(page) {
       g.arc(headX, headY, 2.6, 0, 7);
       g.fill();
     }
+  }
+
+  // Returns the links that these faults block, as [sender, receiver, whether both directions are blocked]. A Region
+  // replaces its nodes if all of them have the same link.
+  function cutLinks(on) {
+    const pairs = on.flatMap((fault) => fault.cuts), has = new Set(pairs.map(String));
+    const widen = (name, pairWith) => {
+      const region = name.split('/')[0], members = nodes.filter((node) => node.region === region);
+      return members.every((node) => has.has(String(pairWith(node.name)))) ? region : name;
+    };
+    const links = new Map(pairs.map(([from, to]) => {
+      if (from.includes('/') && to.includes('/')) return [from, to];
+      return [widen(from, (node) => [node, to]), widen(to, (node) => [from, node])];
+    }).map((link) => [String(link), link]));
+    return [...links.values()].map(([from, to]) => [from, to, links.has(String([to, from]))])
+      .filter(([from, to, both]) => !both || from < to);
+  }
+
+  // Draws a blocked link as a dashed line with a cross. A link that is blocked in one direction gets an arrow that ends
+  // at a bar instead.
+  function drawCut(g, from, to, both) {
+    if (!from || !to) return;
+    const length = Math.hypot(to.x - from.x, to.y - from.y);
+    g.save();
+    g.translate(from.x, from.y);
+    g.rotate(Math.atan2(to.y - from.y, to.x - from.x));
+    const stroke = (color, width, dash, ...lines) => {
+      [g.strokeStyle, g.lineWidth] = [color, width];
+      g.setLineDash(dash);
+      g.beginPath();
+      for (const [x0, y0, x1, y1] of lines) {
+        g.moveTo(x0, y0);
+        g.lineTo(x1, y1);
+      }
+      g.stroke();
+    };
+    const { bad } = page.colours, at = length / 2;
+    stroke(bad, 2, [5, 4], [0, 0, both ? length : at, 0]);
+    if (both) stroke(bad, 3, [], [at - 6, -6, at + 6, 6], [at - 6, 6, at + 6, -6]);
+    else stroke(bad, 3, [], [at - 8, -6, at, 0], [at - 8, 6, at, 0], [at + 4, -8, at + 4, 8]);
+    g.restore();
   }
 
   function drawNode(g, node, spot, size, on) {
@@ -231,6 +273,7 @@ function player(page) {
       }
     }
     g.stroke();
+    for (const [from, to, both] of cutLinks(on)) drawCut(g, where.spots.get(from), where.spots.get(to), both);
     // What has just arrived is still seen for a moment of the reader's time.
     const fade = Math.max(2e3, 130e3 * state.speed);
     let low = 0, high = count;
@@ -291,6 +334,8 @@ function player(page) {
     }).join('; ');
     if (words !== told) byId('now').textContent = told = words;
     const faulty = on.map((fault) => `${fault.kind} (${hitOf(fault)})`);
+    const links = cutLinks(on).map(([from, to, both]) => `${from} ${both ? '↔' : '→'} ${to}`);
+    if (links.length) faulty.push(`blocked: ${links.join(', ')}`);
     if (faulty.join('\n') === listed) return;
     listed = faulty.join('\n');
     byId('faulty').replaceChildren(...faulty.map((text) => {

@@ -25,6 +25,7 @@ use keyrum_peers::NodeName;
 use keyrum_peers::faults::Fault;
 use keyrum_server::admin::bodies::AdvanceClockRequest;
 use keyrum_types::{NodeId, Region};
+use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::fault_schedule::{FaultSchedule, FaultTransition};
@@ -32,9 +33,9 @@ use super::packets::{self, NodeAddresses, PacketFilter};
 use super::processes;
 use super::program_faults::{ProgramFaults, StopKind};
 
-use super::observer::Observations;
+use super::observer::{self, Observations};
 use crate::experiment::FaultWindow;
-use crate::scenario::{FaultKind, FaultPlan, Origin, Unsynced};
+use crate::scenario::{FaultKind, FaultPlan, Origin, Unsynced, cut_links};
 use crate::script::ControlRequest;
 use crate::seeded_rng::SeededRng;
 use crate::workload::recorder::Recorder;
@@ -235,15 +236,13 @@ impl ScenarioInjector {
         Ok(())
     }
 
-    /// Executes a request that the scenario's script sent to the runner: to inject a fault, to clear (`Heal`) one or
-    /// all of the script's faults, or to wait until all writes have propagated (`Settle`). Returns the fault's plan
-    /// index for an injection, and 0 otherwise.
+    /// Executes a request that the scenario's script sent to the runner.
     pub(super) async fn execute_script_request(
         &mut self,
         request: ControlRequest,
         schedule: &mut FaultSchedule,
         now: impl Fn() -> Duration,
-    ) -> Result<usize, Failure> {
+    ) -> Result<Value, Failure> {
         match request {
             ControlRequest::Inject(fault) => {
                 let plan_index = schedule.plan.len();
@@ -254,7 +253,7 @@ impl ScenarioInjector {
                         .map(|lasts| (now() + lasts, FaultTransition::End(plan_index))),
                 );
                 schedule.plan.push(*fault);
-                return Ok(plan_index);
+                return Ok(plan_index.into());
             }
             ControlRequest::Heal(only_index) => {
                 let should_clear = |plan_index: &usize| {
@@ -275,11 +274,15 @@ impl ScenarioInjector {
             ControlRequest::Settle => {
                 propagation::settle(&processes::injector(&self.data_dir)?).await?
             }
+            ControlRequest::ReadRaft(node, member) => {
+                let status = observer::node_status(&self.data_dir, &node).await;
+                return Ok(member.value(status.as_ref())?);
+            }
             ControlRequest::AwaitEvent(..) | ControlRequest::Inspect(_) => {
                 unreachable!("the parser accepts these only for a simulation")
             }
         }
-        Ok(0)
+        Ok(Value::Null)
     }
 
     /// Clears the faults that the program left active, and restarts or resumes the nodes that it stopped. Returns
@@ -324,6 +327,11 @@ impl ScenarioInjector {
         let fault = fault.resolve_nodes(&members, self.observations.leader(region.as_str()))?;
         let ended_by_kill = self.faults_ended_by(&fault, &injector).await;
         let mut window = fault.window(self.recorder.now_us());
+        let regions = injector.regions().into_iter();
+        let nodes: Vec<NodeName> = regions
+            .flat_map(|region| injector.nodes_of(region))
+            .collect();
+        window.cut_links = cut_links(&fault.node_faults(&nodes)?, &nodes);
         let applied = self.apply(plan_index, &injector, &fault).await;
         // These faults end only after the kill. Otherwise a partitioned leader could reach its quorum in between.
         for (ended_index, effects) in ended_by_kill {

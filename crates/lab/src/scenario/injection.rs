@@ -3,11 +3,13 @@
 //! One fault of a scenario, such as a partition, becomes several *parts*, each of which one node applies to its own
 //! connections or disk.
 
+use std::collections::BTreeSet;
+
 use keyrum_control::discovery::leader::OrLeader;
 use keyrum_control::faults::{self, FaultSpec, OutageMode};
 use keyrum_endpoint::api_faults::{ApiFault, ApiFaultEffect, ApiFaultInjection};
 use keyrum_peers::NodeName;
-use keyrum_peers::faults::{Fault, NodeOrRegion, PartitionShape};
+use keyrum_peers::faults::{Direction, Fault, FaultScope, NodeOrRegion, PartitionShape};
 use keyrum_types::{NodeId, Region};
 
 use super::{FaultKind, FaultPlan, NodeChoice, Origin, REGIONS, Setting};
@@ -250,4 +252,36 @@ impl FaultPlan {
             for_ms: None,
         }))
     }
+}
+
+/// Returns the links between `nodes` that the parts of a fault block, for [`FaultWindow::cut_links`].
+pub fn cut_links(parts: &[(NodeName, Fault)], nodes: &[NodeName]) -> BTreeSet<(String, String)> {
+    let mut links = BTreeSet::new();
+    for (node, part) in parts {
+        let Fault::Cut { with, direction } = part else {
+            continue;
+        };
+        let others = nodes.iter().filter(|other| *other != node);
+        let (near, far): (Vec<_>, Vec<_>) = others.partition(|other| other.region == node.region);
+        let regions = far.iter().map(|other| other.region.to_string());
+        let ends: Vec<String> = match with {
+            FaultScope::Nodes => near
+                .iter()
+                .map(ToString::to_string)
+                .chain(regions)
+                .collect(),
+            FaultScope::OtherRegions => regions.collect(),
+            FaultScope::These(ends) => ends.iter().map(ToString::to_string).collect(),
+            FaultScope::Clients => Vec::new(),
+        };
+        for end in ends {
+            if *direction != Direction::In {
+                links.insert((node.to_string(), end.clone()));
+            }
+            if *direction != Direction::Out {
+                links.insert((end, node.to_string()));
+            }
+        }
+    }
+    links
 }

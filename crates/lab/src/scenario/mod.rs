@@ -40,6 +40,7 @@ use crate::formatting::list;
 use crate::script::Script;
 use crate::workload::WorkloadKind;
 pub use crate::workload::cluster_map::REGIONS;
+pub use injection::cut_links;
 
 pub use crate::node_choice::NodeChoice;
 pub use events::Event;

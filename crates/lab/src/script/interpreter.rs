@@ -253,7 +253,7 @@ impl ScriptRun {
 
     /// Sends a request to the simulator or the runner, and waits for the reply for at most `wait_limit`. The reply is
     /// the index of an injected fault, or 0 for any other request.
-    async fn request_control(&self, request: ControlRequest) -> Result<usize, String> {
+    async fn request_control(&self, request: ControlRequest) -> Result<Value, String> {
         match timeout(self.wait_limit, self.request_control_without_limit(request)).await {
             Ok(result) => result,
             Err(_) => Err(format!(
@@ -267,7 +267,7 @@ impl ScriptRun {
     async fn request_control_without_limit(
         &self,
         request: ControlRequest,
-    ) -> Result<usize, String> {
+    ) -> Result<Value, String> {
         let (reply, result) = oneshot::channel();
         let _ = self.control_requests.send((request, reply));
         result

@@ -294,11 +294,13 @@ impl Parser<'_> {
         }
         // A fault in a Region counts as tested if the script observes that Region, even if no client calls it.
         let observed = match &action {
-            Action::Expect(Operand::Node(target), ..)
-            | Action::Expect(_, _, Operand::Node(target)) => {
+            Action::Expect(Operand::Node(target) | Operand::Raft(target, _), ..)
+            | Action::Expect(_, _, Operand::Node(target) | Operand::Raft(target, _)) => {
                 &self.regions[target.region..=target.region]
             }
-            Action::Node(target) if name.is_none() => &self.regions[target.region..=target.region],
+            Action::Evaluate(Operand::Node(target)) if name.is_none() => {
+                &self.regions[target.region..=target.region]
+            }
             Action::AwaitEvent(_, Some(region)) | Action::AwaitLeader(region) => {
                 &self.regions[*region..=*region]
             }
@@ -342,12 +344,15 @@ impl Parser<'_> {
                 );
                 VariableType::Response(call.operation)
             }
-            Action::Node(target) => VariableType::Node(target.region),
+            Action::Evaluate(Operand::Node(target)) => VariableType::Node(target.region),
+            Action::Evaluate(Operand::Raft(_, member)) if member.choices().is_none() => {
+                VariableType::Number
+            }
             Action::Wrap { .. } => VariableType::Blob,
             Action::Fault(..) => VariableType::Fault,
             _ => {
                 return Err(
-                    "only a call, `node`, `wrap` or `fault` has a result to save".to_owned(),
+                    "only a call, `node`, `wrap`, `fault`, a term or a commit index has a result to save".to_owned(),
                 );
             }
         };
@@ -405,7 +410,12 @@ impl Parser<'_> {
                 .parse_fault(kind, rest)
                 .map_err(|message| format!("fault {kind}: {message}"))?,
             ["fault"] => return usage("`fault KIND TARGET`, such as `fault cut us-east-1/leader`"),
-            ["node", target] if target.contains('/') => Action::Node(self.parse_target(target)?),
+            ["node", target] if target.contains('/') => {
+                Action::Evaluate(Operand::Node(self.parse_target(target)?))
+            }
+            [word] if self.split_raft_member(word).is_some() => {
+                Action::Evaluate(self.parse_operand(word)?)
+            }
             ["node", ..] => {
                 return usage("`name = node REGION/ROLE`, such as `old = node us-east-1/leader`");
             }

@@ -50,6 +50,24 @@ fn mistakes_are_rejected_with_their_line() {
             5,
             "no highest value",
         ),
+        ("expect us-east-1/1.trem = 1", 4, "did you mean `term`"),
+        (
+            "expect us-east-1/1.role = boss",
+            4,
+            "there is no value `boss`",
+        ),
+        ("expect us-east-1/1.term = leader", 4, "expected a number"),
+        (
+            "expect us-east-1/1.role < us-east-1/2.role",
+            4,
+            "only with = or !=",
+        ),
+        (
+            "expect us-east-1/1.term = us-east-1/2.lease",
+            4,
+            "different members",
+        ),
+        ("r = us-east-1/1.role", 4, "has a result to save"),
         ("us-east-1/follower3 ListKeys", 4, "has no follower3"),
         (
             "us-east-1 Encrypt KeyId=$key",

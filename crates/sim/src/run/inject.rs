@@ -22,8 +22,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyrum_consensus::Role;
+use keyrum_lab::experiment::FaultWindow;
 use keyrum_lab::formatting::millis;
-use keyrum_lab::scenario::{Direction, FaultKind, FaultPlan, Origin, Unsynced};
+use keyrum_lab::scenario::{Direction, FaultKind, FaultPlan, Origin, Unsynced, cut_links};
 use keyrum_lab::state_checks::Finding;
 use keyrum_peers::NodeName;
 use keyrum_peers::faults::{Fault, FaultScope};
@@ -133,8 +134,17 @@ impl Run {
         let (fault, node) = (injected.fault.clone(), injected.node);
         self.trace
             .line("fault", format_args!("#{fault_number} {fault}"));
-        self.recording
-            .record_fault_start(fault_number, fault.window(from_us));
+        let nodes: Vec<_> = self
+            .roster
+            .all()
+            .into_iter()
+            .map(cluster::node_name)
+            .collect();
+        let window = FaultWindow {
+            cut_links: cut_links(&injected.parts, &nodes),
+            ..fault.window(from_us)
+        };
+        self.recording.record_fault_start(fault_number, window);
         *self
             .metrics
             .faults

@@ -1,8 +1,7 @@
 //! Executes the requests of a scenario's script between two simulation steps: injecting and clearing faults, waiting
 //! for events, waiting for the nodes to catch up (*settling*) and inspecting nodes.
 //!
-//! The script runs as a client task. It sends each request as a `ControlRequest`, and waits for the reply. A
-//! successful reply carries the number of the injected fault, or an unused 0 for every other request.
+//! The script runs as a client task. It sends each request as a `ControlRequest`, and waits for the reply.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,6 +14,7 @@ use keyrum_lab::scenario::{Event, FaultKind, FaultPlan, Origin};
 use keyrum_lab::script::interpreter::ScriptRun;
 use keyrum_lab::script::{ControlReply, ControlRequest, ControlRequests};
 use keyrum_types::Region;
+use serde_json::Value;
 
 use super::{Run, panic_message};
 use crate::cluster;
@@ -55,7 +55,7 @@ impl Run {
             .completing
             .extract_if(.., |(number, _)| self.effects.count(*number) > 0)
         {
-            let _ = reply.send(Ok(number));
+            let _ = reply.send(Ok(number.into()));
         }
         while let Ok((request, reply)) = script.requests.try_recv() {
             let result = match request {
@@ -70,7 +70,7 @@ impl Run {
                             script.completing.push((number, reply));
                             continue;
                         }
-                        result => result,
+                        result => result.map(Value::from),
                     }
                 }
                 // Clears the script's fault with this number, or all of the script's faults.
@@ -84,7 +84,7 @@ impl Run {
                     to_clear
                         .into_iter()
                         .for_each(|number| self.clear_fault(number));
-                    Ok(0)
+                    Ok(Value::Null)
                 }
                 ControlRequest::AdvanceClocks(moves) => {
                     self.advance_clocks(moves, reply);
@@ -98,9 +98,16 @@ impl Run {
                     script.awaiting.push((event, region, reply));
                     continue;
                 }
+                ControlRequest::ReadRaft(node, member) => {
+                    let mut views = self.node_views().0.into_iter();
+                    let view = views.find(|view| {
+                        view.status.region == node.region.as_str() && view.status.node == node.id
+                    });
+                    member.value(view.as_ref().map(|view| &view.status))
+                }
                 ControlRequest::Inspect(name) => match script.inspections.get(&name) {
                     Some(inspect) => catch_unwind(AssertUnwindSafe(|| inspect(&self.node_views())))
-                        .map(|()| 0)
+                        .map(|()| Value::Null)
                         .map_err(panic_message),
                     None => Err(format!(
                         "the test supplies no function for `inspect {name}`"
@@ -141,7 +148,12 @@ impl Run {
         drop(self.operator.start(&mut self.hosts, async move {
             // Nobody waits for simulated time, so only the number of steps is limited.
             let report = advance_in_steps(moves, Duration::MAX).await;
-            reply.send(report.error().or(report.warning).map_or(Ok(0), Err))
+            reply.send(
+                report
+                    .error()
+                    .or(report.warning)
+                    .map_or(Ok(Value::Null), Err),
+            )
         }));
     }
 
@@ -175,7 +187,7 @@ impl Run {
                     .find(|node| is_healthy && !settled.contains(node))
                 {
                     Some(node) => Err(format!("{node} has not caught up")),
-                    None => Ok(0),
+                    None => Ok(Value::Null),
                 }
             }))
         }));
@@ -187,7 +199,9 @@ impl Run {
             let process = machine.process.borrow();
             let group = &process.running.as_ref()?.group;
             Some(NodeView {
-                status: group.status(),
+                status: self
+                    .hosts
+                    .with_clock_of(&machine.location.host(), || group.status()),
                 state: group.state(),
             })
         };

@@ -102,7 +102,7 @@ impl Run {
                 .awaiting
                 .extract_if(.., |(event, region, _)| has_occurred(*event, *region))
             {
-                let _ = reply.send(Ok(0));
+                let _ = reply.send(Ok(serde_json::Value::Null));
             }
         }
         for number in std::mem::take(&mut self.armed) {

@@ -238,6 +238,75 @@ fn a_slow_monotonic_clock_makes_lease_reads_stale() {
     with_script(&script.replace("fault clock-rate $old speed=0.1", "")).pass();
 }
 
+/// Catches a slow clock that also changes the timers of the other nodes, and Raft state that a script reads wrongly.
+#[test]
+fn a_slow_leader_keeps_its_term_and_lease_while_its_peers_elect_on_time() {
+    let script = "
+        key = us-east-1 CreateKey
+        old = node us-east-1/leader
+        $old reads=lease DescribeKey KeyId=$key
+        term = $old.term
+        fault clock-rate $old speed=0.05
+        fault cut $old
+        within 5s: expect us-east-1/leader.term > $term
+        us-east-1/leader DisableKey KeyId=$key
+        expect $old.role = leader
+        expect $old.lease = true
+        expect $term = $old.term
+        expect $old.commit_index < us-east-1/leader.commit_index
+        within 15s: expect $old.lease = false
+        fault kill $old
+        expect $old.role = down
+        expect metric failover_ms > 700";
+    let experiment = with_script(script).pass();
+    let links = experiment.faults[1].cut_links.iter();
+    assert_eq!(
+        links
+            .filter(|(from, to)| from.contains('/') && to.contains('/'))
+            .count(),
+        4
+    );
+}
+
+/// Catches a checker that cannot decide many concurrent clients of one key, or that then misses a stale read.
+#[test]
+fn extended_a_hundred_clients_of_one_key_are_decided() {
+    let script = "
+        key = us-east-1 CreateKey
+        clients 100
+          repeat 10
+            us-east-1 UpdateKeyDescription KeyId=$key Description=$client-$i
+            us-east-1 DescribeKey KeyId=$key
+            us-east-1/2 reads=local DescribeKey KeyId=$key
+          end
+        end
+        join";
+    with_script(script).pass();
+    let stale_read = "
+        old = node us-east-1/leader
+        fault clock-rate $old speed=0.05
+        fault cut $old
+        within 5s: expect us-east-1/leader != $old
+        us-east-1/leader UpdateKeyDescription KeyId=$key Description=last
+        $old reads=lease DescribeKey KeyId=$key => Description!=last";
+    let (verdict, experiment) = record(with_script(&format!("{script}{stale_read}")));
+    assert_eq!(verdict.status, Status::Failed, "{verdict}");
+    let mut results = experiment.check_results.iter();
+    assert!(results.all(|result| !result.about.contains("step limit")));
+}
+
+/// Catches a write that is rejected because of a stale read that its node made before proposing it.
+#[test]
+fn a_write_is_checked_against_the_latest_state_in_every_read_mode() {
+    let script = "
+        key = us-east-1 CreateKey Origin=EXTERNAL
+        us-east-1 ImportKeyMaterial KeyId=$key ImportToken=a EncryptedKeyMaterial=b ValidTo=+1h => InvalidImportTokenException
+        us-east-1 ScheduleKeyDeletion KeyId=$key PendingWindowInDays=6 => ValidationException
+        us-east-1 PutKeyPolicy KeyId=$key PolicyName=other Policy={} => ValidationException
+        us-east-1 DescribeKey KeyId=$key => NotFoundException";
+    scripted(1, script, "propagation_delay = '1m'").pass();
+}
+
 /// Catches an `expect metric` line that does not compare its metric or passes without a measurement, a retry that the
 /// results do not show, and a key ARN that does not match its key ID.
 #[test]

@@ -7,6 +7,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use keyrum_consensus::ReadMode;
+use keyrum_peers::NodeName;
 use keyrum_types::{NodeId, WrappingAlgorithm};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -199,15 +200,13 @@ impl<'s> ScriptClient<'s> {
             Action::AwaitLeader(region) => {
                 return Ok((Value::Null, self.await_leader(*region).await?));
             }
-            Action::Node(target) => {
-                return self.evaluate_operand(&Operand::Node(target.clone())).await;
-            }
+            Action::Evaluate(operand) => return self.evaluate_operand(operand).await,
             Action::Wrap {
                 public_key,
                 material,
                 algorithm,
             } => json!(self.wrap(public_key, material, *algorithm)?),
-            Action::Fault(fault, targets) => json!(self.inject_at(fault, targets).await?),
+            Action::Fault(fault, targets) => self.inject_at(fault, targets).await?,
             Action::AdvanceClock(faults) => {
                 self.advance_clocks(faults).await?;
                 Value::Null
@@ -218,24 +217,20 @@ impl<'s> ScriptClient<'s> {
                     .and_then(|name| self.variables.get(name)?.as_u64());
                 let request = ControlRequest::Heal(fault_index.map(|index| index as usize));
                 let reply = run.request_control(request).await;
-                json!(reply.map_err(LineError::Untested)?)
+                reply.map_err(LineError::Untested)?
             }
-            Action::Settle => json!(
-                run.retry_until_wait_limit(async || run
-                    .request_control(ControlRequest::Settle)
-                    .await)
-                    .await?
-            ),
-            Action::AwaitEvent(event, region) => json!(
-                run.request_control(ControlRequest::AwaitEvent(*event, *region))
-                    .await
-                    .map_err(|reason| run.timeout_error(reason))?
-            ),
-            Action::Inspect(name) => json!(
-                run.request_control(ControlRequest::Inspect(name.clone()))
-                    .await
-                    .map_err(|reason| LineError::Mismatch(reason, Vec::new()))?
-            ),
+            Action::Settle => {
+                let settle = async || run.request_control(ControlRequest::Settle).await;
+                run.retry_until_wait_limit(settle).await?
+            }
+            Action::AwaitEvent(event, region) => run
+                .request_control(ControlRequest::AwaitEvent(*event, *region))
+                .await
+                .map_err(|reason| run.timeout_error(reason))?,
+            Action::Inspect(name) => run
+                .request_control(ControlRequest::Inspect(name.clone()))
+                .await
+                .map_err(|reason| LineError::Mismatch(reason, Vec::new()))?,
             Action::Sleep(duration) => {
                 sleep(*duration).await;
                 Value::Null
@@ -308,7 +303,7 @@ impl<'s> ScriptClient<'s> {
     }
 
     /// Injects the fault of a `fault` line at the line's targets, and returns its index in the run's plan.
-    async fn inject_at(&self, fault: &FaultPlan, targets: &[Target]) -> Result<usize, LineError> {
+    async fn inject_at(&self, fault: &FaultPlan, targets: &[Target]) -> Result<Value, LineError> {
         // The line's first target is the fault's node, and its second target is that node's peer.
         let mut fault = fault.clone();
         for (target, node) in targets.iter().zip([&mut fault.node, &mut fault.peer]) {
@@ -375,7 +370,7 @@ impl<'s> ScriptClient<'s> {
     }
 
     /// Injects a fault, and returns its index in the run's plan.
-    async fn inject(&self, fault: FaultPlan) -> Result<usize, LineError> {
+    async fn inject(&self, fault: FaultPlan) -> Result<Value, LineError> {
         let regions = &self.api.cluster().regions;
         let region = regions
             .iter()
@@ -466,6 +461,22 @@ impl<'s> ScriptClient<'s> {
                 let region = &self.api.cluster().regions[target.region];
                 ("", json!(format!("{region}/{node}")))
             }
+            Operand::Raft(target, member) => {
+                let region = &self.api.cluster().regions[target.region];
+                let node = NodeName {
+                    region: region
+                        .parse()
+                        .expect("the topology's Region names are valid"),
+                    id: self.resolve_node(target).await?.unwrap_or_default(),
+                };
+                let request = ControlRequest::ReadRaft(node.clone(), *member);
+                let value = self.run.request_control(request).await;
+                let error = |reason| {
+                    LineError::Mismatch(format!("cannot read {node}: {reason}"), Vec::new())
+                };
+                ("", value.map_err(error)?)
+            }
+            Operand::Word(word) => ("", word.parse::<u64>().map_or(json!(word), Value::from)),
             Operand::Count(name, pattern) => {
                 let outcomes = self.run.outcomes.borrow();
                 let count = outcomes

@@ -1,13 +1,13 @@
 //! Parses the targets of a script's lines, which are Regions or nodes, and the operands of `expect` and `print` lines.
 //!
-//! An operand is a value, a node or a *count*. `count NAME RESULT` is the number of calls that were saved as `NAME` and
+//! An operand is a value, a node, a member of a node's Raft state, or a *count*. `count NAME RESULT` is the number of calls that were saved as `NAME` and
 //! ended with `RESULT`.
 
 use super::Parser;
 use crate::scenario::NodeChoice;
 use crate::script::expectation::{Comparison, OutcomePattern};
 use crate::script::values::{Member, Template, VariableType, unknown_name_error};
-use crate::script::{Action, NodeRef, Operand, Target};
+use crate::script::{Action, NodeRef, Operand, RaftMember, Target};
 
 impl Parser<'_> {
     /// Parses the words after `expect`, which have the form `LEFT SIGN RIGHT`, and checks that the two sides can be
@@ -21,6 +21,12 @@ impl Parser<'_> {
             return Err(format!(
                 "`{right}` is not one value; write one comparison per line, and put a text with spaces in quotes"
             ));
+        }
+        if [left, right]
+            .iter()
+            .any(|word| self.split_raft_member(word).is_some())
+        {
+            return self.parse_raft_comparison(left, comparison, right);
         }
         let is_node = |word| {
             self.is_node_literal(word)
@@ -54,6 +60,52 @@ impl Parser<'_> {
             _ => self.parse_operand(right)?,
         };
         Ok(Action::Expect(left, comparison, right))
+    }
+
+    /// Parses a comparison of a member of a node's Raft state with a literal, a saved number or a member of the same kind.
+    fn parse_raft_comparison(
+        &self,
+        left: &str,
+        comparison: Comparison,
+        right: &str,
+    ) -> Result<Action, String> {
+        let [one, other] = [left, right].map(|word| {
+            let name = self.split_raft_member(word).map(|(_, name)| name);
+            name.map(RaftMember::parse).transpose()
+        });
+        let (one, other) = (one?, other?);
+        let member = one.or(other).expect("the caller found a member");
+        let parse = |word: &str, own_member: Option<RaftMember>| match own_member {
+            Some(own) if own != member => Err(format!("{left} and {right} are different members")),
+            // Any valid word shows whether the comparison suits the member.
+            Some(_) => {
+                let example = member.choices().map_or("0", |choices| choices[0]);
+                member.check_literal(comparison, example)?;
+                self.parse_operand(word)
+            }
+            None if member.choices().is_none()
+                && self.variable_type(word) == Some(VariableType::Number) =>
+            {
+                self.parse_operand(word)
+            }
+            None => {
+                member.check_literal(comparison, word)?;
+                Ok(Operand::Word(word.to_owned()))
+            }
+        };
+        Ok(Action::Expect(
+            parse(left, one)?,
+            comparison,
+            parse(right, other)?,
+        ))
+    }
+
+    /// Splits a word such as `$old.term` or `us-east-1/leader.term` into its node and the member's name.
+    pub(super) fn split_raft_member<'w>(&self, word: &'w str) -> Option<(&'w str, &'w str)> {
+        word.split_once('.').filter(|(node, _)| {
+            self.is_node_literal(node)
+                || matches!(self.variable_type(node), Some(VariableType::Node(_)))
+        })
     }
 
     /// Returns the type of the variable that a word such as `$key` refers to, if that variable is in scope.
@@ -146,8 +198,14 @@ impl Parser<'_> {
         }
     }
 
-    /// Parses an operand: `count NAME RESULT`, a node, or a value without a required type.
+    /// Parses an operand: `count NAME RESULT`, a node or its member, or a value without a required type.
     pub(super) fn parse_operand(&self, text: &str) -> Result<Operand, String> {
+        if let Some((node, member)) = self.split_raft_member(text) {
+            return Ok(Operand::Raft(
+                self.parse_target(node)?,
+                RaftMember::parse(member)?,
+            ));
+        }
         match text.split(' ').collect::<Vec<_>>()[..] {
             ["count", name, outcome] if Comparison::split(outcome).is_none() => {
                 let name = name.trim_start_matches('$');
