@@ -82,7 +82,8 @@ if (($#)); then
 else
   # These variables would override the flags in .cargo/config.toml, which the simulator needs.
   unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
-  "${build[@]}" --locked --profile dist --package keyrum
+  # A panic aborts, and the binary has no symbols for a backtrace, so unwind tables would only add 4 MB.
+  "${build[@]}" --locked --profile dist --package keyrum --config 'build.rustflags=["-Cforce-unwind-tables=no"]'
 fi
 
 if [[ $os == linux && $# == 0 ]]; then
