@@ -174,7 +174,7 @@ function player(page) {
       }
       g.stroke();
     };
-    const { bad } = page.colours, at = length / 2;
+    const { bad } = page.colours, at = Math.min(length / 2, 190);
     stroke(bad, 2, [5, 4], [0, 0, both ? length : at, 0]);
     if (both) stroke(bad, 3, [], [at - 6, -6, at + 6, 6], [at - 6, 6, at + 6, -6]);
     else stroke(bad, 3, [], [at - 8, -6, at, 0], [at - 8, 6, at, 0], [at + 4, -8, at + 4, 8]);
